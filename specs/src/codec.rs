@@ -382,7 +382,8 @@ pub fn put_pair<K: Value, V: Value>(key: &K, value: &V, out: &mut Vec<u8>) {
 /// Bytes that are not such a pair.
 pub fn get_pair<K: Value, V: Value>(reader: &mut Reader<'_>) -> Result<(K, V), DecodeError> {
     let mut entry = reader.nested()?;
-    let (mut key, mut value) = (None, None);
+    let mut key = None;
+    let mut value = None;
     while let Some((tag, wire)) = entry.field()? {
         match tag {
             1 => key = Some(get_checked(tag, wire, &mut entry)?),

@@ -126,7 +126,9 @@ impl ComparisonGroup {
     /// neither the limit of power nor the VBIOS; the driver compiles the kernels.
     #[must_use]
     pub fn of_digests(&self) -> Self {
-        let (product, driver, kernels) = (self.product.clone(), self.driver, self.kernels.clone());
+        let product = self.product.clone();
+        let driver = self.driver;
+        let kernels = self.kernels.clone();
         Self { product, driver, kernels, ..Self::default() }
     }
 
@@ -142,7 +144,8 @@ impl ComparisonGroup {
 impl core::fmt::Display for SlowMetric {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let Self { measure, value, median, peers, permille, runs, .. } = self;
-        let (whole, tenth) = (permille / 10, permille % 10);
+        let whole = permille / 10;
+        let tenth = permille % 10;
         let way = if value < median { "low" } else { "high" };
         write!(
             f,

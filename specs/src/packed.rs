@@ -74,7 +74,8 @@ impl Packed {
 /// None if the fields for tasks do not stand together, or there are none.
 fn for_tasks(bytes: &[u8]) -> Option<Range<usize>> {
     let mut reader = Reader::new(bytes);
-    let (mut found, mut last) = (None, 0);
+    let mut found = None;
+    let mut last = 0;
     loop {
         let start = bytes.len() - reader.rest().len();
         let Some((tag, wire)) = reader.field().ok()? else { return found };

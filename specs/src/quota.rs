@@ -50,7 +50,8 @@ pub struct Priorities {
 impl Priorities {
     /// By the quotas of an account and of those above it, the largest first.
     pub fn of<'a>(line: impl IntoIterator<Item = &'a Quota>) -> Self {
-        let (mut max, mut default) = (PRIORITY_MAX, PRIORITY_DEFAULT);
+        let mut max = PRIORITY_MAX;
+        let mut default = PRIORITY_DEFAULT;
         for quota in line {
             max = quota.priority_max.map_or(max, |it| it.min(max));
             default = quota.priority_default.unwrap_or(default);

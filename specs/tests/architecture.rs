@@ -243,9 +243,11 @@ fn named_modules(text: &str) -> Vec<(usize, String)> {
     let code = code.collect::<Vec<_>>().join("\n");
     let mut found = Vec::new();
     for (at, _) in code.match_indices("crate::") {
-        let (line, rest) = (code[..at].matches('\n').count() + 1, &code[at + "crate::".len()..]);
+        let line = code[..at].matches('\n').count() + 1;
+        let rest = &code[at + "crate::".len()..];
         let group = rest.strip_prefix('{').unwrap_or(rest);
-        let (mut depth, mut is_head) = (0, true);
+        let mut depth = 0;
+        let mut is_head = true;
         let mut name = String::new();
         for c in group.chars() {
             let is_word = c.is_alphanumeric() || c == '_';

@@ -38,8 +38,10 @@ fn leaves(before: &str, tree: &str, found: &mut Vec<String>) {
         found.extend((!path.is_empty()).then(|| format!("{before}{path}")));
         return;
     };
-    let (before, inside) = (format!("{before}{head}"), rest.strip_suffix('}').unwrap_or(rest));
-    let (mut depth, mut start) = (0, 0);
+    let before = format!("{before}{head}");
+    let inside = rest.strip_suffix('}').unwrap_or(rest);
+    let mut depth = 0;
+    let mut start = 0;
     for (at, c) in inside.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         if c == ',' && depth == 0 {
@@ -100,7 +102,8 @@ fn target<'a>(modules: &'a Modules, from: &str, path: &str) -> Option<&'a str> {
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 fn reached_from<'a>(imports: &Imports<'a>, from: &'a str) -> BTreeSet<&'a str> {
-    let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut next = vec![from];
     while let Some(at) = next.pop() {
         next.extend(imports[at].iter().filter(|to| reached.insert(**to)));
     }

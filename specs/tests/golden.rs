@@ -165,7 +165,8 @@ fn extends(new: &[u8], old: &[u8]) -> bool {
 
 /// The definitions in the sources: of each message the tags of its fields, and every enumeration.
 fn defined() -> (BTreeMap<String, BTreeSet<u64>>, BTreeSet<String>) {
-    let (mut messages, mut enumerations) = (BTreeMap::new(), BTreeSet::new());
+    let mut messages = BTreeMap::new();
+    let mut enumerations = BTreeSet::new();
     for source in SOURCES {
         let text = fs::read_to_string(here("src").join(format!("{source}.rs"))).unwrap();
         let module = source.rsplit('/').next().unwrap();

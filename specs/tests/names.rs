@@ -22,11 +22,13 @@ fn names_of_every_length_are_kept_and_travel() {
 proptest! {
     #[test]
     fn names_are_ordered_as_their_texts(one in "[a-b0]{1,63}", another in "[a-b0]{1,63}") {
-        let (a, b) = (NodeId::new(&one).unwrap(), NodeId::new(&another).unwrap());
+        let a = NodeId::new(&one).unwrap();
+        let b = NodeId::new(&another).unwrap();
         prop_assert_eq!(a.cmp(&b), one.cmp(&another));
         prop_assert_eq!(a == b, one == another);
         prop_assert_eq!(a.as_str(), one.as_str());
-        let (a, b) = (RequestId::new(&one).unwrap(), RequestId::new(&another).unwrap());
+        let a = RequestId::new(&one).unwrap();
+        let b = RequestId::new(&another).unwrap();
         prop_assert_eq!(a.cmp(&b), one.cmp(&another));
     }
 }

@@ -18,7 +18,8 @@ const END: &str = "end";
 /// Milliseconds since the machine started: one clock for all processes here.
 pub(crate) fn now() -> RunTime {
     let time = clock_gettime(ClockId::Boottime);
-    let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
+    let seconds = u64::try_from(time.tv_sec);
+    let nanos = u64::try_from(time.tv_nsec);
     seconds.unwrap_or_default() * 1_000 + nanos.unwrap_or_default() / 1_000_000
 }
 
@@ -46,8 +47,9 @@ fn is_one_gone(dir: &Path, attempt: &str) -> anyhow::Result<bool> {
 /// Runs for so long, as a task of a job. False if it ended because another task is gone: `together`.
 pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Result<bool> {
     let told = |name: &str| env::var(name).unwrap_or_default();
-    let (job, epoch, node) =
-        (told("SPILLWAY_JOB_ID"), told("SPILLWAY_EPOCH"), told("SPILLWAY_NODE"));
+    let job = told("SPILLWAY_JOB_ID");
+    let epoch = told("SPILLWAY_EPOCH");
+    let node = told("SPILLWAY_NODE");
     let begun = now();
     // A second process of one attempt has a file of its own.
     let name = format!("{job}.{epoch}.{node}.{begun}.{}", std::process::id());
@@ -88,7 +90,10 @@ pub(crate) fn parse(text: &str, start: RunTime) -> Option<AttemptTrace> {
     let (head, beats) = whole.split_once('\n')?;
     let mut words = head.split(' ');
     let mut word = || words.next().map(str::to_owned);
-    let (job, epoch, site, node) = (word()?, word()?.parse().ok()?, word()?, word()?);
+    let job = word()?;
+    let epoch = word()?.parse().ok()?;
+    let site = word()?;
+    let node = word()?;
     let machine = word()?;
     let gpus = word().unwrap_or_default();
     let mut stretches: Vec<(RunTime, RunTime)> = Vec::new();

@@ -85,8 +85,10 @@ impl Run<'_> {
 
     /// True if nodes or peers are alone for so long that jobs must have been stopped.
     fn outlasts_leases(&self, fault: &Fault, deed: Deed<'_>) -> bool {
-        let (lasts, terms) = (fault.lasts.0.0, self.client.scenario.terms);
-        let (lease, loan) = (terms.node_lease.0.0 * 3 / 2, terms.loan.0.0 * 3 / 2);
+        let lasts = fault.lasts.0.0;
+        let terms = self.client.scenario.terms;
+        let lease = terms.node_lease.0.0 * 3 / 2;
+        let loan = terms.loan.0.0 * 3 / 2;
         if let Deed::Machine(MachineFault::Pause | MachineFault::Freeze, target) = deed {
             return lasts > lease && matches!(target.which, Which::Node | Which::Nodes);
         }
@@ -98,7 +100,8 @@ impl Run<'_> {
     fn running(&self) -> anyhow::Result<Vec<AttemptTrace>> {
         /// A task that wrote so lately runs.
         const FRESH_MILLIS: RunTime = 500;
-        let (mut traces, now) = (self.client.traces()?, self.client.elapsed());
+        let mut traces = self.client.traces()?;
+        let now = self.client.elapsed();
         traces.retain(|it| !it.has_ended && it.last() + FRESH_MILLIS >= now);
         Ok(traces)
     }
@@ -375,7 +378,8 @@ impl Run<'_> {
     ) -> anyhow::Result<(Vec<String>, &'static str)> {
         let running = self.running()?;
         let is_felt = running.iter().any(|it| it.site == from.0.site || it.site == to.0.site);
-        let (from, to) = (self.side(from)?, self.side(to)?);
+        let from = self.side(from)?;
+        let to = self.side(to)?;
         let missed = match () {
             () if from.is_empty() || to.is_empty() => "one end was not there when it began",
             () if !is_felt => "no job ran at either end when it began",
@@ -444,7 +448,8 @@ impl Run<'_> {
             let event = format!("6,1,2,-;NVRM: Xid (PCI:0000:{place:02x}:00): {xid}, pid=1\n");
             let log = self.world.path(&format!("{}.kernel", machine.name));
             fs::write(&log, fs::read_to_string(&log)? + &event)?;
-            let (from, until) = (self.client.elapsed(), fault.ends().0);
+            let from = self.client.elapsed();
+            let until = fault.ends().0;
             let bad = BadGpu { machine: used.machine.clone(), gpu: index.clone(), from, until };
             lock(&self.client.history).bad_gpus.push(bad);
             lock(&broken).push((machine.name.clone(), index.clone()));
@@ -530,7 +535,8 @@ impl Run<'_> {
             history.sound_gpus += 1;
             if gpu["state"] == "quarantined" || gpu["state"] == "rma" {
                 let why = gpu["why"].as_str().unwrap_or_default().to_owned();
-                let (machine, at) = (machine.name.clone(), self.client.elapsed());
+                let machine = machine.name.clone();
+                let at = self.client.elapsed();
                 history.blamed_gpus.push(BlamedGpu { machine, gpu: index, at, why });
             }
         }

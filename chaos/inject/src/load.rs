@@ -63,7 +63,8 @@ impl RunClient<'_> {
                 let name = format!("{}-{nth}-{job}", self.prefix);
                 // One that is not taken when all should be well is a result, too.
                 let Some(submission) = self.submit_one(&name, load)? else { return Ok(()) };
-                let (id, site) = (submission.job.clone(), submission.site.clone());
+                let id = submission.job.clone();
+                let site = submission.site.clone();
                 lock(&self.history).submissions.push(submission);
                 if let Some(after) = load.cancelled_after {
                     let at = self.elapsed() + after.0.0;

@@ -290,7 +290,8 @@ fn report(
         report::keep(file, &serde_json::to_string_pretty(history)?)?;
     }
     if let Some(file) = &args.html {
-        let (about, known) = (scenario.about.as_str(), scenario.known.as_deref());
+        let about = scenario.about.as_str();
+        let known = scenario.known.as_deref();
         let on = match args.on {
             Place::Processes => "",
             Place::Sim => " --on sim",

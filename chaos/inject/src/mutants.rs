@@ -125,7 +125,8 @@ fn try_one(
     (source, target): (&Path, &Path),
 ) -> anyhow::Result<bool> {
     report::progress(&format!("{}: building", mutant.name));
-    let (programs, layers) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let programs = tempfile::tempdir()?;
+    let layers = tempfile::tempdir()?;
     let mut build = Command::new("unshare");
     build.args(["--mount", "--propagation", "private", "/bin/sh", "-c", BUILD_ON_LAYERS, "build"]);
     build.args(BUILD).env("SOURCE", source).env("CARGO_TARGET_DIR", target);

@@ -39,7 +39,8 @@ impl RunClient<'_> {
             }
             let asked_at = self.elapsed();
             if let Some(granted) = self.sites.grants(site) {
-                let (site, answered_at) = (site.to_owned(), self.elapsed());
+                let site = site.to_owned();
+                let answered_at = self.elapsed();
                 let read = GrantRead { site, asked_at, answered_at, granted };
                 lock(&self.history).grants.push(read);
             }
@@ -49,7 +50,8 @@ impl RunClient<'_> {
 
     /// The home's last word on each job, and jobs that nobody was told of.
     fn ends(&self) -> (Vec<JobEnd>, Vec<String>) {
-        let (mut ends, mut strays) = (Vec::new(), Vec::new());
+        let mut ends = Vec::new();
+        let mut strays = Vec::new();
         for site in self.scenario.sites.keys() {
             let listed = self.sites.jobs(site, self.prefix).unwrap_or_default();
             let history = lock(&self.history);
@@ -88,7 +90,8 @@ impl RunClient<'_> {
                 nodes.push(NodeEnd { site: site.clone(), node, state });
             }
             for host in self.sites.lost_controllers(site) {
-                let (node, state) = (format!("the controller on {host}"), "absent".to_owned());
+                let node = format!("the controller on {host}");
+                let state = "absent".to_owned();
                 nodes.push(NodeEnd { site: site.clone(), node, state });
             }
         }

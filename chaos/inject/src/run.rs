@@ -121,7 +121,8 @@ impl Run<'_> {
                     "{} ended by itself, and runs again: {said}",
                     machine.name
                 ));
-                let (machine, at) = (machine.name.clone(), self.client.elapsed());
+                let machine = machine.name.clone();
+                let at = self.client.elapsed();
                 lock(&self.client.history).crashes.push(Crash { machine, at, said, has_reason });
             }
             thread::sleep(KEEP_EVERY);

@@ -116,7 +116,9 @@ pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
     )?;
     let begun = now();
     let until = begun + hours(args.hours);
-    let (mut faults, mut jobs, mut unknown) = (0, 0, 0);
+    let mut faults = 0;
+    let mut jobs = 0;
+    let mut unknown = 0;
     let mut seen: Vec<Footprint> = Vec::new();
     for seed in args.seed.. {
         if now() >= until {
@@ -174,7 +176,8 @@ fn conclude(seen: &[Footprint]) -> anyhow::Result<ExitCode> {
     let most = |part: &[Footprint]| {
         part.iter().copied().fold(Footprint::default(), Footprint::max).parts()
     };
-    let (second, last) = (most(&seen[quarter..quarter * 2]), most(&seen[seen.len() - quarter..]));
+    let second = most(&seen[quarter..quarter * 2]);
+    let last = most(&seen[seen.len() - quarter..]);
     let mut has_grown = false;
     for ((what, before), (_, after)) in second.into_iter().zip(last) {
         let grows = after * 100 > before * (100 + GROWTH_MAX_PERCENT);

@@ -90,7 +90,8 @@ impl RunWorld {
         let needs = Needs::of(timeline);
         let clock_library = if needs.clocks.is_empty() { None } else { Some(faketime()?) };
         let network = Network::new(seed)?;
-        let (machines, dir) = (Mutex::default(), dir.to_owned());
+        let machines = Mutex::default();
+        let dir = dir.to_owned();
         let world = Self { machines, network, programs, next, dir, clock_library, settings };
         fs::create_dir(world.beats())?;
         for (site, shape) in &scenario.sites {
@@ -148,7 +149,8 @@ impl RunWorld {
         needs: &Needs,
     ) -> anyhow::Result<()> {
         let millis = |span: Millis| format!("{}ms", span.0);
-        let (lease, loan) = (scenario.terms.node_lease.0, scenario.terms.loan.0);
+        let lease = scenario.terms.node_lease.0;
+        let loan = scenario.terms.loan.0;
         // In the proportions that a site has by itself.
         let terms = [
             ("--node-lease", millis(lease)),
@@ -210,7 +212,8 @@ impl RunWorld {
     ) -> anyhow::Result<Launch> {
         let token =
             self.write(&format!("{node}.token"), &self.ask(site, &["node", "enroll", node])?)?;
-        let (dir, listen) = (dir.display().to_string(), format!("{address}:0"));
+        let dir = dir.display().to_string();
+        let listen = format!("{address}:0");
         let args = ["run", "--dir", &dir, "--token-file", &token, "--address", address];
         let mut args: Vec<String> = args.map(str::to_owned).into();
         args.extend(["--listen".into(), listen]);

@@ -56,7 +56,8 @@ fn a_live_site_is_hit_only_if_it_allows_that_and_is_free_afterwards() {
     run.args(["--propagation", "private", "/bin/sh", "-c", SITE, "sh"]).arg(programs);
     let said = run.arg(dir.path()).output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&said.stdout), text(&said.stderr));
+    let out = text(&said.stdout);
+    let err = text(&said.stderr);
     assert_eq!(said.status.code(), Some(0), "{out}\n{err}");
     assert!(err.contains("write `allow = true` into /etc/spillway/chaos.toml"), "{err}");
     assert!(out.contains("pause berlin/node") && out.contains("day: HELD"), "{out}");

@@ -27,13 +27,15 @@ impl Scenario {
     /// # Errors
     /// What is wrong, where, and what to write instead.
     pub fn check(&self) -> Result<(), String> {
-        let (lease, loan) = (self.terms.node_lease.0, self.terms.loan.0);
+        let lease = self.terms.node_lease.0;
+        let loan = self.terms.loan.0;
         if lease < LEASE_MIN || loan < lease {
             return Err("terms: `nodeLease` is at least 2s, and `loan` no shorter".to_string());
         }
         for (name, site) in &self.sites {
             SiteId::new(name).map_err(|error| format!("sites.{name}: {error}"))?;
-            let (controllers, nodes) = (site.controllers, site.nodes);
+            let controllers = site.controllers;
+            let nodes = site.nodes;
             if !(1..=CONTROLLERS_MAX).contains(&controllers)
                 || nodes > NODES_MAX
                 || site.gpus > GPUS_MAX

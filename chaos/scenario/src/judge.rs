@@ -255,7 +255,8 @@ mod tests {
         elsewhere.submissions[0].only = Some("giga".into());
         assert_eq!(broken(&elsewhere), [attempts::PLACE]);
         let mut sick = good();
-        let (machine, gpu) = ("n2".into(), "0".into());
+        let machine = "n2".into();
+        let gpu = "0".into();
         sick.attempts[1].stretches[0] = (9_000, 9_900);
         sick.bad_gpus.push(BadGpu { machine, gpu, from: 250, until: 20_000 });
         assert_eq!(broken(&sick), [attempts::SOUND]);
@@ -265,7 +266,8 @@ mod tests {
         deaf.attempts[1].stretches[0].1 = 90_000;
         assert_eq!(broken(&deaf), [ends::CANCEL]);
         let mut crashed = good();
-        let (machine, said) = ("c1".to_string(), "panicked".to_string());
+        let machine = "c1".to_string();
+        let said = "panicked".to_string();
         crashed.crashes.push(Crash { machine, said, at: 5, has_reason: true });
         assert_eq!(judge(&crashed).verdict, Verdict::Held);
         crashed.crashes[0].has_reason = false;
@@ -277,7 +279,8 @@ mod tests {
         deaf_site.refusals.push("berlin does not take j9".into());
         assert_eq!(broken(&deaf_site), [ends::TAKES]);
         let mut gone = good();
-        let (site, node) = ("berlin".into(), "n1".into());
+        let site = "berlin".into();
+        let node = "n1".into();
         gone.nodes.push(NodeEnd { site, node, state: "silent".into() });
         assert_eq!(broken(&gone), [ends::NODES]);
     }
@@ -286,7 +289,9 @@ mod tests {
     fn a_sound_gpu_that_is_quarantined_is_found() {
         let mut history = History { sound_gpus: 4, ..good() };
         assert_eq!(judge(&history).verdict, Verdict::Held);
-        let (machine, gpu, why) = ("n1".into(), "0".into(), "it was hot".into());
+        let machine = "n1".into();
+        let gpu = "0".into();
+        let why = "it was hot".into();
         history.blamed_gpus.push(BlamedGpu { machine, gpu, at: 300, why });
         assert_eq!(broken(&history), [attempts::BLAMED]);
     }
@@ -295,7 +300,9 @@ mod tests {
     fn gpus_that_are_granted_to_one_site_and_used_by_another_are_found() {
         let mut history = good();
         let granted = [("n1/0".to_string(), "giga".to_string())].into();
-        let (site, asked_at, answered_at) = ("berlin".into(), 150, 160);
+        let site = "berlin".into();
+        let asked_at = 150;
+        let answered_at = 160;
         history.grants.push(GrantRead { site, asked_at, answered_at, granted });
         assert_eq!(broken(&history), [escrow::ESCROW]);
         history.submissions[0].site = "giga".into();
@@ -321,7 +328,8 @@ mod tests {
         };
         for (site, node) in [("berlin", "n1"), ("giga", "n2")] {
             history.rules.sites.insert(site.into(), shape);
-            let (site, node) = (site.into(), node.into());
+            let site = site.into();
+            let node = node.into();
             history.nodes.push(NodeEnd { site, node, state: "ready".into() });
         }
         (history.submissions[0].gpus, history.submissions[0].nodes) = (1, 1);

@@ -233,7 +233,8 @@ impl World {
             }
         };
         client.calls.insert(call, number);
-        let (from, ctl) = (client.machine, client.target);
+        let from = client.machine;
+        let ctl = client.target;
         let to = self.machine_of(CtlRef { site, ctl });
         self.send(&Packet { from, to, call, bytes });
     }
@@ -374,7 +375,8 @@ impl World {
             Operation::Reserve => {
                 let ctl = self.sites[site].log.leader?;
                 let at = CtlRef { site, ctl };
-                let (state, wall) = (self.state_at(at), self.wall(self.machine_of(at)));
+                let state = self.state_at(at);
+                let wall = self.wall(self.machine_of(at));
                 if let Some(it) = reservations::change(&mut self.chance_reservations, &state, wall)
                 {
                     self.propose(at, it);

@@ -188,7 +188,8 @@ impl Node {
             agent: String::new(),
             baseline: String::new(),
         };
-        let (body, signature) = (Blob(proof.encode()), Blob::default());
+        let body = Blob(proof.encode());
+        let signature = Blob::default();
         SignedProof { body, signature, certificate: Blob::default() }
     }
 
@@ -197,7 +198,8 @@ impl Node {
         let busy: BTreeSet<GpuIndex> =
             self.processes.values().flat_map(|it| it.gpus.iter().copied()).collect();
         let runner = &self.runner;
-        let (withheld, released) = (runner.withheld(), runner.released());
+        let withheld = runner.withheld();
+        let released = runner.released();
         self.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
         self.health.handle_timeout(now);
         self.health.handle_permits(now, wall(second), runner.permits(now));
@@ -218,7 +220,8 @@ impl Node {
                 Action::Start { lease, launch, .. } => {
                     let crashes = launch.spec.name() == "crashes";
                     let crashes_at = crashes.then_some(second + CRASH_SECONDS);
-                    let (gpus, submitter) = (launch.gpus, launch.submitter);
+                    let gpus = launch.gpus;
+                    let submitter = launch.submitter;
                     self.processes.insert(lease, Process { gpus, submitter, crashes_at });
                     self.runner.handle_started(lease, wall(second));
                 }
@@ -274,9 +277,11 @@ impl Site {
         }
         site.apply(&Command::SetTrust(SetTrust { trust: Trust::Proven }));
         for n in 0..nodes {
-            let (token, node) =
-                (TokenId(n.into()), site.nodes[usize::try_from(n).unwrap()].id.clone());
-            let (key, bound, expires_at) = (Blob(vec![7; 32]), String::new(), Timestamp(u64::MAX));
+            let token = TokenId(n.into());
+            let node = site.nodes[usize::try_from(n).unwrap()].id.clone();
+            let key = Blob(vec![7; 32]);
+            let bound = String::new();
+            let expires_at = Timestamp(u64::MAX);
             let kind = TokenKind::Enrol;
             let open = IssueToken { token, kind, key: key.clone(), bound, expires_at };
             site.apply(&Command::IssueToken(open));
@@ -323,7 +328,9 @@ impl Site {
 
     fn pass_second(&mut self) {
         self.second += 1;
-        let (second, now, at) = (self.second, instant(self.second), wall(self.second));
+        let second = self.second;
+        let now = instant(self.second);
+        let at = wall(self.second);
         for nth in 0..self.nodes.len() {
             let node = &mut self.nodes[nth];
             node.read(second);

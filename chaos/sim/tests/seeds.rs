@@ -20,7 +20,8 @@ fn no_property_is_violated_and_most_of_the_world_is_seen() {
 #[test]
 fn equal_seeds_give_equal_runs_and_a_trace_changes_nothing() {
     for seed in [1, 7, 23] {
-        let (one, mut other) = (run(seed, false), run(seed, true));
+        let one = run(seed, false);
+        let mut other = run(seed, true);
         assert!(!other.trace.is_empty());
         assert_eq!(run(seed, true).trace, other.trace);
         other.trace.clear();

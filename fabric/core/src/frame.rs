@@ -185,7 +185,8 @@ impl Hello {
     /// The hello of this build, on a connection of a class.
     #[must_use]
     pub fn of(build: &str, class: &str) -> Self {
-        let (oldest, newest) = (PROTOCOL_MIN, PROTOCOL_MAX);
+        let oldest = PROTOCOL_MIN;
+        let newest = PROTOCOL_MAX;
         Self { oldest, newest, build: build.into(), class: class.into() }
     }
 

@@ -110,7 +110,8 @@ fn parse_parts(uri: &str) -> Option<Identity> {
     }
     let mut parts = uri.strip_prefix(SCHEME)?.split('/');
     let site = SiteId::new(parts.next()?).ok()?;
-    let (role, name) = (parts.next()?, parts.next()?);
+    let role = parts.next()?;
+    let name = parts.next()?;
     if parts.next().is_some() {
         return None;
     }

@@ -332,7 +332,8 @@ mod tests {
     #[test]
     fn one_that_keeps_refusing_is_asked_ever_more_seldom() {
         let mut search = Search::new(1, 0, PATIENCE);
-        let (mut now, mut count) = (0, 0);
+        let mut now = 0;
+        let mut count = 0;
         while now < 2_000 {
             count += asks(&mut search, now).len();
             search.handle_refusal(at(now), 0, None);

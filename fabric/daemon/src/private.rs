@@ -32,8 +32,8 @@ mod tests {
     #[test]
     fn others_may_pass_what_lies_above_and_no_more() {
         let root = tempfile::tempdir().unwrap();
-        let (own, parent) =
-            (root.path().join("lib/spillway/agent"), root.path().join("lib/spillway"));
+        let own = root.path().join("lib/spillway/agent");
+        let parent = root.path().join("lib/spillway");
         create_dir(&own).unwrap();
         create_dir(&own).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;

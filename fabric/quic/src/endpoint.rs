@@ -223,7 +223,8 @@ impl Endpoint {
             unfinished: Mutex::default(),
         });
         let listening = AtomicBool::new(false);
-        let (other, names) = (OnceLock::new(), Names::default());
+        let other = OnceLock::new();
+        let names = Names::default();
         let inner = EndpointInner { quinn, other, names, shared, local_address, listening };
         let endpoint = Self { inner: Arc::new(inner) };
         env.spawn(accept(endpoint.inner.quinn.clone(), endpoint.inner.shared.clone()));
@@ -468,7 +469,8 @@ async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
         }
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let task_shared = shared.clone();
-        let (from, begun) = (incoming.remote_address().ip(), shared.env.clock.now());
+        let from = incoming.remote_address().ip();
+        let begun = shared.env.clock.now();
         let changes = shared.trust.changes();
         shared.env.spawn_apart(async move {
             let berth = Berth::default();
@@ -477,7 +479,8 @@ async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
             drop(permit);
             match opened {
                 Ok(Ok(connection)) => {
-                    let (env, is_of_many) = (task_shared.env.clone(), is_of_many(&connection));
+                    let env = task_shared.env.clone();
+                    let is_of_many = is_of_many(&connection);
                     let served =
                         serve::run(task_shared, connection, Watch::Trust(Usage::Client), changes);
                     if is_of_many {

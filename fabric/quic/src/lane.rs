@@ -119,7 +119,8 @@ impl LaneSender {
     /// The lane is finished or lost, or the frame is larger than the lane carries.
     pub async fn send(&self, frame: impl Into<Bytes>) -> Result<(), LaneError> {
         let frame = frame.into();
-        let (len, max) = (frame.len(), self.frame_max);
+        let len = frame.len();
+        let max = self.frame_max;
         if len > max {
             return Err(LaneError::TooLarge { len, max });
         }

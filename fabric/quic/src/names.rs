@@ -93,7 +93,8 @@ mod tests {
     fn the_next_life_of_a_process_knows_the_addresses_that_worked() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("addresses");
-        let (old, new) = ("10.0.0.1:7000".parse().unwrap(), "[fd00::1]:7000".parse().unwrap());
+        let old = "10.0.0.1:7000".parse().unwrap();
+        let new = "[fd00::1]:7000".parse().unwrap();
         let first = Names::default();
         first.keep_in(&file);
         first.note("c1.berlin:7000", old);

@@ -109,13 +109,16 @@ impl Pool {
             return Ok(connection);
         }
         let (done, dialed) = oneshot::channel();
-        let (pool, name, expect) = (self.clone(), address.to_owned(), expect.clone());
+        let pool = self.clone();
+        let name = address.to_owned();
+        let expect = expect.clone();
         self.endpoint.env().spawn(async move {
             // Nobody may wait any more.
             let _ = done.send(pool.dial(&peer, &name, &expect, class).await);
         });
         dialed.await.unwrap_or_else(|_| {
-            let (name, error) = (address.to_owned(), ConnectError::Stopped);
+            let name = address.to_owned();
+            let error = ConnectError::Stopped;
             Err(Unreached { name, address: None, error })
         })
     }

@@ -261,7 +261,8 @@ fn check_pinned(
     ca: &[u8],
 ) -> Result<(), RedeemError> {
     if *site != token.site {
-        let (found, expected) = (site.clone(), token.site.clone());
+        let found = site.clone();
+        let expected = token.site.clone();
         return Err(RedeemError::OtherSite { found, expected });
     }
     if certificate::pin(crypto, ca)? != token.pin {

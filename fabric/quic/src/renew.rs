@@ -102,7 +102,8 @@ pub async fn ask_late(
     let endpoint = bind((Ipv4Addr::UNSPECIFIED, 0).into())
         .or_else(|_| bind((Ipv6Addr::UNSPECIFIED, 0).into()))
         .map_err(|error| internal(error.to_string()))?;
-    let (endpoint, expect) = (&endpoint, &Expect::Pin(pin));
+    let endpoint = &endpoint;
+    let expect = &Expect::Pin(pin);
     let ask_at = |(nth, address): (u64, &String)| {
         let address = address.clone();
         async move {

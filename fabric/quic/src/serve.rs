@@ -56,7 +56,8 @@ impl Shared {
         if unfinished.len() >= UNFINISHED_MAX {
             unfinished.clear();
         }
-        let (from, now) = (from.to_canonical(), self.env.clock.now());
+        let from = from.to_canonical();
+        let now = self.env.clock.now();
         let last = unfinished.insert(from, now);
         if last.is_none_or(|last| now.since(last) >= LOG_GAP) {
             tracing::warn!(
@@ -95,7 +96,8 @@ pub(crate) async fn greet(
 ) -> Result<Connection, ConnectError> {
     let exchange = async {
         let (send, recv) = quinn.open_bi().await.map_err(|_| StreamError::Ended)?;
-        let (mut writer, mut reader) = (Writer::new(send), Reader::new(recv));
+        let mut writer = Writer::new(send);
+        let mut reader = Reader::new(recv);
         let hello = encode_frame(FrameKind::Hello, &Hello::of(build(), class));
         writer.raw(hello).await.map_err(|_| StreamError::Ended)?;
         writer.finish();
@@ -126,7 +128,8 @@ pub(crate) async fn welcome(
     let broken = |error: StreamError| ConnectError::Broken(error.to_string());
     let stream = quinn.accept_bi().await;
     let (send, recv) = stream.map_err(|error| ConnectError::from_connection(&error, None))?;
-    let (mut writer, mut reader) = (Writer::new(send), Reader::new(recv));
+    let mut writer = Writer::new(send);
+    let mut reader = Reader::new(recv);
     let bytes = reader.frame(FrameKind::Hello, HEADER_MAX).await.map_err(broken)?;
     let theirs = Hello::decode(&bytes)
         .map_err(|error| ConnectError::Broken(format!("the hello is unreadable: {error}")))?;
@@ -283,7 +286,8 @@ impl From<StreamError> for Rejected {
 }
 
 async fn answer(shared: Arc<Shared>, connection: Connection, send: SendStream, recv: RecvStream) {
-    let (writer, mut reader) = (Writer::new(send), Reader::new(recv));
+    let writer = Writer::new(send);
+    let mut reader = Reader::new(recv);
     let admitted = shared.env.timeout(REQUEST_SPAN, admit(&shared, &connection, &mut reader)).await;
     let Admitted { request, lane } = match admitted {
         Ok(Ok(admitted)) => admitted,
@@ -297,7 +301,8 @@ async fn answer(shared: Arc<Shared>, connection: Connection, send: SendStream, r
     if lane {
         return serve_lane(&shared, request, writer, reader).await;
     }
-    let (method, deadline) = (request.method, request.deadline);
+    let method = request.method;
+    let deadline = request.deadline;
     writer.prioritize(priority(method));
     let outcome = tokio::select! {
         outcome = shared.service.call(request) => outcome,

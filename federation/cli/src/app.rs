@@ -35,7 +35,8 @@ impl App {
         config_home: Option<PathBuf>,
         home: Option<PathBuf>,
     ) -> Self {
-        let (log, renewed) = (None, OnceLock::new());
+        let log = None;
+        let renewed = OnceLock::new();
         Self { env, global, terminal, config_home, home, log, renewed }
     }
 

@@ -71,7 +71,8 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
         }
         return output.document("Backup", body);
     }
-    let (site, revision) = (&meta.site, meta.revision);
+    let site = &meta.site;
+    let revision = meta.revision;
     note(&format!("{site} at revision {revision}, {bytes} bytes, from {}", meta.controller));
     if is_stale {
         note("it may be old: nobody vouched for it");
@@ -198,7 +199,8 @@ async fn write_once(
 
 fn show(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
     let backup = read_backup(file).map_err(refused)?;
-    let (meta, state) = (&backup.meta, &backup.state);
+    let meta = &backup.meta;
+    let state = &backup.state;
     let running = state.jobs.values().filter(|job| !job.has_ended()).count();
     let counts = [
         ("Jobs", state.jobs.len()),
@@ -311,7 +313,8 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
     };
     let client = Client::new(app.env(), target)?;
     let ask = |server: &String| {
-        let (client, server) = (&client, server.clone());
+        let client = &client;
+        let server = server.clone();
         async move {
             let method = Method::ControllerStatus;
             let asked = client.ask_at::<ControllerStatus>(&server, method, &Empty {}, PROBE_SPAN);

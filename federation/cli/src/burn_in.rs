@@ -150,7 +150,8 @@ impl Listed for Burnt {
         &["GPU", "STATE", "WANTED", "PERMITTED", "LAST", "VERDICT", "ENDED", "TOOK", "WHY"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
-        let (it, last) = (&self.0, self.0.last.as_ref());
+        let it = &self.0;
+        let last = self.0.last.as_ref();
         let mood = last.map_or(Mood::Busy, |last| match last.end {
             BurnInEnd::Passed => Mood::Good,
             BurnInEnd::Fault => Mood::Bad,

@@ -101,7 +101,8 @@ impl Client {
         if let Some(names) = &names {
             endpoint.keep_names_in(names);
         }
-        let (env, servers) = (env.clone(), servers.into());
+        let env = env.clone();
+        let servers = servers.into();
         Ok(Self {
             env,
             site,
@@ -258,7 +259,8 @@ impl Client {
     /// Dials all controllers, one a little after the other; the first that answers is it.
     async fn dial(&self) -> Result<(String, Connection), Fault> {
         let dial = |(nth, server): (u64, &String)| {
-            let (server, wait) = (server.clone(), STAGGER.times(nth));
+            let server = server.clone();
+            let wait = STAGGER.times(nth);
             async move {
                 self.env.sleep(wait).await;
                 let outcome = self.dial_one(&server).await;

@@ -202,7 +202,8 @@ pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Tar
     let budget = global.timeout.unwrap_or(BUDGET);
     // Beside the credentials: who may read those may know where the site is.
     let names = Some(context.credentials.join("addresses"));
-    let (servers, is_stale) = (servers.clone(), global.stale);
+    let servers = servers.clone();
+    let is_stale = global.stale;
     Ok(Target { servers, credentials, budget, is_stale, names })
 }
 

@@ -139,7 +139,8 @@ pub(crate) async fn serve(app: &App, args: ServeArgs) -> Outcome<()> {
     };
     let ready = |up: &Ready| {
         let _ = running.set(up.reload.clone());
-        let (address, metrics) = (up.address, up.metrics);
+        let address = up.address;
+        let metrics = up.metrics;
         tracing::info!(site = %up.site, id = %up.id, %address, %metrics, "ready");
         let status = format!("controller {} of {} at {address}", up.id, up.site);
         systemd::ready(app.env(), &status);
@@ -187,9 +188,11 @@ pub(crate) async fn survey(app: &App) -> Outcome<(Vec<ControllerRow>, Revision, 
         Err(failure) => return Err(failure),
     };
     let ask = |view: &ControllerView| {
-        let (client, address) = (&client, view.address.clone());
+        let client = &client;
+        let address = view.address.clone();
         async move {
-            let (method, span) = (Method::ControllerStatus, STATUS_SPAN);
+            let method = Method::ControllerStatus;
+            let span = STATUS_SPAN;
             client.ask_at::<ControllerStatus>(&address, method, &Empty {}, span).await
         }
     };
@@ -223,7 +226,8 @@ async fn add(
 ) -> Outcome<()> {
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
-    let (env, advertise) = (app.env(), advertise.as_deref());
+    let env = app.env();
+    let advertise = advertise.as_deref();
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
     let is_repeated = resume_pending(&mut client, &dir, &address).await?;
@@ -445,7 +449,8 @@ impl Listed for ControllerRow {
     }
 
     fn json(&self) -> Value {
-        let (view, status) = (&self.view, self.status.as_ref());
+        let view = &self.view;
+        let status = self.status.as_ref();
         json!({
             "id": view.id.to_string(),
             "address": view.address,

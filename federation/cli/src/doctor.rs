@@ -152,7 +152,8 @@ fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding
     agreement(&mut to, rows);
     backup(&mut to, rows, app.env().clock.wall());
     let mut found = to.found;
-    let (alive, needed) = (voters_alive(rows), voters(rows) / 2 + 1);
+    let alive = voters_alive(rows);
+    let needed = voters(rows) / 2 + 1;
     for row in rows {
         let mut to = Findings::of(row.view.id.to_string());
         controller(&mut to, row, app.env().clock.wall(), alive >= needed);
@@ -200,7 +201,8 @@ fn voters_alive(rows: &[ControllerRow]) -> usize {
 }
 
 fn majority(to: &mut Findings, rows: &[ControllerRow]) {
-    let (voters, alive) = (voters(rows), voters_alive(rows));
+    let voters = voters(rows);
+    let alive = voters_alive(rows);
     let needed = voters / 2 + 1;
     let detail = format!("{alive} of {voters} voters answer, {needed} must");
     let name = "majority";
@@ -251,8 +253,8 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
             to.ok("members", format!("{}, as agreed", members.len()));
         }
     }
-    let (first, last) =
-        (said().map(|it| it.at).min(), said().map(|it| it.at).max().unwrap_or_default());
+    let first = said().map(|it| it.at).min();
+    let last = said().map(|it| it.at).max().unwrap_or_default();
     let apart = last.minus(first.unwrap_or_default()).0;
     // They were asked at the same time, as far as that goes.
     if apart > CLOCKS_GOOD_MILLIS {
@@ -279,7 +281,8 @@ fn backup(to: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
         .filter(|status| Some(status.disk.as_str()) == disk)
         .map(|status| status.id)
         .collect();
-    let (name, since) = ("backup", Millis(now.minus(last).0));
+    let name = "backup";
+    let since = Millis(now.minus(last).0);
     let advice = "`federation backup DIR --every 6h --keep 28`, to the disk of another machine";
     if last == Timestamp::ZERO {
         to.warn(name, "none was ever made", advice);

@@ -152,7 +152,8 @@ fn is_lost(view: &NodeView) -> bool {
 
 /// A site that hears few of its nodes fences none. Those that were drained or have left may be off.
 fn hears_enough(nodes: &[NodeView]) -> bool {
-    let (mut heard, mut all) = (0, 0);
+    let mut heard = 0;
+    let mut all = 0;
     for node in nodes {
         let is_silent = node.state == NodeState::Suspected;
         let is_away = node.jobs.is_empty() && (node.draining || !node.unsound.is_empty());

@@ -81,7 +81,8 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
 
 async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>) -> Outcome<()> {
     let mut client = app.client()?;
-    let (is_held, name) = (why.is_some(), format!("{node}/{index}"));
+    let is_held = why.is_some();
+    let name = format!("{node}/{index}");
     let question = CordonGpuRequest { node, index, why };
     let Empty {} = client.change(Method::GpuWithhold, &question).await?;
     client.close().await;

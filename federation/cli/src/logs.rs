@@ -81,7 +81,8 @@ impl Choice {
 
     /// The node and the local rank of each chosen task.
     fn places(&self, job: &JobView) -> Outcome<Vec<(u32, u32)>> {
-        let (nodes, per_node) = (job.spec.nodes.max(1), job.spec.tasks_per_node.max(1));
+        let nodes = job.spec.nodes.max(1);
+        let per_node = job.spec.tasks_per_node.max(1);
         let all_of = |node: u32| (0..per_node).map(move |task| (node, task));
         let places: Vec<(u32, u32)> = match (self.tasks, self.node) {
             (Tasks::One(task), None) => vec![(task / per_node, task % per_node)],
@@ -216,7 +217,8 @@ pub(crate) async fn fetch(
 
 fn question(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs {
     let Source { job, node_rank, task, stream } = source;
-    let (max_bytes, tail_lines) = (CHUNK_BYTES_MAX, 0);
+    let max_bytes = CHUNK_BYTES_MAX;
+    let tail_lines = 0;
     JobLogs { job, epoch, node_rank, task, stream, offset, max_bytes, wait, tail_lines }
 }
 

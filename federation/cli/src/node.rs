@@ -267,8 +267,8 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     });
     let silent: Vec<&str> = silent.map(|view| view.node.as_str()).collect();
     if !silent.is_empty() {
-        let (count, some) =
-            (silent.len(), silent.get(..SILENT_NAMED).unwrap_or(&silent).join(", "));
+        let count = silent.len();
+        let some = silent.get(..SILENT_NAMED).unwrap_or(&silent).join(", ");
         let more = if count > SILENT_NAMED { ", …" } else { "" };
         let advice = "see whether the machine, its agent and its network are there; `federation node rm` if it \
                       is gone for good";

@@ -59,8 +59,10 @@ fn findings(it: &SiteProbed) -> Vec<(&'static str, String)> {
         found.push(("Link", format!("down: {}", it.error)));
         return found;
     }
-    let (whole, part) = (it.round_trip_micros / 1_000, it.round_trip_micros % 1_000 / 100);
-    let (percent, tenth) = (it.lost_permille / 10, it.lost_permille % 10);
+    let whole = it.round_trip_micros / 1_000;
+    let part = it.round_trip_micros % 1_000 / 100;
+    let percent = it.lost_permille / 10;
+    let tenth = it.lost_permille % 10;
     let clock = match (it.clock_ahead, it.clock_behind) {
         (Some(span), _) => format!("{} ms ahead", span.0),
         (None, Some(span)) => format!("{} ms behind", span.0),
@@ -84,7 +86,9 @@ fn ports(dials: &[DialResult]) -> String {
 
 /// What to do, for people.
 fn advice(own: &SiteId, it: &SiteProbed) -> Vec<String> {
-    let (site, to, from) = (&it.site, ports(&it.to), ports(&it.from));
+    let site = &it.site;
+    let to = ports(&it.to);
+    let from = ports(&it.from);
     if it.is_linked {
         return match (is_up(&it.to), is_up(&it.from)) {
             (true, true) => Vec::new(),

@@ -49,7 +49,8 @@ pub(crate) fn asks_a_site(command: &Command) -> bool {
 /// and where it cannot be kept this command uses the new one all the same.
 pub(crate) async fn tend(app: &App) {
     let Ok(target) = app.target() else { return };
-    let (env, own) = (app.env(), &target.credentials);
+    let env = app.env();
+    let own = &target.credentials;
     let now = env.clock.wall();
     if !is_due(own.not_after(), now) {
         return;

@@ -186,7 +186,8 @@ fn energy(prefix: &str, report: &Report) {
         let Some(energy) = &site.energy else { continue };
         let carbon =
             energy.co2_kg.map_or(String::new(), |kg| format!(", {:.1} t CO2", kg / 1_000.0));
-        let (mwh, eur) = (energy.kwh / 1_000.0, energy.eur);
+        let mwh = energy.kwh / 1_000.0;
+        let eur = energy.eur;
         note(&format!("{prefix}{}: {mwh:.1} MWh, {eur:.0} EUR{carbon}", site.site));
     }
 }

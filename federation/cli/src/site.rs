@@ -378,7 +378,8 @@ pub(crate) fn memory(free_mib: u64, mib: u64) -> String {
 
 /// What the largest nodes of a class have beside GPUs; nothing if nothing was told.
 fn largest(class: &ClassCapacity) -> String {
-    let (cpu_milli, mib) = (class.node_cpu_milli_max.into(), class.node_memory_mib_max.into());
+    let cpu_milli = class.node_cpu_milli_max.into();
+    let mib = class.node_memory_mib_max.into();
     if (cpu_milli, mib) == (0, 0) {
         return String::new();
     }

@@ -216,7 +216,8 @@ fn a_context_outlives_the_directory_of_the_controller_that_it_came_from() {
     let home = Home::new();
     home.found("berlin");
     let file = home.path(".config/spillway/config.toml");
-    let (dir, now) = (home.path("berlin"), fs::read_to_string(&file).unwrap());
+    let dir = home.path("berlin");
+    let now = fs::read_to_string(&file).unwrap();
     assert!(!now.contains(text(&dir)), "{now}");
     // As earlier releases left it: the next command that asks the site mends it.
     let line = now.lines().find(|line| line.starts_with("credentials")).unwrap();

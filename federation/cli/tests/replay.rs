@@ -34,7 +34,8 @@ fn policies(report: &Value) -> Vec<&str> {
 
 #[test]
 fn placement_is_told_for_each_policy_and_seed_and_in_the_mean() {
-    let (nodes, pods) = (sample("nodes.csv"), sample("pods.csv"));
+    let nodes = sample("nodes.csv");
+    let pods = sample("pods.csv");
     let files = ["fgd", "--nodes", nodes.to_str().unwrap(), "--pods", pods.to_str().unwrap()];
     let report = json(&[&files[..], &["--seeds", "1..3"]].concat());
     assert_eq!(policies(&report).len(), 7 * 3);

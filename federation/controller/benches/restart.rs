@@ -73,10 +73,12 @@ fn main() {
     let args: Vec<String> = env::args().collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     if let Some(at) = args.iter().position(|arg| arg == RESTART) {
-        let (dir, applied) = (PathBuf::from(&args[at + 1]), args[at + 2].parse().unwrap());
+        let dir = PathBuf::from(&args[at + 1]);
+        let applied = args[at + 2].parse().unwrap();
         return runtime.block_on(Box::pin(restart(&dir, applied)));
     }
-    let (jobs, gpus) = (number("JOBS", 1_000_000), number("GPUS", 110_000));
+    let jobs = number("JOBS", 1_000_000);
+    let gpus = number("GPUS", 110_000);
     let entries = number("ENTRIES", 1_000_000);
     let temporary = tempfile::tempdir().unwrap();
     let kept = env::var("KEEP").ok().map(PathBuf::from);
@@ -195,7 +197,8 @@ impl Service for Alone {
 }
 
 async fn member(dir: &Path) -> RaftNode {
-    let (env, site) = (Env::system(), SiteId::new("berlin").unwrap());
+    let env = Env::system();
+    let site = SiteId::new("berlin").unwrap();
     let authority = Authority::create(&env, &site).unwrap();
     let trust = Arc::new(TrustStore::new());
     trust.trust(&site, authority.certificate()).unwrap();
@@ -208,7 +211,8 @@ async fn member(dir: &Path) -> RaftNode {
     // Only when it is asked for.
     (config.snapshot_entries, config.snapshot_bytes) = (u64::MAX, u64::MAX);
     let on_fatal = Arc::new(|why: &str| panic!("{why}"));
-    let (storage, pool) = (Storage::real(dir).unwrap(), Pool::new(endpoint));
+    let storage = Storage::real(dir).unwrap();
+    let pool = Pool::new(endpoint);
     let start = RaftNode::start_on(&env, config, site, pool, on_fatal, storage);
     let (group, mut applied) = Box::pin(start).await.unwrap();
     env.spawn(async move { while applied.recv().await.is_some() {} });
@@ -216,7 +220,8 @@ async fn member(dir: &Path) -> RaftNode {
 }
 
 async fn apply(probe: &mut Probe, what: &str, commands: impl Iterator<Item = Command>) {
-    let (began, before) = (Instant::now(), probe.state().revision.0);
+    let began = Instant::now();
+    let before = probe.state().revision.0;
     let mut commands = commands.peekable();
     while commands.peek().is_some() {
         let batch: Vec<Prepared> =
@@ -263,7 +268,10 @@ fn percentiles(what: &str, nanos: &mut [u64]) -> f64 {
     nanos.sort_unstable();
     let micros = |nano: u64| f64::from(u32::try_from(nano).unwrap_or(u32::MAX)) / 1_000.0;
     let at = |per_mille: usize| micros(nanos[(nanos.len() - 1) * per_mille / 1_000]);
-    let (p50, p99, p999, max) = (at(500), at(990), at(999), at(1_000));
+    let p50 = at(500);
+    let p99 = at(990);
+    let p999 = at(999);
+    let max = at(1_000);
     let count = nanos.len();
     println!("{what}: {count} applied; µs p50 {p50} p99 {p99} p99.9 {p999} max {max}");
     p999
@@ -280,7 +288,8 @@ async fn stall(dir: &Path, jobs: u64) -> f64 {
     }
     percentiles("without a snapshot", &mut quiet);
     let ended = Arc::new(AtomicBool::new(false));
-    let (unwritten, has_ended) = (probe.snapshot().await, ended.clone());
+    let unwritten = probe.snapshot().await;
+    let has_ended = ended.clone();
     let began = Instant::now();
     let writing = tokio::spawn(async move {
         unwritten.write().await.unwrap();

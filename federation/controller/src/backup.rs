@@ -310,7 +310,8 @@ impl BackupReader {
         let number = |at: usize| {
             numbers.get(at..at + 4).and_then(|it| it.try_into().ok()).map_or(0, u32::from_le_bytes)
         };
-        let (format, length) = (number(0), number(4));
+        let format = number(0);
+        let length = number(4);
         if format != FORMAT {
             return Err(self.flawed(&Flaw::Format(format)));
         }
@@ -324,10 +325,12 @@ impl BackupReader {
 
     fn content(&mut self) -> Result<(State, u64), ControllerError> {
         let mut builder = StateBuilder::new();
-        let (mut running, mut frames) = (0, 0u64);
+        let mut running = 0;
+        let mut frames = 0u64;
         loop {
             let place = self.at;
-            let (length, crc) = (self.u32()?, self.u32()?);
+            let length = self.u32()?;
+            let crc = self.u32()?;
             if length == 0 {
                 self.end(crc, running, frames, place)?;
                 let state = builder.finish();
@@ -460,7 +463,8 @@ impl Backups {
         let (sender, pieces) = mpsc::channel(AHEAD);
         let walk = move || {
             for chunk in state.chunks() {
-                let (table, bytes) = (u32::from(chunk.table), Blob(chunk.bytes));
+                let table = u32::from(chunk.table);
+                let bytes = Blob(chunk.bytes);
                 let frame = Frame { table, records: chunk.records, bytes };
                 // Nobody reads on.
                 if sender.blocking_send(Some(frame.encode())).is_err() {

@@ -133,10 +133,12 @@ mod tests {
 
     #[test]
     fn an_agent_is_reached_as_long_as_one_of_its_connections_is_up() {
-        let (agents, node) = (ConnectionRegister::default(), "b1".parse::<NodeId>().unwrap());
+        let agents = ConnectionRegister::default();
+        let node = "b1".parse::<NodeId>().unwrap();
         let found = |agents: &ConnectionRegister<NodeId, Fake>| agents.get(&node).map(|it| it.0);
         assert_eq!(found(&agents), None);
-        let (one, two) = (fake(1), fake(2));
+        let one = fake(1);
+        let two = fake(2);
         // The later one may be announced first.
         agents.add(&node, &two);
         agents.add(&node, &one);

@@ -62,7 +62,8 @@ impl Findings {
     }
 
     fn push(&mut self, level: Level, check: &'static str, detail: String, advice: &str) {
-        let (place, advice) = (self.place.clone(), advice.to_owned());
+        let place = self.place.clone();
+        let advice = advice.to_owned();
         self.found.push(Finding { level, check, place, detail, advice });
     }
 
@@ -114,7 +115,8 @@ pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
 
 /// How long a certificate is still good.
 pub fn certificate(to: &mut Findings, until: Timestamp, now: Timestamp) {
-    let (name, left) = ("certificate", Millis(until.minus(now).0));
+    let name = "certificate";
+    let left = Millis(until.minus(now).0);
     let days = left.0 / (24 * 3_600_000);
     if left == Millis::ZERO {
         let advice =
@@ -230,7 +232,8 @@ fn log(to: &mut Findings, look: &Look) {
         to.bad("log", format!("it makes no sense: {why}"), REPLACE);
         return;
     }
-    let (segments, mib) = (report.segments.len(), report.used_bytes() >> 20);
+    let segments = report.segments.len();
+    let mib = report.used_bytes() >> 20;
     let entries = look.entries.map_or_else(
         || "no entries".to_owned(),
         |(first, last)| format!("entries {first} to {last}"),
@@ -262,7 +265,8 @@ fn file_system(to: &mut Findings, env: &Env, dir: &Path) {
     let advice = "use a faster disk, and share it with fewer";
     match disk::sync_times(env, dir, SYNCS) {
         Ok(times) => {
-            let (middle, longest) = (times.middle, times.longest);
+            let middle = times.middle;
+            let longest = times.longest;
             let detail = format!("{middle} ms, at most {longest} ms, of {SYNCS}");
             if longest >= SYNC_BAD || middle > SYNC_GOOD {
                 to.warn("sync latency", detail, advice);

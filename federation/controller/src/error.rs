@@ -32,7 +32,8 @@ impl ControllerError {
 
     /// The attempted action, and all that stood in its way.
     pub(crate) fn because(what: &str, error: &(dyn Error + 'static)) -> Self {
-        let (mut text, mut code) = (what.to_owned(), FaultCode::Internal);
+        let mut text = what.to_owned();
+        let mut code = FaultCode::Internal;
         let mut cause = Some(error);
         while let Some(error) = cause {
             text = format!("{text}: {error}");

@@ -43,7 +43,8 @@ const REACH_SPAN: Millis = Millis(3_000);
 pub(crate) async fn answer_reach(shared: &Shared) -> Result<Bytes, Fault> {
     let fellows = fellows(shared);
     let look = |(id, address): &(ControllerId, String)| {
-        let (id, address) = (*id, address.clone());
+        let id = *id;
+        let address = address.clone();
         async move {
             let expect = Expect::Member { site: shared.site.clone(), id };
             let dialed = shared.pool.get(&address, &expect, class_of(Method::Reach));
@@ -142,7 +143,8 @@ pub(crate) async fn answer(shared: &Shared, body: &[u8], span: Millis) -> Result
     let invalid = |why: String| Fault::new(FaultCode::InvalidArgument, why);
     let it = PassOn::decode(body)
         .map_err(|error| invalid(format!("the request cannot be read: {error}")))?;
-    let (method, plane) = (it.method, it.method.plane());
+    let method = it.method;
+    let plane = it.method.plane();
     if let Some(node) = it.node.filter(|_| plane == Plane::Node) {
         let called = call_connected(shared, &node, method, it.body.0.into(), span).await;
         return called.map_err(CallError::into_fault);

@@ -237,7 +237,8 @@ async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool
         recovery::announce(shared, &state, peer).await?;
         return Ok(false);
     };
-    let (method, report) = (Method::PeerReport, report.encode());
+    let method = Method::PeerReport;
+    let report = report.encode();
     let answer = call_peer(shared, peer, method, report, Millis::ZERO);
     let orders = answer.await.and_then(|answer| {
         PeerOrders::decode(&answer).map_err(|error| {
@@ -245,7 +246,8 @@ async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool
             Fault::new(specs::fault::FaultCode::InvalidArgument, message)
         })
     });
-    let (now, home) = (shared.env.clock.now(), Counterpart::Home(peer.clone()));
+    let now = shared.env.clock.now();
+    let home = Counterpart::Home(peer.clone());
     match &orders {
         Ok(_) => shared.troubles.end(&home),
         Err(fault) if lasts(fault) => {
@@ -258,7 +260,8 @@ async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool
     if orders.home != *peer || !in_reign(shared) {
         return Err(shared.not_leader());
     }
-    let (state, at) = (shared.group.state(), shared.env.clock.wall());
+    let state = shared.group.state();
+    let at = shared.env.clock.wall();
     let commands =
         shared.with_leader(|leader, now| leader.handle_peer_orders(now, at, &state, &orders))?;
     // Proofs that the home asked to be shown are shown at once.
@@ -316,7 +319,8 @@ pub(crate) async fn effects(shared: Arc<Shared>, mut applied: mpsc::UnboundedRec
                 Effect::SyncNode(node) if leads => {
                     let task = shared.clone();
                     shared.env.spawn(async move {
-                        let (method, body) = (Method::NodeNudge, Wakeup {}.encode());
+                        let method = Method::NodeNudge;
+                        let body = Wakeup {}.encode();
                         let _ = call_agent(&task, &node, method, body, NUDGE_SPAN).await;
                     });
                 }

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn the_last_fault_is_kept_after_it_is_over() {
-        let (faults, peer) = (LinkFaults::default(), "giga".parse().unwrap());
+        let faults = LinkFaults::default();
+        let peer = "giga".parse().unwrap();
         let at = |n| (Instant(n), Timestamp(n));
         let told = || faults.view(ControllerId(1)).map(|it| (it.why, it.at.0, it.is_over));
         assert_eq!(told(), None);

@@ -39,7 +39,8 @@ fn read(shared: &Shared) -> Places {
 
 /// Writes down from where agents came. Agents that are away are kept as long as they are nodes.
 pub(crate) fn keep(shared: &Shared) {
-    let (before, state) = (read(shared), shared.group.state());
+    let before = read(shared);
+    let state = shared.group.state();
     let mut places = before.clone();
     for (node, connection) in shared.connected.agents.all() {
         places.insert(node, connection.remote_address());
@@ -92,7 +93,8 @@ async fn look_for(shared: Arc<Shared>, was: String) {
         }
         let dial = |(node, at): (&NodeId, &SocketAddr)| {
             let expect = Expect::Agent { site: shared.site.clone(), node: node.clone() };
-            let (shared, address) = (&shared, place_now(*at, was, listen).to_string());
+            let shared = &shared;
+            let address = place_now(*at, was, listen).to_string();
             async move {
                 if let Ok(connection) = shared.pool.endpoint().reach(&address, &expect, PROBE).await
                 {

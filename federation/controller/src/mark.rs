@@ -49,7 +49,8 @@ impl DirOwner {
         id: ControllerId,
     ) -> Result<Self, ControllerError> {
         let wal = dir.join("wal");
-        let (inner, outer) = (read(&wal.join(INNER))?, read(&dir.join(OUTER))?);
+        let inner = read(&wal.join(INNER))?;
+        let outer = read(&dir.join(OUTER))?;
         let is_own = |it: &DirOwnerRecord| it.site == site.as_str() && it.id == id.to_string();
         if let Some(other) = inner.iter().chain(&outer).find(|it| !is_own(it)) {
             let what = format!(
@@ -71,7 +72,8 @@ impl DirOwner {
             }
             (None, None) => {
                 let log = format!("{:032x}", env.random_u128());
-                let (site, id) = (site.to_string(), id.to_string());
+                let site = site.to_string();
+                let id = id.to_string();
                 let owner = DirOwnerRecord { site, id, log, used: false };
                 fs::create_dir_all(&wal)
                     .map_err(|error| ControllerError::file("make", &wal, error))?;
@@ -105,7 +107,8 @@ impl DirOwner {
 
 /// The owner of the log in a directory, for one who only looks: an error as at a start.
 pub(crate) fn look(dir: &Path) -> Result<Option<String>, ControllerError> {
-    let (inner, outer) = (read(&dir.join("wal").join(INNER))?, read(&dir.join(OUTER))?);
+    let inner = read(&dir.join("wal").join(INNER))?;
+    let outer = read(&dir.join(OUTER))?;
     let id = |it: &DirOwnerRecord| it.id.parse().unwrap_or_default();
     match (inner, outer) {
         (None, Some(outer)) => Err(gone(&dir.join("wal"), id(&outer), "is gone")),

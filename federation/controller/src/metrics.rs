@@ -137,7 +137,8 @@ fn raft(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
     gauges.one("spillway_archive_missing_jobs", help, archive.missing)?;
     let help = "Of them, those that it dropped to keep within `archive_max_mib`.";
     gauges.one("spillway_archive_dropped_jobs", help, archive.dropped)?;
-    let (backup, now) = (shared.backups.last().at, shared.env.clock.wall());
+    let backup = shared.backups.last().at;
+    let now = shared.env.clock.wall();
     if backup > Timestamp::ZERO {
         let help = "Since a whole backup was last read from this controller.";
         gauges.one("spillway_backup_age_seconds", help, now.minus(backup).0 / 1_000)?;
@@ -209,7 +210,8 @@ fn reserved(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Resu
     }
     let mut by_state: BTreeMap<&str, u64> = BTreeMap::new();
     for view in federation_core::reservation_views(state, shared.env.clock.wall()) {
-        let (gpus, used) = (u64::from(view.gpus.0), u64::from(view.used.0));
+        let gpus = u64::from(view.gpus.0);
+        let used = u64::from(view.used.0);
         if view.is_on {
             *by_state.entry("used").or_default() += used;
             *by_state.entry("idle").or_default() += gpus.saturating_sub(used);

@@ -98,7 +98,8 @@ impl KeptOutputs {
             // The node has lost some of it since, as by a loss of power.
             return Ok(());
         }
-        let (draft, bytes) = (self.draft(), tail.encode());
+        let draft = self.draft();
+        let bytes = tail.encode();
         fs::write(&draft, &bytes)?;
         fs::rename(draft, path)?;
         let written = FILE_BYTES + u64::try_from(bytes.len()).unwrap_or(0);
@@ -140,10 +141,12 @@ impl KeptOutputs {
             files.push(KeptFile { path: entry.path(), written_at, bytes });
         }
         files.sort_by_key(|it| it.written_at);
-        let (mut bytes, mut count) = (files.iter().map(|it| it.bytes).sum::<u64>(), files.len());
+        let mut bytes = files.iter().map(|it| it.bytes).sum::<u64>();
+        let mut count = files.len();
         // With some room to spare, or the next file would need another sweep.
         let is_full = bytes > bytes_max || count > files_max;
-        let (bytes_max, files_max) = (bytes_max / 10 * 9, files_max / 10 * 9);
+        let bytes_max = bytes_max / 10 * 9;
+        let files_max = files_max / 10 * 9;
         for file in files {
             // A clock that was set back makes nothing old.
             let age = file.written_at.elapsed().unwrap_or_default();
@@ -214,7 +217,8 @@ mod tests {
     fn tail(job: u128, text: &str) -> OutputTail {
         let data = Blob(text.into());
         let piece = OutputPiece { task: 0, stream: LogStream::Stdout, offset: 100, data };
-        let (epoch, node) = (Epoch(1), "n1".parse().unwrap());
+        let epoch = Epoch(1);
+        let node = "n1".parse().unwrap();
         OutputTail { job: JobId(job), epoch, node, pieces: vec![piece] }
     }
 

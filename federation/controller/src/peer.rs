@@ -166,7 +166,8 @@ pub(crate) fn keep_linked(shared: &Arc<Shared>, peer: &SiteId) {
     for class in [CONTROL, WAITS] {
         let has_one = held.iter().any(|it| PeerWay::of(it, class).is_fit);
         if !has_one && lock(&line.memory).is_dial_due(shared.env.clock.now(), class) {
-            let (task, peer) = (shared.clone(), peer.clone());
+            let task = shared.clone();
+            let peer = peer.clone();
             shared.env.spawn(async move {
                 let _ = connect(&task, &peer, class, &[]).await;
             });
@@ -255,7 +256,8 @@ impl<'a> Call<'a> {
         if !shared.group.state().peers.contains(peer) {
             return Err(Fault::new(FaultCode::NotFound, format!("site {peer} is not joined")));
         }
-        let (line, held) = (shared.peer_line(peer), shared.connected.peers.list(peer));
+        let line = shared.peer_line(peer);
+        let held = shared.connected.peers.list(peer);
         Ok(Self { shared, peer, line, method, body, wait, held })
     }
 
@@ -328,7 +330,8 @@ impl<'a> Call<'a> {
                 }
             }
             Route::Through(id) => {
-                let (method, peer) = (self.method, Some(self.peer.clone()));
+                let method = self.method;
+                let peer = Some(self.peer.clone());
                 let message = PassOn { method, body: Blob(self.body.to_vec()), node: None, peer };
                 let address = fellows.iter().find(|it| it.0 == id).map_or("", |it| &it.1);
                 (None, pass_on(self.shared, (id, address), &message, self.span()).await)
@@ -401,7 +404,8 @@ mod tests {
 
     #[test]
     fn a_connection_beside_the_calls_is_tried_for_now_and_then() {
-        let (mut memory, now) = (PeerMemory::default(), Instant(50_000));
+        let mut memory = PeerMemory::default();
+        let now = Instant(50_000);
         assert!(memory.is_dial_due(now, CONTROL) && memory.is_dial_due(now, WAITS));
         assert!(!memory.is_dial_due(now.after(Millis(9_999)), CONTROL));
         assert!(memory.is_dial_due(now.after(DIAL_GAP), CONTROL));

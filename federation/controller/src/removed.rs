@@ -40,7 +40,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 
 /// True if a fellow controller that has applied at least as much knows this one no more.
 async fn is_removed(shared: &Shared) -> bool {
-    let (method, own) = (Method::ControllerStatus, shared.group.state().revision);
+    let method = Method::ControllerStatus;
+    let own = shared.group.state().revision;
     for (id, address) in fellows(shared) {
         let call = (method, Empty {}.encode());
         let answer = call_fellow(shared, (id, &address), method, call, ASK_SPAN).await;

@@ -128,7 +128,8 @@ impl PendingRestore {
     }
 
     fn write_into(&self, env: &Env, dir: &Path) -> Result<RestoredSite, ControllerError> {
-        let (site, address) = (self.backup.meta.site.clone(), self.address.clone());
+        let site = self.backup.meta.site.clone();
+        let address = self.address.clone();
         let request = request_id(&format!("restore-{:032x}", env.random_u128()))?;
         let plan = RestorePlan { at: env.clock.wall(), address: address.clone(), request };
         let (state, done) = restore(&self.backup.state, &plan);

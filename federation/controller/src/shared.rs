@@ -185,7 +185,8 @@ impl Shared {
     /// Waits until this controller, if it was just elected, has taken office: until then it would refuse
     /// requests although no other controller can answer them. Returns at once if it does not lead.
     pub(crate) async fn in_office(&self) {
-        let (mut leadership, mut office) = (self.group.leadership(), self.office.subscribe());
+        let mut leadership = self.group.leadership();
+        let mut office = self.office.subscribe();
         let taken = async {
             loop {
                 let now = leadership.borrow_and_update().clone();

@@ -103,7 +103,9 @@ fn resolve(last: Option<&OwnAddresses>, config: &Config) -> OwnAddresses {
 /// process for this controller, which runs from a copy of the directory. Both would vote as one member, and two
 /// leaders could be elected at once; so the one that the leader does not reach stands aside.
 pub(crate) async fn tell(shared: Arc<Shared>) {
-    let (mut is_settled, mut said_at, mut refused_at) = (false, None, None);
+    let mut is_settled = false;
+    let mut said_at = None;
+    let mut refused_at = None;
     loop {
         let state = shared.group.state();
         let known = state.controllers.get(&shared.id).map(|it| it.address.clone());
@@ -153,8 +155,8 @@ fn say_displaced(shared: &Shared, fault: &Fault) {
 
 async fn tell_once(shared: &Arc<Shared>) -> Result<(), Fault> {
     let address = shared.about.address.clone();
-    let (method, body) =
-        (Method::ControllerMove, ControllerMove { id: shared.id, address }.encode());
+    let method = Method::ControllerMove;
+    let body = ControllerMove { id: shared.id, address }.encode();
     let asked = ClientRequest {
         caller: Identity::Controller { site: shared.site.clone(), id: shared.id },
         method,

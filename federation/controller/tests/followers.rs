@@ -68,8 +68,11 @@ fn serve(env: &Env, dir: PathBuf) {
 
 impl Site {
     async fn start() -> Self {
-        let (env, name) = (Env::system(), SiteId::new("berlin").unwrap());
-        let (root, leader, follower) = (TempDir::new().unwrap(), free_port(), free_port());
+        let env = Env::system();
+        let name = SiteId::new("berlin").unwrap();
+        let root = TempDir::new().unwrap();
+        let leader = free_port();
+        let follower = free_port();
         let options = InitOptions {
             site: name.clone(),
             listen: leader,
@@ -93,7 +96,9 @@ impl Site {
     }
 
     async fn add_follower(&self) {
-        let (env, dir, listen) = (&self.env, self.root.path().join("c2"), self.follower);
+        let env = &self.env;
+        let dir = self.root.path().join("c2");
+        let listen = self.follower;
         let joining = federation_controller::prepare_member(env, &dir, listen, None);
         let Joining { key, request } = joining.unwrap();
         let question = ControllerAdd {
@@ -133,7 +138,8 @@ impl Site {
         let endpoint = bind(&self.env, None, &Arc::default(), Arc::new(NoService));
         let connection = endpoint.connect(self.leader, Expect::Pin(token.pin)).await.unwrap();
         let key = KeyRequest::create(&self.env).unwrap();
-        let (crypto, exporter) = (&self.env.crypto, connection.exporter());
+        let crypto = &self.env.crypto;
+        let exporter = connection.exporter();
         let request = redeem::enrol_request(crypto, &token, &exporter, node, key.csr());
         connection.call(Method::EnrolRedeem, request.encode(), None).await.unwrap();
     }
@@ -205,7 +211,8 @@ async fn however_many_wait_through_a_follower_a_listing_answers_at_once() {
     for _ in 0..4 {
         let connection = site.connect(site.follower).await;
         for _ in 0..40 {
-            let (connection, wait) = (connection.clone(), wait.clone());
+            let connection = connection.clone();
+            let wait = wait.clone();
             waiters.push(tokio::spawn(async move {
                 connection.call(Method::JobWait, wait, None).await.unwrap();
             }));
@@ -308,7 +315,8 @@ async fn relay(
     unreached: &[SocketAddr],
 ) -> Result<NodeOrders, Fault> {
     let silent = |it: &SocketAddr| {
-        let (address, controller) = (it.to_string(), None);
+        let address = it.to_string();
+        let controller = None;
         UnreachedController { address, silence: Millis(60_000), controller }
     };
     let unreached = unreached.iter().map(silent).collect();

@@ -41,7 +41,8 @@ struct Site {
 
 /// A site with one controller, founded and led.
 async fn site() -> Site {
-    let (env, site) = (Env::system(), SiteId::new("berlin").unwrap());
+    let env = Env::system();
+    let site = SiteId::new("berlin").unwrap();
     let root = TempDir::new().unwrap();
     let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let listen = free.local_addr().unwrap();
@@ -59,7 +60,8 @@ async fn site() -> Site {
     };
     let founded = federation_controller::init(&env, &options).unwrap();
     let credentials = Credentials::load(&env, &founded.admin, ADMIN).unwrap();
-    let (serving, dir) = (env.clone(), options.dir.clone());
+    let serving = env.clone();
+    let dir = options.dir.clone();
     tokio::spawn(async move {
         let never = std::future::pending();
         Box::pin(federation_controller::serve(serving, &dir, CutLog::default(), |_| (), never))
@@ -108,13 +110,15 @@ impl Site {
             tokio::time::sleep(Duration::from_millis(20)).await;
         };
         let token = Token::parse_as(TokenKind::Enrol, &issued.token).unwrap();
-        let (listen, trust) = ((Ipv4Addr::LOCALHOST, 0).into(), Arc::new(TrustStore::new()));
+        let listen = (Ipv4Addr::LOCALHOST, 0).into();
+        let trust = Arc::new(TrustStore::new());
         let config = EndpointConfig { listen, credentials: None, trust };
         let endpoint = Endpoint::bind(&self.env, config, Arc::new(NoService)).unwrap();
         let address = self.connection.remote_address();
         let connection = endpoint.connect(address, Expect::Pin(token.pin)).await.unwrap();
         let key = KeyRequest::create(&self.env).unwrap();
-        let (crypto, exporter) = (&self.env.crypto, connection.exporter());
+        let crypto = &self.env.crypto;
+        let exporter = connection.exporter();
         let request = redeem::enrol_request(crypto, &token, &exporter, &node, key.csr());
         connection.call(Method::EnrolRedeem, request.encode(), None).await.unwrap();
     }
@@ -139,7 +143,8 @@ async fn each_submission_of_a_lane_gets_its_own_answer() {
         assert_eq!((&again.jobs, again.repeated), (&first.jobs, true));
     }
 
-    let (mut invalid, mut other) = (job(), job());
+    let mut invalid = job();
+    let mut other = job();
     invalid.nodes = 0;
     (other.priority, other.is_priority_default) = (other.priority + 1, false);
     let mixed = [submit("invalid", invalid), submit("request-7", other), submit("good", job())];

@@ -134,14 +134,19 @@ impl Site {
         let found = FoundSite { spec: Arc::new(spec), address: "giga:1".into() };
         site.apply(Command::FoundSite(found));
         for n in 0..NODES {
-            let (token, node) = (TokenId(n.into()), node_id(n));
-            let (bound, digest) = (String::new(), Blob(vec![7; 32]));
-            let (kind, key, expires_at) = (TokenKind::Enrol, digest.clone(), AT);
+            let token = TokenId(n.into());
+            let node = node_id(n);
+            let bound = String::new();
+            let digest = Blob(vec![7; 32]);
+            let kind = TokenKind::Enrol;
+            let key = digest.clone();
+            let expires_at = AT;
             site.apply(Command::IssueToken(IssueToken { token, kind, key, bound, expires_at }));
             let accept =
                 AcceptNode { token, node: node.clone(), digest, at: AT, before: Incarnation(0) };
             site.apply(Command::AcceptNode(accept));
-            let (boot, inventory) = (Incarnation(1), inventory());
+            let boot = Incarnation(1);
+            let inventory = inventory();
             let register = RegisterNode { node, boot, inventory, at: AT };
             site.apply(Command::RegisterNode(register));
         }
@@ -178,7 +183,9 @@ fn main() {
         told += site.tell(&report);
     }
     println!("all tell: {:?} for each node's report", told / u32::try_from(NODES).unwrap());
-    let (mut looks, mut spent, mut most) = (0_u32, time::Duration::ZERO, time::Duration::ZERO);
+    let mut looks = 0_u32;
+    let mut spent = time::Duration::ZERO;
+    let mut most = time::Duration::ZERO;
     while site.leader.compared().all < usize::try_from(NODES * u64::from(GPUS)).unwrap() {
         let look = site.look();
         (looks, spent, most) = (looks + 1, spent + look, most.max(look));

@@ -79,8 +79,10 @@ impl Site {
         let mut site = Self { state: State::default(), leader, now: Instant(0), jobs: 0 };
         let found = FoundSite { spec: Arc::new(spec), address: "giga:1".into() };
         site.apply(&Command::FoundSite(found));
-        let (peer, country) = ("berlin".parse().unwrap(), "DE".parse().unwrap());
-        let (ca, addresses) = (Blob(vec![1]), vec!["berlin:1".into()]);
+        let peer = "berlin".parse().unwrap();
+        let country = "DE".parse().unwrap();
+        let ca = Blob(vec![1]);
+        let addresses = vec!["berlin:1".into()];
         let peer = PeerRecord { site: peer, country, ca, addresses };
         site.apply(&Command::AddPeer(AddPeer { peer }));
         (0..nodes).for_each(|n| site.enrol(n));
@@ -100,7 +102,8 @@ impl Site {
     }
 
     fn enrol(&mut self, n: u64) {
-        let (token, node) = (TokenId(n.into()), node_id(n));
+        let token = TokenId(n.into());
+        let node = node_id(n);
         let info = |index| GpuInfo {
             index: GpuIndex(index),
             class: "b200".parse().unwrap(),
@@ -115,7 +118,8 @@ impl Site {
             facts: OrDefault::default(),
         };
         let kind = TokenKind::Enrol;
-        let (bound, digest) = (String::new(), Blob(vec![7; 32]));
+        let bound = String::new();
+        let digest = Blob(vec![7; 32]);
         let open = IssueToken { token, kind, key: digest.clone(), bound, expires_at: AT };
         self.apply(&Command::IssueToken(open));
         let accept =
@@ -152,7 +156,8 @@ impl Site {
                 started_at: AT,
                 ended_at: AT,
             };
-            let (node, attempts) = (part.node, vec![report]);
+            let node = part.node;
+            let attempts = vec![report];
             self.apply(&Command::RecordParts(RecordParts {
                 node,
                 boot: Incarnation(1),

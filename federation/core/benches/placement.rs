@@ -119,7 +119,8 @@ struct Site {
 impl Site {
     fn loaded(gpus: u32) -> Self {
         let mut fleet = CapacityIndex::new();
-        let (eights, fours) = (gpus / 10, gpus / 20);
+        let eights = gpus / 10;
+        let fours = gpus / 20;
         for at in 0..eights {
             fleet.add(&node(EIGHTS, at, 8));
         }
@@ -173,7 +174,8 @@ impl Site {
             let milli = [100, 250, 500, 500][self.rng.between(0, 3) as usize];
             (Ask { cpu_milli: 1_000, memory_mib: 16_000, ..Ask::share(milli) }, milli.into())
         } else {
-            let (nodes, each) = (gpus.div_ceil(of_node), gpus.min(of_node));
+            let nodes = gpus.div_ceil(of_node);
+            let each = gpus.min(of_node);
             let ask = Ask {
                 cpu_milli: cpu_milli * each,
                 memory_mib: 200_000 * each,
@@ -242,7 +244,8 @@ impl Site {
     fn steps(&mut self, steps: u32, times: &mut Vec<Duration>) -> (u32, Duration) {
         let asks: Vec<(Ask, u32)> = (0..steps).map(|_| self.ask()).collect();
         self.draw_leaving(steps * 2);
-        let (mut refused, elsewhere) = (0, waited());
+        let mut refused = 0;
+        let elsewhere = waited();
         let start = Instant::now();
         for (ask, milli) in &asks {
             let (placed, time) = self.step(ask, *milli);
@@ -268,7 +271,8 @@ fn large(site: &mut Site, together: Option<Together>) -> (f64, u32) {
         together,
         ..Ask::whole(128, 8)
     };
-    let (mut times, mut placed) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut placed = 0;
     for _ in 0..LARGE {
         for _ in 0..BETWEEN {
             site.next_step();
@@ -295,7 +299,9 @@ struct Round {
 
 fn round(site: &mut Site) -> Round {
     let mut times = Vec::with_capacity(DECISIONS as usize);
-    let (mut refused, mut spent, taken) = (0, Duration::ZERO, site.taken);
+    let mut refused = 0;
+    let mut spent = Duration::ZERO;
+    let taken = site.taken;
     for _ in 0..DECISIONS / DRAWN {
         let (no, took) = site.steps(DRAWN, &mut times);
         refused += no;

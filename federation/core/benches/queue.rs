@@ -52,9 +52,11 @@ fn done(state: &mut State, command: Command) {
 }
 
 fn add_node(state: &mut State, n: u32) {
-    let (token, node) = (TokenId(n.into()), format!("dgx-{n:05}").parse().unwrap());
+    let token = TokenId(n.into());
+    let node = format!("dgx-{n:05}").parse().unwrap();
     let key = Blob(vec![7; 32]);
-    let (kind, bound) = (TokenKind::Enrol, String::new());
+    let kind = TokenKind::Enrol;
+    let bound = String::new();
     done(state, Command::IssueToken(IssueToken { token, kind, key, bound, expires_at: AT }));
     let digest = Blob(vec![7; 32]);
     let accept = AcceptNode { token, node, digest, at: AT, before: Incarnation(0) };
@@ -81,7 +83,8 @@ fn add_node(state: &mut State, n: u32) {
 
 fn site(nodes: u32, jobs: u32, accounts: u32, quotas: bool, gpus: u32) -> State {
     let mut state = State::default();
-    let (site, country) = ("berlin".parse().unwrap(), "DE".parse().unwrap());
+    let site = "berlin".parse().unwrap();
+    let country = "DE".parse().unwrap();
     let spec_of = SiteSpec { site, country, terms: Terms::default(), lend: vec![], trust: None };
     let found = FoundSite { spec: Arc::new(spec_of), address: "berlin:1".into() };
     done(&mut state, Command::FoundSite(found));
@@ -121,7 +124,8 @@ fn plans(state: &State, standby: &Standby) -> (usize, Duration, Duration) {
     let mut best = (Duration::MAX, Duration::MAX);
     for _ in 0..PLANS {
         let mut leader = Leader::new(Instant(1_000), 1).prepared(standby.clone());
-        let (mut sum, mut longest) = (Duration::ZERO, Duration::ZERO);
+        let mut sum = Duration::ZERO;
+        let mut longest = Duration::ZERO;
         let commands = loop {
             let start = std::time::Instant::now();
             let commands = black_box(leader.poll_commands(Instant(1_001), AT, state)).0;
@@ -152,7 +156,8 @@ fn main() {
                 (0..jobs / 8_192 + 1).for_each(|_| standby.follow(&state));
                 let (placed, best, _) = plans(&state, &standby);
                 assert_eq!(placed > 0, what == "room", "{what}: {placed} jobs are placed");
-                let (micros, longest) = (best.as_micros(), longest.as_micros());
+                let micros = best.as_micros();
+                let longest = longest.as_micros();
                 let unprepared = unprepared.as_micros();
                 println!(
                     "site={what} queued={jobs} accounts={accounts} quotas={quotas} \

@@ -81,7 +81,8 @@ fn spec(n: u64) -> JobSpec {
 }
 
 fn admit(n: u64) -> Command {
-    let (a, b) = (scatter(n), scatter(n ^ 0x5555));
+    let a = scatter(n);
+    let b = scatter(n ^ 0x5555);
     let request = format!("{:08x}-{:04x}-7{:03x}-{b:016x}", a >> 32, a >> 16 & 0xffff, a & 0xfff);
     let it = Command::AdmitJobs(AdmitJobs {
         request: request.parse().unwrap(),
@@ -99,7 +100,8 @@ fn node_id(n: u64) -> NodeId {
 }
 
 fn enrol(n: u64) -> [Command; 3] {
-    let (token, node) = (TokenId(n.into()), node_id(n));
+    let token = TokenId(n.into());
+    let node = node_id(n);
     let info = |index| GpuInfo {
         index: GpuIndex(index),
         class: "b200".parse().unwrap(),
@@ -152,7 +154,9 @@ fn report(n: u64, nodes: u64, phase: AttemptPhase) -> Command {
         started_at: AT,
         ended_at: if ended { AT } else { Timestamp(0) },
     };
-    let (node, boot, attempts) = (node_id(n % nodes), Incarnation(1), vec![report]);
+    let node = node_id(n % nodes);
+    let boot = Incarnation(1);
+    let attempts = vec![report];
     Command::RecordParts(RecordParts { node, boot, attempts, at: AT })
 }
 
@@ -275,7 +279,8 @@ fn print_calls(what: &str, [p50, p99, p999, max]: [f64; 4]) {
 fn stalls(state: &mut State, jobs: u64) {
     let alone = calls(state, jobs);
     let stop = Arc::new(AtomicBool::new(false));
-    let (clone, told) = (state.clone(), stop.clone());
+    let clone = state.clone();
+    let told = stop.clone();
     let walker = thread::spawn(move || {
         let mut walks = 0;
         while !told.load(Ordering::Relaxed) {

@@ -201,7 +201,8 @@ fn main() {
     let entries = args.first().map_or(1_000_000, |text| text.parse().unwrap());
     let keys = stamped(entries);
     let mut ours: [Vec<f64>; 7] = Default::default();
-    let (mut rpds, mut btree) = (ours.clone(), ours.clone());
+    let mut rpds = ours.clone();
+    let mut btree = ours.clone();
     for _ in 0..ROUNDS {
         let round = [
             (&mut ours, measure::<Table<Key, Record>>(&keys)),

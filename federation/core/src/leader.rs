@@ -481,7 +481,8 @@ impl Leader {
         state: &State,
     ) -> (Vec<Command>, Vec<Alarm>) {
         self.at = at;
-        let (mut commands, mut alarms) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut alarms = Vec::new();
         let looks = self.looked_at.is_none_or(|last| now.since(last) >= LOOK_EVERY);
         if looks {
             self.poll_nodes(now, at, state, &mut commands, &mut alarms);
@@ -547,7 +548,8 @@ impl Leader {
         for node in self.liveness.follow(&state.nodes, self.since) {
             self.forget_node(&node);
         }
-        let (reign, memory) = (self.since, &self.nodes);
+        let reign = self.since;
+        let memory = &self.nodes;
         let until = now.0.checked_sub(terms.suspect_node_after.0).map(Instant);
         let silent = until.map_or_else(Vec::new, |until| {
             self.liveness.silent(until, |node| silent_since(memory, node, reign))
@@ -777,7 +779,8 @@ impl Leader {
     /// Entries of this leader's indexes that do not follow from the state. Linear in the nodes and
     /// the leases: for tests and for simulation.
     pub fn check_capacity(&mut self, state: &State) -> Vec<Violation> {
-        let (reign, memory) = (self.since, &self.nodes);
+        let reign = self.since;
+        let memory = &self.nodes;
         let since = |node: &NodeId| silent_since(memory, node, reign);
         let found = [
             ("capacity follows from the state", self.capacity.violations(state)),
@@ -867,7 +870,8 @@ impl Leader {
             let is_due = recalled || now.since(since) >= terms.grant_idle;
             // Loans on other grants may use the CPU and memory that it carries.
             if is_due && !resources::is_drawn(state, &key) {
-                let (peer, grant) = (key.host, key.grant);
+                let peer = key.host;
+                let grant = key.grant;
                 commands.push(Command::ReturnGrant(ReturnGrant { peer, grant }));
             }
         }

@@ -632,12 +632,14 @@ impl Default for State {
 impl State {
     /// Derives the indexes.
     pub(crate) fn index(agreed: AgreedState) -> Self {
-        let (mut queue, mut ended) = (Vec::new(), Vec::new());
+        let mut queue = Vec::new();
+        let mut ended = Vec::new();
         let mut peer_loans = Index::default();
         let mut drawn: Index<DrawKey, GpuCount> = Index::default();
         let mut named = Index::default();
         let mut beside = Index::default();
-        let (mut used, mut running) = (Index::default(), Index::default());
+        let mut used = Index::default();
+        let mut running = Index::default();
         for job in agreed.jobs.values() {
             if let Some(charge) = charge::charge_of(job) {
                 charge::add(&mut used, &mut running, &charge);
@@ -680,7 +682,8 @@ impl State {
         let reserved = index::index_reserved(&agreed);
         let dependents = dependencies::index_dependents(&agreed);
         let gpus = agreed.nodes.values().map(index::count_gpus).sum();
-        let (queue, ended) = (queue.into_iter().collect(), ended.into_iter().collect());
+        let queue = queue.into_iter().collect();
+        let ended = ended.into_iter().collect();
         Self {
             agreed,
             queue,

@@ -82,7 +82,8 @@ fn submit(id: u64, jobs: u8, workdir: u16, priority: u8) -> Command {
 }
 
 fn enrol(name: u8) -> Vec<Command> {
-    let (token, node) = (TokenId(name.into()), node_id(name));
+    let token = TokenId(name.into());
+    let node = node_id(name);
     let info = |index| GpuInfo {
         index: GpuIndex(index),
         class: "b200".parse().unwrap(),
@@ -143,7 +144,9 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
                 started_at: AT,
                 ended_at: AT,
             };
-            let (node, boot, attempts) = (node_id(node), Incarnation(1), vec![report]);
+            let node = node_id(node);
+            let boot = Incarnation(1);
+            let attempts = vec![report];
             vec![Command::RecordParts(RecordParts { node, boot, attempts, at: AT })]
         }
         Step::Cancel { job } => {
@@ -252,7 +255,8 @@ fn chunks_are_bounded_and_named_by_the_field_numbers_of_the_message() {
             continue;
         }
         while !bytes.is_empty() {
-            let (mut len, mut head) = (0usize, 0);
+            let mut len = 0usize;
+            let mut head = 0;
             loop {
                 len |= usize::from(bytes[head] & 0x7f) << (7 * head);
                 head += 1;
@@ -345,7 +349,8 @@ fn a_walk_of_a_clone_sees_the_moment_of_the_clone() {
 #[test]
 fn a_job_that_has_ended_says_as_before_what_it_asked_for() {
     let mut state = run(&[Step::Submit { id: 1, jobs: 2, workdir: 9, priority: 1 }]);
-    let (ended, open) = (JobId(10), JobId(11));
+    let ended = JobId(10);
+    let open = JobId(11);
     apply(&mut state, &Command::CancelJob(CancelJob { job: ended, at: AT }));
     let again = build(&state.chunks().collect::<Vec<_>>()).unwrap();
     for state in [&state, &again, &State::decode(&state.encode()).unwrap()] {

@@ -106,7 +106,8 @@ fn two_active_jobs_of_a_name_are_told_apart_by_their_ids_and_ages() {
     let fault = site.named("train").unwrap_err();
     assert_eq!(fault.code, FaultCode::Conflict);
     assert!(fault.message.contains("2 active jobs"), "{fault:?}");
-    let (one, all) = (JobId(1).to_string(), format!("{}[*]", JobId(16)));
+    let one = JobId(1).to_string();
+    let all = format!("{}[*]", JobId(16));
     for part in [format!("{one} (queued, 5 min old)"), format!("{all} (array of 3, queued, 60 s")] {
         assert!(fault.hint.contains(&part), "{part}: {fault:?}");
     }

@@ -121,7 +121,8 @@ impl Site {
             bound: name.into(),
             expires_at: AT,
         }));
-        let (node, digest) = (name.parse().unwrap(), Blob(name.into()));
+        let node = name.parse().unwrap();
+        let digest = Blob(name.into());
         let accept = AcceptNode { token, node, digest, at: AT, before: Incarnation(0) };
         assert_eq!(self.apply(Command::AcceptNode(accept)), Reply::Done);
         self.report(name, vec![]);

@@ -680,7 +680,8 @@ fn what_an_operator_holds_back_needs_a_new_proof_once_it_is_let_go() {
 
 #[test]
 fn a_granted_gpu_that_turns_bad_is_no_longer_part_of_what_is_granted() {
-    let (mut home, mut host) = (Site::found("berlin"), Site::asking_as("giga", Trust::Proven));
+    let mut home = Site::found("berlin");
+    let mut host = Site::asking_as("giga", Trust::Proven);
     home.join("giga");
     host.join("berlin");
     host.says(0, GpuState::Healthy);
@@ -861,7 +862,8 @@ fn a_cancelled_job_is_stopped_and_never_placed_again() {
 
 /// Berlin with one node, joined to a gigafactory with two; nothing is granted yet.
 fn two_sites() -> (Site, Site) {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     berlin.node("n1", 8);
     giga.node("g1", 8);
     giga.node("g22", 8);

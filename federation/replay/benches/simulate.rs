@@ -48,11 +48,14 @@ fn main() {
         prices: None,
         seed: 1,
     };
-    let (began, cpu) = (Instant::now(), cpu_seconds());
+    let began = Instant::now();
+    let cpu = cpu_seconds();
     let report = simulate(&scenario, &mut NoProgress).unwrap();
-    let (wall, cpu) = (began.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let wall = began.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu;
     let each = cpu * 1e6 / report.commands as f64;
-    let (jobs, commands) = (report.jobs, report.commands);
+    let jobs = report.jobs;
+    let commands = report.commands;
     println!(
         "{jobs} jobs, {commands} commands: {wall:.1} s, CPU {cpu:.1} s, {each:.1} µs a command"
     );

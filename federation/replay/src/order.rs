@@ -150,7 +150,8 @@ mod tests {
     #[test]
     fn a_starved_job_goes_first_evicts_and_keeps_its_turn() {
         let order = QueueOrder::default();
-        let (now, starved) = (order.starved_after, job(64, 1_000_000, 0));
+        let now = order.starved_after;
+        let starved = job(64, 1_000_000, 0);
         assert!(order.rank(&starved, now) < order.rank(&job(1, 0, now), now));
         assert!(order.may_evict(&starved, &job(1, 0, now), now));
         let running = QueueInputs { was_starved: true, since: now, ..starved };

@@ -105,7 +105,8 @@ impl Pool {
         if gpus <= self.per_node {
             return self.tightest(gpus).is_some();
         }
-        let (whole, rest) = (gpus / self.per_node, gpus % self.per_node);
+        let whole = gpus / self.per_node;
+        let rest = gpus % self.per_node;
         let free = self.by_free[self.per_node as usize].len();
         let partly = &self.by_free[rest as usize..self.per_node as usize];
         let has_rest = rest == 0 || partly.iter().any(|nodes| !nodes.is_empty());

@@ -178,7 +178,9 @@ impl<'a> Table<'a> {
         }
         for (nth, column) in self.headers.iter().enumerate() {
             if !column.is_empty() && self.headers[..nth].contains(column) {
-                let (path, line, column) = (self.path.clone(), self.line, column.clone());
+                let path = self.path.clone();
+                let line = self.line;
+                let column = column.clone();
                 return Err(ReadError::RepeatedColumn { path, line, column });
             }
         }
@@ -241,7 +243,8 @@ impl<'a> Table<'a> {
         if is_row && self.record.as_slice().contains('\n') {
             return Err(self.row_fault("a value has several lines; a quote is not closed"));
         }
-        let (len, columns) = (self.record.len(), self.headers.len());
+        let len = self.record.len();
+        let columns = self.headers.len();
         let has_more = self.record.iter().skip(columns).any(|value| !value.is_empty());
         if is_row && (len < columns || has_more) {
             let reason = format!("{len} values, but the header names {columns} columns");

@@ -92,7 +92,8 @@ impl JobColumns {
         let when = |needed: bool, name| {
             if needed { table.needed(name).map(Some) } else { Ok(table.column(name)) }
         };
-        let (shapes, times) = (needs == Needs::Shapes, needs == Needs::Times);
+        let shapes = needs == Needs::Shapes;
+        let times = needs == Needs::Times;
         Ok(Self {
             gpus: table.needed("gpus")?,
             submit: when(times, "submit_s")?,
@@ -182,8 +183,10 @@ pub fn read_nodes(path: &Path, progress: &mut dyn Progress) -> Result<Vec<NodeRo
     let mut table = Table::open(path, NODE_COLUMNS, progress)?;
     let gpus = table.needed("gpus")?;
     let cpu = table.needed("cpu_milli")?;
-    let (name, gpu_type) = (table.column("node"), table.column("gpu_type"));
-    let (mem, listed) = (table.column("mem_mib"), table.column("in_gpu_node_list"));
+    let name = table.column("node");
+    let gpu_type = table.column("gpu_type");
+    let mem = table.column("mem_mib");
+    let listed = table.column("in_gpu_node_list");
     let mut nodes = Vec::new();
     while table.advance()? {
         let is_listed = match table.text(listed) {

@@ -60,7 +60,8 @@ fn the_example_is_read_and_each_of_its_cases_runs() {
 fn a_file_without_cases_says_what_flags_say() {
     let simulation = read(WHOLE).unwrap();
     let report = simulate_checked(&simulation.cases[0].scenario).unwrap();
-    let (berlin, giga) = (&report.sites[0], &report.sites[1]);
+    let berlin = &report.sites[0];
+    let giga = &report.sites[1];
     assert_eq!((simulation.cases.len(), report.jobs), (1, 3));
     // The third job is the only one that finds no place at home.
     assert_eq!((berlin.spilled_jobs, berlin.lent_gpus_max, giga.lent_gpus_max), (1, 0, 16));

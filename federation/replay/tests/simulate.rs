@@ -65,7 +65,8 @@ fn a_second_job_waits_for_the_first_where_there_is_one_site() {
 fn a_second_job_leaves_at_once_for_a_site_that_lends() {
     let report =
         run(&["berlin=1x8", "giga=2x8"], vec![job(0, 8, 3_600), job(60, 8, 1_800), job(70, 1, 1)]);
-    let (berlin, giga) = (&report.sites[0], &report.sites[1]);
+    let berlin = &report.sites[0];
+    let giga = &report.sites[1];
     assert_eq!((berlin.mean_wait_s, berlin.max_wait_s), (Some(0.0), Some(0)));
     assert_eq!(berlin.spilled_jobs, 2);
     let out = 8.0 * 0.5 + 1.0 / 3_600.0;

@@ -37,7 +37,8 @@ fn main() {
 }
 
 fn open(path: &Path, mut visit: impl FnMut(&[u8])) -> Wal {
-    let (began, mut salt) = (Instant::now(), 7_u32);
+    let began = Instant::now();
+    let mut salt = 7_u32;
     let environment = Environment {
         disk: Arc::new(RealDisk::open(path).unwrap()),
         salts: Box::new(move || {
@@ -91,14 +92,18 @@ fn compare(path: &Path, batch: usize) {
     let disk = RealDisk::open(path.with_extension("plain")).unwrap();
     let file = disk.create("plain", SEGMENT_BYTES as u64).unwrap();
     let mut plain = Plain { file, bytes: vec![7; 40 + batch * (20 + RECORD_BYTES)], end: 0 };
-    let (mut many, mut one, mut theirs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut many = Vec::new();
+    let mut one = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..ROUNDS {
         time(&mut many, || append(&wal, batch, RECORD_BYTES));
         time(&mut theirs, || plain.turn());
         time(&mut one, || append(&wal, 1, batch * RECORD_BYTES));
     }
     wal.close().unwrap();
-    let (many, one, theirs) = (median(many), median(one), median(theirs));
+    let many = median(many);
+    let one = median(one);
+    let theirs = median(theirs);
     let ratio = |ours: Duration| ours.as_secs_f64() / theirs.as_secs_f64();
     println!(
         "batch={batch} log_p50_us={} plain_p50_us={} ratio={:.2} ratio_as_one_record={:.2}",
@@ -128,7 +133,8 @@ fn recover(path: &Path) {
         append(&wal, 1_000, RECORD_BYTES);
     }
     wal.close().unwrap();
-    let (mut records, mut bytes) = (0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
     let began = Instant::now();
     let wal = open(path, |record| {
         records += 1;

@@ -219,7 +219,8 @@ impl Wal {
         let (writer, recovered) = Writer::open(disk, salts, &config, Rules::Sound, &mut visit)?;
         let queue = Arc::new(Queue::default());
         let pace = Arc::new(Pace { clock, busy_since: AtomicU64::new(IDLE) });
-        let (preparer, told) = (Arc::clone(writer.preparer()), Arc::clone(&queue));
+        let preparer = Arc::clone(writer.preparer());
+        let told = Arc::clone(&queue);
         let prepare = move || preparer.run(|| told.check());
         spawn("wal-preparer", Box::new(prepare)).map_err(OpenError::Spawn)?;
         let gone = WriterGuard(Arc::clone(&queue));

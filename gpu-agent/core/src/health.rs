@@ -603,7 +603,8 @@ impl Health {
             let due = gpu
                 .wants(self.now, self.policy)
                 .filter(|_| self.permits.is_some() && !gpu.is_withheld);
-            let (health, last) = (GpuHealth::new(*index, state, why), gpu.last.clone());
+            let health = GpuHealth::new(*index, state, why);
+            let last = gpu.last.clone();
             let passed = proof.as_ref().and_then(|proof| gpu.passed(self.now, proof));
             let earlier = self.tells_earlier.then(|| results::before(&gpu.results, &last));
             GpuReport { health, proof, due, last, passed, earlier }

@@ -121,7 +121,8 @@ fn class_of_link(code: u32, text: &str) -> Option<Class> {
         let digits = it.trim_start_matches("0x").trim_end_matches(')');
         u32::from_str_radix(digits, 16).ok()
     });
-    let (info, status) = (numbers.next()??, numbers.next()??);
+    let info = numbers.next()??;
+    let status = numbers.next()??;
     // `NETIR_LINK_EVT/NETIR_LINK_DOWN` is written by some drivers.
     let mut actions =
         unit.split('/').map(|unit| catalogue::link_action(code, unit, info >> 20 & 0x3f, status));

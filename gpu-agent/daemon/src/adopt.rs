@@ -75,7 +75,8 @@ pub(crate) async fn adopt(
         let doors = attempts.with_door().into_iter().filter(|lease| !known(lease));
         let called: Vec<Call> =
             doors.filter_map(|lease| knock(attempts, lease, orphans.supervisors())).collect();
-        let (asked_at, before) = (env.clock.now(), adopted.len());
+        let asked_at = env.clock.now();
+        let before = adopted.len();
         for call in called {
             let left = ANSWER_SPAN.minus(env.clock.now().since(asked_at)).max(PAUSE);
             if let Ok(Some(it)) = env.timeout(left, call.answer()).await {
@@ -124,7 +125,8 @@ fn knock(attempts: &Attempts, lease: LeaseId, supervisors: &[Process]) -> Option
 impl Call {
     async fn answer(self) -> Option<AdoptedSupervisor> {
         let Self { lease, record, mut socket, process } = self;
-        let (mut inbox, mut bytes) = (Inbox::default(), vec![0; 4_096]);
+        let mut inbox = Inbox::default();
+        let mut bytes = vec![0; 4_096];
         loop {
             match inbox.pop::<Notice>().ok()? {
                 Some(Notice::Attends(attendance)) => {

@@ -178,7 +178,8 @@ fn runner_of(
     inventory: &Inventory,
     left_behind: Vec<AttemptReport>,
 ) -> Runner {
-    let (node, boot) = (config.node.clone(), Incarnation(life.boot));
+    let node = config.node.clone();
+    let boot = Incarnation(life.boot);
     Runner::new(node, boot, inventory.clone(), left_behind)
         .of_process(life.process, life::machine())
 }
@@ -199,7 +200,8 @@ fn go_on(
     let live = adopted.into_iter().map(|it| {
         shelf.go_on(it.lease);
         let Attendance { gpus, gpu_milli, grace, .. } = it.attendance.clone();
-        let (lease, milli) = (it.lease, whole_or(gpu_milli));
+        let lease = it.lease;
+        let milli = whole_or(gpu_milli);
         (lease, Attempt { wishes: engine.adopt(it), grace, gpus, milli })
     });
     (runner, live.collect())
@@ -228,8 +230,8 @@ impl Agent {
         let marks = Marks::of_directory(&home.path);
         let engine = Engine::new(env, launcher, attempts.clone(), marks, &gpus.gpus, sender)
             .map_err(io("take back orphans of"))?;
-        let (wake, shelf) =
-            (Arc::new(Notify::new()), Shelf::of(attempts.records().map_err(io("read"))?));
+        let wake = Arc::new(Notify::new());
+        let shelf = Shelf::of(attempts.records().map_err(io("read"))?);
         let logs = Logs::new(env, attempts.clone(), shelf.clone());
         let (service, called) = AgentService::new(wake.clone(), logs);
         let endpoint = bind(env, &config, &credentials, options.listen, service)?;
@@ -239,7 +241,8 @@ impl Agent {
         let current = Current::tended(credentials, &endpoint, &link, &home.path);
         metrics.watch_certificate(current.clone());
         announce(&config, boot, &gpus, (endpoint.local_address(), metrics_at));
-        let (care, node) = (options.health.clone(), &config.node);
+        let care = options.health.clone();
+        let node = &config.node;
         let ward = GpuHealthTask::new(env, &home.path, node, &gpus, current, care, &metrics);
         let inventory = inventory_of(gpus, &config, facts);
         let outdated = Outdated::of_life(adopted.is_empty(), &home.path, &inventory);
@@ -424,7 +427,8 @@ impl Agent {
         self.runner.set_trouble(self.trouble(now));
         self.checkpoints.look(now, &self.attempts, self.live.keys().copied());
         let report = self.runner.ask(now).encode();
-        let (link, answer) = (self.link.clone(), self.answer.clone());
+        let link = self.link.clone();
+        let answer = self.answer.clone();
         self.env.spawn(async move {
             let outcome = link.ask(report).await;
             // Nobody listens once the agent has ended.
@@ -561,7 +565,8 @@ impl Agent {
                 self.start(lease, known, launch, deadline);
             }
             Action::Extend { lease, deadline } => {
-                let (limit, warn_at) = (self.runner.limit(lease), self.runner.warn_at(lease));
+                let limit = self.runner.limit(lease);
+                let warn_at = self.runner.warn_at(lease);
                 self.wish(lease, |wish, _| {
                     (wish.deadline, wish.limit, wish.warn_at) = (deadline, limit, warn_at);
                 });
@@ -621,7 +626,9 @@ impl Agent {
         }
         let KnownAttempt { home, job, epoch } = known;
         tracing::info!(%lease, %job, %epoch, %home, "starting");
-        let (grace, gpus, milli) = (launch.spec.grace, launch.gpus.clone(), milli_of(&launch.spec));
+        let grace = launch.spec.grace;
+        let gpus = launch.gpus.clone();
+        let milli = milli_of(&launch.spec);
         let assignment = Assignment {
             lease,
             home,
@@ -715,8 +722,8 @@ impl Agent {
 
     /// Nobody is to switch this machine off because its agent is silent for a moment.
     async fn say_that_it_returns(&mut self) {
-        let (cause_number, why) =
-            (Cause::Node.number(), "its agent was stopped, to be started again".into());
+        let cause_number = Cause::Node.number();
+        let why = "its agent was stopped, to be started again".into();
         self.runner.set_trouble(Some(NodeTrouble {
             cause_number,
             why,
@@ -758,8 +765,10 @@ impl Agent {
         if self.is_sweeping.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (attempts, shelf) = (self.attempts.clone(), self.shelf.clone());
-        let (metrics, is_sweeping) = (self.metrics.clone(), self.is_sweeping.clone());
+        let attempts = self.attempts.clone();
+        let shelf = self.shelf.clone();
+        let metrics = self.metrics.clone();
+        let is_sweeping = self.is_sweeping.clone();
         let wall = self.env.clock.wall();
         let thread = thread::Builder::new().name("sweep".into());
         let spawned = thread.spawn(move || {

@@ -379,9 +379,11 @@ mod tests {
     #[test]
     fn output_that_is_nowhere_else_stays_when_many_attempts_have_followed() {
         let directory = tempfile::tempdir().unwrap();
-        let (attempts, now) = (Attempts::below(directory.path()), Timestamp(SEND_SPAN.0 * 9));
+        let attempts = Attempts::below(directory.path());
+        let now = Timestamp(SEND_SPAN.0 * 9);
         let ended = |lease: u64, ended_at| {
-            let (lease, outcome) = (LeaseId(lease), Outcome::exited(0, 0));
+            let lease = LeaseId(lease);
+            let outcome = Outcome::exited(0, 0);
             fs::create_dir_all(attempts.path(lease)).unwrap();
             let exit = ExitRecord { outcome, started_at: now, ended_at, is_silent: false };
             attempts.write_exit(lease, &exit).unwrap();
@@ -390,7 +392,8 @@ mod tests {
         };
         let ago = |span: u64| Timestamp(now.0 - span);
         let late = ended(1, ago(SEND_SPAN.0 + 1));
-        let (unsent, sent) = (ended(2, ago(9_000)), ended(3, ago(8_000)));
+        let unsent = ended(2, ago(9_000));
+        let sent = ended(3, ago(8_000));
         for lease in 0..KEPT_MAX as u64 {
             let lease = ended(10 + lease, ago(7_000));
             attempts.mark_sent(lease).unwrap();
@@ -403,8 +406,9 @@ mod tests {
     #[test]
     fn the_output_of_a_told_attempt_stays_although_a_loss_of_power_took_its_end() {
         let directory = tempfile::tempdir().unwrap();
-        let (attempts, lease, now) =
-            (Attempts::below(directory.path()), LeaseId(3), Timestamp(KEPT_SPAN.0 * 2));
+        let attempts = Attempts::below(directory.path());
+        let lease = LeaseId(3);
+        let now = Timestamp(KEPT_SPAN.0 * 2);
         fs::create_dir_all(attempts.path(lease)).unwrap();
         let record = AttemptRecord {
             lease,

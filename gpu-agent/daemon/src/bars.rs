@@ -73,7 +73,8 @@ fn evidence(folder: &Path) -> Vec<String> {
             let it = &gpu["measured"];
             for finding in gpu["findings"].as_array().into_iter().flatten() {
                 let word = |field: &str| finding[field].as_str().unwrap_or("?");
-                let (severity, check) = (word("severity"), word("check"));
+                let severity = word("severity");
+                let check = word("check");
                 lines.push(format!("{name}: {severity} ({check}): {}", word("message")));
             }
             lines.push(format!("{name}: ms of each check: {}", numbers(&it["checkMillis"], 8)));
@@ -81,8 +82,10 @@ fn evidence(folder: &Path) -> Vec<String> {
             lines.push(format!("{name}: slowest SM, thousandths of most others: {slowest}"));
             let links = &it["links"];
             let of = |field: &str| links[field].as_u64().map_or("?".into(), |it| it.to_string());
-            let (lanes, lanes_max) = (of("lanes"), of("lanesMax"));
-            let (is, can) = (of("generation"), of("generationMax"));
+            let lanes = of("lanes");
+            let lanes_max = of("lanesMax");
+            let is = of("generation");
+            let can = of("generationMax");
             lines.push(format!(
                 "{name}: link: {lanes} of {lanes_max} lanes, generation {is} of {can}"
             ));
@@ -108,7 +111,8 @@ fn report(folder: &Path, name: &str) -> Value {
 }
 
 fn bars(folder: &Path) -> Vec<Bar> {
-    let (t1, t2) = (report(folder, "t1"), report(folder, "t2"));
+    let t1 = report(folder, "t1");
+    let t2 = report(folder, "t2");
     let gpu = &t2["gpus"][0];
     let is_emulated = gpu["name"].as_str().is_some_and(|it| it.contains("emulated"));
     let mut bars = Vec::new();

@@ -42,7 +42,9 @@ impl Checkpoints {
             return;
         }
         self.look_at = now.after(LOOK_SPAN);
-        let (it, attempts, leases) = (self.clone(), attempts.clone(), leases.collect::<Vec<_>>());
+        let it = self.clone();
+        let attempts = attempts.clone();
+        let leases = leases.collect::<Vec<_>>();
         let look = move || {
             let saved = |lease| Some((lease, saved_at(&attempts, lease)?));
             let seen = leases.into_iter().filter_map(saved).collect();

@@ -303,7 +303,9 @@ impl Engine {
 
     /// Keeps a supervisor for an attempt that may come soon.
     fn keep(&self, socket: UnixStream, child: Child) {
-        let (engine, pid, since) = (self.clone(), child.id(), self.env.clock.now());
+        let engine = self.clone();
+        let pid = child.id();
+        let since = self.env.clock.now();
         lock(&self.idle).push(IdleSupervisor { socket, child, since });
         self.env.spawn(async move {
             engine.env.sleep(IDLE_SPAN).await;

@@ -173,8 +173,11 @@ fn line(out: &mut String, name: &str, labels: &str, value: f64) {
 fn labels(host: &str, index: GpuIndex, gpu: &ExportedGpu) -> String {
     let read = gpu.gauges.as_ref();
     let of = |text: fn(&Gauges) -> &str| escaped(read.map_or("", text));
-    let (place, model, driver) = (of(|it| &it.place), of(|it| &it.model), of(|it| &it.driver));
-    let (uuid, host) = (escaped(&gpu.uuid), escaped(host));
+    let place = of(|it| &it.place);
+    let model = of(|it| &it.model);
+    let driver = of(|it| &it.driver);
+    let uuid = escaped(&gpu.uuid);
+    let host = escaped(host);
     // Releases of the maker's exporter differ in how they write the host's label.
     format!(
         "gpu=\"{index}\",UUID=\"{uuid}\",pci_bus_id=\"{place}\",device=\"nvidia{index}\",\
@@ -217,7 +220,8 @@ mod tests {
         let it = exporter();
         assert_eq!(it.text(), "");
         let values = [("DCGM_FI_DEV_GPU_TEMP".to_owned(), 45.0)].into();
-        let (model, driver) = ("a \"b\"".into(), "570.1".into());
+        let model = "a \"b\"".into();
+        let driver = "570.1".into();
         let gauges = Gauges { model, driver, values, ..Gauges::default() };
         it.set(GpuIndex(1), Some(gauges));
         it.note_event(GpuIndex(0), 79);

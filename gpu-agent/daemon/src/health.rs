@@ -287,7 +287,8 @@ impl GpuHealthTask {
         busy: BTreeSet<GpuIndex>,
     ) -> bool {
         let is_alone = busy.is_empty();
-        let (withheld, released) = (runner.withheld(), runner.released());
+        let withheld = runner.withheld();
+        let released = runner.released();
         self.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
         self.health.handle_curiosity(runner.tells_earlier());
         self.health.handle_timeout(now);
@@ -329,7 +330,8 @@ impl GpuHealthTask {
             return;
         }
         self.date_at = now.after(DATE_EVERY);
-        let (wall, certificate) = (self.env.clock.wall(), self.doctor.signer.certificate());
+        let wall = self.env.clock.wall();
+        let certificate = self.doctor.signer.certificate();
         for (gpu, proof) in self.health.to_sign(now, wall, &certificate) {
             match self.doctor.signer.sign_again(&proof) {
                 Ok(proof) => {
@@ -364,7 +366,8 @@ impl GpuHealthTask {
 
     fn keep_results(&self) {
         let Some(site) = &self.site else { return };
-        let (gpus, results) = (&self.doctor.gpus, self.health.results());
+        let gpus = &self.doctor.gpus;
+        let results = self.health.results();
         match results::text(site, gpus, results) {
             Ok(text) => self.scribe.replace(results::path(&self.directory), text),
             Err(error) => tracing::warn!(%error, "cannot keep what burn-ins found"),
@@ -373,7 +376,8 @@ impl GpuHealthTask {
 
     fn keep(&self, now: Instant) {
         let kept = self.health.kept(now);
-        let (gpus, wall) = (&self.doctor.gpus, self.env.clock.wall());
+        let gpus = &self.doctor.gpus;
+        let wall = self.env.clock.wall();
         let heard = self.doctor.heard.get();
         match kept::text(gpus, &kept, heard, wall) {
             Ok(text) => self.scribe.replace(kept::path(&self.directory), text),
@@ -406,7 +410,8 @@ fn note(gpu: GpuIndex, evidence: &Evidence) {
         Evidence::Refused(why) => tracing::warn!(%gpu, why, "the driver refuses"),
         Evidence::Silent => tracing::warn!(%gpu, "the driver does not answer in time"),
         Evidence::Event { event, submitter } => {
-            let (xid, class) = (event.code, event.class);
+            let xid = event.code;
+            let class = event.class;
             tracing::warn!(%gpu, xid, ?class, submitter, "the driver reports an event");
         }
         Evidence::RemapPending => tracing::warn!(%gpu, "rows of its memory wait to be remapped"),

@@ -161,8 +161,10 @@ pub(crate) fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
 /// the last of its year.
 fn date_of(at: Timestamp) -> String {
     const DAYS_TO_ZERO: u64 = 719_468;
-    let (days, millis) = (at.0 / 86_400_000 + DAYS_TO_ZERO, at.0 % 86_400_000);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let days = at.0 / 86_400_000 + DAYS_TO_ZERO;
+    let millis = at.0 % 86_400_000;
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
@@ -170,8 +172,11 @@ fn date_of(at: Timestamp) -> String {
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (seconds, millis) = (millis / 1_000, millis % 1_000);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let seconds = millis / 1_000;
+    let millis = millis % 1_000;
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 

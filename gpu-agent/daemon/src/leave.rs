@@ -39,7 +39,9 @@ pub(crate) fn note_unheard(home: &Path) {
 /// Ends attempts that have no agent, with their grace, but not beyond their deadlines. How many there were.
 pub(crate) fn end_alone(home: &DataDir) -> usize {
     let attempts = Attempts::below(&home.path);
-    let (clock, mut longest, mut ended) = (Env::system().clock, Millis::ZERO, 0);
+    let clock = Env::system().clock;
+    let mut longest = Millis::ZERO;
+    let mut ended = 0;
     for lease in attempts.with_door() {
         let told = attempts.knock(lease).and_then(|mut socket| {
             socket.set_read_timeout(Some(ANSWER_SPAN))?;

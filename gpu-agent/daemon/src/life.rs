@@ -258,7 +258,8 @@ impl Orphans {
             // As nearly always.
             return Self::default();
         }
-        let (all, own) = (tree::processes(), tree::own_pid());
+        let all = tree::processes();
+        let own = tree::own_pid();
         if !spared.is_empty() {
             let supervisors: BTreeSet<i32> =
                 spared.iter().map(|(process, _)| process.pid).collect();

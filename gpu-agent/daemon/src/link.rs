@@ -147,7 +147,8 @@ impl Link {
     /// A fault that every controller would answer, or no orders in time.
     pub(crate) async fn ask(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
         let env = self.endpoint.env();
-        let (report, begun) = (Bytes::from(report), env.clock.now());
+        let report = Bytes::from(report);
+        let begun = env.clock.now();
         let until = begun.after(ASK_DEADLINE);
         let mut search = self.with(|state| state.search());
         let mut last = Fault::new(FaultCode::Unreachable, "no controller is connected");
@@ -261,7 +262,8 @@ impl Link {
     fn add(&self, address: &str) -> usize {
         let now = self.endpoint.env().clock.now();
         let index = self.with(|state| state.add(now, address));
-        let (link, address) = (self.clone(), address.to_owned());
+        let link = self.clone();
+        let address = address.to_owned();
         self.endpoint.env().spawn(async move { link.keep(index, &address).await });
         index
     }

@@ -462,11 +462,9 @@ fn shutdown(
     left: Arc<AtomicBool>,
 ) -> Result<impl Future<Output = Departure>, Fault> {
     let listen = |kind| signal(kind).map_err(|error| internal("listen to signals", &error));
-    let (mut terminate, mut interrupt, mut hang_up) = (
-        listen(SignalKind::terminate())?,
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::hangup())?,
-    );
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut hang_up = listen(SignalKind::hangup())?;
     let has_terminal = io::stderr().is_terminal();
     Ok(async move {
         loop {
@@ -583,7 +581,8 @@ fn try_burn_in(args: &BurnInArgs) -> Result<Outcome, Fault> {
         ReportFormat::Table => burn_in::write_text(&report, &mut out),
         ReportFormat::Json => burn_in::write_json(&report, &mut out),
         ReportFormat::HealthEvents => {
-            let (node, at) = (host_name(), Env::system().clock.wall());
+            let node = host_name();
+            let at = Env::system().clock.wall();
             burn_in::write_events(&report, &node, at, &mut out)
         }
     };

@@ -146,7 +146,8 @@ impl Metrics {
 
     /// Sets the agent's node and life, and its GPUs.
     pub(crate) fn set_node(&self, node: &NodeId, boot: Incarnation, found: &Gpus) {
-        let (source, gpus) = (found.source, &found.gpus);
+        let source = found.source;
+        let gpus = &found.gpus;
         self.boot.set(i64::try_from(boot.0).unwrap_or(i64::MAX));
         self.exporter.set_node(node, gpus);
         self.gpus.reset();
@@ -195,7 +196,8 @@ impl Metrics {
         };
         let listener = metrics_port::bind(address, metrics_port::AGENT).await.map_err(failed)?;
         let local = listener.local_addr().map_err(failed)?;
-        let (metrics, task_env) = (self.clone(), env.clone());
+        let metrics = self.clone();
+        let task_env = env.clone();
         env.spawn(async move { metrics.accept(&task_env, &listener).await });
         Ok(local)
     }

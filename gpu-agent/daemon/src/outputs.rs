@@ -45,7 +45,9 @@ impl OutputSender {
     pub(crate) fn start(env: &Env, attempts: &Attempts, node: &NodeId, link: &Link) -> Self {
         let (ended, receiver) = mpsc::unbounded_channel();
         let (done, home) = watch::channel(0);
-        let (attempts, node, link) = (Arc::new(attempts.clone()), node.clone(), link.clone());
+        let attempts = Arc::new(attempts.clone());
+        let node = node.clone();
+        let link = link.clone();
         let upload = Upload { env: env.clone(), attempts, node, link };
         env.spawn(upload.run(receiver, done));
         Self { ended, home, handed_in: 0 }
@@ -81,7 +83,8 @@ struct Pending {
 
 impl Upload {
     async fn run(self, mut ended: mpsc::UnboundedReceiver<LeaseId>, done: watch::Sender<usize>) {
-        let (attempts, now) = (self.attempts.clone(), self.env.clock.wall());
+        let attempts = self.attempts.clone();
+        let now = self.env.clock.wall();
         let unsent = beside::run("outputs", move || unsent(&attempts, now)).await;
         let due_at = self.env.clock.now();
         let pending = |is_handed_in| Pending { due_at, tries: 0, is_handed_in };
@@ -119,7 +122,8 @@ impl Upload {
     /// # Errors
     /// Another try may help.
     async fn send(&self, lease: LeaseId, tries: u32) -> Result<(), Fault> {
-        let (attempts, now) = (self.attempts.clone(), self.env.clock.wall());
+        let attempts = self.attempts.clone();
+        let now = self.env.clock.wall();
         let read = beside::run("outputs", move || read(&attempts, lease, now)).await;
         let Ok(Some((record, pieces))) = read else { return Ok(()) };
         if pieces.is_empty() {
@@ -131,7 +135,8 @@ impl Upload {
             let body = NodeOutput { home: home.clone(), tail }.encode();
             let none = || Fault::new(FaultCode::Unreachable, "no controller is connected");
             let connection = self.link.nth(tries).ok_or_else(none)?;
-            let (method, body) = (Method::NodeOutput, Bytes::from(body));
+            let method = Method::NodeOutput;
+            let body = Bytes::from(body);
             let sent = connection.call(method, body, Some(CALL_SPAN)).await;
             match sent.map_err(CallError::into_fault) {
                 Ok(_) => {}

@@ -52,7 +52,8 @@ impl Drop for Scribe {
 
 fn write(tasks: Receiver<ScribeTask>) {
     while let Ok(first) = tasks.recv() {
-        let (mut files, mut waiting) = (BTreeMap::new(), Vec::new());
+        let mut files = BTreeMap::new();
+        let mut waiting = Vec::new();
         for task in std::iter::once(first).chain(tasks.try_iter()) {
             match task {
                 ScribeTask::Replace(path, bytes) => drop(files.insert(path, bytes)),
@@ -81,7 +82,8 @@ mod tests {
     #[test]
     fn the_last_version_is_there_when_the_scribe_is_gone() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, scribe) = (folder.path().join("file"), Scribe::start());
+        let path = folder.path().join("file");
+        let scribe = Scribe::start();
         for version in 0..100_u8 {
             scribe.replace(path.clone(), vec![version]);
         }

@@ -105,7 +105,9 @@ impl Soundness {
             return;
         }
         self.looked_at = Some(now);
-        let (attempts, seen, wake) = (self.attempts.clone(), self.seen.clone(), self.wake.clone());
+        let attempts = self.attempts.clone();
+        let seen = self.seen.clone();
+        let wake = self.wake.clone();
         let shelf = self.shelf.clone();
         let look = move || {
             relief::make(&attempts, &shelf, wall);

@@ -158,7 +158,8 @@ impl Marks {
 
     /// All processes that match, but for this one.
     pub(crate) fn matching(&self) -> BTreeSet<i32> {
-        let (own, mut buffer) = (own_pid(), Vec::new());
+        let own = own_pid();
+        let mut buffer = Vec::new();
         pids().filter(|pid| *pid != own && self.match_environment(*pid, &mut buffer)).collect()
     }
 

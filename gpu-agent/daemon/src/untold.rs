@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn only_ends_that_wait_are_synced_and_each_once() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut untold, attempts) = (UntoldEnds::default(), Attempts::below(directory.path()));
+        let mut untold = UntoldEnds::default();
+        let attempts = Attempts::below(directory.path());
         untold.add(Instant(0), LeaseId(1));
         untold.add(Instant(50), LeaseId(2));
         untold.remove(LeaseId(1));

@@ -395,7 +395,8 @@ fn each_tier_does_its_checks_and_a_soak_repeats_them() {
     assert!(votes(&gate) >= 12, "{gate}");
     assert_eq!(gate["memoryPasses"], 6);
     // On a busy machine one round may outlast the soak: the next is to last twice as long as that took.
-    let (clock, mut seconds) = (Env::system().clock, 4);
+    let clock = Env::system().clock;
+    let mut seconds = 4;
     let mut soaks = (0..4).map(|_| {
         let begun = clock.now();
         let soak = tier("t3", &seconds.to_string(), &[]);
@@ -445,7 +446,8 @@ fn a_link_is_not_blamed_for_what_an_sm_computes() {
 #[test]
 fn memory_is_tested_up_to_what_is_left_to_the_driver() {
     // The last that is not the 256th part of the memory.
-    let (address, one) = ((510 << 10) - 256, true);
+    let address = (510 << 10) - 256;
+    let one = true;
     let row = Fault::StuckRow { address, bytes: 256, bit: 121, one };
     let (code, report) = Node::new(vec![gpu(vec![row])]).burn_in(&[]);
     assert_eq!(code, 1, "{report}");

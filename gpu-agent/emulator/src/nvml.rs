@@ -206,7 +206,11 @@ pub unsafe extern "C" fn nvmlDeviceGetHandleByUUID(
 
 pub(crate) fn uuid_text(gpu: &Gpu, index: usize) -> String {
     let id = gpu.id(index).map(|byte| format!("{byte:02x}")).concat();
-    let (a, b, c, d, e) = (&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]);
+    let a = &id[..8];
+    let b = &id[8..12];
+    let c = &id[12..16];
+    let d = &id[16..20];
+    let e = &id[20..];
     format!("GPU-{a}-{b}-{c}-{d}-{e}")
 }
 
@@ -261,7 +265,8 @@ pub unsafe extern "C" fn nvmlDeviceGetMemoryInfo_v2(
     out: *mut MemoryInfo,
 ) -> c_uint {
     with_gpu(device, |gpu, _| {
-        let (version, total) = (2 << 24, gpu.bytes());
+        let version = 2 << 24;
+        let total = gpu.bytes();
         // SAFETY: the library's contract.
         unsafe { put(out, MemoryInfo { version, total, reserved: 0, free: total, used: 0 }) }
     })
@@ -291,7 +296,8 @@ pub unsafe extern "C" fn nvmlDeviceGetPciInfo_v3(device: *mut c_void, out: *mut 
             subsystem_id: 0,
             bus_id: [0; 32],
         };
-        let (short, long) = (format!("0000:{bus:02X}:00.0"), format!("00000000:{bus:02X}:00.0"));
+        let short = format!("0000:{bus:02X}:00.0");
+        let long = format!("00000000:{bus:02X}:00.0");
         // SAFETY: both have their own room, and the library's contract holds for `out`.
         unsafe {
             put_text(info.legacy.as_mut_ptr(), 16, &short).ok_or(UNKNOWN)?;

@@ -115,12 +115,14 @@ pub fn plant(kind: &str, chance: &mut Chance) -> Option<Fault> {
         "flaky-l1" => flaky(UnitKind::FirstLevel, chance.within(5, 100), chance.small(0, 32)),
         "flaky-l2" => {
             let sets = chance.of([16, 32, 64]);
-            let (set, bit) = (chance.small(0, u64::from(sets)), chance.small(0, 128));
+            let set = chance.small(0, u64::from(sets));
+            let bit = chance.small(0, 128);
             Fault::FlakySet { set, sets, bit, every: chance.within(40, 200), seed }
         }
         "flaky-golden" => {
             let unit = chance.of([UnitKind::Tensor, UnitKind::Special, UnitKind::Float]);
-            let (every, bit) = (chance.within(5, 60), chance.small(0, 32));
+            let every = chance.within(5, 60);
+            let bit = chance.small(0, 32);
             let kernel = "golden".to_owned();
             Fault::FlakyUnder { kernel, sm, unit, bit, every, seed }
         }
@@ -227,7 +229,8 @@ fn is_exact(blame: &Value, fault: &Fault) -> bool {
         }
         Fault::Alias { address, to, bytes } => (0..*bytes).step_by(16).any(|offset| {
             let ends = (number("address"), number("other"));
-            let (a, b) = (at(address + offset), at(to + offset));
+            let a = at(address + offset);
+            let b = at(to + offset);
             kind == "alias" && (ends == (a, b) || ends == (b, a))
         }),
         Fault::TransientRead { sm, .. } => is_sm(*sm, &["reads", "unit_l"]),

@@ -82,7 +82,8 @@ fn pass_with(
     let bytes = device.free_bytes();
     let memory = device.allocate(bytes).unwrap();
     let count = u32::try_from(bytes / 16).unwrap();
-    let (fill, check) = (format!("memory_fill_{pattern}"), format!("memory_check_{pattern}"));
+    let fill = format!("memory_fill_{pattern}");
+    let check = format!("memory_check_{pattern}");
     let shape = (BLOCKS, 256, 0);
     let arguments =
         [Long(memory), Word(count), Long(0), Long(seed), Word(shift), Long(pinned[0].at)];
@@ -132,7 +133,8 @@ fn vote(device: &mut Device, text: &str, name: &str, seed: u64) -> Vec<Vec<(u64,
         // Numbers of both formats that are near one.
         word.store(nth.wrapping_mul(0x9e37_79b9) & 0x81ff_81ff | 0x3e00_3e00, Ordering::Relaxed);
     }
-    let (steps, canary) = (Word(8), Word(NOBODY));
+    let steps = Word(8);
+    let canary = Word(NOBODY);
     let scratch = device.allocate(16 << 10).unwrap();
     if name.starts_with("unit_l") {
         let arguments = [Long(scratch), Word(1_024), Long(seed)];
@@ -155,7 +157,8 @@ fn vote(device: &mut Device, text: &str, name: &str, seed: u64) -> Vec<Vec<(u64,
         }
         "unit_atomic" => vec![votes, Long(seed), Long(scratch), steps, canary],
         name if name.starts_with("golden") => {
-            let (x, w) = (Long(pinned[1].at), Long(pinned[2].at));
+            let x = Long(pinned[1].at);
+            let w = Long(pinned[2].at);
             vec![votes, x, w, Word(1), Word(1), Word(1), Long(seed), Word(1), canary]
         }
         name if name.starts_with("tensor") => vec![votes, Long(seed), steps, Word(1), canary],
@@ -335,7 +338,8 @@ fn a_wrong_line_of_the_second_level_is_read_wrong_by_many() {
     assert!(wrong.len() >= 2, "{wrong:?}");
     let votes = |faults| vote(&mut device(64, faults), CACHES, "unit_l2", 42);
     let stuck = Fault::StuckBit { address: 4_096, bit: 3, one: true };
-    let (sound, all) = (votes(Vec::new()), votes(vec![stuck]));
+    let sound = votes(Vec::new());
+    let all = votes(vec![stuck]);
     assert!((0..SMS as usize).all(|sm| all[sm] == all[0] && all[sm] != sound[0]), "{all:?}");
 }
 

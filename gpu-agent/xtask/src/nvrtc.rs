@@ -68,7 +68,8 @@ impl Compiler {
         // and both arrays of headers have `count` elements.
         let made = unsafe {
             let create: Symbol<Create> = self.nvrtc.get(b"nvrtcCreateProgram\0")?;
-            let (bodies, names) = (pointers(&bodies), pointers(&names));
+            let bodies = pointers(&bodies);
+            let names = pointers(&names);
             let out = &raw mut program;
             create(out, text.as_ptr(), name.as_ptr(), count, bodies.as_ptr(), names.as_ptr())
         };

@@ -75,7 +75,8 @@ fn spec(
     let name = named(&Path::of("metadata.name"), name)?;
     let needs = needs(&raw)?;
     let launch = launch_options(&raw)?;
-    let (data, deadline) = (data(&raw.data)?, deadline(&raw.time)?);
+    let data = data(&raw.data)?;
+    let deadline = deadline(&raw.time)?;
     let gpus = raw.resources.gpus;
     let on_partition = one_of(
         "spec.onPartition",

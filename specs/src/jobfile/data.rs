@@ -41,7 +41,8 @@ fn size(path: Path, written: Option<&str>) -> Result<u64, JobFileError> {
 }
 
 pub(super) fn deadline(written: &RawTime) -> Result<Option<JobDeadline>, JobFileError> {
-    let (within, by) = ("spec.time.finishWithin", "spec.time.finishBy");
+    let within = "spec.time.finishWithin";
+    let by = "spec.time.finishBy";
     match (written.finish_within.as_deref(), written.finish_by.as_deref()) {
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(JobFileError::new(Path::of(by), "`finishWithin` is given, too")
@@ -72,8 +73,12 @@ fn parse_time(text: &str) -> Option<Timestamp> {
         let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
         digits.parse::<u64>().ok().filter(|_| is_number)
     };
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
+    let year = number(0, 4)?;
+    let month = number(5, 7)?;
+    let day = number(8, 10)?;
+    let hour = number(11, 13)?;
+    let minute = number(14, 16)?;
+    let second = number(17, 19)?;
     let marks = [(4, b'-'), (7, b'-'), (13, b':'), (16, b':')];
     let is_marked = marks.iter().all(|(at, mark)| bytes.get(*at) == Some(mark));
     if !is_marked || !matches!(bytes.get(10), Some(b'T' | b't' | b' ')) {
@@ -110,7 +115,8 @@ fn offset(zone: &str) -> Option<i64> {
     };
     let (hours, minutes) = rest.split_once(':').filter(|_| rest.len() == 5)?;
     let is_number = rest.bytes().all(|c| c.is_ascii_digit() || c == b':');
-    let (hours, minutes) = (hours.parse::<i64>().ok()?, minutes.parse::<i64>().ok()?);
+    let hours = hours.parse::<i64>().ok()?;
+    let minutes = minutes.parse::<i64>().ok()?;
     (is_number && hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
 }
 

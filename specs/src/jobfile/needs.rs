@@ -93,7 +93,8 @@ fn together(written: &RawTopology) -> Result<Option<Colocation>, JobFileError> {
 }
 
 fn proof(written: &RawHealth) -> Result<ProofNeed, JobFileError> {
-    let (path, age) = (Path::of("spec.health"), "spec.health.maxAge");
+    let path = Path::of("spec.health");
+    let age = "spec.health.maxAge";
     if written.max_age.is_none() && written.tier.is_none() {
         return Err(JobFileError::new(path, "demands nothing")
             .with_hint("add `maxAge: 24h` or `tier: t3`, or leave `health` out"));

@@ -154,7 +154,8 @@ fn told(path: Path, what: &str, hint: &str) -> JobFileError {
 /// Looks at the fixed part of a file before anything else, so that a file of another program, kind or
 /// version is told as such, and not by the first field that is unknown here.
 pub(super) fn check(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
-    let (version, found) = (text_of(tree, "apiVersion"), text_of(tree, "kind"));
+    let version = text_of(tree, "apiVersion");
+    let found = text_of(tree, "kind");
     let Some(version) = version else { return without_version(tree) };
     if version.starts_with("spillway/") && version != API_VERSION {
         let reason = format!("`{}` is not known to this version", shown(version));

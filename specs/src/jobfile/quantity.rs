@@ -134,7 +134,9 @@ fn clock(text: &str) -> Option<u64> {
         None => (None, text),
     };
     let mut parts = time.split(':').map(|part| part.parse::<u64>().ok());
-    let (hours, minutes, seconds) = (parts.next()??, parts.next(), parts.next());
+    let hours = parts.next()??;
+    let minutes = parts.next();
+    let seconds = parts.next();
     if parts.next().is_some() || (days.is_none() && seconds.is_none()) {
         return None;
     }

@@ -323,7 +323,8 @@ fn toml_value(lines: &Lines<'_>, value: toml::Spanned<DeValue<'_>>) -> Tree {
     let kind = match value.into_inner() {
         DeValue::String(value) => Kind::Text(value.into_owned()),
         DeValue::Integer(value) => {
-            let (digits, radix) = (value.as_str(), value.radix());
+            let digits = value.as_str();
+            let radix = value.radix();
             u64::from_str_radix(digits, radix)
                 .map(Kind::Unsigned)
                 .or_else(|_| i64::from_str_radix(digits, radix).map(Kind::Signed))

@@ -354,7 +354,8 @@ impl Field for Loans {
                 continue;
             };
             if self.shares && last.is_some_and(|last| last.is_same(&body.spec)) {
-                let (spec, slots) = (PackedSpec::as_before(), body.slots.clone());
+                let spec = PackedSpec::as_before();
+                let slots = body.slots.clone();
                 let body =
                     Some(LoanBody { spec, slots, submitter: body.submitter.clone(), ..*body });
                 put_present(&LoanOrder { body, ..*order }, tag, out);

@@ -200,7 +200,8 @@ pub(crate) fn account() -> AccountId {
 }
 
 pub(crate) fn limit() -> Limit {
-    let (guaranteed, max) = (GpuCount(32), Some(GpuCount(64)));
+    let guaranteed = GpuCount(32);
+    let max = Some(GpuCount(64));
     Limit { class: Some(class("b200")), guaranteed, max }
 }
 
@@ -596,7 +597,8 @@ pub(crate) fn site_why() -> client::SiteWhy {
 }
 
 fn submitted() -> client::JobSubmitted {
-    let (jobs, revision) = (vec![job()], Revision(79));
+    let jobs = vec![job()];
+    let revision = Revision(79);
     client::JobSubmitted { jobs, revision, repeated: true, remark: "no quota".to_owned() }
 }
 

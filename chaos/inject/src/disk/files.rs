@@ -184,7 +184,8 @@ impl DiskFiles {
     }
 
     pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr)) -> io::Result<()> {
-        let (old, new) = (self.place(from.0, from.1)?, self.place(to.0, to.1)?);
+        let old = self.place(from.0, from.1)?;
+        let new = self.place(to.0, to.1)?;
         let source = fs::symlink_metadata(&old)?;
         if let Ok(target) = fs::symlink_metadata(&new) {
             if target.is_dir() && fs::read_dir(&new)?.next().is_some() {

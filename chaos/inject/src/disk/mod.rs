@@ -36,7 +36,8 @@ impl Disk {
             path.push(name);
             PathBuf::from(path)
         };
-        let (below, removed) = (beside(".disk"), beside(".removed"));
+        let below = beside(".disk");
+        let removed = beside(".removed");
         for folder in [at, &below, &removed] {
             fs::create_dir_all(folder)?;
         }

@@ -145,7 +145,8 @@ impl Filesystem for DiskMount {
         _: Owner,
         reply: ReplyEntry,
     ) {
-        let (kind, mode) = (NodeType::from_raw_mode(mode), Mode::from_raw_mode(mode));
+        let kind = NodeType::from_raw_mode(mode);
+        let mode = Mode::from_raw_mode(mode);
         let made = self.make(folder, name, |path| Ok(mknodat(CWD, path, kind, mode, 0)?));
         answer_entry(reply, made);
     }

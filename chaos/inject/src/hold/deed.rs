@@ -227,7 +227,8 @@ fn rules(table: &str, far: &BTreeSet<IpAddr>, args: &HoldArgs) -> String {
         if elements.is_empty() {
             continue;
         }
-        let (kind, elements) = (if family == "ip" { "ipv4" } else { "ipv6" }, elements.join(", "));
+        let kind = if family == "ip" { "ipv4" } else { "ipv6" };
+        let elements = elements.join(", ");
         text += &format!(
             "set far_{family} {{ type {kind}_addr; flags timeout; elements = {{ {elements} }}; }}\n"
         );

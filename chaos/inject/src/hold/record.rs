@@ -41,7 +41,8 @@ impl Record {
             bail!("`{}` names no fault: letters, digits and `-` may", self.id);
         }
         fs::create_dir_all(FOLDER).with_context(|| format!("cannot make {FOLDER}: use sudo"))?;
-        let (file, new) = (path(&self.id), path(&self.id).with_extension("new"));
+        let file = path(&self.id);
+        let new = path(&self.id).with_extension("new");
         if file.exists() {
             bail!("there is a fault {} already", self.id);
         }

@@ -157,7 +157,8 @@ fn cut_link(
     loss: u32,
 ) -> Blow {
     let is_between_sites = from.0.site != to.0.site;
-    let (mut near, mut far) = (select(&from.0), select(&to.0));
+    let mut near = select(&from.0);
+    let mut far = select(&to.0);
     if is_between_sites {
         // Only controllers speak with other sites.
         near.retain(|it| it.program == HeldProgram::Controller);
@@ -262,10 +263,9 @@ mod tests {
 
     #[test]
     fn the_machine_that_costs_others_the_least_is_hit() {
-        let (own, here) = (
-            BTreeSet::from(["mine".to_owned()]),
-            site(&[("n1", &["x", "y"]), ("n2", &["mine", "x", "z"]), ("n3", &["mine", "y"])]),
-        );
+        let own = BTreeSet::from(["mine".to_owned()]);
+        let here =
+            site(&[("n1", &["x", "y"]), ("n2", &["mine", "x", "z"]), ("n3", &["mine", "y"])]);
         let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
         assert_eq!(names(&chosen(r#""pause": "a/node""#)), ["n3"]);
         assert_eq!(names(&chosen(r#""kill": "a/leader""#)), ["c2"]);
@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn a_link_is_cut_at_its_smaller_end() {
-        let (own, here) = (BTreeSet::new(), site(&[("n1", &[]), ("n2", &[])]));
+        let own = BTreeSet::new();
+        let here = site(&[("n1", &[]), ("n2", &[])]);
         let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
         let sites = chosen(r#""cut": {"from": "a", "to": "b"}"#);
         assert_eq!(
@@ -303,7 +304,8 @@ mod tests {
 
     #[test]
     fn a_controller_on_a_node_that_is_cut_off_counts() {
-        let (own, mut here) = (BTreeSet::new(), site(&[("n1", &[]), ("c3", &[])]));
+        let own = BTreeSet::new();
+        let mut here = site(&[("n1", &[]), ("c3", &[])]);
         here.nodes.remove(0);
         let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
         let cut = chosen(r#""cut": {"from": "a/nodes", "to": "a/leader"}"#);

@@ -129,7 +129,8 @@ pub(crate) fn run(
     if let Some(why) = timeline.iter().find_map(refusal) {
         bail!("{why}");
     }
-    let (contexts, ready) = (contexts(scenario, &args.context)?, BTreeMap::new());
+    let contexts = contexts(scenario, &args.context)?;
+    let ready = BTreeMap::new();
     let controllers = BTreeMap::new();
     let mut sites =
         LiveSites { federation: Programs::find(bin)?.federation, contexts, ready, controllers };
@@ -142,7 +143,8 @@ pub(crate) fn run(
         let controllers = sites.controllers(site).into_iter().map(|it| it.host).collect();
         sites.controllers.insert(site.clone(), controllers);
     }
-    let (name, folder) = (format!("chaos-{:x}", now()), RunFolder::new()?);
+    let name = format!("chaos-{:x}", now());
+    let folder = RunFolder::new()?;
     let client = RunClient::new(&sites, (scenario, &timeline), &name, folder.path());
     let mut run = LiveRun {
         client,
@@ -192,7 +194,8 @@ fn is_wanted() -> anyhow::Result<bool> {
 impl LiveRun<'_> {
     fn survey(&self) -> BTreeMap<String, LiveSite> {
         let site = |site: &String| {
-            let (controllers, nodes) = (self.sites.controllers(site), self.sites.live_nodes(site));
+            let controllers = self.sites.controllers(site);
+            let nodes = self.sites.live_nodes(site);
             (site.clone(), LiveSite { controllers, nodes })
         };
         self.client.scenario.sites.keys().map(site).collect()
@@ -224,7 +227,8 @@ impl LiveRun<'_> {
     /// Prints what would be hit now, and asks each machine whether it allows that.
     fn show(&self, timeline: &[Fault]) -> anyhow::Result<()> {
         // Jobs of this run do not run yet, and could run on any node.
-        let (mut sites, own) = (self.survey(), BTreeSet::from([PLANNED.to_owned()]));
+        let mut sites = self.survey();
+        let own = BTreeSet::from([PLANNED.to_owned()]);
         for node in sites.values_mut().flat_map(|it| &mut it.nodes) {
             node.jobs.push(PLANNED.to_owned());
         }
@@ -311,7 +315,9 @@ impl LiveRun<'_> {
 
     /// Takes the place for a fault, or says why it may not have it.
     fn reserve(&self, nth: u32, fault: &Fault) -> Result<Blow, String> {
-        let (sites, own, unknown) = (self.survey(), self.own_jobs(), LiveSite::default());
+        let sites = self.survey();
+        let own = self.own_jobs();
+        let unknown = LiveSite::default();
         let site = |name: &str| sites.get(name).unwrap_or(&unknown);
         let blow = choose(fault, &own, site).filter(|it| !it.victims.is_empty());
         let blow = blow.ok_or("no machine was there to be hit, or no job of this run")?;
@@ -386,7 +392,8 @@ impl LiveRun<'_> {
             }
             done
         };
-        let (mut hit, mut missed) = (Vec::new(), String::new());
+        let mut hit = Vec::new();
+        let mut missed = String::new();
         thread::scope(|scope| {
             let all: Vec<_> = blow.victims.iter().map(|it| (it, scope.spawn(|| one(it)))).collect();
             for (victim, thread) in all {

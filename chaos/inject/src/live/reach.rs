@@ -198,7 +198,8 @@ pub(super) fn halt_all(lines: &BTreeSet<Vec<String>>) -> bool {
 
 /// Undoes what all runs from here have done; how many there were.
 pub(super) fn halt_runs() -> anyhow::Result<(usize, bool)> {
-    let (mut runs, mut is_done) = (0, true);
+    let mut runs = 0;
+    let mut is_done = true;
     let entries = match fs::read_dir(folder()?) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok((0, true)),
         entries => entries?,

@@ -61,7 +61,8 @@ fn text(value: &Value, key: &str) -> String {
 
 fn wall_clock() -> u64 {
     let time = clock_gettime(ClockId::Realtime);
-    let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
+    let seconds = u64::try_from(time.tv_sec);
+    let nanos = u64::try_from(time.tv_nsec);
     seconds.unwrap_or_default() * 1_000 + nanos.unwrap_or_default() / 1_000_000
 }
 
@@ -77,7 +78,8 @@ impl LiveSites {
 
     pub(super) fn live_nodes(&self, site: &str) -> Vec<LiveNode> {
         let one = |it: &Value| {
-            let (name, address) = (text(it, "node"), text(it, "address"));
+            let name = text(it, "node");
+            let address = text(it, "address");
             let jobs = it["jobs"].as_array().into_iter().flatten();
             LiveNode {
                 host: if address.is_empty() { name.clone() } else { host(&address).to_owned() },
@@ -136,7 +138,8 @@ impl Sites for LiveSites {
             let end = history.ends.iter().find(|end| end.job == submission.job);
             for epoch in 1..=end.map_or(1, |end| end.epoch) {
                 for rank in 0..ranks {
-                    let (epoch, rank) = (epoch.to_string(), rank.to_string());
+                    let epoch = epoch.to_string();
+                    let rank = rank.to_string();
                     let args = ["job", "logs", &submission.job, "--epoch", &epoch, "--rank", &rank];
                     let text = self.ask(&submission.site, &args).unwrap_or_default();
                     traces.extend(beat::parse(&text, start));

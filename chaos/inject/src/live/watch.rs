@@ -54,7 +54,8 @@ impl LiveRun<'_> {
         if self.trail.is_halted() {
             return Some("`chaos halt` ended it".to_owned());
         }
-        let (now, history) = (self.client.elapsed(), lock(&self.client.history));
+        let now = self.client.elapsed();
+        let history = lock(&self.client.history);
         let last = |site: &String| {
             let answers = history.reads.iter().filter(|it| it.site == *site);
             answers.map(|it| it.answered_at).max().unwrap_or_default()
@@ -66,7 +67,8 @@ impl LiveRun<'_> {
 
     /// Nodes that no fault of this run has hit, and that are not ready for some time.
     pub(super) fn lost_nodes(&self, watched: &mut Watched) -> Option<String> {
-        let (now, lost) = (self.client.elapsed(), &mut watched.lost);
+        let now = self.client.elapsed();
+        let lost = &mut watched.lost;
         if now < watched.at + NODES_EVERY {
             return None;
         }
@@ -97,7 +99,8 @@ impl LiveRun<'_> {
 
     /// Asks the command of the file's own.
     pub(super) fn probe(&self, watched: &mut Watched) -> Option<String> {
-        let (now, abort) = (self.client.elapsed(), &self.client.scenario.live.abort);
+        let now = self.client.elapsed();
+        let abort = &self.client.scenario.live.abort;
         if now < watched.at + abort.probe_every.0.0 {
             return None;
         }

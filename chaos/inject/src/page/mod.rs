@@ -116,7 +116,8 @@ fn recoveries(page: &mut String, recoveries: &[Recovery]) {
     );
     let time = |it: Option<RunTime>| it.map_or_else(|| "–".into(), seconds);
     for it in recoveries {
-        let (submission, restart) = (time(it.submission), time(it.restart));
+        let submission = time(it.submission);
+        let restart = time(it.restart);
         let _ = writeln!(page, "<tr><td>{}<td>{submission}<td>{restart}", escape(&it.fault));
     }
     page.push_str("</table></section>\n");

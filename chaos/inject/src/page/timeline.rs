@@ -41,7 +41,8 @@ impl Chart {
     }
 
     fn bar(&mut self, class: &str, (from, until): (RunTime, RunTime), name: &str, hint: &str) {
-        let (x, y) = (self.x(from), self.y + (LANE - BAR) / 2);
+        let x = self.x(from);
+        let y = self.y + (LANE - BAR) / 2;
         let width = self.x(until).saturating_sub(x).max(2);
         let _ = write!(
             self.text,
@@ -49,7 +50,8 @@ impl Chart {
             escape(hint)
         );
         if width >= NAMED_WIDTH {
-            let (x, y) = (x + 4, y + BAR - 3);
+            let x = x + 4;
+            let y = y + BAR - 3;
             let _ =
                 write!(self.text, "<text class=\"on\" x=\"{x}\" y=\"{y}\">{}</text>", escape(name));
         }
@@ -164,8 +166,10 @@ fn finish(chart: &Chart, history: &History) -> String {
     let mut drawing =
         format!("<div class=\"chart\"><svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">\n");
     for it in &history.faults {
-        let (x, until) = (chart.x(it.from), chart.x(it.until));
-        let (width, height) = (until.saturating_sub(x).max(1), chart.y);
+        let x = chart.x(it.from);
+        let until = chart.x(it.until);
+        let width = until.saturating_sub(x).max(1);
+        let height = chart.y;
         let _ = writeln!(
             drawing,
             "<rect class=\"during\" x=\"{x}\" y=\"0\" width=\"{width}\" height=\"{height}\"/>"
@@ -174,7 +178,8 @@ fn finish(chart: &Chart, history: &History) -> String {
     let whole = chart.end / 1_000;
     let step = STEPS.into_iter().find(|step| whole / step <= TICKS).unwrap_or(whole.max(1));
     for second in (0..=whole).step_by(usize::try_from(step).unwrap_or(1)) {
-        let (x, y) = (chart.x(second * 1_000), chart.y);
+        let x = chart.x(second * 1_000);
+        let y = chart.y;
         let _ = writeln!(
             drawing,
             "<line class=\"grid\" x1=\"{x}\" y1=\"0\" x2=\"{x}\" y2=\"{y}\"/><text class=\"soft\" x=\"{x}\" y=\"{}\">{second} s</text>",

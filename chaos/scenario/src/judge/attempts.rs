@@ -42,7 +42,8 @@ fn overlap(one: &AttemptTrace, other: &AttemptTrace, clocks_differ: RunTime) -> 
 
 fn in_words(trace: &AttemptTrace) -> String {
     let AttemptTrace { job, epoch, node, site, .. } = trace;
-    let (first, last) = (trace.first(), trace.last());
+    let first = trace.first();
+    let last = trace.last();
     format!("{job} (epoch {epoch}) on {node} of {site} from {first} to {last} ms")
 }
 
@@ -163,7 +164,8 @@ pub(super) fn jobs_stay_where_they_may_run(history: &History) -> Option<Checked>
 
 pub(super) fn sound_gpus_stay(history: &History) -> Option<Checked> {
     let broken = history.blamed_gpus.iter().map(|it| {
-        let (machine, gpu) = (&it.machine, &it.gpu);
+        let machine = &it.machine;
+        let gpu = &it.gpu;
         breach(machine, it.at, format!("GPU {gpu} of {machine} is quarantined: {}", it.why))
     });
     let seen = format!("{} looks at GPUs that had trouble", history.sound_gpus);

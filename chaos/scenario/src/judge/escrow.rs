@@ -21,7 +21,9 @@ pub(super) fn grants_are_kept(history: &History) -> Option<Checked> {
     let is_bad = |trace: &AttemptTrace, gpu: &str| {
         history.bad_gpus.iter().any(|bad| bad.machine == trace.machine && bad.gpu == gpu)
     };
-    let (mut own, mut lent, mut broken) = (0, 0, Vec::new());
+    let mut own = 0;
+    let mut lent = 0;
+    let mut broken = Vec::new();
     for read in &history.grants {
         let here = history.attempts.iter().filter(|it| it.site == read.site);
         for trace in here.filter(|it| runs_through(it, read)) {

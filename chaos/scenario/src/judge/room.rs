@@ -63,7 +63,8 @@ fn explained(
     by: Option<&Injected>,
 ) -> Vec<(RunTime, RunTime)> {
     let ahead = waits.iter().filter(|it| {
-        let (one, other) = (it.submission, wait.submission);
+        let one = it.submission;
+        let other = wait.submission;
         one.site == other.site && one.acknowledged_at < other.acknowledged_at
     });
     let others = history.faults.iter().filter(|it| by.is_none_or(|by| !core::ptr::eq(*it, by)));
@@ -87,7 +88,9 @@ fn longest_free(
     }
     changes.push((until, true, total));
     changes.sort_unstable();
-    let (mut taken, mut since, mut longest) = (0, (wanted <= total).then_some(from), (from, 0));
+    let mut taken = 0;
+    let mut since = (wanted <= total).then_some(from);
+    let mut longest = (from, 0);
     for (at, begins, gpus) in changes {
         if let Some(since) = since.filter(|since| at - since > longest.1) {
             longest = (since, at - since);
@@ -141,7 +144,9 @@ pub(super) fn own_jobs_have_empty_gpus(history: &History) -> Option<Checked> {
             && lends(site)
             && only.as_ref().is_none_or(|only| only == site)
     };
-    let (mut seen, mut longest, mut broken) = (0, 0, Vec::new());
+    let mut seen = 0;
+    let mut longest = 0;
+    let mut broken = Vec::new();
     for wait in waits.iter().filter(is_own) {
         seen += 1;
         if wait.until <= wait.from + START_MILLIS {
@@ -179,7 +184,9 @@ fn loses(history: &History, fault: &Injected, home: &str, host: &str) -> bool {
 pub(super) fn jobs_leave_a_lost_site(history: &History) -> Option<Checked> {
     let rules = &history.rules;
     let waits = waits(history);
-    let (mut seen, mut longest, mut broken) = (0, 0, Vec::new());
+    let mut seen = 0;
+    let mut longest = 0;
+    let mut broken = Vec::new();
     for wait in waits.iter().filter(|it| is_judged(it.submission)) {
         let (Some(lost), Submission { site: home, only, job, .. }) = (wait.lost, wait.submission)
         else {

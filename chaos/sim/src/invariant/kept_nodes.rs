@@ -14,7 +14,8 @@ pub(crate) fn check(
     commands: &[Command],
     (state, at): (&State, Timestamp),
 ) -> (u64, BrokenProperties) {
-    let (mut beside, mut found) = (0, BrokenProperties::new());
+    let mut beside = 0;
+    let mut found = BrokenProperties::new();
     let Some((kept_for, nodes, starts_at)) = leader.kept() else { return (beside, found) };
     let plans = commands.iter().filter_map(|it| {
         if let Command::CommitPlan(plan) = it { Some(&plan.assignments) } else { None }

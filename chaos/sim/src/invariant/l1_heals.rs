@@ -77,7 +77,9 @@ impl World {
             let Some(ctl) = self.sites[site].log.leader else { continue };
             let all = self.sites[site].log.latest().reservations.clone();
             for (name, it) in all.iter() {
-                let (name, number, over_at) = (name.clone(), it.number, Timestamp(0));
+                let name = name.clone();
+                let number = it.number;
+                let over_at = Timestamp(0);
                 let end = Command::DeleteReservation(DeleteReservation {
                     name,
                     number,
@@ -136,7 +138,8 @@ fn left_over(world: &World) -> Vec<String> {
         let open = state.jobs.values().filter(|job| !job.has_ended());
         let open: Vec<String> = open
             .map(|job| {
-                let (spec, state) = (&job.spec(), federation_core::job_state(state, job));
+                let spec = &job.spec();
+                let state = federation_core::job_state(state, job);
                 format!(
                     "{} {state} ({} x {} of {:?}, {:?})",
                     job.id, spec.nodes, spec.gpus_per_node, spec.gpu_classes, spec.placement
@@ -169,9 +172,13 @@ fn unfit(world: &World) -> Vec<String> {
         for node in site.log.latest().nodes.values() {
             let unfit = node.gpus.iter().filter(|gpu| !gpu.is_fit());
             all.extend(unfit.map(|gpu| {
-                let (name, id, index) = (&site.name, &node.id, gpu.info.index);
-                let (doubt, withheld) = (&gpu.doubt, &gpu.withheld);
-                let (wish, permit) = (&gpu.wish, &gpu.permit);
+                let name = &site.name;
+                let id = &node.id;
+                let index = gpu.info.index;
+                let doubt = &gpu.doubt;
+                let withheld = &gpu.withheld;
+                let wish = &gpu.wish;
+                let permit = &gpu.permit;
                 format!("{name} {id} GPU {index}: {doubt:?} {withheld:?} {wish:?} {permit:?}")
             }));
         }

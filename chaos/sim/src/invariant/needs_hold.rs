@@ -15,7 +15,8 @@ use crate::world::process::Process;
 const RULE: &str = "needs hold: a gang stands on what it asks for";
 
 pub(crate) fn on_start(world: &World, part: &Executing, process: &Process) -> BrokenProperties {
-    let (spec, site) = (&process.spec, &world.sites[part.at.site]);
+    let spec = &process.spec;
+    let site = &world.sites[part.at.site];
     let mut found = BrokenProperties::new();
     // Features are checked in `launches`.
     let mut asked = spec.needs.0.clone();
@@ -45,7 +46,8 @@ fn sum<'a>(needs: impl Iterator<Item = &'a NodeRequirements>) -> (u64, u64) {
 /// What executes on a node asks for no more CPU and memory than it has, and guests for no more than
 /// their home's granted GPUs carry: each its part of the node's. Source: decision 0025.
 fn beside(world: &World, part: &Executing, process: &Process) -> BrokenProperties {
-    let (node, site) = (world.node(part.at), &world.sites[part.at.site]);
+    let node = world.node(part.at);
+    let site = &world.sites[part.at.site];
     let others = world.oracle.gpus.iter().filter(|((at, _), _)| *at == part.at);
     let others: BTreeMap<LeaseId, &Process> = others
         .filter_map(|(_, (lease, _))| Some((*lease, node.processes.get(lease)?)))

@@ -50,7 +50,9 @@ impl World {
         let reads = s7_residency::reads_data(self, process);
         self.coverage.add(Mark::DataRead, u64::from(reads));
         self.note(|world| {
-            let (node, job, epoch) = (world.node_name(at), known.job, known.epoch);
+            let node = world.node_name(at);
+            let job = known.job;
+            let epoch = known.epoch;
             format!("{node} runs {lease}: {job} epoch {epoch} of {}", known.home)
         });
         let node = self.node(at).id.clone();
@@ -122,7 +124,8 @@ impl World {
         submitted: JobSubmitted,
     ) {
         self.note(|world| {
-            let (site, spec) = (&world.sites[site].name, &submit.spec);
+            let site = &world.sites[site].name;
+            let spec = &submit.spec;
             format!(
                 "{site} acknowledged {}: {} x {} GPUs, {}",
                 submit.request, spec.nodes, spec.gpus_per_node, spec.on_partition
@@ -143,7 +146,8 @@ impl World {
         let log = &self.sites[site].log;
         let index = log.committed();
         let entry = log.entries[index - 1].clone();
-        let (before, after) = (log.state(index - 1).clone(), log.latest().clone());
+        let before = log.state(index - 1).clone();
+        let after = log.latest().clone();
         self.mix(after.revision.0 << 8 | site as u64);
         self.mark(Mark::Entries);
         self.count_command(&entry.command, &entry.reply, (&before, &after));

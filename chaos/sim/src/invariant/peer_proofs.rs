@@ -82,7 +82,8 @@ pub(crate) fn on_start(
         }
         return found;
     }
-    let (node, host) = (&world.node(at).id, &world.sites[at.site].name);
+    let node = &world.node(at).id;
+    let host = &world.sites[at.site].name;
     for gpu in gpus {
         let it = (home, (host.clone(), node.clone(), *gpu));
         if !world.oracle.verified.contains(&it) {

@@ -129,7 +129,8 @@ fn is_allowed(
             && is_borrowed(before, &spec, &it.class, &theirs, &lost);
         world.coverage.add(Mark::Reclaims, u64::from(is_reclaimed));
         if theirs.priority >= spec.priority && !is_reclaimed {
-            let (high, low) = (theirs.priority, spec.priority);
+            let high = theirs.priority;
+            let low = spec.priority;
             let detail = format!("{} at {high} is stopped for {} at {low}", victim.id, job.id);
             found.push((RULE, detail));
         }

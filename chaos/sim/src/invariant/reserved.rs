@@ -64,7 +64,8 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     if let Command::CommitPlan(plan) = command {
         for id in given(before, after, plan) {
             let Some(lease) = after.leases.get(&id) else { continue };
-            let (spec, account) = (&lease.spec, accounts::of(&lease.spec));
+            let spec = &lease.spec;
+            let account = accounts::of(&lease.spec);
             for node in lease.parts.iter().map(|part| &part.node) {
                 for it in of(before, node).filter(|it| !serves(it, &account)) {
                     let over_at = Timestamp(plan.at.0 + spec.time_limit.0 + spec.grace.0);
@@ -72,7 +73,9 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
                     // What stops others leaves them its nodes until an hour before.
                     let is_far = it.evicts && plan.at.0 + 3_600_000 < it.start.0;
                     if plan.at < it.end && !is_over && !is_far {
-                        let (from, to, at) = (it.start, it.end, plan.at);
+                        let from = it.start;
+                        let to = it.end;
+                        let at = plan.at;
                         let detail = format!(
                             "{id} of {account} starts on {node} at {at}, which is for {} from \
                              {from} to {to}",

@@ -56,7 +56,8 @@ pub(crate) fn on_commit(world: &World, site: usize, after: &State) -> BrokenProp
                 record.is_none_or(|record| record.outcome.is_some())
             };
             if is_given_up || ended.next().is_some() {
-                let (name, lease) = (world.node_name(part.at), part.lease);
+                let name = world.node_name(part.at);
+                let lease = part.lease;
                 let detail = format!("epoch {} of {id} ({lease}) executes on {name}", part.epoch);
                 found.push(("S1: what was given up does not execute", detail));
             }

@@ -45,7 +45,8 @@ pub(crate) fn on_commit(
             !home_has_it(world, &known)
         });
         let forgotten = |guest: &federation_core::Guest| {
-            let (job, epoch) = (guest.key.job, guest.key.epoch);
+            let job = guest.key.job;
+            let epoch = guest.key.epoch;
             (KEPT, format!("the host forgets how epoch {epoch} of {job} exited"))
         };
         return unknown.map(forgotten).collect();
@@ -158,7 +159,8 @@ pub(crate) fn on_forget(world: &World, at: NodeRef, report: &AttemptReport) -> B
     if !finished || home_has_it(world, known) || host_has_it(world, at, report.lease, known) {
         return BrokenProperties::new();
     }
-    let (name, lease) = (world.node_name(at), report.lease);
+    let name = world.node_name(at);
+    let lease = report.lease;
     let detail = format!(
         "{name} forgets how {lease} exited; {} does not know of epoch {} of {}",
         known.home, known.epoch, known.job

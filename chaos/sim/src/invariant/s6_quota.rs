@@ -55,14 +55,16 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     if after.quotas.is_empty() {
         return BrokenProperties::new();
     }
-    let (before, now) = (count(before), count(after));
+    let before = count(before);
+    let now = count(after);
     let mut found = BrokenProperties::new();
     for (account, quota) in after.quotas.iter() {
         for limit in &quota.limits {
             let key = (account.clone(), limit.class.clone());
             let of = |held: &HeldGpus| held.get(&key).copied().unwrap_or_default();
             if limit.max.is_some_and(|max| of(&now) > max) && of(&now) > of(&before) {
-                let (now, max) = (of(&now), limit.max.unwrap_or_default());
+                let now = of(&now);
+                let max = limit.max.unwrap_or_default();
                 let detail = format!("{account} holds {now} of {:?}, may hold {max}", limit.class);
                 found.push((QUOTA, detail));
             }

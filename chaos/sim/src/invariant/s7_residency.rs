@@ -63,7 +63,9 @@ pub(crate) fn on_start(world: &World, part: &Executing, process: &Process) -> Br
         for need in &data {
             let set = knows.log.latest().data_sets.get(&need.name);
             if set.is_some_and(|set| !may_be_used(set, &site.name, site.country)) {
-                let (job, name, rule) = (process.known.job, &need.name, &knows.name);
+                let job = process.known.job;
+                let name = &need.name;
+                let rule = &knows.name;
                 let detail = format!("{job} uses {name} at {}, which {rule} forbids", site.name);
                 found.push(("S7: data stays where it may be", detail));
             }

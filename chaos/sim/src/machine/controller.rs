@@ -148,7 +148,8 @@ impl World {
         let read = if self.is_true_leader(at) { committed } else { applied };
         let controller = self.controller_mut(at);
         controller.last_request += 1;
-        let (request, life) = (controller.last_request, controller.life);
+        let request = controller.last_request;
+        let life = controller.life;
         let it = Request {
             from: packet.from,
             call: packet.call,
@@ -224,7 +225,8 @@ impl World {
 
     fn commands_of(&mut self, at: CtlRef, ask: &Ask) -> Result<Vec<Command>, Fault> {
         let machine = self.machine_of(at);
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         let state = self.state_at(at);
         let ids = match ask {
             Ask::Submit(submit) => submit.spec.array,
@@ -282,7 +284,8 @@ impl World {
                 .and_then(|orders| network::answer(Method::PeerReport, &orders)),
             Ask::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
-                    let (revision, remark) = (state.revision, String::new());
+                    let revision = state.revision;
+                    let remark = String::new();
                     let submitted = JobSubmitted { jobs, revision, repeated, remark };
                     network::answer(Method::JobSubmit, &submitted)
                 }
@@ -290,7 +293,8 @@ impl World {
                 _ => Err(unknown()),
             },
             Ask::Cancel(_) => {
-                let (jobs, states) = (Vec::new(), Vec::new());
+                let jobs = Vec::new();
+                let states = Vec::new();
                 let cancelled = JobCancelled { jobs, ended_before: 0, states };
                 network::answer(Method::JobCancel, &cancelled)
             }

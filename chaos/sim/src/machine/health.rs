@@ -42,7 +42,8 @@ impl World {
     /// A new life of an agent may have lost what the last one knew; one that goes on has it on its disk.
     pub(crate) fn health_rises(&mut self, at: NodeRef, goes_on: bool) {
         let machine = self.node(at).machine;
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         let keeps = self.chance_health.chance(700) || goes_on;
         self.oracle.burning.retain(|(node, _), _| *node != at);
         let is_old_proof =
@@ -71,11 +72,13 @@ impl World {
             return;
         }
         let machine = self.node(at).machine;
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         let node = self.node_mut(at);
         let busy = node.processes.values().flat_map(|it| it.gpus.iter().copied()).collect();
         let Some(runner) = &mut node.runner else { return };
-        let (withheld, released) = (runner.withheld(), runner.released());
+        let withheld = runner.withheld();
+        let released = runner.released();
         node.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
         node.health.handle_curiosity(runner.tells_earlier());
         node.health.handle_timeout(now);
@@ -190,7 +193,8 @@ impl World {
         let node = rng.index(self.sites[site].nodes.len());
         let all = &self.sites[site].nodes[node].all_gpus;
         let gpu = all[rng.index(all.len())].index;
-        let (holds, is_short) = (rng.chance(400), rng.chance(300));
+        let holds = rng.chance(400);
+        let is_short = rng.chance(300);
         let let_go_in = rng.range(200, 5_000);
         self.schedule_in(next, Event::Want);
         let at = NodeRef { site, node };
@@ -270,8 +274,8 @@ impl World {
         let gpu = self.node(at).all_gpus[nth].index;
         self.node_mut(at).sick.insert(gpu);
         let life = self.node(at).life;
-        let (shows, ends) =
-            (self.chance_health.range(10, 4_000), self.chance_health.range(1_000, 12_000));
+        let shows = self.chance_health.range(10, 4_000);
+        let ends = self.chance_health.range(1_000, 12_000);
         self.schedule_in(shows, Event::SicknessShows { at, life, gpu });
         self.schedule_in(ends, Event::Repair { at, gpu });
     }

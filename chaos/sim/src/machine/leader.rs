@@ -26,7 +26,8 @@ impl World {
             self.schedule_in(every, Event::Poll { at, life, periodic });
         }
         let machine = self.machine_of(at);
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         let is_patient = self.knobs.patient;
         let check_every = self.knobs.check_every as u64;
         let state = self.state_at(at);
@@ -105,7 +106,8 @@ impl World {
                 report.guests.iter().map(|it| format!("{} {}", it.job, it.phase)).collect();
             let grants = report.grants.len();
             let asker = world.controller_name(at);
-            let (question, revision) = (report.question, report.revision);
+            let question = report.question;
+            let revision = report.revision;
             let guests = guests.join(", ");
             format!("{asker} asks {peer} {question} at {revision}: {grants} grants; {guests}")
         });
@@ -114,7 +116,8 @@ impl World {
 
     pub(crate) fn peer_answers(&mut self, at: CtlRef, orders: &PeerOrders) {
         let machine = self.machine_of(at);
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         let state = self.state_at(at);
         self.note(|world| {
             let loans: Vec<String> = orders
@@ -127,8 +130,10 @@ impl World {
                 .collect();
             let asker = world.controller_name(at);
             let hold = if orders.hold { " hold" } else { "" };
-            let (home, question) = (&orders.home, orders.question);
-            let (revision, loans) = (orders.revision, loans.join(", "));
+            let home = &orders.home;
+            let question = orders.question;
+            let revision = orders.revision;
+            let loans = loans.join(", ");
             format!("{asker} is answered {question} by {home} at {revision}{hold}: {loans}")
         });
         self.note_addresses(&state, (&orders.home, orders.revision, &orders.addresses));

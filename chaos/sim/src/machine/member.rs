@@ -34,7 +34,8 @@ impl World {
         let takes = self.chance_log.range(0, high);
         let at_least = self.now.after(specs::unit::Millis(takes));
         let log = &mut self.sites[at.site].log;
-        let (when, term) = (log.propose(command, ticket, at_least), log.term);
+        let when = log.propose(command, ticket, at_least);
+        let term = log.term;
         self.schedule(when, Event::Commit { site: at.site, term });
         ticket
     }
@@ -133,7 +134,8 @@ impl World {
     pub(crate) fn become_leader(&mut self, at: CtlRef, term: u64) {
         self.catch_up(at, self.sites[at.site].log.committed());
         let now = self.clock(self.machine_of(at));
-        let (retention, patience) = (self.knobs.retention, self.knobs.patience);
+        let retention = self.knobs.retention;
+        let patience = self.knobs.patience;
         let room = self.knobs.answer_room;
         let applied = self.controller(at).applied;
         // Every other leader has prepared itself, with what the state was a while ago.

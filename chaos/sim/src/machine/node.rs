@@ -46,7 +46,8 @@ impl World {
         let ended: Vec<AttemptReport> = node.durable.values().cloned().collect();
         let exited = ended.iter().filter(|it| oracle::has_exited(it)).count() as u64;
         node.runner = Some(Runner::new(node.id.clone(), node.boot, node.inventory(), ended));
-        let (life, boot) = (node.life, node.boot);
+        let life = node.life;
+        let boot = node.boot;
         self.load_rebooter(at);
         self.health_rises(at, false);
         self.coverage.add(Mark::ResultsAcrossLives, exited);
@@ -73,7 +74,9 @@ impl World {
         });
         let adopted: Vec<AdoptedAttempt> = adopted.collect();
         let ended: Vec<AttemptReport> = node.durable.values().cloned().collect();
-        let (id, boot, inventory) = (node.id.clone(), node.boot, node.inventory());
+        let id = node.id.clone();
+        let boot = node.boot;
+        let inventory = node.inventory();
         let count = adopted.len() as u64;
         let asked = HeartbeatSeq(now.0);
         node.runner = Some(Runner::new(id, boot, inventory, ended).resumed(asked, adopted));
@@ -119,7 +122,8 @@ impl World {
         if node.is_old {
             health::forget_permits(&mut report);
         }
-        let (from, target) = (node.machine, node.target);
+        let from = node.machine;
+        let target = node.target;
         let to = self.sites[at.site].controllers[target].machine;
         let bytes = network::request(Method::NodeReport, call, &report);
         self.note(|world| {
@@ -175,7 +179,8 @@ impl World {
 
     fn agent_obeys(&mut self, at: NodeRef, orders: NodeOrders) {
         let machine = self.node(at).machine;
-        let (now, wall) = (self.clock(machine), self.wall(machine));
+        let now = self.clock(machine);
+        let wall = self.wall(machine);
         self.note(|world| {
             let leases: Vec<String> = orders
                 .leases
@@ -183,7 +188,8 @@ impl World {
                 .map(|it| format!("{} {} {}", it.lease, it.want, it.validity.kind))
                 .collect();
             let hold = if orders.hold { " hold" } else { "" };
-            let (question, revision) = (orders.question, orders.revision);
+            let question = orders.question;
+            let revision = orders.revision;
             format!(
                 "{} is answered {question} at {revision}{hold}: {}",
                 world.node_name(at),

@@ -95,7 +95,8 @@ impl World {
         if process.turn != turn || process.frozen.is_some() {
             return;
         }
-        let (next, exit_code) = (process.next, process.exit_code);
+        let next = process.next;
+        let exit_code = process.exit_code;
         let is_over = process.deadline.is_some_and(|deadline| deadline <= now);
         match next {
             Next::Spawn if is_over => {
@@ -122,7 +123,8 @@ impl World {
 
     fn spawn_process(&mut self, at: NodeRef, lease: LeaseId) {
         let wall = self.wall(self.node(at).machine);
-        let (life, now) = (self.node(at).life, self.now);
+        let life = self.node(at).life;
+        let now = self.now;
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
         process.started_at = wall;
         process.spawned_at = now;
@@ -138,7 +140,8 @@ impl World {
     fn turn_to_end(&mut self, at: NodeRef, lease: LeaseId) {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let ran = self.now.since(process.spawned_at);
-        let (limit, runs_for) = (process.time_limit, process.runs_for);
+        let limit = process.time_limit;
+        let runs_for = process.runs_for;
         if limit > Millis::ZERO && limit < runs_for {
             self.turn_process(at, lease, Next::Limit, limit.minus(ran));
         } else {
@@ -267,7 +270,9 @@ impl World {
         let wall = self.wall(self.node(at).machine);
         let Some(process) = self.node(at).processes.get(&lease).cloned() else { return };
         self.note(|world| {
-            let (job, epoch, code) = (process.known.job, process.known.epoch, outcome.exit_code);
+            let job = process.known.job;
+            let epoch = process.known.epoch;
+            let code = outcome.exit_code;
             let ending = outcome.ending;
             let node = world.node_name(at);
             format!("{node} ends {lease}: {job} epoch {epoch} {ending} {code}")
@@ -313,7 +318,8 @@ impl World {
         for lease in leases {
             let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { continue };
             let Some(left) = process.frozen.take() else { continue };
-            let (next, dying) = (process.next, process.is_dying());
+            let next = process.next;
+            let dying = process.is_dying();
             let is_over = process.deadline.is_some_and(|deadline| deadline <= now);
             if is_over || dying {
                 let ending = match next {

@@ -61,7 +61,8 @@ pub(crate) fn change(rng: &mut Rng, state: &State) -> Command {
         let views = quota_views(state, Timestamp(0));
         let view = views.iter().find(|view| view.account == account);
         let held = view.map_or(0, |view| view.used.iter().map(|it| it.gpus.0).sum());
-        let (guaranteed, max) = (GpuCount::ZERO, Some(GpuCount(held.max(1))));
+        let guaranteed = GpuCount::ZERO;
+        let max = Some(GpuCount(held.max(1)));
         let limit = Some(Limit { class: None, guaranteed, max });
         return Command::SetQuota(SetQuota { account, limit, weight: 0 });
     }

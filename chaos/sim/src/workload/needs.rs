@@ -32,7 +32,8 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
         spec.needs.0.attributes.insert(NAME.to_owned(), value.to_owned());
     }
     if spec.nodes > 1 && rng.chance(400) {
-        let (level, required) = (TopologyLevel::Rack, rng.chance(700));
+        let level = TopologyLevel::Rack;
+        let required = rng.chance(700);
         spec.needs.0.together = Some(Colocation { level, required, group_nodes: 0 });
     }
 }

@@ -100,7 +100,8 @@ impl World {
     /// What is still to be done until the node is out, or in.
     pub(crate) fn retire(&mut self, site: usize, node: usize, out: bool) -> Option<Command> {
         let state = self.sites[site].log.latest();
-        let (nth, node) = (node, self.sites[site].nodes[node].id.clone());
+        let nth = node;
+        let node = self.sites[site].nodes[node].id.clone();
         if state.version < ClusterVersion::ENDINGS || state.nodes.contains(&node) != out {
             return None;
         }

@@ -61,7 +61,8 @@ impl World {
 
     /// The controller tells its site until that has agreed.
     pub(crate) fn tell_address(&mut self, site: usize) {
-        let (id, address) = (ControllerId(1), self.address_of(site));
+        let id = ControllerId(1);
+        let address = self.address_of(site);
         let known = self.sites[site].log.latest().controllers.get(&id);
         if known.is_some_and(|it| it.address == address) {
             return;
@@ -82,7 +83,8 @@ impl World {
 
     /// Puts a question to another site on the network, if there is a connection or one can be made.
     pub(crate) fn send_to_peer(&mut self, packet: &Packet) {
-        let (from, to) = (self.site_of(packet.from), self.site_of(packet.to));
+        let from = self.site_of(packet.from);
+        let to = self.site_of(packet.to);
         let (Some(from), Some(to)) = (from, to) else { return };
         let linked = self.moves.linked.get(&pair(from, to));
         let is_linked = linked.is_some_and(|at| self.now.since(*at) < IDLE);
@@ -124,7 +126,8 @@ impl World {
             for peer in site.log.latest().peers.values() {
                 let Some(at) = self.site_index(&peer.site) else { continue };
                 if peer.addresses != [self.address_of(at)] {
-                    let (name, other) = (&site.name, &peer.site);
+                    let name = &site.name;
+                    let other = &peer.site;
                     lost.push(format!("{name} looks for {other} at {:?}", peer.addresses));
                 }
             }

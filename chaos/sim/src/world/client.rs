@@ -58,7 +58,8 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(machine: MachineId) -> Self {
-        let (wishes, calls) = (BTreeMap::new(), BTreeMap::new());
+        let wishes = BTreeMap::new();
+        let calls = BTreeMap::new();
         Self { machine, wishes, calls, last_wish: 0, target: 0, jobs: Vec::new() }
     }
 

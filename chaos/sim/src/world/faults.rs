@@ -167,7 +167,8 @@ impl World {
             self.span_up_to(term * 3)
         };
         let hands_off = |home: usize, host: usize| {
-            let (home, host) = (self.sites[home].log.latest(), &self.sites[host]);
+            let home = self.sites[home].log.latest();
+            let host = &self.sites[host];
             let guests = host.log.latest();
             home.loans_to(&host.name).any(|(job, _)| {
                 !guests.leases.values().any(|it| it.job == job.id && it.epoch == job.epoch)

@@ -217,7 +217,8 @@ impl Knobs {
     /// Nothing by chance but the machines and the network's usual delays.
     pub(crate) fn of_script(seed: u64, script: &Script) -> Self {
         let said = script.scenario.terms;
-        let (lease, loan) = (said.node_lease.0, said.loan.0);
+        let lease = said.node_lease.0;
+        let loan = said.loan.0;
         let terms = Terms {
             node_lease: lease,
             loan_term: loan,

@@ -192,8 +192,10 @@ impl World {
         match step {
             Step::Submit { load: nth, nth: job } => {
                 let Some(load) = script.scenario.load.get(*nth) else { return };
-                let (site, request) = (script.site(&load.site), format!("{nth}-{job}"));
-                let (spec, cancelled) = (Arc::new(script.spec(load)), load.cancelled_after);
+                let site = script.site(&load.site);
+                let request = format!("{nth}-{job}");
+                let spec = Arc::new(script.spec(load));
+                let cancelled = load.cancelled_after;
                 script.asked.insert(request.clone(), now);
                 let id = RequestId::new(&request).expect("digits and a dash");
                 self.submit(site, JobSubmit { request: id, spec });
@@ -376,7 +378,8 @@ impl World {
         known: &KnownAttempt,
         gpus: &[GpuIndex],
     ) {
-        let (now, node) = (self.run_time(), self.script_node(at));
+        let now = self.run_time();
+        let node = self.script_node(at);
         let Some(script) = self.script.as_mut() else { return };
         if let Some(place) = script.executing.get(&(at, lease)) {
             script.history.attempts[*place].stretches.push((now, now));

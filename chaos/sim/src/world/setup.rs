@@ -219,7 +219,8 @@ fn raise_to(world: &mut World, site: usize, version: ClusterVersion) {
 
 fn found_site(world: &mut World, index: usize) {
     let site = &world.sites[index];
-    let (name, home) = (site.name.clone(), site.country);
+    let name = site.name.clone();
+    let home = site.country;
     let nodes: Vec<NodeId> = site.nodes.iter().map(|node| node.id.clone()).collect();
     let lend = lend_rules(world, index);
     let spec =
@@ -298,7 +299,9 @@ fn enrol(world: &mut World, index: usize, token: TokenId, node: NodeId) {
         expires_at: Timestamp(u64::MAX),
     };
     world.append_directly(index, Command::IssueToken(open));
-    let (digest, at, before) = (Blob(vec![2]), Timestamp(1), Incarnation(0));
+    let digest = Blob(vec![2]);
+    let at = Timestamp(1);
+    let before = Incarnation(0);
     let accept = AcceptNode { token, node, digest, at, before };
     world.append_directly(index, Command::AcceptNode(accept));
 }

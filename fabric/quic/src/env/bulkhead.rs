@@ -181,7 +181,8 @@ mod tests {
         let berth = Berth::default();
         let (seen, mut threads) = tokio::sync::mpsc::unbounded_channel();
         let (done, started) = oneshot::channel();
-        let (runtime, taken) = (env.runtime.clone(), berth.clone());
+        let runtime = env.runtime.clone();
+        let taken = berth.clone();
         env.spawn_apart(async move {
             let task = std::future::poll_fn(move |_| {
                 seen.send(thread()).unwrap();

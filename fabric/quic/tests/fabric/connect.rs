@@ -39,7 +39,8 @@ async fn an_agent_of_the_own_site_is_accepted() {
 
 #[tokio::test]
 async fn a_controller_of_a_federated_site_is_accepted() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     berlin.peer_with(&giga);
     let (server, _events) = berlin.serve(&controller("berlin", 1));
     let client = giga.ask(&controller("giga", 2));
@@ -77,7 +78,8 @@ async fn a_site_cannot_speak_for_another() {
 
 #[tokio::test]
 async fn a_foreign_authority_cannot_speak_for_a_site() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     berlin.peer_with(&giga);
     let (server, _events) = berlin.serve(&controller("berlin", 1));
     let impostor = Site::new("giga");
@@ -176,7 +178,8 @@ async fn a_server_of_another_role_or_number_is_refused() {
 
 #[tokio::test]
 async fn a_server_of_another_site_is_refused() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     berlin.peer_with(&giga);
     let (server, _events) = giga.serve(&controller("giga", 1));
     let client = berlin.ask(&controller("berlin", 1));
@@ -211,7 +214,8 @@ async fn a_certificate_denied_while_running_is_cut_off_and_another_is_not() {
 
 #[tokio::test]
 async fn a_site_that_is_distrusted_while_running_is_cut_off() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     berlin.peer_with(&giga);
     let (server, _events) = berlin.serve(&controller("berlin", 1));
     let client = giga.ask(&controller("giga", 1));
@@ -225,7 +229,8 @@ async fn a_site_that_is_distrusted_while_running_is_cut_off() {
 
 #[tokio::test]
 async fn the_one_who_dialed_cuts_off_as_well() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     berlin.peer_with(&giga);
     let (server, mut events) = berlin.serve(&controller("berlin", 1));
     let client = giga.ask(&controller("giga", 1));

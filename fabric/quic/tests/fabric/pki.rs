@@ -91,7 +91,8 @@ fn a_request_that_was_changed_is_refused() {
 
 #[test]
 fn an_authority_is_trusted_for_its_own_name_alone() {
-    let (berlin, giga) = (Site::new("berlin"), Site::new("giga"));
+    let berlin = Site::new("berlin");
+    let giga = Site::new("giga");
     let refusal = berlin.trust.trust(&site("giga"), berlin.authority.certificate()).unwrap_err();
     assert!(matches!(refusal, Refusal::OtherAuthority { .. }), "{refusal}");
     let leaf = giga.credentials(&controller("giga", 1));

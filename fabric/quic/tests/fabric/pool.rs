@@ -20,7 +20,8 @@ async fn many_who_ask_at_once_share_one_dial() {
     let pool = Pool::new(berlin.ask(&user("berlin", "admin")));
     let calls: Vec<_> = (0..50)
         .map(|_| {
-            let (pool, address) = (pool.clone(), address.clone());
+            let pool = pool.clone();
+            let address = address.clone();
             tokio::spawn(async move {
                 let expect = expect_controller("berlin");
                 let options = CallOptions::default();

@@ -59,7 +59,8 @@ impl Inviter {
     }
 
     fn join(&self, request: &JoinRequest, connection: &Connection) -> Result<JoinAccept, Fault> {
-        let (crypto, exporter) = (&self.env.crypto, connection.exporter());
+        let crypto = &self.env.crypto;
+        let exporter = connection.exporter();
         let name = SiteBundle::decode(&request.bundle.0)
             .map_or_else(|_| "?".to_owned(), |bundle| bundle.site.to_string());
         self.redeem(request.token, &name, |key| {
@@ -70,7 +71,8 @@ impl Inviter {
     }
 
     fn enrol(&self, request: &EnrolRequest, connection: &Connection) -> Result<EnrolAccept, Fault> {
-        let (crypto, exporter) = (&self.env.crypto, connection.exporter());
+        let crypto = &self.env.crypto;
+        let exporter = connection.exporter();
         self.redeem(request.token, request.node.as_str(), |key| {
             redeem::check_enrol(crypto, key, &exporter, request)?;
             let identity = agent("berlin", request.node.as_str());
@@ -78,7 +80,8 @@ impl Inviter {
                 .authority
                 .issue(&self.env, &identity, &request.csr.0)
                 .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
-            let (ca, controllers) = (self.authority.certificate(), &self.bundle.addresses);
+            let ca = self.authority.certificate();
+            let controllers = &self.bundle.addresses;
             Ok(redeem::enrol_accept(crypto, key, &exporter, request, &leaf, ca, controllers))
         })
     }
@@ -164,7 +167,8 @@ impl World {
     }
 
     fn request(&self, token: &Token, connection: &Connection) -> JoinRequest {
-        let (env, authority) = (&self.giga.env, &self.giga.authority);
+        let env = &self.giga.env;
+        let authority = &self.giga.authority;
         let exporter = connection.exporter();
         redeem::join_request(&env.crypto, token, &exporter, authority, &bundle(authority))
             .expect("a request")
@@ -180,7 +184,8 @@ impl World {
         let answer = connection.call(Method::JoinRedeem, request.encode(), None).await?;
         let accept = JoinAccept::decode(&answer).expect("an answer");
         let crypto = &self.giga.env.crypto;
-        let (exporter, joiner) = (connection.exporter(), site("giga"));
+        let exporter = connection.exporter();
+        let joiner = site("giga");
         let checked = redeem::check_accepted(crypto, token, &exporter, &joiner, request, &accept);
         Ok(checked.expect("an answer of the inviter"))
     }
@@ -283,7 +288,8 @@ async fn an_authority_must_be_the_bundles_own_and_sign_it() {
     let world = world();
     let token = world.invite(TokenKind::Invite, Some("giga"));
     let connection = world.dial(&token).await;
-    let (crypto, exporter) = (&world.giga.env.crypto, connection.exporter());
+    let crypto = &world.giga.env.crypto;
+    let exporter = connection.exporter();
     // A holder of the token registers berlin's authority under giga's name.
     let mut claimed = bundle(&world.giga.authority);
     claimed.ca = world.inviter.bundle.ca.clone();
@@ -317,10 +323,12 @@ async fn an_answer_that_was_changed_or_belongs_to_another_site_is_not_taken() {
     let world = world();
     let token = world.invite(TokenKind::Invite, None);
     let connection = world.dial(&token).await;
-    let (crypto, exporter) = (&world.giga.env.crypto, connection.exporter());
+    let crypto = &world.giga.env.crypto;
+    let exporter = connection.exporter();
     let request = world.request(&token, &connection);
     let key = redeem::token_key(crypto, &token.secret);
-    let (joiner, own) = (site("giga"), &world.inviter.bundle);
+    let joiner = site("giga");
+    let own = &world.inviter.bundle;
     let good = redeem::join_accept(crypto, &key, &exporter, &joiner, &request, own);
     let check = |accept: &JoinAccept| {
         redeem::check_accepted(crypto, &token, &exporter, &joiner, &request, accept)
@@ -349,7 +357,8 @@ async fn a_node_enrols_and_becomes_an_agent() {
     let endpoint = machine.bind(None, Arc::new(NoService));
     let address = world.server.local_address();
     let connection = endpoint.connect(address, Expect::Pin(token.pin)).await.unwrap();
-    let (crypto, exporter) = (&machine.env.crypto, connection.exporter());
+    let crypto = &machine.env.crypto;
+    let exporter = connection.exporter();
     let key = KeyRequest::create(&machine.env).unwrap();
 
     let enrol = |node: &str| {
@@ -357,7 +366,8 @@ async fn a_node_enrols_and_becomes_an_agent() {
         redeem::enrol_request(crypto, &token, &exporter, &node, key.csr())
     };
     let call = |request: &EnrolRequest| {
-        let (connection, body) = (connection.clone(), request.encode());
+        let connection = connection.clone();
+        let body = request.encode();
         async move { connection.call(Method::EnrolRedeem, body, None).await }
     };
     assert_eq!(code(call(&enrol("n02")).await), FaultCode::TokenInvalid);

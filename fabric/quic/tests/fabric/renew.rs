@@ -48,7 +48,8 @@ impl Service for Renewer {
 async fn a_certificate_is_renewed_before_its_end_and_for_a_while_after() {
     let (env, clock) = env_with_clock();
     let berlin = Site::with_env(env.clone(), "berlin");
-    let (authority, trust) = (berlin.authority.clone(), berlin.trust.clone());
+    let authority = berlin.authority.clone();
+    let trust = berlin.trust.clone();
     let renewer = Arc::new(Renewer { env: env.clone(), authority, trust });
     let own = berlin.credentials(&controller("berlin", 1));
     let server = berlin.bind(Some(own.clone()), renewer);

@@ -93,7 +93,9 @@ impl Client {
             let jittered = Millis(pause.0 / 2 + self.env.random_u64() % pause.0);
             let now = self.env.clock.now();
             if now.after(jittered) >= limit {
-                let (method, effect, spent) = (ask.method, ask.effect, now.since(begun));
+                let method = ask.method;
+                let effect = ask.effect;
+                let spent = now.since(begun);
                 return Err(self.gave_up(method, effect, spent, told.unwrap_or(fault), is_unsure));
             }
             self.env.sleep(jittered).await;
@@ -145,7 +147,8 @@ impl Client {
         let scout = self.clone();
         let mut others: FuturesUnordered<_> =
             self.servers.iter().map(|server| scout.ask_anew(server.clone(), ask, span)).collect();
-        let (mut outcome, mut told) = (None, None);
+        let mut outcome = None;
+        let mut told = None;
         loop {
             tokio::select! {
                 biased;

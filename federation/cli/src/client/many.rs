@@ -83,7 +83,8 @@ impl Client {
             }
         };
         let submit = |(nth, submit): (usize, JobSubmit)| {
-            let (env, lane) = (env.clone(), lane.clone());
+            let env = env.clone();
+            let lane = lane.clone();
             async move {
                 let unknown = |_| Fault::new(FaultCode::OutcomeUnknown, "no answer came in time");
                 let outcome = env.timeout(TRY_SPAN, lane.submit(submit)).await;

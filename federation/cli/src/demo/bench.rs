@@ -135,7 +135,8 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
             line(&format!("submit to running, first spill: ms={}", figures.first_spilled), "\n")?;
             line(&figures.spilled.row("submit to running, spilled"), "\n")?;
             line(&figures.failover.row("leader killed to next commit"), "\n")?;
-            let (touched, watched) = (figures.touched, figures.watched);
+            let touched = figures.touched;
+            let watched = figures.watched;
             line(&format!("touched by the kills: jobs={touched} of={watched}"), "\n")?;
             figures.memory.iter().try_for_each(|(name, kib)| {
                 line(&format!("resident memory, {name}: kib={kib}"), "\n")
@@ -156,7 +157,8 @@ async fn figures(
     await_capacity(app, &mut home).await?;
     let startup = app.env().clock.now().since(begun);
     note("measuring the way to running");
-    let (here, there) = (job(HOME.name, SHORT)?, job(HOST.name, SHORT)?);
+    let here = job(HOME.name, SHORT)?;
+    let there = job(HOST.name, SHORT)?;
     let local = latencies(&mut home, &here, args.jobs).await?;
     let first_spilled = latency(&mut home, &there).await?;
     let spilled = latencies(&mut home, &there, args.jobs).await?;

@@ -62,7 +62,8 @@ pub(super) struct AgentGpus {
 
 /// Has the agent write the emulator's libraries, which it carries. They stay as long as the agents do.
 pub(crate) fn stage(ground: &Ground) -> Outcome<()> {
-    let (agent, folder) = (&ground.programs.agent, libraries(ground));
+    let agent = &ground.programs.agent;
+    let folder = libraries(ground);
     let wrote = Command::new(agent).arg("emulator").arg(&folder).output();
     let wrote = wrote.map_err(|error| Failure::file("start", agent, &error))?;
     if wrote.status.success() {
@@ -232,7 +233,8 @@ pub(crate) async fn await_verdicts(
         check_alive(sites)?;
         let seen = look(clients).await?;
         let count = |wanted| seen.iter().filter(|gpu| gpu.standing() == wanted).count();
-        let (proven, out) = (count(Standing::Proven), count(Standing::Out));
+        let proven = count(Standing::Proven);
+        let out = count(Standing::Out);
         let text = format!("burning in: {proven} of {expected} proven");
         screen.show(app, if out > 0 { format!("{text}, {out} found bad") } else { text }, say);
         if seen.len() == expected && count(Standing::Open) == 0 {
@@ -260,7 +262,8 @@ fn late(seen: &[SeenGpu], expected: usize) -> String {
     if seen.len() < expected {
         named.push(format!("{} are not known to their sites", expected - seen.len()));
     }
-    let (all, late) = (span(VERDICTS_SPAN), open.len() + expected.saturating_sub(seen.len()));
+    let all = span(VERDICTS_SPAN);
+    let late = open.len() + expected.saturating_sub(seen.len());
     format!("{late} of {expected} GPUs have no verdict after {all}: {}", named.join(", "))
 }
 

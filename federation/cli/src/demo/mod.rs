@@ -311,7 +311,8 @@ async fn whole_log(
     rank: u32,
 ) -> Outcome<String> {
     let tasks = job.plan.tasks_per_node();
-    let (node_rank, task) = (rank / tasks, rank % tasks);
+    let node_rank = rank / tasks;
+    let task = rank % tasks;
     let source = Source { job: job.id, node_rank, task, stream: LogStream::Stdout };
     let mut bytes = Vec::new();
     while view.epoch > Epoch(0) {

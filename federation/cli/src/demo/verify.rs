@@ -270,7 +270,8 @@ fn ran_once(seen: &DemoFindings) -> Check {
             };
             tasks += 1;
             if (count(true), count(false)) != (1, 1) {
-                let (starts, ends) = (count(true), count(false));
+                let starts = count(true);
+                let ends = count(false);
                 faults.push(format!("{name} rank {rank} started {starts}× and ended {ends}×"));
             }
         }
@@ -301,7 +302,8 @@ fn one_owner(seen: &DemoFindings) -> Check {
         for pair in users.windows(2) {
             let [first, second] = pair else { continue };
             if first.stamp.job != second.stamp.job && second.stamp.at < first.end {
-                let (a, b) = (&first.stamp.job, &second.stamp.job);
+                let a = &first.stamp.job;
+                let b = &second.stamp.job;
                 faults.insert(format!("GPU {gpu} of {node} at {site} had {a} and {b} at once"));
             }
         }
@@ -312,7 +314,8 @@ fn one_owner(seen: &DemoFindings) -> Check {
 }
 
 fn drew_on_grants(seen: &DemoFindings) -> Check {
-    let (granted, drawn) = (seen.gpus_granted, seen.gpus_drawn);
+    let granted = seen.gpus_granted;
+    let drawn = seen.gpus_drawn;
     let largest = seen.spilled().iter().map(|(_, view)| view.spec.gpus().0).max().unwrap_or(0);
     let mut faults = Vec::new();
     if drawn == 0 || drawn < largest {
@@ -378,15 +381,16 @@ mod tests {
                 seen.witness += &log;
                 seen.logs.insert((job.id, rank), log);
             }
-            let (nodes, site) =
-                (view.nodes.clone(), if is_service { seen.home } else { seen.host });
+            let nodes = view.nodes.clone();
+            let site = if is_service { seen.home } else { seen.host };
             for (node, index) in nodes.iter().flat_map(|node| (0..8).map(move |nth| (node, nth))) {
                 seen.admitted.push(gpu(site, node.as_str(), index));
             }
             seen.jobs.push((job, view));
         }
         let sick = sick_gpu();
-        let (node, index) = (sick.view.node.clone(), sick.view.index);
+        let node = sick.view.node.clone();
+        let index = sick.view.index;
         seen.sick = Some(SickGpu { site: sick.site, node, index });
         seen.admitted.push(sick);
         seen.gpus.clone_from(&seen.admitted);
@@ -522,7 +526,8 @@ mod tests {
     fn a_gpu_with_two_jobs_is_found() {
         let mut seen = good();
         let (job, view) = seen.jobs.last().unwrap().clone();
-        let (id, node) = (job.id.to_string(), view.nodes[0].to_string());
+        let id = job.id.to_string();
+        let node = view.nodes[0].to_string();
         // The job before it, moved to the same node and time.
         let other = JobId(job.id.0 - 1).to_string();
         let lines = seen.witness.lines().map(|line| {

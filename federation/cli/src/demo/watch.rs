@@ -141,7 +141,9 @@ async fn of_all(home: &mut Client, submitted: &[Submitted]) -> Outcome<Vec<JobVi
 async fn look_at_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
     let views: GrantViews = home.read(Method::GrantList, &Empty {}).await?;
     let taken = views.grants.iter().filter(|grant| grant.home.as_str() == seen.home);
-    let (mut granted, mut drawn, mut verified) = (0, 0, 0);
+    let mut granted = 0;
+    let mut drawn = 0;
+    let mut verified = 0;
     for grant in taken {
         let now = Drawn {
             drawn: grant.gpus_used.0,

@@ -39,7 +39,8 @@ pub(crate) struct ReleaseArgs {
 
 /// Upper and lower case are one, and numbers are whole: `Xid 14` is not in `Xid 149`.
 fn holds(reasons: &str, text: &str) -> bool {
-    let (reasons, text) = (reasons.to_lowercase(), text.to_lowercase());
+    let reasons = reasons.to_lowercase();
+    let text = text.to_lowercase();
     let is_digit = |it: char| it.is_ascii_digit();
     reasons.match_indices(&text).any(|(at, found)| {
         let rest = reasons.get(at + found.len()..).unwrap_or_default();

@@ -82,7 +82,8 @@ fn print(output: Output, done: &JobCancelled) -> Outcome<()> {
     match (done.jobs.as_slice(), done.ended_before) {
         ([], _) => note("no active job matches; nothing was cancelled"),
         ([job], 1) => {
-            let (name, state) = (name(job), state_text(job));
+            let name = name(job);
+            let state = state_text(job);
             note(&format!("{name} had already ended, as {state}; nothing was cancelled"));
         }
         (_, 0) => {}

@@ -42,7 +42,8 @@ fn signal(signal: LimitSignal) -> Value {
 /// A span as job files have it: `1h30m`.
 pub(crate) fn span(span: Millis) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
-    let (mut left, mut text) = (span.0, String::new());
+    let mut left = span.0;
+    let mut text = String::new();
     for (unit, name) in units {
         if left >= unit {
             text += &format!("{}{name}", left / unit);
@@ -208,7 +209,8 @@ fn names_other_interpreter(script: &str) -> bool {
 }
 
 fn placement(spec: &JobSpec) -> Value {
-    let (placement, needs) = (&spec.placement, &spec.needs);
+    let placement = &spec.placement;
+    let needs = &spec.needs;
     let near = |level| {
         let wish = needs.together.as_ref().filter(|it| it.level == level);
         wish.map(|it| if it.required { "require" } else { "prefer" })

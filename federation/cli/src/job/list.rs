@@ -134,7 +134,8 @@ fn request(ask: &ListedStates, limit: u32, after: Blob) -> JobList {
 pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<JobViews> {
     let mut after = ask.after.clone();
     let mut pages: Vec<Vec<JobView>> = Vec::new();
-    let (mut left, mut revision) = (ask.limit, None);
+    let mut left = ask.limit;
+    let mut revision = None;
     loop {
         let question = request(ask, left, after.clone());
         let mut views: JobViews = client.read(Method::JobList, &question).await?;

@@ -87,7 +87,8 @@ pub(crate) fn asked(spec: &JobSpec, values: Values) -> Vec<(&'static str, String
 }
 
 fn placement(spec: &JobSpec) -> String {
-    let (placement, needs) = (&spec.placement, &spec.needs);
+    let placement = &spec.placement;
+    let needs = &spec.needs;
     let mut rules = Vec::new();
     if !placement.sites.is_empty() {
         rules.push(format!("only at {}", joined(&placement.sites)));

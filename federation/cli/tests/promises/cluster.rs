@@ -87,7 +87,8 @@ impl World {
             .wait_while(count, |count| *count >= WORLDS_MAX)
             .unwrap_or_else(PoisonError::into_inner);
         *count += 1;
-        let (dir, files) = (tempfile::tempdir().unwrap(), AtomicU32::new(0));
+        let dir = tempfile::tempdir().unwrap();
+        let files = AtomicU32::new(0);
         Self { dir, agent, files, environment: Vec::new() }
     }
 
@@ -272,8 +273,10 @@ impl Site<'_> {
     }
 
     fn add_controller(&mut self, nth: usize) {
-        let (world, name) = (self.world, self.plan.name);
-        let (address, dir) = (free_address(), world.text(&format!("{name}-controller-{nth}")));
+        let world = self.world;
+        let name = self.plan.name;
+        let address = free_address();
+        let dir = world.text(&format!("{name}-controller-{nth}"));
         // The default port would be another world's once this controller is dead.
         let metrics = free_address();
         let rest = ["--listen", &address, "--dir", &dir, "--metrics", &metrics];
@@ -298,7 +301,8 @@ impl Site<'_> {
 
     pub(crate) fn agent_of(&self, node: &str) -> Daemon {
         let dir = self.world.text(node);
-        let (gpus, metrics) = (format!("b200:{}", self.plan.gpus), free_address());
+        let gpus = format!("b200:{}", self.plan.gpus);
+        let metrics = free_address();
         let args = ["run", "--dir", &dir, "--declare", &gpus, "--metrics", &metrics];
         let args = [&args[..], &["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]].concat();
         self.world.daemon(&format!("agent-{node}"), &self.world.agent, &args)

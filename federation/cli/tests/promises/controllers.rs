@@ -201,7 +201,8 @@ const ASIDE: &str = "It takes part in nothing";
 
 /// A copy of a controller's directory with other addresses.
 fn copy_of(site: &Site<'_>, nth: usize) -> Daemon {
-    let (old, new) = (&site.controllers[nth].dir, site.world.text("copy"));
+    let old = &site.controllers[nth].dir;
+    let new = site.world.text("copy");
     let copied = Command::new("cp").args(["-a", old, &new]).status().unwrap();
     assert!(copied.success());
     let file = Path::new(&new).join("controller.toml");

@@ -98,7 +98,8 @@ fn a_gpu_of_which_all_sms_are_wrong_alike_passes_by_itself_and_is_found_by_its_f
     for (nth, gpu) in gpus.iter().enumerate().filter(|it| it.0 != 6) {
         assert_eq!((digests(gpu), differs(gpu)), (digests(&gpus[0]), vec![]), "GPU {nth}");
     }
-    let (mut theirs, mut its) = (digests(&gpus[0]), digests(wrong));
+    let mut theirs = digests(&gpus[0]);
+    let mut its = digests(wrong);
     assert_eq!((&its["golden_bf16"], &theirs["golden_bf16"]), (&found["digest"], &found["common"]));
     assert_ne!(found["digest"], found["common"]);
     let _ = [&mut its, &mut theirs].map(|it| it["golden_bf16"].take());

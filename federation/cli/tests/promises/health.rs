@@ -44,7 +44,8 @@ pub(crate) fn emulated_agent(site: &Site<'_>, node: &str, says: Option<&str>) ->
         fs::write(world.path("kernel.log"), "").unwrap();
     }
     let token = world.file(&site.run(&["node", "enroll", node]).done());
-    let (dir, log) = (world.text(node), world.text("kernel.log"));
+    let dir = world.text(node);
+    let log = world.text("kernel.log");
     let args = ["run", "--dir", &dir, "--kernel-log", &log, "--burn-in-seconds=0"];
     let args = [&args[..], &["--address=127.0.0.1", "--listen=127.0.0.1:0"]].concat();
     let mut agent = Daemon::new(&format!("agent-{node}"), &world.agent, &args, &world.config())
@@ -172,7 +173,8 @@ fn a_burn_in_that_is_wanted_is_done_before_anything_runs_also_if_its_agent_was_a
     node.site.run(&["gpu", "release", "b1", "0"]).done();
     node.agent.start();
     let again = await_some("it is burnt in again", BURN_IN_MAX, || {
-        let (it, gpu) = (first(&node), node.gpu(0));
+        let it = first(&node);
+        let gpu = node.gpu(0);
         let is_done = it["last"]["verdict"] == "passed";
         assert!(is_done || gpu["fit"] == false, "on an old proof: {gpu}");
         Some(it).filter(|it| is_done && it["wanted"].is_null())

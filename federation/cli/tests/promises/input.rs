@@ -93,7 +93,8 @@ fn a_port_in_use_is_said_to_be_so_and_nothing_is_lost() {
 fn a_site_that_is_founded_on_a_full_disk_can_be_founded_there_later() {
     let world = World::new();
     let Some(disk) = Disk::mount(world.path("disk"), "16k") else { return };
-    let (dir, address) = (disk.text("berlin"), free_address());
+    let dir = disk.text("berlin");
+    let address = free_address();
     let init = || world.run(&["init", "--site", "berlin", "--listen", &address, "--dir", &dir]);
     for _ in 0..2 {
         let said = init();

@@ -57,7 +57,8 @@ fn a_name_that_two_jobs_have_cancels_neither() {
     let site = full(&world);
     let train = file(&world, "train", 1, "true");
     let submit = || site.run(&["job", "run", &train, "-o", "name"]).done().trim().to_owned();
-    let (first, second) = (submit(), submit());
+    let first = submit();
+    let second = submit();
     let said = site.run(&["job", "cancel", "train"]);
     said.refused(5, "conflict");
     assert!(said.err.contains(&first) && said.err.contains(&second), "{said:?}");

@@ -147,7 +147,8 @@ fn what_a_fenced_node_had_runs_elsewhere_long_before_its_lease_is_over() {
     let world = World::new();
     let mut site = world.site(plan(2));
     let id = starts_job(&site);
-    let (nth, node) = (agent_that_runs(&site, &id), site.job(&id)["nodes"][0].clone());
+    let nth = agent_that_runs(&site, &id);
+    let node = site.job(&id)["nodes"][0].clone();
     let node = node.as_str().unwrap();
     site.run(&["node", "fence", node, "--is-off"]).refused(5, "conflict");
     let agent = world.text("fence.sh");
@@ -177,7 +178,8 @@ fn a_node_is_given_up_with_its_jobs_only_when_it_was_silent_for_long_enough() {
     let world = World::new();
     let mut site = world.site(short_lease_plan(2));
     let id = starts_job(&site);
-    let (nth, node) = (agent_that_runs(&site, &id), site.job(&id)["nodes"][0].clone());
+    let nth = agent_that_runs(&site, &id);
+    let node = site.job(&id)["nodes"][0].clone();
     let remove = |site: &Site<'_>| site.run(&["node", "rm", node.as_str().unwrap(), "--force"]);
     remove(&site).refused(5, "conflict");
     site.agents[nth].kill();
@@ -196,7 +198,8 @@ fn an_agent_with_another_directory_ends_what_runs_from_the_first_one() {
         let mut other = site.agent_of(if is_copied { "copied" } else { "new" });
         if is_copied {
             site.agents[0].kill();
-            let (old, new) = (world.text(&node), world.text("copied"));
+            let old = world.text(&node);
+            let new = world.text("copied");
             assert!(Command::new("cp").args(["-a", &old, &new]).status().unwrap().success());
             other.start();
         } else {

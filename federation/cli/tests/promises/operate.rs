@@ -21,7 +21,8 @@ const TERMS: &[&str] =
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         if path.is_dir() {
             found.extend(contents(&path));
         } else if name != "LOCK" && name != "metrics.addr" {
@@ -75,7 +76,8 @@ fn a_dead_controller_is_replaced_and_without_a_majority_only_old_answers_come() 
 
     let alive = rows.iter().find(|it| it["id"] != to.as_str()).unwrap();
     let alive = alive["id"].as_str().unwrap();
-    let (listen, dir) = (free_address(), world.text("berlin-controller-4"));
+    let listen = free_address();
+    let dir = world.text("berlin-controller-4");
     let replace = |site: &Site<'_>, id: &str| {
         site.run(&["controller", "replace", id, "--listen", &listen, "--dir", &dir])
     };
@@ -85,8 +87,8 @@ fn a_dead_controller_is_replaced_and_without_a_majority_only_old_answers_come() 
         let row = rows.iter().find(|it| it["address"] == address).unwrap();
         row["id"].as_str().unwrap().to_owned()
     };
-    let (dead_id, third_id) =
-        (id_of(&site.controllers[dead].address), id_of(&site.controllers[(next + 2) % 3].address));
+    let dead_id = id_of(&site.controllers[dead].address);
+    let third_id = id_of(&site.controllers[(next + 2) % 3].address);
     site.controllers[dead].daemon.kill();
     await_that("its death is noticed", PATIENCE, || {
         site.list(&["controller", "ls"])
@@ -192,7 +194,8 @@ fn a_site_that_is_lost_goes_on_from_its_backup_and_runs_nothing_twice() {
 
     let whole = fs::read(&file).unwrap();
     let damaged = world.text("damaged.backup");
-    let (old, dir) = (site.controllers[0].dir.clone(), world.text("restored"));
+    let old = site.controllers[0].dir.clone();
+    let dir = world.text("restored");
     let address = site.controllers[0].address.clone();
     let restore = |file: &str, dir: &str, authority: &str| {
         let args = ["restore", file, "--dir", dir, "--authority", authority];
@@ -236,7 +239,8 @@ fn a_site_that_is_lost_goes_on_from_its_backup_and_runs_nothing_twice() {
     assert_eq!(code, 0, "{found:?}");
     let id = ids(&site).remove(0);
     assert_eq!(id, "c1000");
-    let (listen, dir) = (free_address(), world.text("second"));
+    let listen = free_address();
+    let dir = world.text("second");
     let added = site.run(&["controller", "add", "--listen", &listen, "--dir", &dir]).done();
     assert_eq!(added.trim(), "c1001");
 }
@@ -279,8 +283,10 @@ fn a_directory_that_is_not_a_controllers_own_is_refused_and_left_alone() {
     let mut other = world.site(SitePlan { nodes: 0, ..SitePlan::small("paris") });
     site.kill_controllers();
     other.kill_controllers();
-    let (own, theirs) = (site.controllers[0].dir.clone(), other.controllers[0].dir.clone());
-    let (own_path, theirs) = (Path::new(&own), Path::new(&theirs));
+    let own = site.controllers[0].dir.clone();
+    let theirs = other.controllers[0].dir.clone();
+    let own_path = Path::new(&own);
+    let theirs = Path::new(&theirs);
     let serve = || world.run(&["serve", "--dir", &own]);
     let swap = |from: &Path, to: &Path| {
         let done = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
@@ -379,7 +385,8 @@ fn an_ended_job_leaves_for_the_archive_and_is_found_there_with_its_output() {
 #[test]
 fn a_setting_that_no_controller_knows_keeps_it_from_starting() {
     let world = World::new();
-    let (listen, dir) = (free_address(), world.text("c1"));
+    let listen = free_address();
+    let dir = world.text("c1");
     world.run(&["init", "--site", "berlin", "--listen", &listen, "--dir", &dir]).done();
     let path = Path::new(&dir).join("controller.toml");
     let text = fs::read_to_string(&path).unwrap();

@@ -110,7 +110,8 @@ fn an_agent_of_one_site_gets_nothing_from_another() {
     let world = World::new();
     let mut berlin = world.site(SitePlan::small("berlin"));
     let giga = world.site(bare("giga"));
-    let (dir, gpus) = (world.text("b1"), ["--declare", "b200:2"]);
+    let dir = world.text("b1");
+    let gpus = ["--declare", "b200:2"];
     let mut agent = berlin.agents.remove(0);
     agent.kill();
 
@@ -126,7 +127,8 @@ fn an_agent_of_one_site_gets_nothing_from_another() {
     world.run_agent(&["run", "--dir", &dir]).refused(5, "conflict");
 
     // The other site's controllers.
-    let (own, other) = (&berlin.controllers[0].address, &giga.controllers[0].address);
+    let own = &berlin.controllers[0].address;
+    let other = &giga.controllers[0].address;
     fs::write(&path, text.replace(own, other)).unwrap();
     let mut strange = berlin.agent_of("b1");
     strange.start();

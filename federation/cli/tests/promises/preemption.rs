@@ -34,8 +34,8 @@ fn a_job_makes_way_for_an_urgent_one_and_goes_on_when_that_has_ended() {
     site.await_running(&plain, 2, PATIENCE);
     let witness = world.witness();
     witness.has_no_two_copies();
-    let (first, between) =
-        (witness.attempt(&plain, 1).unwrap(), witness.attempt(&urgent, 1).unwrap());
+    let first = witness.attempt(&plain, 1).unwrap();
+    let between = witness.attempt(&urgent, 1).unwrap();
     assert!(first.last <= between.first, "both had the GPUs at once: {first:?}, {between:?}");
     site.run(&["job", "cancel", &plain]).done();
     site.await_state(&plain, "cancelled", PATIENCE);

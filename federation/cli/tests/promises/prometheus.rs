@@ -35,7 +35,8 @@ impl Prometheus {
     /// Scrapes every process of these sites once a second. What the rules count in minutes, hours and days
     /// takes seconds here.
     pub(crate) fn watch(world: &World, sites: &[&Site<'_>]) -> Self {
-        let (mut controllers, mut agents) = (String::new(), String::new());
+        let mut controllers = String::new();
+        let mut agents = String::new();
         for site in sites {
             let name = site.name();
             let target = |address: &str| {

@@ -55,7 +55,8 @@ fn a_job_leaves_for_gpus_whose_proofs_its_home_has_verified_and_for_no_others() 
         Some(told()).filter(|it| sum(it, "gpus_verified") == 2)
     });
     assert_eq!(sum(&grants, "gpus"), 2, "{grants:?}");
-    let (table, gpus) = (berlin.run(&["grant", "ls"]).done(), &grants[0]["gpus"]);
+    let table = berlin.run(&["grant", "ls"]).done();
+    let gpus = &grants[0]["gpus"];
     assert!(table.contains("VERIFIED") && table.contains(&format!(" {gpus}/{gpus} ")), "{table}");
 
     // Now only the other host has room.

@@ -72,7 +72,8 @@ impl Running {
 
 /// Follows jobs while controllers are stopped, killed and started again.
 fn follow_through_restarts(controllers: usize) {
-    let (restarts, jobs) = (number("RESTARTS", 4), number("FOLLOWED", 4));
+    let restarts = number("RESTARTS", 4);
+    let jobs = number("FOLLOWED", 4);
     let seed = u64::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos()) | 1;
     let mut chance = Chance(seed);
     let world = World::new();

@@ -25,7 +25,9 @@ pub(crate) const FOR_EVER: u32 = 100_000;
 
 impl Work {
     pub(crate) fn new(name: &'static str, gpus: u32, beats: u32) -> Self {
-        let (on_partition, spill, priority) = ("restart", true, 50);
+        let on_partition = "restart";
+        let spill = true;
+        let priority = 50;
         Self { name, gpus, beats, on_partition, spill, priority, health: None, saves: false }
     }
 

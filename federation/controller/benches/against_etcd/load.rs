@@ -86,11 +86,13 @@ async fn cell(target: &Target<'_>, clients: usize, span: Duration) -> Option<Cel
             (cluster.processes(), site::loops(cluster, clients, CONNECTIONS_MAX).await)
         }
     };
-    let (counts, ends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let counts = Arc::new(AtomicBool::new(false));
+    let ends = Arc::new(AtomicBool::new(false));
     let tasks: Vec<_> = loops
         .into_iter()
         .map(|mut client| {
-            let (counts, ends) = (counts.clone(), ends.clone());
+            let counts = counts.clone();
+            let ends = ends.clone();
             tokio::spawn(async move {
                 let mut latencies = Histogram::<u64>::new(3).unwrap();
                 while !ends.load(Ordering::Relaxed) {
@@ -116,7 +118,8 @@ async fn cell(target: &Target<'_>, clients: usize, span: Duration) -> Option<Cel
     ends.store(true, Ordering::Relaxed);
     let span = before.3.elapsed();
     let (all, cores) = busy();
-    let (server_cpu, client_cpu) = (sum(&processes) - before.0, cpu_of(own) - before.1);
+    let server_cpu = sum(&processes) - before.0;
+    let client_cpu = cpu_of(own) - before.1;
     let others = (all - before.2).saturating_sub(server_cpu + client_cpu);
     let others = others.as_secs_f64() / span.as_secs_f64() / f64::from(cores);
     let mut latencies = Histogram::<u64>::new(3).unwrap();

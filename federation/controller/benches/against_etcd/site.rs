@@ -40,7 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Runs a controller until it is killed.
 pub(crate) fn serve(dir: &Path) {
     let runtime = federation_controller::runtime().unwrap();
-    let (env, never) = (Env::system(), std::future::pending());
+    let env = Env::system();
+    let never = std::future::pending();
     let served = federation_controller::serve(env, dir, CutLog::default(), |_| (), never);
     runtime.block_on(Box::pin(served)).unwrap();
 }
@@ -58,7 +59,8 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start(root: &Path) -> Self {
-        let (env, site) = (Env::system(), SiteId::new("berlin").unwrap());
+        let env = Env::system();
+        let site = SiteId::new("berlin").unwrap();
         let addresses: Vec<SocketAddr> = free_udp_ports(CONTROLLERS);
         let dir = |at: usize| root.join(format!("c{at}"));
         let options = InitOptions {
@@ -201,7 +203,8 @@ fn free_udp_ports(count: usize) -> Vec<SocketAddr> {
 
 /// As the `federation` command makes them.
 fn request(env: &Env) -> RequestId {
-    let (time, chance) = (env.clock.wall().0, env.random_u64());
+    let time = env.clock.wall().0;
+    let chance = env.random_u64();
     RequestId::new(&format!("cli-{time:012x}{chance:016x}")).unwrap()
 }
 

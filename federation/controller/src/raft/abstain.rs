@@ -261,7 +261,8 @@ impl TailRecovery {
             let Ok(Ok(answer)) = answer else { continue };
             let Ok(answer) = TailResponse::decode(&answer) else { continue };
             let Ok(membership) = Membership::try_from(answer.membership) else { continue };
-            let (vote, last) = (answer.vote.into(), get_id(answer.last));
+            let vote = answer.vote.into();
+            let last = get_id(answer.last);
             let tail = Tail { vote, last, leads: answer.leads, voters: voters(&membership) };
             inquiry.hear(id, own, tail);
         }

@@ -37,7 +37,8 @@ impl Audit {
     /// This member differs from the others. It stops, and never starts again.
     pub(crate) async fn condemn(&self, window: u64) -> io::Result<()> {
         let why = format!("{} is not what others have", name_of(window));
-        let (disk, text) = (self.disk.clone(), why.clone());
+        let disk = self.disk.clone();
+        let text = why.clone();
         let set = move || marker::set(disk.as_ref(), marker::QUARANTINE, &text);
         self.snapshots.off_thread(set).await??;
         (self.on_fatal)(&format!("this member differs from its group: {why}"));

@@ -38,7 +38,8 @@ async fn compare(links: &Links, group: &RaftNode) -> Judgement {
     let voters = members.iter().filter(|it| it.voter).map(|it| it.id.0).collect();
     let body = VerifyRequest::Compare(windows.clone()).encode();
     let asked = members.iter().filter(|it| it.id != own).map(|member| {
-        let (id, body) = (member.id.0, body.clone());
+        let id = member.id.0;
+        let body = body.clone();
         async move {
             let answer = links.ask(id, CONTROL, Method::RaftVerify, body, COMPARE_SPAN);
             let answer = links.env().timeout(COMPARE_SPAN, answer).await.ok()?.ok()?;

@@ -234,13 +234,15 @@ mod tests {
     use super::*;
 
     fn member(id: u64, voter: bool, heard: Option<u64>) -> Member {
-        let (id, address) = (ControllerId(id), String::new());
+        let id = ControllerId(id);
+        let address = String::new();
         Member { id, address, voter, matched: 0, leader: id.0 == 1, heard: heard.map(Millis) }
     }
 
     #[test]
     fn a_voter_may_go_only_while_those_left_are_a_majority_of_themselves() {
-        let (near, far) = (Some(0), Some(60_000));
+        let near = Some(0);
+        let far = Some(60_000);
         let three = |third| [member(1, true, near), member(2, true, near), member(3, true, third)];
         let can =
             |members: &[Member], id| MembersWithout::of(members, ControllerId(id)).can_agree();
@@ -267,7 +269,8 @@ mod tests {
     #[test]
     fn a_learner_must_stay_close_for_a_while() {
         let mut close = Close::default();
-        let (both, one) = (BTreeSet::from([4, 5]), BTreeSet::from([5]));
+        let both = BTreeSet::from([4, 5]);
+        let one = BTreeSet::from([5]);
         let at = |millis| Instant::default().after(Millis(millis));
         assert!(close.stable(&both, at(0)).is_empty());
         assert!(close.stable(&one, at(900)).is_empty());

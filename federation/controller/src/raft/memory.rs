@@ -113,7 +113,8 @@ impl LogMemory {
                 .unwrap_or(usize::MAX)
                 .min(self.entries.len())
         };
-        let (from, to) = (place(from), place(to));
+        let from = place(from);
+        let to = place(to);
         self.entries.range(from..to.max(from))
     }
 

@@ -152,10 +152,13 @@ impl Peer {
         let _sending = snapshots.sending();
         let last = latest.meta.last_log_id.ok_or_else(|| unreachable(&"the snapshot is empty"))?;
         let total = latest.bytes;
-        let (opener, name) = (snapshots.clone(), latest.name.clone());
+        let opener = snapshots.clone();
+        let name = latest.name.clone();
         let opened = snapshots.off_thread(move || opener.open_file(&name)).await.flatten();
         let mut file = opened.map_err(|error| unreachable(&error))?;
-        let (mut offset, mut data, mut rewinds) = (0, Vec::new(), 0);
+        let mut offset = 0;
+        let mut data = Vec::new();
+        let mut rewinds = 0;
         let mut waits_since = None;
         loop {
             let end = offset + data.len() as u64;

@@ -152,7 +152,8 @@ impl RaftNode {
         }
         let commands: Vec<Vec<u8>> = commands.iter().map(Message::encode).collect();
         if let Some(large) = commands.iter().find(|it| it.len() > COMMAND_MAX_BYTES) {
-            let (have, max) = (large.len(), COMMAND_MAX_BYTES);
+            let have = large.len();
+            let max = COMMAND_MAX_BYTES;
             let why = format!("not proposed: a command of {have} bytes exceeds the limit of {max}");
             return Err(ProposeError::Unknown(why));
         }
@@ -286,7 +287,8 @@ impl RaftNode {
 
     /// Lets the fittest other voter lead, if this member does.
     pub(crate) async fn hand_over(&self) {
-        let (others, last) = (self.members(), self.metrics().last_log);
+        let others = self.members();
+        let last = self.metrics().last_log;
         let own = others.iter().any(|member| member.leader && member.id == self.inner.id);
         let best = others
             .iter()

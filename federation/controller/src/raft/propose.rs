@@ -106,7 +106,8 @@ async fn run(raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
 /// Groups proposals, in order.
 fn entries(waiting: &mut Vec<Proposal>) -> Vec<Vec<Proposal>> {
     let mut entries: Vec<Vec<Proposal>> = Vec::new();
-    let (mut commands, mut bytes) = (0, 0);
+    let mut commands = 0;
+    let mut bytes = 0;
     for proposal in waiting.drain(..) {
         let fits = commands + proposal.commands.len() <= ENTRY_COMMANDS_MAX
             && bytes + proposal.bytes <= ENTRY_BYTES;

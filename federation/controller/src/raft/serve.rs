@@ -67,7 +67,8 @@ type Installed = Result<WireVote, Fault>;
 
 impl Server {
     pub(crate) fn new(env: Env, raft: Raft, own: MemberParts) -> Self {
-        let (transfer, heard) = (Mutex::new(Transfer::None), std::sync::Mutex::default());
+        let transfer = Mutex::new(Transfer::None);
+        let heard = std::sync::Mutex::default();
         Self { env, raft, own, transfer, heard }
     }
 
@@ -185,7 +186,8 @@ impl Server {
     ) -> Result<NextPiece, Fault> {
         let mut incoming = match std::mem::replace(transfer, Transfer::None) {
             Transfer::Installs { offer: installs, outcome } => {
-                let (has_ended, is_this) = (outcome.borrow().is_some(), installs == *offer);
+                let has_ended = outcome.borrow().is_some();
+                let is_this = installs == *offer;
                 let failed = matches!(*outcome.borrow(), Some(Err(_)));
                 if is_this && !failed || !has_ended {
                     *transfer = Transfer::Installs { offer: installs, outcome: outcome.clone() };
@@ -215,7 +217,8 @@ impl Server {
         }
         let (done, outcome) = watch::channel(None);
         *transfer = Transfer::Installs { offer: offer.clone(), outcome: outcome.clone() };
-        let (raft, snapshots) = (self.raft.clone(), self.own.snapshots.clone());
+        let raft = self.raft.clone();
+        let snapshots = self.own.snapshots.clone();
         let gate = self.own.gate.clone();
         self.env.spawn(async move {
             let installed = Box::pin(install(raft, snapshots, gate, vote, incoming)).await;

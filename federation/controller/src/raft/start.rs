@@ -179,7 +179,9 @@ impl Storage {
         let threads: Threads = Arc::new(|name: &str, task: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(task).map(drop)
         });
-        let (wal, snapshots, archive) = (disk("wal")?, disk("snapshots")?, disk("archive")?);
+        let wal = disk("wal")?;
+        let snapshots = disk("snapshots")?;
+        let archive = disk("archive")?;
         Ok(Self { wal, snapshots, archive, threads })
     }
 }
@@ -296,10 +298,12 @@ fn open(
     let gate = Gate::new(config.known, disk.clone(), on_fatal.clone());
     let is_cut = check_markers(config, disk.as_ref())?;
     let log = open_log(env, config, &storage, on_fatal.clone())?;
-    let (files, threads) = (storage.archive.clone(), storage.threads.clone());
+    let files = storage.archive.clone();
+    let threads = storage.threads.clone();
     let (snapshots, newest) = open_snapshots(env, site, storage)?;
     check_version(config.known, noted, newest.as_ref(), &log)?;
-    let (snapshots, archive) = (Arc::new(snapshots), Archive::open(files, threads, FILE_BYTES));
+    let snapshots = Arc::new(snapshots);
+    let archive = Archive::open(files, threads, FILE_BYTES);
     Ok(OpenedStorage { gate, is_cut, log, disk, snapshots, archive, newest })
 }
 
@@ -378,7 +382,8 @@ fn open_snapshots(
     let (snapshots, newest) = Snapshots::open(storage.snapshots, storage.threads, pace)?;
     let found = newest.as_ref().and_then(|(_, state)| state.own());
     if let (Some(found), Some(latest)) = (found.filter(|it| *it != site), snapshots.latest()) {
-        let (found, own) = (found.to_string(), site.to_string());
+        let found = found.to_string();
+        let own = site.to_string();
         return Err((latest.name, SnapshotError::Site { found, own }).into());
     }
     Ok((snapshots, newest))
@@ -425,8 +430,10 @@ pub(crate) fn open_log(
     storage: &Storage,
     on_fatal: OnFatal,
 ) -> Result<LogStore, StartError> {
-    let (salt_env, threads) = (env.clone(), storage.threads.clone());
-    let (clock, began) = (env.runtime.clone(), env.runtime.now());
+    let salt_env = env.clone();
+    let threads = storage.threads.clone();
+    let clock = env.runtime.clone();
+    let began = env.runtime.now();
     let environment = Environment {
         disk: storage.wal.clone(),
         salts: Box::new(move || u32::from_be_bytes(salt_env.random_bytes())),

@@ -84,8 +84,10 @@ impl StateMachine {
         outputs: Outputs,
     ) -> Self {
         let (meta, state) = newest.unwrap_or_default();
-        let (last, membership) = (meta.last_log_id, meta.last_membership);
-        let (since, gate) = (Since::default(), Gate::default());
+        let last = meta.last_log_id;
+        let membership = meta.last_membership;
+        let since = Since::default();
+        let gate = Gate::default();
         let machine =
             Self { state, last, membership, snapshots, rule, since, kept: None, gate, outputs };
         machine.publish();
@@ -169,7 +171,8 @@ impl StateMachine {
         let install = match &error {
             PayloadError::Version { needs, .. } => format!("a release that knows version {needs}"),
             PayloadError::Format(_) | PayloadError::Short | PayloadError::Command(_) => {
-                let (at, known) = (self.state.version, self.gate.known);
+                let at = self.state.version;
+                let known = self.gate.known;
                 format!("the release that wrote it (the site has version {at}, this knows {known})")
             }
         };
@@ -184,7 +187,8 @@ impl StateMachine {
     }
 
     fn builder(&self) -> SnapshotTask {
-        let (snapshots, archive) = (self.snapshots.clone(), self.outputs.archive.clone());
+        let snapshots = self.snapshots.clone();
+        let archive = self.outputs.archive.clone();
         let windows = self.outputs.windows.clone();
         SnapshotTask { meta: self.meta(), state: self.state.clone(), snapshots, archive, windows }
     }
@@ -228,7 +232,8 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
-        let (snapshots, archive) = (self.snapshots.clone(), self.outputs.archive.clone());
+        let snapshots = self.snapshots.clone();
+        let archive = self.outputs.archive.clone();
         let work = move || {
             archive.settle()?;
             snapshots.take_in(image)
@@ -257,7 +262,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
     type SnapshotData = Image;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let (writer, meta) = (self.snapshots.clone(), self.meta.clone());
+        let writer = self.snapshots.clone();
+        let meta = self.meta.clone();
         let state = std::mem::take(&mut self.state);
         let archive = self.archive.clone();
         let work = move || {

@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn equal_ids_with_other_payloads_differ() {
-        let (a, b) = (applied(0, 256, None), applied(0, 256, Some(70)));
+        let a = applied(0, 256, None);
+        let b = applied(0, 256, Some(70));
         let comparison = b.compare(&a.newest());
         assert_eq!(comparison.same, [0, 2, 3]);
         assert_eq!(comparison.differs.iter().map(|it| it.number).collect::<Vec<_>>(), [1]);
@@ -238,12 +239,15 @@ mod tests {
 
     #[test]
     fn equal_entries_that_left_other_states_differ() {
-        let (a, b, c) = (applied(0, 256, None), applied(0, 256, None), applied(0, 256, None));
+        let a = applied(0, 256, None);
+        let b = applied(0, 256, None);
+        let c = applied(0, 256, None);
         for (member, state) in [(&a, 7), (&b, 7), (&c, 8)] {
             member.note_state(200, &[7; 32]);
             member.note_state(250, &[state; 32]);
         }
-        let (windows, voters) = (a.newest(), BTreeSet::from([1, 2, 3]));
+        let windows = a.newest();
+        let voters = BTreeSet::from([1, 2, 3]);
         let answers = BTreeMap::from([answer(2, &a, &b), answer(3, &a, &c)]);
         let judgement = judge(1, &windows, &voters, &answers);
         assert_eq!(judgement.odd, BTreeMap::from([(3, 250 | STATE)]));
@@ -252,7 +256,8 @@ mod tests {
 
     #[test]
     fn who_begins_in_the_middle_compares_whole_windows_only() {
-        let (a, b) = (applied(0, 256, None), applied(100, 256, None));
+        let a = applied(0, 256, None);
+        let b = applied(100, 256, None);
         let comparison = b.compare(&a.newest());
         assert_eq!((comparison.same, comparison.differs), (vec![2, 3], vec![]));
         // A snapshot was installed between.
@@ -263,7 +268,8 @@ mod tests {
 
     #[test]
     fn a_majority_finds_the_odd_one_whether_it_leads_or_not() {
-        let (good, bad) = (applied(0, 128, None), applied(0, 128, Some(3)));
+        let good = applied(0, 128, None);
+        let bad = applied(0, 128, Some(3));
         let voters = BTreeSet::from([1, 2, 3]);
         let answers = BTreeMap::from([answer(2, &good, &good), answer(3, &good, &bad)]);
         let judgement = judge(1, &good.newest(), &voters, &answers);

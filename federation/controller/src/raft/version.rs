@@ -53,7 +53,8 @@ impl Gate {
 
     /// Checks that a command that was agreed on may be applied.
     pub(crate) fn admit(&self, state: &State, command: &Command) -> Result<(), PayloadError> {
-        let (raised, known) = (raised_by(state, command), self.known);
+        let raised = raised_by(state, command);
+        let known = self.known;
         let needs = raised.unwrap_or_else(|| command.since());
         if needs > known.newest {
             return Err(PayloadError::Version { needs, known });

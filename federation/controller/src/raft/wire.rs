@@ -412,11 +412,13 @@ impl From<&TransferLeaderResponse<Types>> for TransferResponse {
         match response {
             Ok(()) => Self::Accepted(WireBlank {}),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                let (expected, actual) = (expected.into(), actual.into());
+                let expected = expected.into();
+                let actual = actual.into();
                 Self::VoteChanged(WireVoteChanged { expected, actual })
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                let (expected, actual) = (put_id(expected.as_ref()), put_id(actual.as_ref()));
+                let expected = put_id(expected.as_ref());
+                let actual = put_id(actual.as_ref());
                 Self::NotFlushed(WireNotFlushed { expected, actual })
             }
         }

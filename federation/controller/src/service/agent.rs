@@ -144,7 +144,8 @@ mod tests {
             agent: "0.1.0".into(),
             baseline: String::new(),
         };
-        let (signature, certificate) = (Blob::default(), Blob::default());
+        let signature = Blob::default();
+        let certificate = Blob::default();
         SignedProof { body: Blob(said.encode()), signature, certificate }
     }
 
@@ -153,10 +154,12 @@ mod tests {
         let told = |proof, tier, at| {
             let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
             let passed = Some(ProofSummary { tier, at: Timestamp(at), ago: Millis(5) });
-            let (due, last) = (None, None);
+            let due = None;
+            let last = None;
             passed_as_proven(&GpuReport { health, proof, due, last, passed, earlier: None })
         };
-        let (t2, t3) = (BurnInTier::T2, BurnInTier::T3);
+        let t2 = BurnInTier::T2;
+        let t3 = BurnInTier::T3;
         let kept = told(Some(proof(t2, 9)), t2, 9);
         assert_eq!(kept, Some(ProofSummary { tier: t2, at: Timestamp(9), ago: Millis(5) }));
         assert_eq!(told(Some(proof(t2, 9)), t3, 9), None, "a better tier than was signed");

@@ -81,7 +81,8 @@ async fn set_limits(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes
     let state = shared.confirm().await?;
     check_version(&state)?;
     if limits.withholds_outliers && state.version < ClusterVersion::ENDINGS {
-        let (has, needs) = (state.version, ClusterVersion::ENDINGS);
+        let has = state.version;
+        let needs = ClusterVersion::ENDINGS;
         let message = format!(
             "a site of version {has} takes no GPU out of service by comparison: {needs} does"
         );
@@ -94,7 +95,8 @@ async fn set_limits(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes
 }
 
 fn check_version(state: &State) -> Result<(), Fault> {
-    let (has, needs) = (state.version, ClusterVersion::BURN_INS);
+    let has = state.version;
+    let needs = ClusterVersion::BURN_INS;
     if has >= needs {
         return Ok(());
     }

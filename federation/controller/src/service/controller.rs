@@ -44,7 +44,8 @@ fn members(shared: &Shared) -> Vec<ControllerView> {
 pub(crate) fn views(shared: &Shared, state: &State) -> Bytes {
     let term = shared.group.leadership().borrow().term;
     let last_log = shared.group.metrics().last_log;
-    let (controllers, revision) = (members(shared), state.revision);
+    let controllers = members(shared);
+    let revision = state.revision;
     encode(&ControllerViews { term, controllers, last_log, revision })
 }
 
@@ -56,7 +57,8 @@ pub(crate) async fn list(shared: &Arc<Shared>) -> Result<Bytes, Fault> {
 
 /// This controller, as it sees itself; asks nobody.
 pub(crate) fn status(shared: &Shared) -> Bytes {
-    let (raft, state) = (shared.group.metrics(), shared.group.state());
+    let raft = shared.group.metrics();
+    let state = shared.group.state();
     let leader = shared.group.leadership().borrow().leader.clone();
     let free = crate::disk::free_bytes(&shared.about.dir);
     encode(&ControllerStatus {

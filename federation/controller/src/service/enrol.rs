@@ -43,7 +43,8 @@ pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Resul
 async fn one(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
     let NodeEnroll { node, ttl } = decode(asked)?;
     let open = |token, key, expires_at| {
-        let (kind, bound) = (AgreedKind::Enrol, node.to_string());
+        let kind = AgreedKind::Enrol;
+        let bound = node.to_string();
         Command::IssueToken(IssueToken { token, kind, key, bound, expires_at })
     };
     issue(shared, asked, TokenKind::Enrol, Some(node.to_string()), ttl, open).await
@@ -153,8 +154,10 @@ fn accept(
     boot: Incarnation,
 ) -> Result<Command, Fault> {
     let before = if state.version < ClusterVersion::ENDINGS { Incarnation(0) } else { boot };
-    let (token, node) = (request.token, request.node.clone());
-    let (digest, at) = (digest(shared, &request.csr.0), shared.env.clock.wall());
+    let token = request.token;
+    let node = request.node.clone();
+    let digest = digest(shared, &request.csr.0);
+    let at = shared.env.clock.wall();
     let Some(many) = state.tokens.get(&token).filter(|token| token.nodes_max > 0) else {
         return Ok(Command::AcceptNode(AcceptNode { token, node, digest, at, before }));
     };

@@ -202,7 +202,8 @@ mod tests {
         let silent = |controller| {
             [UnreachedController { address: "c1:7000".into(), silence: Millis(300), controller }]
         };
-        let (by_address, by_id) = (silent(None), silent(Some(ControllerId(1))));
+        let by_address = silent(None);
+        let by_id = silent(Some(ControllerId(1)));
         let wait = |address, waited| {
             wait_before_passing(&by_address, (ControllerId(1), address), Millis(waited))
         };

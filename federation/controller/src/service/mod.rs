@@ -178,7 +178,9 @@ fn unwrap(asked: &ClientRequest) -> Result<ClientRequest, Fault> {
     if it.method.plane() == Plane::Raft {
         return Err(Fault::new(FaultCode::Forbidden, "only users' requests are forwarded"));
     }
-    let (method, body, deadline) = (it.method, Bytes::from(it.body.0), asked.deadline);
+    let method = it.method;
+    let body = Bytes::from(it.body.0);
+    let deadline = asked.deadline;
     Ok(ClientRequest { caller, method, body, exporter, deadline, call: it.call })
 }
 
@@ -344,7 +346,8 @@ fn stale(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
     let heard = shared.group.heard();
     let state = shared.group.state();
     let body = Blob(read(shared, &inner, &state)?.to_vec());
-    let (revision, controller) = (state.revision, shared.id);
+    let revision = state.revision;
+    let controller = shared.id;
     Ok(encode(&StaleAnswer { body, revision, controller, heard }))
 }
 

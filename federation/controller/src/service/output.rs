@@ -132,7 +132,9 @@ pub(crate) async fn read(shared: &Arc<Shared>, asked: PeerLogs) -> Option<LogChu
     }
     let fellows = fellows(shared);
     let ask = |(id, address): &(ControllerId, String)| {
-        let (id, address, body) = (*id, address.clone(), asked.encode());
+        let id = *id;
+        let address = address.clone();
+        let body = asked.encode();
         async move {
             let call = (Method::OutputRead, body);
             call_fellow(shared, (id, &address), Method::OutputRead, call, FELLOW_SPAN).await

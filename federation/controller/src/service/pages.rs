@@ -58,7 +58,8 @@ pub(crate) fn fill<K: Message, T: Value>(
     mut room: Room,
     items: impl Iterator<Item = (K, T)>,
 ) -> Filled<T> {
-    let (mut taken, mut last) = (Vec::new(), None);
+    let mut taken = Vec::new();
+    let mut last = None;
     for (place, item) in items {
         if !room.takes(&item) {
             return Filled { items: taken, next: place_after(last) };

@@ -92,7 +92,9 @@ async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
 /// One line for all of a report: a host may have very many GPUs.
 fn warn(host: &SiteId, refused: &[(ProofKey, String)]) {
     if let Some((key, why)) = refused.first() {
-        let (node, gpu, count) = (&key.node, key.index, refused.len());
+        let node = &key.node;
+        let gpu = key.index;
+        let count = refused.len();
         let text = "proofs of a peer's GPUs do not hold: they are not used";
         tracing::warn!(%host, %node, %gpu, why, count, "{text}");
     }

@@ -43,7 +43,8 @@ async fn dial_all(shared: &Shared, peer: &SiteId) -> Vec<DialResult> {
     let dial = |address: String| {
         let expect = &expect;
         async move {
-            let (endpoint, clock) = (shared.pool.endpoint(), &shared.env.clock);
+            let endpoint = shared.pool.endpoint();
+            let clock = &shared.env.clock;
             let begun = clock.now();
             let dialed = endpoint.reach(&address, expect, PROBE);
             let error = match shared.env.timeout(DIAL_SPAN, dialed).await {
@@ -78,7 +79,8 @@ async fn answer_peer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Byte
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     let dials = if it.dial { dial_all(shared, site).await } else { Vec::new() };
-    let (at, load) = (shared.env.clock.wall(), Blob(vec![0; bytes]));
+    let at = shared.env.clock.wall();
+    let load = Blob(vec![0; bytes]);
     Ok(encode(&PeerProbed { at, load, dials }))
 }
 
@@ -171,7 +173,8 @@ async fn fill(
 ) -> Result<(), CallError> {
     let clock = &shared.env.clock;
     let empty = PeerProbe { load: Blob::default(), answer_bytes: 0, dial: false };
-    let (begun, begun_at) = (clock.now(), clock.wall());
+    let begun = clock.now();
+    let begun_at = clock.wall();
     let answer = ask(connection, &empty).await?;
     let half = Timestamp(clock.now().since(begun).0 / 2);
     probed.is_linked = true;

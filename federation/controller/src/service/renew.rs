@@ -14,7 +14,8 @@ use crate::shared::Shared;
 /// Any controller answers: each has the site's authority.
 pub(crate) fn renew(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
     let request: RenewRequest = decode(asked)?;
-    let (env, late) = (&shared.env, shared.settings().late_renewal);
+    let env = &shared.env;
+    let late = shared.settings().late_renewal;
     let checked = fabric_quic::renew::check(env, &shared.trust, &asked.exporter, &request, late);
     let identity = checked.map_err(|refusal| {
         let days = late.0 / 86_400_000;

@@ -23,7 +23,8 @@ pub(super) fn check(
     proof: &SignedProof,
 ) -> Result<(), String> {
     let statement = HealthProof::signed_bytes(&proof.body);
-    let (certificate, signature) = (&proof.certificate.0, &proof.signature.0);
+    let certificate = &proof.certificate.0;
+    let signature = &proof.signature.0;
     let now = env.clock.wall();
     let signer = signer(&env.crypto, trust, now, certificate, &statement, signature)
         .map_err(|refusal| refusal.to_string())?;

@@ -80,7 +80,8 @@ async fn drain(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fau
         return Err(no_node(&node));
     }
     why.truncate(why.floor_char_boundary(REASON_BYTES_MAX));
-    let (by, at) = (user(&asked.caller), shared.env.clock.wall());
+    let by = user(&asked.caller);
+    let at = shared.env.clock.wall();
     let knows = state.version >= ClusterVersion::ENDINGS;
     if deadline.is_some() {
         check_version(&state, "a drain with a deadline", ClusterVersion::ENDINGS)?;

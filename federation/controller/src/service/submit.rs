@@ -232,7 +232,8 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 
 /// The site's version does not know all that the job says.
 fn comes_later(state: &State, spec: &JobSpec) -> Fault {
-    let (has, needed) = (state.version, spec.since());
+    let has = state.version;
+    let needed = spec.since();
     let what = if needed >= ClusterVersion::WORKFLOWS {
         "`spec.after`, `spec.reservation`, `spec.run.stdout` or `spec.run.stderr`"
     } else if needed >= ClusterVersion::FEATURES {

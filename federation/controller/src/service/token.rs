@@ -101,7 +101,8 @@ async fn invite(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     let SiteInvite { peer, ttl } = decode(asked)?;
     let bound = peer.map(|peer| peer.to_string());
     let open = |token, key, expires_at| {
-        let (kind, bound) = (AgreedKind::Invite, bound.clone().unwrap_or_default());
+        let kind = AgreedKind::Invite;
+        let bound = bound.clone().unwrap_or_default();
         Command::IssueToken(IssueToken { token, kind, key, bound, expires_at })
     };
     issue(shared, asked, TokenKind::Invite, bound.clone(), ttl, open).await
@@ -197,9 +198,11 @@ async fn redeem_at(
     own: &SiteBundle,
 ) -> Result<SiteBundle, Fault> {
     let mut last = Fault::new(FaultCode::TokenInvalid, "the token names no address");
-    let (endpoint, expect) = (shared.pool.endpoint(), Expect::Pin(token.pin));
+    let endpoint = shared.pool.endpoint();
+    let expect = Expect::Pin(token.pin);
     let dial = |(nth, address): (u64, &String)| {
-        let (expect, address) = (expect.clone(), address.clone());
+        let expect = expect.clone();
+        let address = address.clone();
         async move {
             shared.env.sleep(STAGGER.times(nth)).await;
             endpoint.reach(&address, &expect, CONTROL).await

@@ -24,7 +24,8 @@ pub(crate) async fn status(shared: &Arc<Shared>, asked: &ClientRequest) -> Resul
     let next = state.version.next();
     let of = |it: MemberVersions| {
         let hinders = it.hinders(next).unwrap_or_default();
-        let (heard, told) = (it.told.is_some(), it.told);
+        let heard = it.told.is_some();
+        let told = it.told;
         let known = told.as_ref().map(|told| told.known);
         ControllerVersions {
             id: it.member.id,
@@ -72,7 +73,8 @@ async fn finalize(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, 
 /// A controller that is prepared by a release which does not know the site's version is not taken
 /// in: it would stop as soon as it read the log.
 pub(crate) fn check_build(state: &State, it: &ControllerAdd) -> Result<(), Fault> {
-    let (known, version) = (Versions { oldest: it.oldest, newest: it.newest }, state.version);
+    let known = Versions { oldest: it.oldest, newest: it.newest };
+    let version = state.version;
     if known.has(version) {
         return Ok(());
     }

@@ -16,7 +16,8 @@ fn propose_many(cluster: &Cluster, through: u64, numbers: std::ops::Range<u64>) 
     let results = cluster.on(through, |group| async move {
         let tasks: Vec<_> = numbers
             .map(|number| {
-                let (group, permits) = (group.clone(), permits.clone());
+                let group = group.clone();
+                let permits = permits.clone();
                 tokio::runtime::Handle::current().spawn(async move {
                     let _permit = permits.acquire().await.unwrap();
                     group.propose(token(number)).await
@@ -147,7 +148,8 @@ fn a_leader_that_stops_hands_over_first() {
     let mut cluster = Cluster::founded(3, |_| ());
     cluster.propose(&token(1));
     cluster.converge();
-    let (leader, begun) = (cluster.leader(), cluster.now());
+    let leader = cluster.leader();
+    let begun = cluster.now();
     cluster.on(leader, |group| async move { group.shutdown().await });
     cluster.kill(leader);
     cluster.propose(&token(2));

@@ -86,7 +86,8 @@ fn what_the_others_have_dropped_is_not_missed() {
         cluster.leader();
     }
     archive(&cluster, JOBS / 3 + 1, JOBS);
-    let (archived, dropped) = (u64::try_from(JOBS).unwrap(), u64::try_from(JOBS / 3).unwrap());
+    let archived = u64::try_from(JOBS).unwrap();
+    let dropped = u64::try_from(JOBS / 3).unwrap();
     let view = ArchiveView { archived, missing: 0, dropped, is_full: false };
     let bounded = |cluster: &Cluster, id: u64| (cluster.group(id).archive() == view).then_some(());
     for id in 1..=2 {

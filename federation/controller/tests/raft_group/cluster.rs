@@ -152,11 +152,13 @@ pub(crate) fn has_token(state: &State, number: u64) -> bool {
 
 impl Cluster {
     pub(crate) fn new(tweak: fn(&mut RaftConfig)) -> Self {
-        let (env, site) = (Env::system(), SiteId::new("berlin").unwrap());
+        let env = Env::system();
+        let site = SiteId::new("berlin").unwrap();
         let authority = Authority::create(&env, &site).unwrap();
         let trust = Arc::new(TrustStore::new());
         trust.trust(&site, authority.certificate()).unwrap();
-        let (addresses, members) = (BTreeMap::new(), BTreeMap::new());
+        let addresses = BTreeMap::new();
+        let members = BTreeMap::new();
         let root = TempDir::new().unwrap();
         let cuts = Cuts(Arc::new(watch::Sender::new(BTreeSet::new())));
         Self { env, site, authority, trust, root, addresses, members, tweak, cuts }
@@ -218,7 +220,8 @@ impl Cluster {
         let listen = self.addresses.get(&id).copied().unwrap_or(any);
         let config =
             EndpointConfig { listen, credentials: Some(credentials), trust: self.trust.clone() };
-        let (group, cuts) = (OnceLock::new(), self.cuts.clone());
+        let group = OnceLock::new();
+        let cuts = self.cuts.clone();
         let front = Arc::new(Front { id, group, cuts });
         let endpoint = Endpoint::bind(&self.env, config, front.clone()).unwrap();
         self.addresses.insert(id, endpoint.local_address());
@@ -231,7 +234,9 @@ impl Cluster {
             // No one listens once the member is killed.
             let _ = fatal_sender.send(why.to_owned());
         });
-        let (env, site, pool) = (self.env.clone(), self.site.clone(), Pool::new(endpoint));
+        let env = self.env.clone();
+        let site = self.site.clone();
+        let pool = Pool::new(endpoint);
         let start = RaftNode::start_on(&env, config, site, pool, on_fatal, storage);
         let started = runtime.block_on(start);
         drop(_entered);
@@ -321,7 +326,8 @@ impl Cluster {
     /// Agrees on a command through whoever leads; only for commands that may be repeated.
     pub(crate) fn propose(&self, command: &Command) -> Committed {
         self.until("an agreement", |cluster| {
-            let (leader, command) = (cluster.leader(), command.clone());
+            let leader = cluster.leader();
+            let command = command.clone();
             cluster.on(leader, |group| async move { group.propose(command).await }).ok()
         })
     }
@@ -331,7 +337,8 @@ impl Cluster {
         let members: BTreeMap<ControllerId, String> =
             wanted.iter().map(|id| (ControllerId(*id), self.address(*id))).collect();
         self.until("the membership", |cluster| {
-            let (leader, members) = (cluster.leader(), members.clone());
+            let leader = cluster.leader();
+            let members = members.clone();
             let step =
                 cluster.on(leader, |group| async move { group.reconcile_members(members).await });
             let voters: Vec<u64> = cluster

@@ -68,7 +68,8 @@ fn rotten(tweak: fn(&mut RaftConfig)) -> Rotten {
     let (mut cluster, disks) = three(tweak);
     let lost = cluster.leader();
     let mut others = (1..=3).filter(|id| *id != lost);
-    let (rotten, late) = (others.next().unwrap(), others.next().unwrap());
+    let rotten = others.next().unwrap();
+    let late = others.next().unwrap();
     cluster.kill(late);
     let disk = &disks[at(rotten)];
     disk.set(Gate::After(vec![0x5a; 256]));

@@ -51,8 +51,10 @@ fn with_snapshots(disk: &SimDisk, snapshots: &SimDisk) -> Storage {
 }
 
 fn open(disk: &SimDisk, mut visit: impl FnMut(&[u8])) -> Wal {
-    let (env, spawn) = (Env::system(), threads());
-    let (clock, began) = (env.runtime.clone(), env.runtime.now());
+    let env = Env::system();
+    let spawn = threads();
+    let clock = env.runtime.clone();
+    let began = env.runtime.now();
     let environment = Environment {
         disk: Arc::new(disk.clone()),
         salts: Box::new(move || u32::from_be_bytes(env.random_bytes())),

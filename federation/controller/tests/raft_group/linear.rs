@@ -55,8 +55,10 @@ struct Record {
 
 impl Record {
     fn new() -> Self {
-        let (groups, histories) = (Mutex::default(), Mutex::default());
-        let (clock, written) = (AtomicU64::new(0), AtomicU64::new(0));
+        let groups = Mutex::default();
+        let histories = Mutex::default();
+        let clock = AtomicU64::new(0);
+        let written = AtomicU64::new(0);
         Self { groups, clock, written, is_over: AtomicBool::new(false), histories }
     }
 
@@ -151,7 +153,8 @@ fn disturb(cluster: &mut Cluster, record: &Record, random: &mut Random) {
 /// The histories of all sets that clients wrote and read under faults.
 fn recorded(seed: u64, reads: Reads) -> BTreeMap<u64, Vec<Operation>> {
     let mut cluster = Cluster::founded(3, quick_elections);
-    let (record, mut random) = (Arc::new(Record::new()), Random(seed));
+    let record = Arc::new(Record::new());
+    let mut random = Random(seed);
     *record.groups.lock().unwrap() = (1..=3).map(|id| (id, cluster.group(id))).collect();
     let clients = tokio::runtime::Runtime::new().unwrap();
     let running: Vec<_> = (0..CLIENTS)

@@ -209,7 +209,8 @@ fn who_does_not_know_the_version_of_the_site_never_votes() {
         (1..=5).map(|id| (ControllerId(id), cluster.address(id))).collect();
     let mut has_log_since = None;
     cluster.until("two learners that had their time", |cluster| {
-        let (leader, wanted) = (cluster.leader(), wanted.clone());
+        let leader = cluster.leader();
+        let wanted = wanted.clone();
         let _ = cluster.on(leader, |group| async move { group.reconcile_members(wanted).await });
         let members = cluster.group(leader).members();
         let voters = members.iter().filter(|member| member.voter).count();
@@ -244,7 +245,8 @@ fn a_command_of_the_next_version_stays_out_of_the_log_until_the_version_is_raise
     let cluster = Cluster::founded(3, new);
     let note = Command::Note(Note { text: "x".to_owned() });
     let propose = |cluster: &Cluster| {
-        let (leader, note) = (cluster.leader(), note.clone());
+        let leader = cluster.leader();
+        let note = note.clone();
         cluster.on(leader, |group| async move { group.propose(note).await })
     };
     let before = cluster.converge().revision;

@@ -44,7 +44,8 @@ fn admit(request: u64, first: u64) -> Command {
 fn a_request_repeated_after_its_leader_was_killed_makes_one_set_of_jobs() {
     let mut cluster = Cluster::founded(3, |_| ());
     for round in 0..4_u64 {
-        let (leader, request) = (cluster.leader(), admit(round, round * 100));
+        let leader = cluster.leader();
+        let request = admit(round, round * 100);
         let group = cluster.group(leader);
         if round % 2 == 1 {
             // It stays with the leader alone.
@@ -84,9 +85,11 @@ fn two_changes_of_the_membership_at_once_end_in_one_configuration() {
     let of = |ids: &[u64]| -> BTreeMap<ControllerId, String> {
         ids.iter().map(|id| (ControllerId(*id), cluster.address(*id))).collect()
     };
-    let (one, other) = (of(&[1, 2, 3, 4]), of(&[1, 2, 3, 5]));
+    let one = of(&[1, 2, 3, 4]);
+    let other = of(&[1, 2, 3, 5]);
     for _ in 0..20 {
-        let (one, other) = (one.clone(), other.clone());
+        let one = one.clone();
+        let other = other.clone();
         cluster.on(cluster.leader(), |group| async move {
             let both = tokio::join!(group.reconcile_members(one), group.reconcile_members(other));
             // Refused or late is fine; whoever wants it calls again.

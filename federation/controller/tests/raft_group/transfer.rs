@@ -51,7 +51,8 @@ struct Stop {
 
 impl Stop {
     fn after(at: usize) -> Self {
-        let (has_ended, ended) = (Mutex::default(), Condvar::new());
+        let has_ended = Mutex::default();
+        let ended = Condvar::new();
         Self { at, large_writes: AtomicUsize::new(0), has_ended, ended }
     }
 
@@ -93,7 +94,8 @@ fn a_transfer_that_a_kill_broke_off_goes_on_and_no_one_loses_the_leader() {
     let pieces = usize::try_from(cluster.group(leader).metrics().snapshot_bytes >> 20).unwrap() + 1;
     assert!(pieces >= 8, "{pieces}");
 
-    let (wal, snapshots) = (SimDisk::new(256 << 20), SimDisk::new(256 << 20));
+    let wal = SimDisk::new(256 << 20);
+    let snapshots = SimDisk::new(256 << 20);
     let stop_at = pieces / 2;
     let stopping = HookedDisk::new(snapshots.clone(), Stop::after(stop_at));
     let storage = |snapshots: &HookedDisk<Stop>| Storage {
@@ -148,7 +150,8 @@ fn who_is_far_behind_catches_up_with_a_leader_that_keeps_writing() {
     let had = cluster.group(behind).metrics().last_log;
     cluster.kill(behind);
     let ends = Arc::new(AtomicBool::new(false));
-    let (ended, group) = (ends.clone(), cluster.group(leader));
+    let ended = ends.clone();
+    let group = cluster.group(leader);
     let writing = cluster.members[&leader].runtime.spawn(async move {
         let mut number = 100;
         while !ended.load(Ordering::Relaxed) {

@@ -48,7 +48,8 @@ pub(crate) fn news(
     if !is_new || !is_fit || state.version < ClusterVersion::ENDINGS {
         return None;
     }
-    let (peer, addresses) = (peer.site.clone(), told.to_vec());
+    let peer = peer.site.clone();
+    let addresses = told.to_vec();
     Some(Command::MovePeer(MovePeer { peer, revision, addresses }))
 }
 

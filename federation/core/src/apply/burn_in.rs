@@ -52,7 +52,8 @@ pub fn permitted(state: &State) -> (u32, u32) {
 
 /// How many more burn-ins of each kind may be permitted.
 pub(crate) fn room(state: &State) -> BTreeMap<PermitKind, u32> {
-    let (limits, gpus) = (breaker::limits(state), state.gpus);
+    let limits = breaker::limits(state);
+    let gpus = state.gpus;
     let (retests, admissions) = permitted(state);
     BTreeMap::from([
         (PermitKind::Retest, limits.retests.of(gpus).saturating_sub(retests)),
@@ -119,7 +120,8 @@ pub(crate) fn permit(state: &mut State, fx: &mut Effects, it: &PermitBurnIns) ->
     }
     let mut room = room(state);
     let number = state.revision;
-    let (mut taken, mut dropped) = (0, 0);
+    let mut taken = 0;
+    let mut dropped = 0;
     for new in &it.permits {
         dropped += 1;
         let Some(node) = state.nodes.get(&new.node).filter(|node| !bars(node, new)) else {
@@ -225,7 +227,9 @@ mod tests {
     /// A command, and its bytes as hexadecimal digits.
     fn kept() -> [(Command, &'static str); 6] {
         let node: NodeId = "n1".parse().expect("a name that keeps the rules");
-        let (boot, index, tier) = (Incarnation(2), GpuIndex(3), BurnInTier::T2);
+        let boot = Incarnation(2);
+        let index = GpuIndex(3);
+        let tier = BurnInTier::T2;
         let new = NewPermit { node: node.clone(), boot, index, tier };
         let bound = |unit, value| GpuBound { unit, value };
         let limits = HealthLimits {

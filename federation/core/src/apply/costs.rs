@@ -187,7 +187,10 @@ mod tests {
     }
 
     fn said() -> SetCostsRequest {
-        let (energy, pue, carbon, water) = (None, None, None, None);
+        let energy = None;
+        let pue = None;
+        let carbon = None;
+        let water = None;
         SetCostsRequest { prices: vec![], energy, pue, carbon, water, clear: false }
     }
 

@@ -119,7 +119,8 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordHealth) -> 
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let (trust, version) = (trust(state), state.version);
+    let trust = trust(state);
+    let version = state.version;
     match state.nodes.get(&it.node) {
         None => return Reply::NoOp("there is no such node"),
         Some(node) if node.boot != it.boot => {
@@ -174,7 +175,9 @@ pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Rep
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let (trust, version, number) = (trust(state), state.version, state.revision);
+    let trust = trust(state);
+    let version = state.version;
+    let number = state.revision;
     let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
         return Reply::NoOp("there is no such node");
     };

@@ -32,7 +32,8 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, it: &AdmitJobs) -> Repl
         let hint = "give each new job a request id of its own";
         return Reply::Refused(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
-    let (account, priority) = (it.spec.account(), it.spec.priority());
+    let account = it.spec.account();
+    let priority = it.spec.priority();
     if let Some(fault) = rules::quota::refuses(state, account.as_ref(), &it.submitter, priority) {
         return Reply::Refused(fault);
     }
@@ -205,7 +206,8 @@ fn count_end(state: &mut State, it: &AttemptEnd, at: Timestamp) {
         return;
     }
     let Some(job) = state.jobs.get(&it.job) else { return };
-    let (class, submitted_at) = (job.spec().class, job.submitted_at);
+    let class = job.spec().class;
+    let submitted_at = job.submitted_at;
     let exited = it.outcome.ending == Ending::Exited;
     usage::record(state, &charge, class, (it, exited), (submitted_at, at));
 }
@@ -247,7 +249,8 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, it: &AttemptEnd, 
         retry::note(job, it, is_loss, at);
     }
     job.phase = JobPhase::Queued(Queued {});
-    let (key, limit) = (job.queue_key(), job.spec.time_limit());
+    let key = job.queue_key();
+    let limit = job.spec.time_limit();
     state.queue.insert(key, limit);
     end_if_reservation_ended(state, fx, it.job, at);
 }

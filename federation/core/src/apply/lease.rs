@@ -22,7 +22,8 @@ use crate::state::{
 };
 
 pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, it: &CommitPlan) -> Reply {
-    let (mut taken, mut dropped) = (0, 0);
+    let mut taken = 0;
+    let mut dropped = 0;
     for assignment in &it.assignments {
         if assign(state, fx, assignment, it.at) {
             taken += 1;
@@ -168,7 +169,9 @@ pub(crate) fn start_part(
         return;
     }
     let started_at = lease.parts.iter().map(|part| part.started_at).max().unwrap_or_default();
-    let (home, job, epoch) = (lease.home.clone(), lease.job, lease.epoch);
+    let home = lease.home.clone();
+    let job = lease.job;
+    let epoch = lease.epoch;
     if state.is_own(&home) {
         let attempt = state.agreed.jobs.get_mut(&job).and_then(|job| job.attempt_mut(epoch));
         if let Some(attempt) = attempt {

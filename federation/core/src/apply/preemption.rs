@@ -124,7 +124,8 @@ impl<'a> PreemptionCase<'a> {
         if !may_start {
             return None;
         }
-        let (line, class) = (job.account().line().collect::<Vec<_>>(), class.clone());
+        let line = job.account().line().collect::<Vec<_>>();
+        let class = class.clone();
         let due_of = |account: &AccountId| {
             let is_due = rules::quota::is_due(state, account, Some(&class), |limit| {
                 let key = UseKey { account: account.clone(), class: limit.class.clone() };

@@ -145,7 +145,8 @@ pub(crate) fn restore_with(
     let id = done.controller;
     agreed.last_controller = id;
     agreed.controllers = Table::default();
-    let (address, request) = (plan.address.clone(), plan.request.clone());
+    let address = plan.address.clone();
+    let request = plan.request.clone();
     agreed.controllers.insert(id, Controller { id, address, request, replaces: None });
     agreed.recovering = rules.placement_is_held.then_some(done.revision);
     let mut state = State::index(state.agreed);

@@ -79,7 +79,8 @@ fn give_up_gpus(state: &mut State, fx: &mut Effects, id: &NodeId) {
     sync_homes(state, fx, id);
     let Some(node) = state.agreed.nodes.get_mut(id) else { return };
     let count = index::count_gpus(node);
-    let (gpus, absent) = (core::mem::take(&mut node.gpus), core::mem::take(&mut node.absent));
+    let gpus = core::mem::take(&mut node.gpus);
+    let absent = core::mem::take(&mut node.absent);
     burn_in::leave(state, id, gpus, absent, &[]);
     state.gpus = state.gpus.saturating_sub(count);
     leave_grants(state, fx, id);

@@ -255,7 +255,8 @@ pub(crate) fn add_controller(state: &mut State, fx: &mut Effects, it: &AddContro
     }
     let id = ControllerId(state.last_controller.0 + 1);
     state.agreed.last_controller = id;
-    let (address, request) = (it.address.clone(), it.request.clone());
+    let address = it.address.clone();
+    let request = it.request.clone();
     let controller = Controller { id, address, request, replaces: it.replaces };
     state.agreed.controllers.insert(id, controller);
     fx.insert(Effect::SyncMembers);

@@ -32,7 +32,8 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetTimeLimit) -> Rep
         let key = job.queue_key();
         job.spec = new.clone();
         job.is_limit_changed = true;
-        let (next_key, phase) = (job.queue_key(), job.phase.clone());
+        let next_key = job.queue_key();
+        let phase = job.phase.clone();
         match phase {
             JobPhase::Queued(_) => {
                 // A blocked job is not in the queue.

@@ -18,7 +18,8 @@ pub(crate) const ACCOUNTS_MAX: usize = 65_536;
 fn span_until(at: Timestamp, span: Millis) -> u64 {
     let mut left = span.0;
     let first = left.min(at.0 % STEP);
-    let (mut sum, mut steps) = (first, 0);
+    let mut sum = first;
+    let mut steps = 0;
     left -= first;
     while left > 0 && steps < STEPS_MAX {
         steps += 1;

@@ -40,12 +40,14 @@ pub(crate) fn ends(state: &State, report: &NodeReport) -> Vec<PermitEnd> {
     let node = state.nodes.get(&report.node).filter(|node| node.boot == report.boot);
     let of = |it: &GpuReport| {
         let gpu = node?.gpus.iter().find(|gpu| gpu.info.index == it.health.index)?;
-        let (permit, last) = (gpu.permit.as_ref()?, it.last.as_ref()?);
+        let permit = gpu.permit.as_ref()?;
+        let last = it.last.as_ref()?;
         let judged = match last.end {
             BurnInEnd::Passed | BurnInEnd::Fault => true,
             BurnInEnd::Unknown | BurnInEnd::Interrupted => false,
         };
-        let (index, number) = (gpu.info.index, last.number);
+        let index = gpu.info.index;
+        let number = last.number;
         (permit.number <= number).then_some(PermitEnd { index, number, judged })
     };
     report.health.iter().filter_map(of).collect()
@@ -119,7 +121,9 @@ pub(crate) fn plan<'a>(
             let Some(node) = state.nodes.get(*id) else { continue };
             let wants = if wished { &needs.wished } else { &needs.due };
             let new = wants.iter().find_map(|(index, tier)| {
-                let (index, tier, boot) = (*index, *tier, needs.boot);
+                let index = *index;
+                let tier = *tier;
+                let boot = needs.boot;
                 let new = NewPermit { node: (*id).clone(), boot, index, tier };
                 let gpu = node.gpus.iter().find(|gpu| gpu.info.index == index)?;
                 let left = room.get_mut(&kind_of(gpu)).filter(|left| **left > 0)?;

@@ -33,7 +33,8 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
     let ended = burn_in::ends(state, report);
     let proven = apply::health::proofs::news(state, node, report, at);
     let at = if state.version >= apply::burn_in::SINCE { at } else { Timestamp(0) };
-    let (node, boot) = (report.node.clone(), report.boot);
+    let node = report.node.clone();
+    let boot = report.boot;
     let is_news = !gpus.is_empty() || !ended.is_empty() || !proven.is_empty();
     is_news.then_some(RecordHealth { node, boot, gpus, ended, at, proven })
 }

@@ -131,7 +131,8 @@ impl Leader {
         it.looked_at = Some(now);
         let view = without_idle(state);
         let mut capacity = view_without(&mut it.without_idle, &view, assignments);
-        let (mut wanted, mut stuck) = (ReclaimDemand::default(), Vec::new());
+        let mut wanted = ReclaimDemand::default();
+        let mut stuck = Vec::new();
         let mut taken = PlannedUse::default();
         let mut full: BTreeSet<TriedAsk> = BTreeSet::new();
         for id in jobs.iter().take(LOOKED_AT_MAX) {

@@ -214,7 +214,8 @@ fn gpus_by_class(state: &State) -> BTreeMap<GpuClass, ClassCapacity> {
     for node in state.nodes.values().filter(|node| node.is_usable()) {
         let mut on_node: BTreeMap<&GpuClass, GpuCount> = BTreeMap::new();
         for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit()) {
-            let (name, one) = (&gpu.info.class, GpuCount(1));
+            let name = &gpu.info.class;
+            let one = GpuCount(1);
             let class = classes.entry(name.clone()).or_insert_with(|| nothing_of(name));
             let (cpu_milli, memory_mib) = told_share(state.version, node);
             class.gpu_cpu_milli = class.gpu_cpu_milli.max(cpu_milli);
@@ -252,7 +253,8 @@ pub fn capacity(state: &State) -> Vec<ClassCapacity> {
     for node in state.nodes.values().filter(|node| node.is_usable()) {
         let gpus = node.gpus.iter().filter(|gpu| gpu.is_fit());
         let on_node: BTreeSet<&GpuClass> = gpus.map(|gpu| &gpu.info.class).collect();
-        let (all, free) = (CpuMemory::of_node(&node.facts), resources::left(state, node));
+        let all = CpuMemory::of_node(&node.facts);
+        let free = resources::left(state, node);
         for name in on_node {
             let Some(class) = classes.get_mut(name) else { continue };
             class.cpu_milli += all.cpu_milli;
@@ -301,7 +303,9 @@ fn grant_report(state: &State, grant: &Grant) -> GrantReport {
         let facts = facts.map(|node| Box::new(told(&node.facts)));
         let is_told = state.version >= ClusterVersion::DEMANDS;
         let node_gpus = GpuCount(node.filter(|_| is_told).map_or(0, count_gpus));
-        let (node, class, gpus) = (slot.node.clone(), slot.class.clone(), GpuCount(gpus));
+        let node = slot.node.clone();
+        let class = slot.class.clone();
+        let gpus = GpuCount(gpus);
         Slot { node, class, gpus, facts, cpu_milli, memory_mib, node_gpus, which }
     });
     GrantReport { grant: grant.id, slots: slots.collect(), recalled: grant.recalled }

@@ -243,7 +243,9 @@ impl Comparison {
         numbers.sort_unstable();
         let known = self.makes.get_key_value(make).map(|(make, _)| make.clone());
         let make = known.unwrap_or_else(|| Arc::new(make.clone()));
-        let (number, is_capped, said) = (result.number, result.capped, self.digests.read(result));
+        let number = result.number;
+        let is_capped = result.capped;
+        let said = self.digests.read(result);
         runs.insert(at, BurnInRun { number, make, is_capped, numbers, said });
         runs.drain(..runs.len().saturating_sub(RUNS));
         digests::keep_latest(runs.iter_mut().map(|run| &mut run.said));
@@ -259,7 +261,8 @@ impl Comparison {
         if self.meanings.len() >= NAMES_MAX {
             return None;
         }
-        let (follows_clock, is_shared) = (follows_clock(name), is_shared(name));
+        let follows_clock = follows_clock(name);
+        let is_shared = is_shared(name);
         let meaning = Meaning { is_more_better, follows_clock, is_shared };
         self.meanings.push((name.into(), meaning));
         self.names.insert(name.into(), place);
@@ -304,7 +307,8 @@ impl Comparison {
         let Some(gpus) = self.nodes.remove(node) else { return };
         let mut all = BTreeMap::new();
         for (index, known) in &gpus {
-            let (behind, differs) = (self.behind_of(known), self.digests.differing(known.said()));
+            let behind = self.behind_of(known);
+            let differs = self.digests.differing(known.said());
             let found = GpuFindings { differs, behind };
             if !found.is_empty() {
                 all.insert(*index, found);

@@ -252,7 +252,8 @@ fn kept_here(state: &State, order: &LoanOrder, kept: Option<&KeptSpec>) -> LoanO
 /// The time limit of a guest, if its home has changed it.
 fn new_limit(state: &State, home: &SiteId, loan: &LoanOrder) -> Option<AttemptLimit> {
     let time_limit = loan.time_limit.filter(|_| state.version >= ClusterVersion::ENDINGS)?;
-    let (job, epoch) = (loan.job, loan.epoch);
+    let job = loan.job;
+    let epoch = loan.epoch;
     let guest = state.guests.get(&GuestKey { home: home.clone(), job, epoch })?;
     let lease = state.leases.get(&guest.lease?)?;
     let is_new = lease.spec.time_limit != time_limit && time_limit <= TIME_LIMIT_MAX;

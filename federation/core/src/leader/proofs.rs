@@ -30,7 +30,8 @@ fn can_be_met(spec: &JobSpec, need: &ProofNeed) -> bool {
 
 /// GPUs that are to be burnt in: all, and those whose proofs the job could use.
 fn wished(state: &State, spec: &JobSpec, need: &ProofNeed) -> (u32, u32) {
-    let (mut all, mut useful) = (0, 0);
+    let mut all = 0;
+    let mut useful = 0;
     for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
         let Some(wish) = &gpu.wish else { continue };
         all += 1;

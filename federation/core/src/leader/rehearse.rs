@@ -18,11 +18,13 @@ impl Leader {
         let at = self.at;
         self.capacity.follow(view);
         self.groups.follow_all(view);
-        let (mut preemption, mut backfill) = (self.preemption.clone(), self.backfill.clone());
+        let mut preemption = self.preemption.clone();
+        let mut backfill = self.backfill.clone();
         preemption.review(at, view);
         let barred = BarredNodes { jobs: &self.pending_jobs, claims: preemption.claims() };
         backfill.review((now, at), view, &barred);
-        let (claims, kept) = (preemption.claims().to_vec(), backfill.kept().cloned());
+        let claims = preemption.claims().to_vec();
+        let kept = backfill.kept().cloned();
         let order = FairShareInputs { claims, kept, ..self.order(now, at) };
         let sites = sites::sites(&self.peers, now, at, view);
         let queue = (&mut self.pending_jobs.clone(), &self.groups);

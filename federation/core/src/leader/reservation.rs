@@ -82,7 +82,8 @@ pub fn choose(
         ReserveAsk::Gpus(wanted) => wanted,
     };
     let mut able = Vec::new();
-    let (mut total, mut missed) = (0u32, UnreservableGpus::default());
+    let mut total = 0u32;
+    let mut missed = UnreservableGpus::default();
     for node in state.nodes.values() {
         let there = rules::reservation::gpus_of(state, node, window.class).0;
         total = total.saturating_add(there);
@@ -97,7 +98,8 @@ pub fn choose(
         }
     }
     able.sort_unstable();
-    let (mut nodes, mut gpus) = (Vec::new(), GpuCount::ZERO);
+    let mut nodes = Vec::new();
+    let mut gpus = GpuCount::ZERO;
     for ((.., node), there) in &able {
         if gpus >= wanted {
             break;

@@ -144,7 +144,8 @@ impl Leader {
         let Some(asked) = memory.watch.asked_at(report.answered) else {
             return (None, Vec::new());
         };
-        let (mut proofs, mut refused) = (Vec::new(), Vec::new());
+        let mut proofs = Vec::new();
+        let mut refused = Vec::new();
         for (it, signed) in checked {
             let judged =
                 signed.and_then(|()| peer_proofs::judge(&report.host, &it, (at, now.since(asked))));

@@ -44,7 +44,8 @@ impl Leader {
             if site != *peer {
                 continue;
             }
-            let (nodes, gpus_per_node) = (seen.spec.nodes, seen.spec.gpus_per_node);
+            let nodes = seen.spec.nodes;
+            let gpus_per_node = seen.spec.gpus_per_node;
             let needs = asked_of(state, peer, &seen.spec.needs);
             let same = demand.iter_mut().find(|it| {
                 it.class.as_ref() == Some(&class)

@@ -73,7 +73,8 @@ pub(super) fn check(
     if now.since(last_asked) >= silence {
         return Ok(());
     }
-    let (name, here) = (&report.node, &report.inventory.address);
+    let name = &report.node;
+    let here = &report.inventory.address;
     let (message, hint) = if is_elsewhere {
         (
             format!("node {name} runs jobs at {}, and this agent is at {here}", node.address),

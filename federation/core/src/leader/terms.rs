@@ -15,7 +15,8 @@ impl Leader {
             Some(_) | None => self.old_terms.insert((changed, now)).1,
         };
         // Whichever was not shortened is as it was.
-        let (old, new) = (state.longest_terms(), state.terms());
+        let old = state.longest_terms();
+        let new = state.terms();
         let node = (old.node_lease > new.node_lease).then(|| old.release_node_after());
         let peer = (old.loan_term > new.loan_term).then(|| old.release_peer_after());
         let longest = node.max(peer).unwrap_or_default();

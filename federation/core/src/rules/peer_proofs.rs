@@ -140,7 +140,9 @@ pub(crate) fn judge(
     let said = HealthProof::decode(&it.proof.body.0).map_err(|error| error.to_string())?;
     let ProofKey { node, index, .. } = &it.key;
     if said.site != *host || said.node != *node || said.index != *index {
-        let (site, node, index) = (&said.site, &said.node, said.index);
+        let site = &said.site;
+        let node = &said.node;
+        let index = said.index;
         return Err(alloc::format!("it is of GPU {index} of {node} at {site}"));
     }
     if !said.tier.proves() {

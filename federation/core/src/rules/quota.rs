@@ -43,7 +43,8 @@ impl fmt::Display for QuotaExceeded {
             Self::Account { account, class, max, milli, .. } => {
                 let of = class.as_ref().map(ToString::to_string);
                 let of = of.map_or_else(String::new, |class| alloc::format!(" of {class}"));
-                let (used, part) = (milli / 1_000, alloc::format!(".{:03}", milli % 1_000));
+                let used = milli / 1_000;
+                let part = alloc::format!(".{:03}", milli % 1_000);
                 let part = part.trim_end_matches('0').trim_end_matches('.');
                 write!(f, "{account} may hold {max} GPUs{of} and holds {used}{part}")
             }

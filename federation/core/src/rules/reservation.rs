@@ -207,7 +207,8 @@ pub(crate) fn meet(
     ours: impl Iterator<Item = Period>,
     theirs: impl Iterator<Item = Period>,
 ) -> bool {
-    let (mut ours, mut theirs) = (ours.peekable(), theirs.peekable());
+    let mut ours = ours.peekable();
+    let mut theirs = theirs.peekable();
     while let (Some(one), Some(other)) = (ours.peek(), theirs.peek()) {
         if one.end <= other.start {
             ours.next();
@@ -280,7 +281,8 @@ pub(crate) fn bars_lease(state: &State, job: &Job, plan: &LeasePlan, at: Timesta
     if state.reserved.is_empty() {
         return false;
     }
-    let (account, spec) = (job.account(), job.spec());
+    let account = job.account();
+    let spec = job.spec();
     let barred = |node| of_node(state, node).any(|(_, it)| it.bars(&account, &spec, at));
     plan.parts.iter().any(|part| barred(&part.node))
 }

@@ -201,7 +201,8 @@ fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(
     // The entry that did not fit into the last chunk.
     let mut left: Option<(&K, &V)> = None;
     iter::from_fn(move || {
-        let (mut bytes, mut records) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut records = 0;
         let mut last: Option<&S::Spec> = None;
         while let Some((key, value)) = left.take().or_else(|| pairs.next()) {
             let before = bytes.len();

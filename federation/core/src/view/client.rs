@@ -211,7 +211,9 @@ pub fn job_view_of(
     leader: Option<(&Leader, Instant)>,
 ) -> JobView {
     let last = job.attempts.last();
-    let (mut exit_code, mut signal, mut finished_at) = (None, 0, Timestamp(0));
+    let mut exit_code = None;
+    let mut signal = 0;
+    let mut finished_at = Timestamp(0);
     if let JobPhase::Ended(ended) = &job.phase {
         finished_at = ended.at;
         if ended.outcome.ending == Ending::Exited {

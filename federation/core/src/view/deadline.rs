@@ -26,7 +26,8 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
     }
     let run = run_of(state, job, &job.spec());
     let latest = Timestamp(due.0.saturating_sub(run.0));
-    let (takes, left) = (span(run), between(at, due));
+    let takes = span(run);
+    let left = between(at, due);
     if at > latest {
         let late = between(latest, at);
         return say(
@@ -38,7 +39,8 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
     if let Some(starts_at) =
         kept.and_then(|it| latest_start(state, it, at)).filter(|it| *it > latest)
     {
-        let (starts, late) = (between(at, starts_at), between(latest, starts_at));
+        let starts = between(at, starts_at);
+        let late = between(latest, starts_at);
         return say(
             alloc::format!("may have to wait {starts}, too long for its deadline in {left}"),
             alloc::format!("a start {late} sooner"),

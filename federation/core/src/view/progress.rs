@@ -40,7 +40,8 @@ impl JobProgress {
     /// Tells what comes after this state.
     #[must_use]
     pub fn new(state: &State) -> Self {
-        let (jobs, leases) = (state.jobs.clone(), state.leases.clone());
+        let jobs = state.jobs.clone();
+        let leases = state.leases.clone();
         Self { jobs, leases, lent: BTreeMap::new() }
     }
 

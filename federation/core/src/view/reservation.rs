@@ -17,7 +17,9 @@ use crate::state::{Job, Reservation, State};
 #[must_use]
 pub fn reservation_views(state: &State, at: Timestamp) -> Vec<ReservationView> {
     let view = |(name, it): (&ReservationName, &Reservation)| {
-        let (mut gpus, mut used, mut foreign) = (GpuCount::ZERO, GpuCount::ZERO, Vec::new());
+        let mut gpus = GpuCount::ZERO;
+        let mut used = GpuCount::ZERO;
+        let mut foreign = Vec::new();
         for id in &it.nodes {
             let Some(node) = state.nodes.get(id) else { continue };
             gpus = gpus.plus(gpus_of(state, node, it.class.as_ref()));
@@ -59,7 +61,8 @@ pub fn reservation_views(state: &State, at: Timestamp) -> Vec<ReservationView> {
 /// The reservations that keep a waiting job from nodes that would do, in words, and what would
 /// change that.
 pub(crate) fn why(state: &State, at: Timestamp, job: &Job) -> Vec<(String, String)> {
-    let (account, spec) = (job.account(), job.spec());
+    let account = job.account();
+    let spec = job.spec();
     if spec.reservation.is_some() {
         return Vec::new();
     }

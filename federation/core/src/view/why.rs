@@ -112,12 +112,14 @@ fn is_carried(capacity: &[ClassCapacity], spec: &JobSpec) -> bool {
 
 /// CPU and memory that come with a loan there are not enough.
 fn too_little_carried(fitting: &[&ClassCapacity], spec: &JobSpec) -> Reason {
-    let (needs, gpus) = (&spec.needs, spec.gpus_per_node);
+    let needs = &spec.needs;
+    let gpus = spec.gpus_per_node;
     let most = |each: fn(&ClassCapacity) -> u32| {
         let most = fitting.iter().map(|it| each(it)).max().unwrap_or(0);
         most.saturating_mul(gpus.0)
     };
-    let (cpu, memory) = (most(|it| it.gpu_cpu_milli), most(|it| it.gpu_memory_mib));
+    let cpu = most(|it| it.gpu_cpu_milli);
+    let memory = most(|it| it.gpu_memory_mib);
     if needs.exclusive && cpu >= needs.cpu_milli && memory >= needs.memory_mib {
         let sizes = fitting.iter().map(|it| it.node_gpus_max);
         let size = sizes.max().unwrap_or_default();
@@ -141,7 +143,8 @@ fn too_little_carried(fitting: &[&ClassCapacity], spec: &JobSpec) -> Reason {
 }
 
 fn one_site(site: &SiteId, constraint: impl Into<String>, change: impl Into<String>) -> SiteWhy {
-    let (constraint, change) = (constraint.into(), change.into());
+    let constraint = constraint.into();
+    let change = change.into();
     SiteWhy { site: site.clone(), constraint, change, cost: None }
 }
 

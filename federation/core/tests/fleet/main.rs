@@ -302,7 +302,8 @@ fn a_scorer_chooses_among_classes_of_which_none_is_preferred() {
         fleet.add(&NodeShape { class, gpus: 8, cpu_milli, ..NodeShape::default() });
     }
     let ask = Ask { classes: vec![ClassIndex(1), ClassIndex(0)], ..Ask::whole(1, 8) };
-    let (mut preferred, mut any) = (Cheap(0), Cheap(0));
+    let mut preferred = Cheap(0);
+    let mut any = Cheap(0);
     let first = fleet.clone().place_scored(&ask, &mut preferred).unwrap();
     assert_eq!((first.parts[0].node, preferred.0), (NodeIndex(4), 1));
     let ask = Ask { unordered: true, ..ask };

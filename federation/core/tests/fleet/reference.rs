@@ -86,7 +86,8 @@ impl Node {
             0 => 0,
             machine => all / machine * gpus,
         };
-        let (cpu, memory) = (each(self.shape.cpu_milli), each(self.shape.memory_mib));
+        let cpu = each(self.shape.cpu_milli);
+        let memory = each(self.shape.memory_mib);
         (cpu >= ask.cpu_milli && memory >= ask.memory_mib).then_some((cpu, memory))
     }
 
@@ -273,7 +274,8 @@ impl Reference {
             }
         }
         let parts: u32 = there.values().map(|nodes| nodes / size).sum();
-        let (whole, rest) = (ask.nodes / size, ask.nodes % size);
+        let whole = ask.nodes / size;
+        let rest = ask.nodes % size;
         parts >= whole
             && match rest {
                 0 => true,

@@ -40,7 +40,8 @@ fn tell(site: &mut Site, nth: usize, last: BurnInResult) {
     let blob = Blob::default;
     let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
-    let (proof, last) = (Some(proof), Some(last));
+    let proof = Some(proof);
+    let last = Some(last);
     says(
         site,
         &format!("n{nth}"),
@@ -52,7 +53,8 @@ fn tell(site: &mut Site, nth: usize, last: BurnInResult) {
 fn tell_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
     let node = format!("n{nth}");
     let health = |earlier| {
-        let (blob, health) = (Blob::default, GpuHealth::new(GpuIndex(0), GpuState::Healthy, ""));
+        let blob = Blob::default;
+        let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
         let proof = Some(SignedProof { body: blob(), signature: blob(), certificate: blob() });
         vec![GpuReport { health, proof, due: None, last: None, passed: None, earlier }]
     };
@@ -87,10 +89,12 @@ fn withhold(site: &mut Site, withholds_outliers: bool) {
 
 /// The GPUs that are cordoned within some looks.
 fn look(site: &mut Site) -> (Vec<CordonGpu>, Vec<Alarm>) {
-    let (mut held, mut last) = (Vec::new(), Vec::new());
+    let mut held = Vec::new();
+    let mut last = Vec::new();
     for _ in 0..20 {
         site.now += 1_000;
-        let (now, at) = (Instant(site.now), Timestamp(site.now));
+        let now = Instant(site.now);
+        let at = Timestamp(site.now);
         let (commands, alarms) = site.leader.poll_commands(now, at, &site.state);
         for command in commands {
             if let Command::CordonGpu(it) = command {
@@ -113,7 +117,8 @@ fn behind(site: &Site) -> (usize, usize, usize) {
 }
 
 fn release(site: &mut Site, nth: usize) {
-    let (node, index) = (format!("n{nth}").parse().unwrap(), GpuIndex(0));
+    let node = format!("n{nth}").parse().unwrap();
+    let index = GpuIndex(0);
     let it = CordonGpu { node, index, why: None };
     assert_eq!(site.apply(Command::CordonGpu(it)), Reply::Done);
 }
@@ -139,7 +144,8 @@ fn without_an_operators_word_a_comparison_reports_and_lets_go_what_it_held() {
     assert!(matches!(&told[..], [CordonGpu { why: None, .. }]), "{told:?}");
     assert_eq!((alarms, behind(&site)), (vec![], (12, 0, 1)));
     // What an operator holds back, it does not touch.
-    let (node, index) = ("n3".parse().unwrap(), GpuIndex(0));
+    let node = "n3".parse().unwrap();
+    let index = GpuIndex(0);
     let it = CordonGpu { node, index, why: Some("a noisy fan".into()) };
     site.apply(Command::CordonGpu(it));
     assert_eq!(look(&mut site).0, vec![]);

@@ -120,7 +120,8 @@ fn guests_of_a_home_share_what_all_of_its_gpus_on_a_node_carry() {
 fn a_host_keeps_for_guests_what_it_has_granted() {
     let (mut berlin, mut giga) = both_new();
     for node in ["g2", "g3", "g4"] {
-        let (node, drain) = (node.parse().unwrap(), true);
+        let node = node.parse().unwrap();
+        let drain = true;
         giga.apply(Command::DrainNode(federation_core::DrainNode { node, drain, note: None }));
     }
     berlin.submit(2, one(1_000));
@@ -138,7 +139,8 @@ fn a_host_keeps_for_guests_what_it_has_granted() {
 fn what_own_jobs_have_of_a_node_is_not_granted() {
     let (mut berlin, mut giga) = both_new();
     for node in ["g2", "g3", "g4"] {
-        let (node, drain) = (node.parse().unwrap(), true);
+        let node = node.parse().unwrap();
+        let drain = true;
         giga.apply(Command::DrainNode(federation_core::DrainNode { node, drain, note: None }));
     }
     giga.submit(7, one(SHARE + 1));

@@ -197,7 +197,8 @@ fn a_job_says_after_which_causes_it_is_tried_again() {
 
 #[test]
 fn a_time_limit_changes_while_the_job_runs_here_and_at_a_host() {
-    let (mut berlin, mut giga) = (berlin(&["n1"]), Site::found("giga"));
+    let mut berlin = berlin(&["n1"]);
+    let mut giga = Site::found("giga");
     giga.raise_to(ClusterVersion::ENDINGS);
     giga.node("g1", "b200", 2);
     berlin.join("giga");

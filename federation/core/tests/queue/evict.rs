@@ -27,7 +27,8 @@ fn site(nodes: usize) -> Site {
 }
 
 fn drain(site: &mut Site, node: &str, evicts_at: u64) {
-    let (by, at) = ("ops".into(), Timestamp(site.now));
+    let by = "ops".into();
+    let at = Timestamp(site.now);
     let note = DrainNote { by, why: "a fan".into(), at, evicts_at: Timestamp(evicts_at) };
     let command = DrainNode { node: node.parse().unwrap(), drain: true, note: Some(note) };
     assert_eq!(site.apply(Command::DrainNode(command)), Reply::Done);

@@ -152,7 +152,8 @@ fn tell(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
         let ended_at = if outcome.is_some() { at } else { Timestamp(0) };
         let outcome = outcome.clone();
         let report = AttemptReport { lease, phase, outcome, started_at, ended_at };
-        let (node, boot) = (part.node.clone(), part.boot);
+        let node = part.node.clone();
+        let boot = part.boot;
         let attempts = vec![report];
         site.apply(federation_core::Command::RecordParts(RecordParts { node, boot, attempts, at }));
     }

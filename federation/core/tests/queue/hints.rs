@@ -109,7 +109,8 @@ impl Site {
                 started_at: at,
                 ended_at: at,
             };
-            let (node, attempts) = (part.node, vec![ended]);
+            let node = part.node;
+            let attempts = vec![ended];
             self.apply(Command::RecordParts(RecordParts {
                 node,
                 boot: Incarnation(1),
@@ -192,7 +193,8 @@ fn those_who_have_the_gpus_are_named() {
 
 #[test]
 fn a_guest_keeps_what_it_has_until_it_ends() {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     berlin.raise_to(ClusterVersion::ENDINGS);
     giga.raise_to(ClusterVersion::ENDINGS);
     berlin.node("n1", "b200", 1);
@@ -251,7 +253,8 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     for node in ["n1", "n2", "n3"] {
         site.node(node, "b200", 1);
     }
-    let (boot, why) = (Incarnation(1), "its disk is full".into());
+    let boot = Incarnation(1);
+    let why = "its disk is full".into();
     let trouble = Some(NodeTrouble {
         cause_number: Cause::Disk.number(),
         why,
@@ -420,7 +423,8 @@ fn a_reservation_ends() {
 /// Idle GPUs of a grant come back later than those whose jobs ended.
 #[test]
 fn who_is_ahead_takes_what_ends_first() {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     for site in [&mut berlin, &mut giga] {
         site.raise_to(ClusterVersion::ENDINGS);
         site.quota("acme", None, 0, 100);
@@ -491,7 +495,8 @@ proptest! {
         guests in prop::collection::vec((1u32..=2, 1u32..=4), 0..8),
         own in prop::collection::vec((1u32..=3, 1u32..=8), 1..6),
     ) {
-        let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+        let mut berlin = Site::found("berlin");
+        let mut giga = Site::found("giga");
         for site in [&mut berlin, &mut giga] {
             site.raise_to(ClusterVersion::ENDINGS);
             site.quota("acme", None, 0, 100);

@@ -24,7 +24,8 @@ pub(crate) fn facts(rack: &str, image: &str) -> NodeFacts {
 
 /// Berlin has one GPU, which is taken; the other has four nodes in two racks.
 pub(crate) fn sites(home: ClusterVersion, host: ClusterVersion) -> (Site, Site) {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     berlin.raise_to(home);
     giga.raise_to(host);
     berlin.node("n1", "b200", 1);

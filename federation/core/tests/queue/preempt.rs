@@ -142,8 +142,10 @@ fn only_the_attempt_that_runs_counts_and_only_where_it_runs() {
     };
     let at = Timestamp(site.now);
     let of = |lease| vec![Checkpoint { lease, at }];
-    let (first, second) = (lease(&site, 0), lease(&site, 1));
-    let (here, there) = (node(&site, 0), node(&site, 1));
+    let first = lease(&site, 0);
+    let second = lease(&site, 1);
+    let here = node(&site, 0);
+    let there = node(&site, 1);
     site.report(there.clone(), of(first));
     assert_eq!(view(&site, 0).saved_at, None, "another node knows nothing of it");
     site.report(here.clone(), of(first));
@@ -441,11 +443,14 @@ fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
         let stops = |site: &State, job, victim| {
             let epoch = site.jobs.get(&JobId(victim)).unwrap().epoch;
             let victims = vec![AttemptKey { job: JobId(victim), epoch }];
-            let (after, times, class) = (Epoch(0), 0, "b200".parse().unwrap());
+            let after = Epoch(0);
+            let times = 0;
+            let class = "b200".parse().unwrap();
             let at = Timestamp(1);
             Command::PreemptJobs(PreemptJobs { job: JobId(job), after, times, class, victims, at })
         };
-        let (one, other) = (stops(&site.state, 10, 0), stops(&site.state, 11, 1));
+        let one = stops(&site.state, 10, 0);
+        let other = stops(&site.state, 11, 1);
         assert_eq!(site.apply(one), Reply::Done, "one GPU is more than it is guaranteed");
         let is_taken = site.apply(other) == Reply::Done;
         // Members that check each command alone must go on to do so.
@@ -535,7 +540,8 @@ fn both_sides_are_told() {
         let job = site.state.jobs.get(&JobId(id)).unwrap();
         queue_why(&site.state, &site.leader, Timestamp(site.now), job)
     };
-    let (victim, preemptor) = (JobId(0).to_string(), JobId(9).to_string());
+    let victim = JobId(0).to_string();
+    let preemptor = JobId(9).to_string();
     assert!(why(&site, 9)[0].constraint.contains(&victim), "{:?}", why(&site, 9));
     site.end(0, Millis(10), &stopped());
     site.poll();
@@ -543,7 +549,8 @@ fn both_sides_are_told() {
     assert!(told.iter().any(|it| it.constraint.contains(&preemptor)), "{told:?}");
     let view =
         |site: &Site, id| job_view(&site.state, site.state.jobs.get(&JobId(id)).unwrap(), None);
-    let (first, second) = (view(&site, 0), view(&site, 9));
+    let first = view(&site, 0);
+    let second = view(&site, 9);
     assert!(first.reason.contains(&preemptor), "{}", first.reason);
     assert_eq!(first.attempts[0].preempted_by, Some(JobId(9)));
     assert_eq!((first.preemptions, second.preempted), (1, vec![JobId(0)]));

@@ -66,7 +66,8 @@ pub(crate) fn report(site: &mut Site, node: &str, proofs: &[(BurnInTier, u64)]) 
         // The agent's clock is a day behind.
         let passed = ProofSummary { tier: *tier, at: Timestamp(at - ago.0 - 24 * HOUR), ago };
         let proof = proof_of(site, node, index, &passed);
-        let (proof, passed) = (Some(proof), Some(passed));
+        let proof = Some(proof);
+        let passed = Some(passed);
         GpuReport { health, proof, due: None, last: None, passed, earlier: None }
     });
     let health: Vec<GpuReport> = gpus.collect();
@@ -103,7 +104,8 @@ pub(crate) fn report_of(node: &str, health: Vec<GpuReport>) -> NodeReport {
 
 pub(crate) fn says(site: &mut Site, node: &str, health: Vec<GpuReport>) {
     let report = report_of(node, health);
-    let (now, at) = (Instant(site.now), Timestamp(site.now));
+    let now = Instant(site.now);
+    let at = Timestamp(site.now);
     let leader: &mut Leader = &mut site.leader;
     let commands = leader.handle_node_report(now, at, &site.state, &report).unwrap();
     for command in commands {
@@ -311,7 +313,8 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
         (view.state, view.proof.map(|proof| proof.tier), view.fit)
     };
     let report = report_of("n1", vec![told]);
-    let (now, at) = (Instant(site.now), Timestamp(site.now));
+    let now = Instant(site.now);
+    let at = Timestamp(site.now);
     let commands = site.leader.handle_node_report(now, at, &site.state, &report).unwrap();
     assert_eq!(shown(&site), (Some(GpuState::Discovered), None, false), "the leader alone knows");
     commands.into_iter().for_each(|it| drop(site.apply(it)));

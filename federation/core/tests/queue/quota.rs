@@ -73,7 +73,8 @@ fn a_plan_that_is_stale_is_rechecked_against_quota() {
 
 #[test]
 fn loans_count_at_home_also_while_the_host_is_silent() {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     berlin.node("n1", "b200", 1);
     giga.node("g1", "b200", 8);
     berlin.join("giga");
@@ -327,7 +328,8 @@ fn a_slip_of_the_pen_in_an_account_is_told_with_the_one_that_was_meant() {
 
 #[test]
 fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
-    let (mut turku, mut giga) = (Site::found("turku"), Site::found("giga"));
+    let mut turku = Site::found("turku");
+    let mut giga = Site::found("giga");
     for site in [&mut turku, &mut giga] {
         site.raise_to(ClusterVersion::SITES);
         site.node("n1", "b200", 8);

@@ -15,7 +15,8 @@ const KNOWN: ClusterVersion = ClusterVersion::ENDINGS;
 
 /// A home whose only GPU is taken, and a host with so many nodes of eight.
 fn sites(host: ClusterVersion, nodes: u32) -> (Site, Site) {
-    let (mut berlin, mut giga) = (Site::found("berlin"), Site::found("giga"));
+    let mut berlin = Site::found("berlin");
+    let mut giga = Site::found("giga");
     berlin.raise_to(KNOWN);
     giga.raise_to(host);
     berlin.node("n1", "b200", 1);
@@ -200,7 +201,8 @@ fn a_gpu_with_a_guest_is_never_taken_back() {
     berlin.submit(2, job("acme", 1, 2));
     go_round(&mut berlin, &mut giga, 8);
     let grant = giga.state.grants.values().next().unwrap();
-    let (grant, gpus) = (grant.id, (0..8).map(GpuIndex).collect());
+    let grant = grant.id;
+    let gpus = (0..8).map(GpuIndex).collect();
     let part = GrantPart { grant, node: "g1".parse().unwrap(), gpus };
     let reclaim = |parts| federation_core::Command::ReclaimGpus(ReclaimGpus { parts });
     assert!(matches!(giga.apply(reclaim(vec![part.clone()])), Reply::NoOp(_)));

@@ -193,7 +193,8 @@ fn only_the_reservation_that_is_meant_ends() {
 
 #[test]
 fn what_is_reserved_is_not_lent() {
-    let (mut home, mut host) = (site(0), Site::found("giga"));
+    let mut home = site(0);
+    let mut host = Site::found("giga");
     host.raise_to(ClusterVersion::DEMANDS);
     for nth in 1..=2 {
         host.node(&format!("n{nth}"), "b200", 2);

@@ -22,7 +22,8 @@ const T3: BurnInTier = BurnInTier::T3;
 
 /// A home whose one GPU is taken, and a host with two nodes of two GPUs: g1 soaked lately, g2 not.
 fn sites(home: ClusterVersion, host: ClusterVersion) -> (Site, Site) {
-    let (mut berlin, mut giga) = (proving("berlin", home), proving("giga", host));
+    let mut berlin = proving("berlin", home);
+    let mut giga = proving("giga", host);
     berlin.node("n1", "b200", 1);
     report(&mut berlin, "n1", &[(T2, 1)]);
     for (node, tier) in [("g1", T3), ("g2", T2)] {
@@ -69,7 +70,8 @@ fn asks(giga: &mut Site, berlin: &mut Site) -> PeerReport {
 
 fn answers(berlin: &mut Site, giga: &mut Site, report: &PeerReport) {
     let orders = berlin.leader.peer_orders(&berlin.state, report).unwrap();
-    let (now, at) = (Instant(giga.now), Timestamp(giga.now));
+    let now = Instant(giga.now);
+    let at = Timestamp(giga.now);
     for command in giga.leader.handle_peer_orders(now, at, &giga.state, &orders) {
         giga.apply(command);
     }
@@ -85,7 +87,8 @@ fn rounds(
     seconds: u64,
     spoil: impl Fn(&mut PeerReport),
 ) -> (Vec<String>, usize) {
-    let (mut said, mut shown) = (Vec::new(), 0);
+    let mut said = Vec::new();
+    let mut shown = 0;
     for _ in 0..seconds {
         let mut report = asks(giga, berlin);
         spoil(&mut report);
@@ -308,7 +311,8 @@ fn a_home_that_trusts_what_is_declared_believes_its_host_but_for_what_a_job_dema
     assert_eq!(named(&berlin, 2), runs_on(&giga, 2), "its GPUs are named all the same");
     assert_eq!(said_of(&mut berlin, 3), "0 of 4 GPUs there have a proof to show, the job asks 1");
     // A home that wants proofs asks such a host for nothing that has none.
-    let (mut paris, mut giga) = (proving("berlin", NEW), giga);
+    let mut paris = proving("berlin", NEW);
+    let mut giga = giga;
     paris.join("giga");
     paris.submit(2, job("acme", 1, 1));
     let grants = giga.state.grants.len();
@@ -353,7 +357,8 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
 
 #[test]
 fn a_message_carries_so_many_proofs_at_most() {
-    let (mut berlin, mut giga) = (proving("berlin", NEW), proving("giga", NEW));
+    let mut berlin = proving("berlin", NEW);
+    let mut giga = proving("giga", NEW);
     berlin.join("giga");
     giga.join("berlin");
     for nth in 0..70 {

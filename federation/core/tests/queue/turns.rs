@@ -165,7 +165,8 @@ fn a_new_leader_knows_a_long_queue_before_anybody_has_a_turn() {
     site.submit(20_000, job("beta/b", 1, 1));
     site.poll();
     // It is not known yet, and will not be.
-    let (job, at) = (JobId(19_999), Timestamp(site.now));
+    let job = JobId(19_999);
+    let at = Timestamp(site.now);
     assert_eq!(site.apply(Command::CancelJob(CancelJob { job, at })), Reply::Done);
     let mut looks = 1;
     while site.leader.is_behind() {

@@ -17,7 +17,8 @@ fn ask(site: &mut Site, boot: u64, machine: u64, address: &str) -> Result<(), Fa
     (report.boot, report.question) = (Incarnation(boot), HeartbeatSeq(site.now));
     report.inventory.address = address.into();
     report.machine = machine;
-    let (now, at) = (Instant(site.now), Timestamp(site.now));
+    let now = Instant(site.now);
+    let at = Timestamp(site.now);
     let commands = site.leader.handle_node_report(now, at, &site.state, &report);
     commands.map_err(|fault| fault.code)?.into_iter().for_each(|it| drop(site.apply(it)));
     Ok(())

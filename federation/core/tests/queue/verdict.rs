@@ -85,7 +85,8 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
         site.start(1);
         let running = site.state.jobs.get(&JobId(1)).unwrap().clone();
         assert_eq!(why(&site.state, &mut site.leader, Instant(site.now), &running), []);
-        let (node, boot) = ("n1".parse().unwrap(), Incarnation(1));
+        let node = "n1".parse().unwrap();
+        let boot = Incarnation(1);
         assert_eq!(
             site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None })),
             Reply::Done
@@ -106,7 +107,8 @@ fn a_node_that_is_heard_again_is_not_removed_with_its_jobs() {
     site.start(1);
     let node: NodeId = "n1".parse().unwrap();
     let remove = |suspicion| {
-        let (node, at) = (node.clone(), Timestamp(9_000));
+        let node = node.clone();
+        let at = Timestamp(9_000);
         Command::RemoveNode(RemoveNode { node, suspicion, at })
     };
     let suspect =
@@ -154,7 +156,8 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
     }
     assert_eq!(site.refuses(&asks(with_memory(24_105))), Vec::<String>::new());
     // A silent node counts with what it last told: the same is refused, and it is said.
-    let (node, boot) = ("n1".parse().unwrap(), Incarnation(1));
+    let node = "n1".parse().unwrap();
+    let boot = Incarnation(1);
     assert_eq!(site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None })), Reply::Done);
     assert!(could_ever_run(&site.state, &mut site.leader, &asks(with_memory(24_105))));
     let said = site.refuses(&asks(with_memory(921_600)));
@@ -170,7 +173,8 @@ fn nodes_that_are_not_in_use_are_named_as_such() {
     assert_eq!(constraint, "all of its nodes are drained");
     assert_eq!(change, "`federation node drain n1 --undo`");
     site.node("n2", "b200", 1);
-    let (node, boot) = ("n2".parse().unwrap(), Incarnation(1));
+    let node = "n2".parse().unwrap();
+    let boot = Incarnation(1);
     site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None }));
     site.node("n3", "h100", 1);
     let class: GpuClass = "b200".parse().unwrap();
@@ -255,7 +259,8 @@ fn a_reservation_to_come_is_told_with_the_limit_that_ends_before_it() {
 
 #[test]
 fn a_peer_tells_what_its_nodes_say_of_themselves() {
-    let (mut berlin, mut giga) = (site(), Site::found("giga"));
+    let mut berlin = site();
+    let mut giga = Site::found("giga");
     giga.raise_to(ClusterVersion::DEMANDS);
     berlin.node("n1", "b200", 1);
     let attributes = [("fabric".to_owned(), "hdr".to_owned())].into();

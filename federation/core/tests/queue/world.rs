@@ -89,7 +89,8 @@ impl Site {
 
     pub(crate) fn node_that_says(&mut self, name: &str, class: &str, gpus: u16, facts: NodeFacts) {
         self.nodes += 1;
-        let (token, at) = (TokenId(self.nodes), self.at());
+        let token = TokenId(self.nodes);
+        let at = self.at();
         let node: NodeId = name.parse().unwrap();
         self.apply(Command::IssueToken(IssueToken {
             token,
@@ -125,7 +126,9 @@ impl Site {
             version: "test".into(),
             facts: OrDefault(facts),
         };
-        let (node, boot, at) = (name.parse().unwrap(), Incarnation(boot), self.at());
+        let node = name.parse().unwrap();
+        let boot = Incarnation(boot);
+        let at = self.at();
         self.apply(Command::RegisterNode(RegisterNode { node, boot, inventory, at }));
     }
 
@@ -163,7 +166,8 @@ impl Site {
 
     /// The commands that the leader would have agreed on.
     pub(crate) fn proposes(&mut self) -> Vec<Command> {
-        let (now, at) = (Instant(self.now), self.at());
+        let now = Instant(self.now);
+        let at = self.at();
         // Nobody asks in these tests; whoever is silent is not the subject.
         let commands = self.leader.poll_commands(now, at, &self.state).0;
         let silence =
@@ -214,7 +218,8 @@ impl Site {
         let JobPhase::Leased(leased) = &self.state.jobs.get(&JobId(id)).unwrap().phase else {
             panic!("job {id} has no lease");
         };
-        let (lease, at) = (leased.lease, self.at());
+        let lease = leased.lease;
+        let at = self.at();
         let nodes: Vec<NodeId> =
             self.state.leases.get(&lease).unwrap().parts.iter().map(|it| it.node.clone()).collect();
         for node in nodes {
@@ -263,7 +268,8 @@ impl Site {
             follows_renames: false,
             features: Vec::new(),
         };
-        let (now, at) = (Instant(self.now), self.at());
+        let now = Instant(self.now);
+        let at = self.at();
         self.leader.handle_node_report(now, at, &self.state, &report).unwrap();
         report
     }
@@ -285,7 +291,8 @@ impl Site {
     /// Asks the home, as its host, and obeys; both sides agree on what follows.
     pub(crate) fn ask_home(&mut self, home: &mut Self) {
         let name = home.state.own().unwrap().clone();
-        let (now, at) = (Instant(self.now), self.at());
+        let now = Instant(self.now);
+        let at = self.at();
         let report = self.leader.ask_peer(now, &self.state, &name).unwrap();
         home.hears(&report);
         let orders = home.leader.peer_orders(&home.state, &report).unwrap();
@@ -297,7 +304,8 @@ impl Site {
     /// Takes in what a host reports, and the proofs that it shows, whose signatures are right; what is
     /// wrong with them all the same.
     pub(crate) fn hears(&mut self, report: &PeerReport) -> Vec<String> {
-        let (now, at) = (Instant(self.now), self.at());
+        let now = Instant(self.now);
+        let at = self.at();
         let shown = self.leader.proofs_to_check(&self.state, report);
         let checked = shown.into_iter().map(|it| (it, Ok(()))).collect();
         let commands = self.leader.handle_peer_report(now, at, &self.state, report).unwrap();

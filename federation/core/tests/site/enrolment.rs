@@ -13,7 +13,8 @@ fn founded() -> Site {
         let version = site.state.version.next();
         site.apply(Command::SetVersion(SetVersion { version }));
     }
-    let (key, names) = (Blob(vec![1]), "n*".into());
+    let key = Blob(vec![1]);
+    let names = "n*".into();
     let open = IssueNodesToken { token: TOKEN, key, names, nodes_max: 2, expires_at: AT };
     site.apply(Command::IssueNodesToken(open));
     site
@@ -22,7 +23,8 @@ fn founded() -> Site {
 /// The machine with that key asks to be the node numbered so.
 fn enrol(site: &mut Site, node: u8, key: u8, at: Timestamp) -> Result<(), FaultCode> {
     let member = TokenId(MEMBER + u128::from(node));
-    let (node, digest) = (format!("new{node}").parse().unwrap(), Blob(vec![key]));
+    let node = format!("new{node}").parse().unwrap();
+    let digest = Blob(vec![key]);
     let command = EnrolNode { token: TOKEN, member, node, digest, at, before: Incarnation(0) };
     match site.apply(Command::EnrolNode(command)) {
         Reply::Refused(fault) => Err(fault.code),
@@ -69,7 +71,8 @@ fn a_node_that_is_there_is_not_replaced_by_another_machine_of_its_name() {
 fn a_machine_that_asks_again_after_its_node_was_removed_is_a_node() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
-    let (node, before) = ("new1".parse().unwrap(), nodes(&site));
+    let node = "new1".parse().unwrap();
+    let before = nodes(&site);
     site.apply(Command::RemoveNode(RemoveNode { node, suspicion: None, at: AT }));
     assert_eq!(nodes(&site), before - 1);
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
@@ -120,7 +123,8 @@ fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
     let suspicion = site.state.nodes.get(&node).unwrap().suspicion;
     let out = RemoveNode { node: node.clone(), suspicion, at: AT };
     assert_eq!(site.apply(Command::RemoveNode(out)), Reply::Done);
-    let (member, digest) = (TokenId(MEMBER + 1), Blob(vec![2]));
+    let member = TokenId(MEMBER + 1);
+    let digest = Blob(vec![2]);
     let next = EnrolNode { token: TOKEN, member, node, digest, at: AT, before: Incarnation(1_000) };
     assert_eq!(site.apply(Command::EnrolNode(next)), Reply::Done);
     for (boot, answer) in

@@ -47,7 +47,9 @@ fn an_error_of_a_gang_that_is_being_preempted_does_not_end_the_job() {
     let by = site.submit(2, JobSpec { priority: 90, ..job(2, 1) });
     assert!(matches!(by, Reply::Jobs { .. }));
     let victims = vec![AttemptKey { job: JobId(1), epoch: Epoch(1) }];
-    let (job, after, class) = (JobId(2), Epoch(0), "b200".parse().unwrap());
+    let job = JobId(2);
+    let after = Epoch(0);
+    let class = "b200".parse().unwrap();
     let at = Timestamp(1);
     let stop = PreemptJobs { job, after, times: 0, class, victims, at };
     assert_eq!(site.apply(Command::PreemptJobs(stop)), Reply::Done);

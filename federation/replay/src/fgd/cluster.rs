@@ -150,7 +150,8 @@ impl Cluster {
         let mut pods = Vec::with_capacity(jobs.len());
         for job in jobs {
             if job.gpus > most {
-                let (line, gpus) = (job.line, job.gpus);
+                let line = job.line;
+                let gpus = job.gpus;
                 return Err(ClusterError::TooLarge { line, gpus, most });
             }
             let models: Vec<u32> = job.gpu_types.iter().map(|name| number(name)).collect();

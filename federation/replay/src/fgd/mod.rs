@@ -190,7 +190,8 @@ fn deviation(results: &[PlacementResult], policy: PlacementPolicy) -> f64 {
 /// small and ever comes, is lost; for the `x` that shows most.
 fn upper_bound(cluster: &Cluster, seed: u64) -> f64 {
     let whole = crate::trace::WHOLE as usize;
-    let (mut rests, mut small) = (vec![0u64; whole + 1], vec![0u64; whole + 1]);
+    let mut rests = vec![0u64; whole + 1];
+    let mut small = vec![0u64; whole + 1];
     let mut arrived = 0;
     for pod in run::arrivals_of(cluster, seed) {
         let shape = &cluster.shapes[pod as usize];

@@ -124,7 +124,10 @@ pub(super) fn run(
     let mut fragments: Vec<f64> = nodes.iter().map(fragment_of).collect();
     let mut fragment: f64 = fragments.iter().sum();
     let mut scores = Scores::new(cluster.shapes.len(), nodes.len());
-    let (mut used, mut arrived, mut dropped, mut dropped_from) = (0u64, 0u64, 0u64, None);
+    let mut used = 0u64;
+    let mut arrived = 0u64;
+    let mut dropped = 0u64;
+    let mut dropped_from = None;
     let points = DEMAND_PERCENT as usize + 1;
     let mut sums = vec![(0u32, 0.0, 0.0); points];
     let capacity = cluster.capacity as f64;

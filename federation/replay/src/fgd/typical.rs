@@ -60,7 +60,8 @@ impl Typical {
             {
                 idle
             } else {
-                let (mut able, mut small) = (0, 0);
+                let mut able = 0;
+                let mut small = 0;
                 for &left in left {
                     if left >= pod.milli {
                         able += 1;

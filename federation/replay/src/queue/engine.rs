@@ -218,7 +218,8 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
     /// Puts a waiting job where it stands now.
     fn line_up(&mut self, id: u32, now: u64) {
         let known = self.known(id, now);
-        let (grade, key) = (self.rule.grade(&known, now), self.rule.key(&known, now));
+        let grade = self.rule.grade(&known, now);
+        let key = self.rule.key(&known, now);
         // Where the first holds up all, sizes do not matter.
         let size = if self.rule.blocks(grade) { 0 } else { known.seen.gpus };
         self.line.put(Spot { grade, key, id }, size);
@@ -425,7 +426,8 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
         let rule = self.rule.eviction()?;
         let waiting = self.known(id, now);
         let claim = rule.claim(&waiting, now);
-        let (mut left, mut chosen) = (waiting.seen.gpus, BTreeSet::new());
+        let mut left = waiting.seen.gpus;
+        let mut chosen = BTreeSet::new();
         let mut pieces: Vec<Piece> = Vec::new();
         // Nodes whose prices in `room` do not hold: the gang has a piece there, or evicts somebody.
         let mut apart: BTreeSet<u32> = BTreeSet::new();
@@ -479,7 +481,8 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
             }
         }
         able.sort_unstable();
-        let (mut cost, mut whom) = (0u32, Vec::new());
+        let mut cost = 0u32;
+        let mut whom = Vec::new();
         for (_, _, id, gpus) in able {
             if free >= want {
                 break;

@@ -133,7 +133,8 @@ pub fn replay(
     progress: &mut dyn Progress,
 ) -> Result<QueueReport, QuestionError> {
     let jobs = jobs(rows, question)?;
-    let (nodes, per_node) = (question.nodes, question.gpus_per_node);
+    let nodes = question.nodes;
+    let per_node = question.gpus_per_node;
     let mut results = Vec::new();
     for &policy in policies {
         progress.step(policy.name(), results.len() as u64, policies.len() as u64);
@@ -165,7 +166,8 @@ fn jobs(rows: &[JobRow], question: &QueueQuestion<'_>) -> Result<Vec<QueueJob>, 
         if !(question.from..=question.to).contains(&row.submit_s) || row.gpus == 0 {
             continue;
         }
-        let (line, gpus) = (row.line, row.gpus);
+        let line = row.line;
+        let gpus = row.gpus;
         if u64::from(gpus) > most {
             return Err(QuestionError::TooLarge { line, gpus, most });
         }
@@ -185,7 +187,8 @@ fn jobs(rows: &[JobRow], question: &QueueQuestion<'_>) -> Result<Vec<QueueJob>, 
 
 /// Why no job is left of those of the cluster, which were submitted then.
 fn nothing(rows: &[JobRow], question: &QueueQuestion<'_>, submits: &[u64]) -> QuestionError {
-    let (first, last) = (submits.iter().min().copied(), submits.iter().max().copied());
+    let first = submits.iter().min().copied();
+    let last = submits.iter().max().copied();
     if let (None, Some(name)) = (first, question.cluster) {
         let known = rows.iter().flat_map(|row| [row.tenant.as_str(), row.cluster.as_str()]);
         let has: BTreeSet<&str> = known.filter(|name| !name.is_empty()).collect();

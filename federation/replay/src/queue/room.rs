@@ -51,7 +51,8 @@ impl Tree {
     }
 
     fn both(&self, at: usize) -> Slot {
-        let (left, right) = (self.slots[2 * at], self.slots[2 * at + 1]);
+        let left = self.slots[2 * at];
+        let right = self.slots[2 * at + 1];
         Slot { standing: left.standing.max(right.standing), price: left.price.min(right.price) }
     }
 
@@ -129,7 +130,8 @@ impl Room {
 
     /// The node has that many GPUs free, and these jobs, in the order in which they would go.
     pub(super) fn set(&mut self, node: u32, mut free: u32, mut seats: impl Iterator<Item = Seat>) {
-        let (mut standing, mut cost) = (u64::MAX, 0u32);
+        let mut standing = u64::MAX;
+        let mut cost = 0u32;
         for (&want, tree) in &mut self.trees {
             let mut slot = NONE;
             loop {
@@ -148,7 +150,8 @@ impl Room {
 
     /// True if a gang with that claim would find a place.
     pub(super) fn has(&self, gpus: u32, claim: u64) -> bool {
-        let (whole, rest) = (gpus / self.per_node, gpus % self.per_node);
+        let whole = gpus / self.per_node;
+        let rest = gpus % self.per_node;
         let count = |want: u32, most: u32| {
             most == 0 || self.trees.get(&want).is_some_and(|it| it.count(1, claim, most) == most)
         };

@@ -24,7 +24,8 @@ pub(super) fn plain(name: &str) -> String {
 /// and the first line if there is none.
 pub(super) fn layout(head: &[u8], known: &[&str]) -> ColumnLayout {
     let mut found = ColumnLayout { delimiter: b',', lines: 0, bytes: 0 };
-    let (mut most, mut bytes) = (0, 0);
+    let mut most = 0;
+    let mut bytes = 0;
     for (lines, line) in (0..).zip(head.split_inclusive(|&it| it == b'\n').take(LINES_MAX)) {
         let text = String::from_utf8_lossy(line);
         for delimiter in DELIMITERS {

@@ -118,7 +118,8 @@ impl Books {
 
     pub(super) fn began(&mut self, nth: usize, site: usize, now: Time) {
         let job = &mut self.jobs[nth];
-        let (home, held) = (job.home, job.held);
+        let home = job.home;
+        let held = job.held;
         job.began_at = Some(now);
         if let Some(since) = job.waiting_since.take() {
             job.first_wait.get_or_insert(now - since);
@@ -191,7 +192,8 @@ pub(super) fn means(
     let end = step * steps as u64;
     for (nth, level) in levels.iter().enumerate() {
         let until = levels.get(nth + 1).map_or(end, |next| next.at).min(end);
-        let (mut at, value) = (level.at, u128::from(pick(level)));
+        let mut at = level.at;
+        let value = u128::from(pick(level));
         while at < until {
             let bucket = at / step;
             let to = ((bucket + 1) * step).min(until);

@@ -35,7 +35,8 @@ pub fn compare(
     let mut cases = Vec::new();
     for case in &simulation.cases {
         let named = |fault| {
-            let (case, fault) = (case.name.clone(), Box::new(fault));
+            let case = case.name.clone();
+            let fault = Box::new(fault);
             SimulateError::Case { case, fault }
         };
         let report = simulate(&case.scenario, progress).map_err(named)?;

@@ -346,7 +346,8 @@ impl<'a> SimulatedWorld<'a> {
         if run.was_stopped {
             run.left += restart_cost(job.gpus()) * 1_000;
         }
-        let (turn, ends) = (run.turn, self.now.saturating_add(run.left));
+        let turn = run.turn;
+        let ends = self.now.saturating_add(run.left);
         self.idle_looks = 0;
         self.books.began(nth, site, self.now);
         if !job.is_background {

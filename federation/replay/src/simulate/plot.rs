@@ -137,7 +137,9 @@ impl Chart<'_> {
             draw_line(&mut svg, line, &x, &y);
         }
         if let Some((value, name)) = &self.bound {
-            let (left, right, at) = (LEFT, WIDTH - RIGHT, y(*value));
+            let left = LEFT;
+            let right = WIDTH - RIGHT;
+            let at = y(*value);
             let _ = write!(
                 svg,
                 "<line class=\"bound\" x1=\"{left}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -165,7 +167,8 @@ impl Chart<'_> {
         x: &impl Fn(f64) -> f64,
         y: &impl Fn(f64) -> f64,
     ) {
-        let (right, floor) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let right = WIDTH - RIGHT;
+        let floor = HEIGHT - BOTTOM;
         let mut value = 0.0;
         while value <= top + step / 2.0 {
             let at = y(value);
@@ -232,7 +235,9 @@ fn draw_line(
     let _ = write!(svg, "<path class=\"line c{}\" d=\"{path}\"/>", line.colour);
     if line.points.len() <= 40 {
         for (at, value) in &line.points {
-            let (colour, at, value) = (line.colour, x(*at), y(*value));
+            let colour = line.colour;
+            let at = x(*at);
+            let value = y(*value);
             let _ = write!(
                 svg,
                 "<circle class=\"dot c{colour}\" cx=\"{at:.1}\" cy=\"{value:.1}\" r=\"3\"/>"

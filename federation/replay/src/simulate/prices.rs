@@ -61,8 +61,10 @@ pub fn read_prices(
     progress: &mut dyn Progress,
 ) -> Result<Prices, ReadError> {
     let mut table = Table::open(path, COLUMNS, progress)?;
-    let (time, site) = (table.needed("time_s")?, table.needed("site")?);
-    let (eur, co2) = (table.needed("eur_per_kwh")?, table.column("kg_co2_per_kwh"));
+    let time = table.needed("time_s")?;
+    let site = table.needed("site")?;
+    let eur = table.needed("eur_per_kwh")?;
+    let co2 = table.column("kg_co2_per_kwh");
     let mut prices = Prices { path: path.display().to_string(), ..Prices::new(watts_per_gpu) };
     while table.advance()? {
         let price = Price {
@@ -212,7 +214,9 @@ impl Prices {
         let at = |price: &Price| price.from_s.saturating_sub(first_s) * 1_000;
         let usual = f64::from(self.watts_per_gpu);
         let watts = self.watts_of.get(site).copied().unwrap_or(usual);
-        let (mut kwh, mut eur, mut co2) = (0.0, 0.0, 0.0);
+        let mut kwh = 0.0;
+        let mut eur = 0.0;
+        let mut co2 = 0.0;
         for (nth, level) in levels.iter().enumerate().filter(|(_, level)| level.busy > 0) {
             let until = levels.get(nth + 1).map_or(end, |next| next.at).min(end);
             let gpus = level.busy as f64 / f64::from(WHOLE);

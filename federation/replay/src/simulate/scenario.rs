@@ -312,7 +312,10 @@ pub struct Pick {
 
 impl Default for Pick {
     fn default() -> Self {
-        let (from, to, gpus_min, gpus_max) = (0, u64::MAX, 0, u32::MAX);
+        let from = 0;
+        let to = u64::MAX;
+        let gpus_min = 0;
+        let gpus_max = u32::MAX;
         Self { of: Vec::new(), from, to, gpus_min, gpus_max, load: 1.0, shift: Millis(0) }
     }
 }
@@ -341,7 +344,8 @@ impl Source {
     /// All jobs of the file.
     #[must_use]
     pub fn new(home: SiteId, path: impl Into<String>, rows: Arc<Vec<JobRow>>) -> Self {
-        let (pick, manner) = (Pick::default(), Manner::default());
+        let pick = Pick::default();
+        let manner = Manner::default();
         Self { home, path: path.into(), rows, pick, manner }
     }
 
@@ -438,7 +442,8 @@ struct Row<'a> {
 
 impl Row<'_> {
     fn fault(&self, reason: impl Into<String>) -> SimulateError {
-        let (path, line) = (self.source.path.clone(), self.row.line);
+        let path = self.source.path.clone();
+        let line = self.row.line;
         SimulateError::Row { path, line, reason: reason.into() }
     }
 }

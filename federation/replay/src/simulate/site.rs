@@ -126,7 +126,8 @@ impl Site {
             site.apply(0, &Command::SetVersion(SetVersion { version }))?;
         }
         for (account, limit) in quotas {
-            let (account, limit) = (account.clone(), Some(limit.clone()));
+            let account = account.clone();
+            let limit = Some(limit.clone());
             site.apply(0, &Command::SetQuota(SetQuota { account, limit, weight: 0 }))?;
         }
         for node in 0..setup.nodes {
@@ -326,7 +327,8 @@ impl Site {
 
     /// GPUs that are free although their node is in use, and GPUs that are granted and idle.
     pub(super) fn stranded(&self) -> (u64, u64) {
-        let (mut stranded, mut idle) = (0, 0);
+        let mut stranded = 0;
+        let mut idle = 0;
         for node in self.state.nodes.values() {
             let count = |test: fn(&&federation_core::Gpu) -> bool| {
                 node.gpus.iter().filter(test).count() as u64
@@ -400,7 +402,8 @@ fn obey(
     report.attempts.retain(|known| orders.leases.iter().any(|it| it.lease == known.lease));
     let mut has_news = false;
     for order in &orders.leases {
-        let (lease, job) = (order.lease, order.job);
+        let lease = order.lease;
+        let job = order.job;
         let known = report.attempts.iter_mut().find(|it| it.lease == lease);
         match (known, order.want) {
             (Some(attempt), DesiredState::Stop) if attempt.phase != AttemptPhase::Ended => {

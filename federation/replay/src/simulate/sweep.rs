@@ -243,7 +243,8 @@ impl FromStr for Sweep {
         let (knob, values) = text.split_once('=').ok_or_else(|| form.to_owned())?;
         let knob: Knob = knob.parse()?;
         if let Some((from, to)) = values.split_once("..") {
-            let (from, to) = (knob.value(from)?, knob.value(to)?);
+            let from = knob.value(from)?;
+            let to = knob.value(to)?;
             return match (from, to) {
                 (Value::Gpus(from), Value::Gpus(to)) if from < to => {
                     Ok(Self { knob, values: Values::Between(from, to) })
@@ -325,7 +326,8 @@ impl Goal {
         let found = report.sites.iter().find(|site| site.site == self.site.as_str());
         let Some(site) = found else {
             let has: Vec<&str> = report.sites.iter().map(|site| site.site.as_str()).collect();
-            let (name, has) = (self.site.to_string(), has.join(", "));
+            let name = self.site.to_string();
+            let has = has.join(", ");
             return Err(SimulateError::NoSite { name, has });
         };
         let measured = self.measured(site);
@@ -356,7 +358,8 @@ impl SweepReport {
     /// What came of the goal, in a sentence without its end; none without a goal.
     #[must_use]
     pub fn told(&self) -> Option<String> {
-        let (goal, varied) = (self.goal.as_ref()?, &self.varied);
+        let goal = self.goal.as_ref()?;
+        let varied = &self.varied;
         let met = self.trials.iter().filter(|trial| trial.met == Some(true));
         let met: Vec<&str> = met.map(|trial| trial.value.as_str()).collect();
         Some(match &self.answer {

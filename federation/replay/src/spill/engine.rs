@@ -437,7 +437,8 @@ impl SpillEngine<'_> {
         if self.home.free_total() == 0 {
             return;
         }
-        let (jobs, home) = (self.jobs, &self.home);
+        let jobs = self.jobs;
+        let home = &self.home;
         let before = self.recent.len();
         self.recent.retain(|&(_, id)| {
             let job = &jobs[id as usize];

@@ -231,7 +231,8 @@ fn within_budget(
         step();
         run(world, policy.rule(knob, question))
     };
-    let (mut low, mut high) = (KNOB_MIN, KNOB_MAX);
+    let mut low = KNOB_MIN;
+    let mut high = KNOB_MAX;
     let mut best = (0.0, try_knob(0.0));
     let mut knob = policy.default_knob();
     for _ in 0..SETTINGS_MAX {

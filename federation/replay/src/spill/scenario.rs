@@ -83,7 +83,8 @@ pub(super) fn make(
     let (home, remote) = sizes;
     let mut jobs = Vec::new();
     for row in rows.iter().filter(|row| row.gpus > 0) {
-        let (line, gpus) = (row.line, row.gpus);
+        let line = row.line;
+        let gpus = row.gpus;
         if u64::from(gpus) > home.max(remote) {
             return Err(ScenarioError::TooLarge { line, gpus, home, remote });
         }

@@ -72,7 +72,8 @@ impl SyncedLog {
 
     fn begin_segment(&mut self) {
         self.salt = u32::try_from(self.random.next() >> 32).unwrap();
-        let (salt, durable_upto) = (self.salt, self.len());
+        let salt = self.salt;
+        let durable_upto = self.len();
         let first_seq = durable_upto + 1;
         let opening = BatchHeader::opening(self.segments.len() as u64 + 1, salt, first_seq);
         self.segments.push(opening.encode().to_vec());

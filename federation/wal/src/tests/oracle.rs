@@ -20,7 +20,10 @@ fn failures(rules: Rules, cases: u64) -> usize {
 
 #[test]
 fn no_damage_is_misjudged() {
-    let (mut harmless, mut refused, mut cut, mut short) = (0, 0, 0, 0);
+    let mut harmless = 0;
+    let mut refused = 0;
+    let mut cut = 0;
+    let mut short = 0;
     for seed in 0..CASES {
         let outcome = damage(&input(seed)).unwrap_or_else(|wrong| panic!("input({seed}): {wrong}"));
         let CaseOutcome { was_harmless, is_refused, is_cut, is_short } = outcome;

@@ -80,8 +80,8 @@ mod tests {
         let bit = device(Severity::Fault, "bit 3");
         let old = Counters { remap_pending: Some(true), ..Counters::default() };
         let pending = counters::judge(&old, &old).remove(0);
-        let (driver, test) =
-            (Finding::hindered("x", "not ready"), Finding::unknown("x", "no text"));
+        let driver = Finding::hindered("x", "not ready");
+        let test = Finding::unknown("x", "no text");
         let is_hindered = |findings: &[Finding], stops: bool| matches!(conclude(findings), Hindered { stops_jobs, .. } if stops_jobs == stops);
         assert_eq!(conclude(&[]), Sound { warning: String::new() });
         assert_eq!(conclude(&[device(Severity::Warning, "y")]), Sound { warning: "x: y".into() });

@@ -92,7 +92,8 @@ pub fn counted(before: &Counters, after: &Counters) -> Vec<Finding> {
         }
     };
     use Severity::{Fault, Warning};
-    let (b, a) = (before, after);
+    let b = before;
+    let a = after;
     grew("eccUncorrected", b.ecc_uncorrected, a.ecc_uncorrected, Fault);
     grew("eccCorrected", b.ecc_corrected, a.ecc_corrected, Warning);
     grew("remappedUncorrectable", b.remapped_uncorrectable, a.remapped_uncorrectable, Fault);

@@ -111,7 +111,8 @@ pub fn parse(bytes: &[u8]) -> Result<Dump, DumpError> {
         return Err(DumpError::Long(bytes.len(), needs));
     }
     let (body, tail) = bytes.split_last_chunk().ok_or_else(|| short(needs))?;
-    let (is, right) = (u32::from_le_bytes(*tail), checksum(body));
+    let is = u32::from_le_bytes(*tail);
+    let right = checksum(body);
     if is != right {
         return Err(DumpError::Checksum(is, right));
     }

@@ -119,7 +119,8 @@ impl Operands {
         seed: u64,
         number: impl Fn(u16) -> u16,
     ) -> Result<Self, Unfit> {
-        let (low, high) = (seed as u32, (seed >> 32) as u32);
+        let low = seed as u32;
+        let high = (seed >> 32) as u32;
         let (of_x, of_w) = shape.counts();
         let draw = |nth: u32| number((mix(mix(low ^ nth) ^ high) >> 16) as u16);
         let x = (0..).take(of_x).map(draw).collect();
@@ -155,11 +156,13 @@ pub fn exact_digests(of: &Operands, seed: u64, steps: u32) -> Option<[u64; WARPS
     let mut digests = [0; WARPS];
     for (warp, digest) in digests.iter_mut().enumerate() {
         let lanes = core::array::from_fn(|lane| {
-            let (row, column) = (warp / 2 * 16 + lane / 4, warp % 2 * 32 + lane % 4 * 2);
+            let row = warp / 2 * 16 + lane / 4;
+            let column = warp % 2 * 32 + lane % 4 * 2;
             let mut digest = seed;
             for tile in (0..steps).flat_map(|_| &tiles) {
                 for part in 0..16 {
-                    let (row, column) = (row + part / 2 % 2 * 8, column + part / 4 * 8 + part % 2);
+                    let row = row + part / 2 % 2 * 8;
+                    let column = column + part / 4 * 8 + part % 2;
                     digest = fold(digest, single_bits(tile.0[row * SIDE + column]));
                 }
             }
@@ -193,7 +196,8 @@ impl Tile {
 /// All results, in the order in which the kernel folds them.
 fn results(shape: Shape, x: &[i32], w: &[i32]) -> Vec<Tile> {
     let tiles = |side: u32| (0..side as usize / SIDE).map(|nth| nth * SIDE);
-    let (depth, columns) = (shape.depth as usize, shape.columns as usize);
+    let depth = shape.depth as usize;
+    let columns = shape.columns as usize;
     let mut all = Vec::new();
     for i in tiles(shape.rows) {
         for j in tiles(shape.columns) {

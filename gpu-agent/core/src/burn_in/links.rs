@@ -217,12 +217,14 @@ mod tests {
     use super::*;
 
     fn transfer(way: Way) -> Transfer {
-        let (peer, wrong) = (String::new(), Vec::new());
+        let peer = String::new();
+        let wrong = Vec::new();
         Transfer { way, peer, bytes: 100, nanos: 1_000, wrong, is_doubtful: false }
     }
 
     fn links(transfers: &[Transfer]) -> Links {
-        let (lanes, generation) = (Some(16), Some(5));
+        let lanes = Some(16);
+        let generation = Some(5);
         Links {
             transfers: transfers.to_vec(),
             lanes,
@@ -258,7 +260,8 @@ mod tests {
         };
         let ways = |it: &Links| judge(it).into_iter().map(|it| it.blame).collect::<Vec<_>>();
         let blame = |way, offset| FaultLocation::Transfer { way, offset, bits: 4 };
-        let (there, both) = (wrong(Way::HostToDevice, 24), wrong(Way::BothWays, 24));
+        let there = wrong(Way::HostToDevice, 24);
+        let both = wrong(Way::BothWays, 24);
         assert_eq!(ways(&links(&[there.clone(), both.clone()])), [blame(Way::HostToDevice, 24)]);
         let other = blame(Way::BothWays, 28);
         let two = links(&[there.clone(), wrong(Way::BothWays, 28)]);

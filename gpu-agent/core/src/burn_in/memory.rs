@@ -114,7 +114,8 @@ pub fn judge(numbers: &Numbers) -> Vec<Finding> {
     }
     // Nine tenths and nine hundredths of what was free.
     if numbers.bytes() * 100 < numbers.bytes_free * 99 {
-        let (bytes, free) = (numbers.bytes(), numbers.bytes_free);
+        let bytes = numbers.bytes();
+        let free = numbers.bytes_free;
         findings.push(Finding::unknown(CHECK, format!("{bytes} of {free} free bytes were tested")));
     }
     if let Some(canary) = &numbers.canary
@@ -144,7 +145,8 @@ fn decode(it: &Mismatch) -> Option<u64> {
     }
     let flip = if it.flipped { u32::MAX } else { 0 };
     let [x, y, z, w] = it.got.map(|word| word ^ flip);
-    let (low, high) = (x ^ it.seed as u32, y ^ (it.seed >> 32) as u32);
+    let low = x ^ it.seed as u32;
+    let high = y ^ (it.seed >> 32) as u32;
     (z == !x && w == !y).then_some(u64::from(high) << 32 | u64::from(low))
 }
 
@@ -326,7 +328,8 @@ fn path(left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     if readers.len() < 3 || places.len() < 3 || most * 2 > passing.len() {
         return;
     }
-    let (count, of) = (passing.len(), readers.len());
+    let count = passing.len();
+    let of = readers.len();
     let message = format!("{count} reads by {of} SMs were wrong and right when repeated");
     let blame = FaultLocation::Device { what: SECOND_LEVEL.into() };
     findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
@@ -359,15 +362,19 @@ mod tests {
     const BASE: u64 = 0x1000;
 
     fn mismatch(pass: u32, index: u64, reader: u32, writer: u32) -> Mismatch {
-        let (want, got) = ([0; 4], [0, 1 << 7, 0, 0]);
-        let (pattern, seed, flipped) = (Pattern::Random, 0, false);
+        let want = [0; 4];
+        let got = [0, 1 << 7, 0, 0];
+        let pattern = Pattern::Random;
+        let seed = 0;
+        let flipped = false;
         Mismatch { pass, pattern, seed, flipped, index, want, got, again: got, reader, writer }
     }
 
     fn numbers(mismatches: Vec<Mismatch>) -> Numbers {
         let pieces = alloc::vec![Piece { first: 0, count: 1_000, address: BASE }];
         let count = mismatches.len() as u64;
-        let (passes, bytes_free) = (PASSES, 16_000);
+        let passes = PASSES;
+        let bytes_free = 16_000;
         Numbers { pieces, count, passes, bytes_free, mismatches, ..Numbers::default() }
     }
 

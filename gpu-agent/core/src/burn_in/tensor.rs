@@ -104,7 +104,8 @@ fn by_warp(format: &MmaFormat, seed: u64, steps: u32) -> [u64; WARPS] {
                     let sums = product(format, a, b);
                     for (lane, digest) in lanes.iter_mut().enumerate() {
                         for nth in 0..4 {
-                            let (row, column) = (lane / 4 + nth / 2 * 8, lane % 4 * 2 + nth % 2);
+                            let row = lane / 4 + nth / 2 * 8;
+                            let column = lane % 4 * 2 + nth % 2;
                             let sum = sums[row * COLUMNS + column];
                             *digest = fold(*digest, (format.sum)(sum));
                         }
@@ -160,7 +161,8 @@ fn first_draw(seed: u64, step: u32, warp: usize, lane: usize) -> u32 {
 fn product(format: &MmaFormat, a: &[i32], b: &[i32]) -> [i32; ROWS * COLUMNS] {
     let depth = 8 * format.each;
     core::array::from_fn(|at| {
-        let (row, column) = (at / COLUMNS, at % COLUMNS);
+        let row = at / COLUMNS;
+        let column = at % COLUMNS;
         let a = &a[row * depth..][..depth];
         let b = &b[column * depth..][..depth];
         a.iter().zip(b).map(|(a, b)| a * b).sum()

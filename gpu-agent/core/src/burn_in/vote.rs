@@ -149,7 +149,8 @@ pub fn judge(round: &Round) -> Vec<Finding> {
     if let Some(expected) = &round.expected
         && outliers.len() * 2 > seen.len()
     {
-        let (differ, all) = (outliers.len(), seen.len());
+        let differ = outliers.len();
+        let all = seen.len();
         let message = if name == SECOND_LEVEL {
             format!("{differ} of {all} SMs read something else than was written")
         } else {
@@ -225,7 +226,9 @@ mod tests {
         });
         let mut votes: Vec<Vote> = votes.collect();
         votes.iter_mut().for_each(change);
-        let (name, canary, is_paced) = ("unit_x".into(), None, true);
+        let name = "unit_x".into();
+        let canary = None;
+        let is_paced = true;
         Round {
             name,
             votes,

@@ -76,7 +76,8 @@ mod tests {
     }
 
     fn signed(said: &HealthProof) -> SignedProof {
-        let (signature, certificate) = (Blob::default(), Blob(vec![1]));
+        let signature = Blob::default();
+        let certificate = Blob(vec![1]);
         SignedProof { body: Blob(said.encode()), signature, certificate }
     }
 
@@ -87,7 +88,8 @@ mod tests {
         let none = BTreeSet::new();
         health.handle_wishes(true, &none, &none, none.clone());
         assert!(health.poll_burn_in(begun).is_some());
-        let (tier, warning) = (BurnInTier::T2, String::new());
+        let tier = BurnInTier::T2;
+        let warning = String::new();
         let proof = signed(&said(400 * DAY));
         health.handle_evidence(begun, GPU, Evidence::Passed { tier, proof, warning });
         let now = begun.after(Millis(DAY));

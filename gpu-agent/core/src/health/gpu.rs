@@ -497,7 +497,9 @@ impl Gpu {
         why: String,
         (ended_at, took): (Timestamp, Millis),
     ) {
-        let (number, tier, why) = (permit.number, permit.tier, cut_to_limit(why));
+        let number = permit.number;
+        let tier = permit.tier;
+        let why = cut_to_limit(why);
         self.last = Some(BurnInResult {
             number,
             tier,

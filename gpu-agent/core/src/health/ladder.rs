@@ -357,7 +357,8 @@ mod tests {
         let mut node = Node::healthy(RESETS);
         assert_eq!(node.begin(), None, "not idle for long");
         node.wait(Millis(5 * MINUTE));
-        let (mut used, mut turns) = (0, BTreeSet::new());
+        let mut used = 0;
+        let mut turns = BTreeSet::new();
         let begun = node.now;
         while node.now.since(begun) < Millis(60 * MINUTE) {
             let Some(slice) = node.begin() else {

@@ -48,7 +48,8 @@ impl Node {
     }
 
     fn release(&mut self) {
-        let (none, gpu) = (BTreeSet::new(), BTreeSet::from([GPU]));
+        let none = BTreeSet::new();
+        let gpu = BTreeSet::from([GPU]);
         self.health.handle_wishes(true, &none, &gpu, none.clone());
         self.wish(&[], &[]);
     }
@@ -246,7 +247,8 @@ fn a_library_that_refuses_keeps_new_jobs_away_until_it_answers() {
 
 #[test]
 fn a_driver_that_answers_for_no_gpu_blames_none_and_one_that_answers_for_others_does() {
-    let (now, other) = (Instant(1_000), GpuIndex(1));
+    let now = Instant(1_000);
+    let other = GpuIndex(1);
     let healthy = || KeptHealth {
         health: GpuHealth::new(GPU, GpuState::Healthy, ""),
         proof: Some(proof()),
@@ -264,7 +266,8 @@ fn a_driver_that_answers_for_no_gpu_blames_none_and_one_that_answers_for_others_
             it.handle_evidence(at.after(Millis(1)), other, told);
         }
         let states: Vec<GpuState> = it.reports().iter().map(|it| it.health.state).collect();
-        let (suspect, healthy) = (GpuState::Suspect, GpuState::Healthy);
+        let suspect = GpuState::Suspect;
+        let healthy = GpuState::Healthy;
         let expected = if answers { [GpuState::Quarantined, healthy] } else { [suspect; 2] };
         assert_eq!(states, expected);
     }

@@ -132,7 +132,8 @@ impl<'a> Ballot<'a> {
                 continue;
             }
             let long = |low: u32, high: u32| u64::from(high) << 32 | u64::from(low);
-            let (digest, cycles) = (long(low, high), long(spent_low, spent_high));
+            let digest = long(low, high);
+            let cycles = long(spent_low, spent_high);
             round.votes.push(Vote { sm, warp, digest, cycles });
         }
         let mut seen: Vec<u32> = round.votes.iter().map(|it| it.sm).collect();

@@ -48,7 +48,8 @@ pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
     let fours = u32::try_from(bytes / 16).unwrap_or(u32::MAX);
     let bench = CacheCheck { ballot, fill, add, memory, fours };
     let shuffles = |seed, canary| {
-        let (name, steps) = (NAMES[0], SHUFFLES);
+        let name = NAMES[0];
+        let steps = SHUFFLES;
         let about = About { name, canary, is_paced: true, steps, ..About::default() };
         bench.ballot.round(about, &shuffle, &[Long(seed), Word(steps)])
     };
@@ -105,7 +106,8 @@ pub(super) fn vote_on(
     request: &Request,
     round: impl Fn(u64) -> Result<(Round, u64), Failure>,
 ) -> Result<Vec<Round>, Failure> {
-    let (mut spent, mut kept) = (0_u64, Vec::new());
+    let mut spent = 0_u64;
+    let mut kept = Vec::new();
     for turn in 0_u64.. {
         let (round, nanos) = round(request.seed_of(turn))?;
         spent = spent.saturating_add(nanos.max(1));

@@ -148,7 +148,8 @@ fn start() -> Result<(), Failure> {
     asked.map_err(failure("ask for the driver's version"))?;
     if release < RELEASE_MIN {
         let dotted = |it: i32| format!("{}.{}", it / 1_000, it % 1_000 / 10);
-        let (has, needs) = (dotted(release), dotted(RELEASE_MIN));
+        let has = dotted(release);
+        let needs = dotted(RELEASE_MIN);
         let message =
             format!("the NVIDIA driver is too old: it knows CUDA {has}, needed is {needs}");
         return Err(Failure::new(FailureKind::Driver, message));
@@ -206,7 +207,11 @@ fn attribute(device: sys::CUdevice, which: Attribute) -> Result<u32, DriverError
 
 fn uuid_text(bytes: [u8; 16]) -> String {
     let hex = bytes.map(|byte| format!("{byte:02x}")).concat();
-    let (a, b, c, d, e) = (&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]);
+    let a = &hex[..8];
+    let b = &hex[8..12];
+    let c = &hex[12..16];
+    let d = &hex[16..20];
+    let e = &hex[20..];
     format!("GPU-{a}-{b}-{c}-{d}-{e}")
 }
 
@@ -265,7 +270,8 @@ impl CudaGpu {
                 CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_BLOCK_OPTIN as BLOCK,
                 CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_MULTIPROCESSOR as SM,
             };
-            let (shared_sm, shared_block) = (attribute(device, SM)?, attribute(device, BLOCK)?);
+            let shared_sm = attribute(device, SM)?;
+            let shared_block = attribute(device, BLOCK)?;
             Ok(Self { info, shared_sm, shared_block })
         };
         ask().map_err(unopened("open the GPU"))
@@ -358,7 +364,8 @@ impl CudaGpu {
     pub(super) fn timed(&self, work: impl FnOnce() -> Result<(), Failure>) -> Result<u64, Failure> {
         use sys::CUevent_flags_enum::CU_EVENT_DEFAULT as DEFAULT;
         let create = || result::event::create(DEFAULT).map_err(failure("make an event"));
-        let (from, to) = (create()?, create()?);
+        let from = create()?;
+        let to = create()?;
         let record = |event| {
             // SAFETY: the event was made above and is not destroyed yet.
             let recorded = unsafe { result::event::record(event, std::ptr::null_mut()) };

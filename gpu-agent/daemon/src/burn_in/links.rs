@@ -27,7 +27,8 @@ const BLOCKS: u32 = 8;
 
 /// The words of `memory_fill_random`, from the first vector on.
 fn words(seed: u64) -> impl Iterator<Item = u32> {
-    let (s, t) = (low(seed), low(seed >> 32));
+    let s = low(seed);
+    let t = low(seed >> 32);
     (0_u32..).flat_map(move |index| {
         let x = kernels::mix(index ^ s);
         [
@@ -189,7 +190,8 @@ pub(super) fn test_peers(gpu: &CudaGpu, request: &Request) -> Result<Links, Fail
             }
             Ok(None) => links.peers = links.peers.or_no_access(),
             Err(failure) => {
-                let (uuid, why) = (&info.uuid, failure.message);
+                let uuid = &info.uuid;
+                let why = failure.message;
                 links.missed.push(format!("copies to {uuid} were not tested: {why}"));
             }
         }
@@ -268,7 +270,8 @@ impl LinkCheck<'_> {
     }
 
     fn transfer(&self, way: Way, copies: u32, nanos: u64) -> Transfer {
-        let (bytes, peer) = (self.checker.bytes * u64::from(copies), String::new());
+        let bytes = self.checker.bytes * u64::from(copies);
+        let peer = String::new();
         Transfer { way, peer, bytes, nanos, wrong: Vec::new(), is_doubtful: false }
     }
 

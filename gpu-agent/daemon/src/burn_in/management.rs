@@ -61,7 +61,8 @@ fn nvlinks(device: &Device) -> Option<u32> {
 
 /// As many as each other GPU of the same product has, if there are two at least and all agree.
 fn usual_nvlinks(nvml: &Nvml, device: &Device) -> Option<u32> {
-    let (own, name) = (device.uuid().ok()?, device.name().ok()?);
+    let own = device.uuid().ok()?;
+    let name = device.name().ok()?;
     let all = (0..nvml.device_count().ok()?).filter_map(|index| nvml.device_by_index(index).ok());
     let is_like = |it: &Device| {
         it.uuid().is_ok_and(|uuid| uuid != own) && it.name().is_ok_and(|other| other == name)

@@ -93,7 +93,9 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Numbers, Failure>
 /// Pieces as large as can be had, until next to nothing is left.
 fn take_all(gpu: &CudaGpu, total: u64) -> Result<Vec<Piece>, Failure> {
     let reserve = (total / 256).min(RESERVE_MAX);
-    let (mut pieces, mut size, mut first) = (Vec::new(), PIECE_MAX, 0);
+    let mut pieces = Vec::new();
+    let mut size = PIECE_MAX;
+    let mut first = 0;
     while size >= PIECE_MIN && pieces.len() < PIECES_MAX {
         let (free, _) = gpu.free_bytes()?;
         let taken = if free < size + reserve { None } else { gpu.take(size) };
@@ -194,7 +196,8 @@ impl MemoryCheck<'_> {
             for begin in begins.take_while(|at| *at < end) {
                 let bytes = (end - begin).min(stretch);
                 for (row, odd) in ROWS.iter().flat_map(|row| [(*row, 0), (*row, 1)]) {
-                    let (rows, row) = (Word(small(bytes / row)), Word(small(row)));
+                    let rows = Word(small(bytes / row));
+                    let row = Word(small(row));
                     let arguments = [Long(begin), rows, row, Word(odd), Word(ROW_TIMES)];
                     self.gpu.launch(&self.rows, self.shape(), &arguments)?;
                 }
@@ -274,7 +277,9 @@ impl MemoryCheck<'_> {
             }
             let index = u64::from(record[1]) << 32 | u64::from(record[0]);
             let four = |at: usize| std::array::from_fn(|nth| record[at + nth]);
-            let (want, got, again) = (four(2), four(6), four(10));
+            let want = four(2);
+            let got = four(6);
+            let again = four(10);
             let writer = writers.get(self.row_of(index)).copied().unwrap_or(u32::MAX);
             let reader = record[14];
             numbers.mismatches.push(Mismatch {

@@ -61,7 +61,8 @@ impl<'a> Load<'a> {
             Err(failure) if failure.kind == FailureKind::Kernels => load(COMMON)?,
             other => other?,
         };
-        let (name, chain) = (it.name, chain(it));
+        let name = it.name;
+        let chain = chain(it);
         let name = format!("{}_power", name.trim_end_matches("_power"));
         Ok(Self { ballot, kernel, name, chain, seed, was_warm: Cell::new(false) })
     }

@@ -94,7 +94,8 @@ pub async fn replay(
 ) -> Result<ReplayReport, Fault> {
     let dump = dump::parse(&file).map_err(|error| unfit_file(name, &error))?;
     let stopped = || Fault::new(FaultCode::Internal, "the replay was stopped");
-    let (patience, stop) = (options.patience, Stop::never());
+    let patience = options.patience;
+    let stop = Stop::never();
     let devices = run::choose(options.gpu, None, patience, &stop).await?.ok_or_else(stopped)?;
     let checksum = dump.checksum;
     let mut request = Request { seed: dump.seed, dump: file, ..Request::of(Check::Replay, "") };
@@ -127,7 +128,8 @@ async fn on(device: DeviceInfo, request: &Request, patience: Duration) -> Option
     };
     let DeviceInfo { index, name, uuid, compute, sms, .. } = device;
     let compute = format!("{}.{}", compute.0, compute.1);
-    let (verdict, digest) = (verdict(&findings), digest.map(|it| format!("{it:016x}")));
+    let verdict = verdict(&findings);
+    let digest = digest.map(|it| format!("{it:016x}"));
     Some(ReplayOfGpu { index, name, uuid, compute, sms, verdict, digest, findings })
 }
 

@@ -164,7 +164,9 @@ impl GpuReport {
         findings: Vec<Finding>,
         measured: Numbers,
     ) -> Self {
-        let (index, name, uuid) = (device.index, device.name.clone(), device.uuid.clone());
+        let index = device.index;
+        let name = device.name.clone();
+        let uuid = device.uuid.clone();
         let compute = format!("{}.{}", device.compute.0, device.compute.1);
         let baseline = baseline::of(&name).map(|it| it.name);
         Self { index, name, uuid, compute, baseline, verdict, findings, measured }
@@ -207,8 +209,11 @@ impl Report {
     pub(super) fn new(of: &BurnInOptions, spent: Millis, gpus: Vec<GpuReport>) -> Self {
         let BurnInOptions { tier, seed, first, .. } = *of;
         let verdict = gravest(gpus.iter().map(|it| it.verdict));
-        let (api_version, kind, kernels) = (API_VERSION, "BurnIn", kernels::hashes());
-        let (spent_millis, budget_millis) = (spent.0, tier.budget().0);
+        let api_version = API_VERSION;
+        let kind = "BurnIn";
+        let kernels = kernels::hashes();
+        let spent_millis = spent.0;
+        let budget_millis = tier.budget().0;
         Self {
             api_version,
             kind,
@@ -290,8 +295,10 @@ pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
             // An emulated GPU has little.
             let (shift, unit) =
                 if it.memory_bytes_free < 1 << 26 { (10, "KiB") } else { (20, "MiB") };
-            let (tested, free) = (it.memory_bytes >> shift, it.memory_bytes_free >> shift);
-            let (passes, rate) = (it.memory_passes, it.memory_bytes_per_second >> 20);
+            let tested = it.memory_bytes >> shift;
+            let free = it.memory_bytes_free >> shift;
+            let passes = it.memory_passes;
+            let rate = it.memory_bytes_per_second >> 20;
             write!(out, "  memory: {tested} of {free} {unit} that were free, ")?;
             writeln!(out, "{passes} passes, {rate} MiB/s")?;
         }
@@ -299,8 +306,8 @@ pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
             writeln!(out, "  votes: {} kernels, on all SMs", it.digests.len())?;
         }
         if let Some(links) = &it.links {
-            let (from, to) =
-                (mib_rate(links, Way::HostToDevice), mib_rate(links, Way::DeviceToHost));
+            let from = mib_rate(links, Way::HostToDevice);
+            let to = mib_rate(links, Way::DeviceToHost);
             let peers = match links.peers {
                 Peers::NotApplicable => "not applicable",
                 Peers::NoAccess => "no way to them",

@@ -88,7 +88,8 @@ impl Outcome {
 /// driver cannot be used (unreachable).
 pub async fn run(options: &BurnInOptions, progress: Listener<'_>) -> Result<Option<Report>, Fault> {
     let begun = options.clock.now();
-    let (gpu, uuid) = (options.gpu, options.uuid.as_deref());
+    let gpu = options.gpu;
+    let uuid = options.uuid.as_deref();
     let chosen = choose(gpu, uuid, options.patience, &options.stop).await?;
     let Some(chosen) = chosen else { return Ok(None) };
     let mut gpus = Vec::new();

@@ -49,7 +49,8 @@ impl Sampler {
 
     fn start_within(uuid: &str, patience: Duration) -> Self {
         let it = Self { is_over: Arc::default(), samples: Arc::default() };
-        let (is_over, samples) = (it.is_over.clone(), it.samples.clone());
+        let is_over = it.is_over.clone();
+        let samples = it.samples.clone();
         let (first, came) = mpsc::channel();
         let uuid = uuid.to_owned();
         let sample = move || {

@@ -163,7 +163,9 @@ impl VoteCheck<'_> {
         request: &Request,
     ) -> Result<Vec<Round>, Failure> {
         let budget = request.nanos_each();
-        let (mut spent, mut steps, mut kept) = (0_u64, test.steps, Vec::new());
+        let mut spent = 0_u64;
+        let mut steps = test.steps;
+        let mut kept = Vec::new();
         for nth in 0_u64.. {
             let (round, nanos) = self.round(test, kernel, request.seed_of(nth), steps, None)?;
             spent = spent.saturating_add(nanos.max(1));
@@ -200,7 +202,8 @@ impl VoteCheck<'_> {
         if test.name.starts_with("tensor") {
             between.push(Word(1));
         }
-        let (name, is_paced) = (test.name, test.is_paced);
+        let name = test.name;
+        let is_paced = test.is_paced;
         let expected = test.expected(seed, steps);
         let about = About { name, canary, is_paced, steps, expected };
         self.ballot.round(about, kernel, &between)

@@ -120,7 +120,8 @@ impl WaveCheck<'_> {
     }
 
     fn sweep(&mut self, hertz: u32, half: u64, turns: u32) -> Result<Sweep, Failure> {
-        let (gpu, steps) = (self.gpu, self.steps_of(half));
+        let gpu = self.gpu;
+        let steps = self.steps_of(half);
         let nanos = gpu.timed(|| {
             for _ in 0..turns {
                 self.load.start(steps)?;

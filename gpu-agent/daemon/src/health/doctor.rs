@@ -80,7 +80,8 @@ impl BurnInRunner {
         options: HealthOptions,
         (tell, heard): (mpsc::Sender<News>, HeardLines),
     ) -> Arc<Self> {
-        let (silence, is_resetting) = (Notify::new(), watch::Sender::new(false));
+        let silence = Notify::new();
+        let is_resetting = watch::Sender::new(false);
         Arc::new(Self {
             env: env.clone(),
             gpus,
@@ -215,11 +216,13 @@ impl BurnInRunner {
     /// Reads counters for ever, follows the kernel's log, and listens to the management library.
     pub(super) fn watch(self: &Arc<Self>) {
         for info in &self.gpus {
-            let (doctor, info) = (self.clone(), info.clone());
+            let doctor = self.clone();
+            let info = info.clone();
             self.env.spawn(async move { doctor.read_counters(&info).await });
         }
         if !self.gpus.is_empty() {
-            let (log, heard) = (&self.options.kernel_log, self.heard.clone());
+            let log = &self.options.kernel_log;
+            let heard = self.heard.clone();
             events::follow(log, self.gpus.clone(), heard, self.tell.clone());
             let doctor = self.clone();
             self.env.spawn(async move {

@@ -104,7 +104,8 @@ fn read(
             Ok(_) if line.last() != Some(&b'\n') => thread::sleep(PAUSE),
             Ok(_) => {
                 let text = String::from_utf8_lossy(&line);
-                let (number, event) = (xid::sequence(&text).unwrap_or(0), xid::parse(&text));
+                let number = xid::sequence(&text).unwrap_or(0);
+                let event = xid::parse(&text);
                 line.clear();
                 heard.note(Some(number));
                 let is_new = missed_after.is_none_or(|last| number > last);

@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_signal_comes_once_to_a_trainer_whose_shell_and_launcher_would_pass_it_on() {
-        let (shell, launcher) = (of(SHELL, 1), of(LAUNCHER, SHELL));
+        let shell = of(SHELL, 1);
+        let launcher = of(LAUNCHER, SHELL);
         let all = [shell, launcher, of(TRAINER, LAUNCHER)];
         let catching = &[SHELL, LAUNCHER, TRAINER];
         let mut request = EndRequest::default();
@@ -326,7 +327,9 @@ mod tests {
 
     #[test]
     fn neighbours_of_a_trainer_that_saves_are_asked_after_it() {
-        let (shell, trainer, tee) = (of(SHELL, 1), of(TRAINER, SHELL), of(TEE, SHELL));
+        let shell = of(SHELL, 1);
+        let trainer = of(TRAINER, SHELL);
+        let tee = of(TEE, SHELL);
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &[shell, trainer, tee], &[TRAINER]), [TRAINER]);
         // It saves by way of another program.
@@ -338,7 +341,9 @@ mod tests {
 
     #[test]
     fn who_loads_data_for_a_trainer_is_asked_after_it_though_it_ignores_further_signals() {
-        let (shell, trainer, loader) = (of(SHELL, 1), of(TRAINER, SHELL), of(HELPER, TRAINER));
+        let shell = of(SHELL, 1);
+        let trainer = of(TRAINER, SHELL);
+        let loader = of(HELPER, TRAINER);
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &[shell, trainer, loader], &[SHELL, TRAINER]), [TRAINER]);
         assert!(asked(&mut request, &[shell, trainer, loader], &[]).is_empty());
@@ -347,7 +352,8 @@ mod tests {
 
     #[test]
     fn who_works_for_a_trainer_is_asked_after_it_though_it_catches_the_signal() {
-        let (trainer, loader) = (of(TRAINER, 1), of(LOADER, TRAINER));
+        let trainer = of(TRAINER, 1);
+        let loader = of(LOADER, TRAINER);
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &[trainer, loader], &[TRAINER, LOADER]), [TRAINER]);
         assert!(asked(&mut request, &[trainer, loader], &[TRAINER, LOADER]).is_empty());
@@ -356,7 +362,8 @@ mod tests {
 
     #[test]
     fn a_shell_with_a_trap_does_not_wait_in_vain() {
-        let (shell, sleeper) = (of(SHELL, 1), of(TRAINER, SHELL));
+        let shell = of(SHELL, 1);
+        let sleeper = of(TRAINER, SHELL);
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &[shell, sleeper], &[SHELL]), [SHELL, TRAINER]);
     }

@@ -69,7 +69,8 @@ impl Reaper {
     pub(super) fn start(plan: Plan, directory: &Path, it: &Assignment) -> Self {
         let enough = Arc::new(AtomicBool::new(false));
         let (sender, births) = channel();
-        let (flag, refusals) = (enough.clone(), sender.clone());
+        let flag = enough.clone();
+        let refusals = sender.clone();
         let Plan { tasks, output_drain, remote_shell, .. } = plan;
         let unborn = tasks.len();
         let starter = thread::Builder::new().name("starter".into());
@@ -302,7 +303,8 @@ impl Reaper {
             // It has not been waited for, so that the group is still its own.
             let _ = kill_process_group(pid, Signal::KILL);
         }
-        let (all, own) = (tree::processes(), tree::own_pid());
+        let all = tree::processes();
+        let own = tree::own_pid();
         let mut victims = tree::alive(&tree::descendants(&BTreeSet::from([own]), &all), &all);
         if victims.is_empty() {
             // The attempt's processes are no older than its supervisor, which is this process.

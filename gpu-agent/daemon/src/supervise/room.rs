@@ -33,7 +33,8 @@ impl Room {
         if self.is_watched.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (flag, disk) = (self.was_full.clone(), self.attempts.clone());
+        let flag = self.was_full.clone();
+        let disk = self.attempts.clone();
         let look = move || {
             loop {
                 flag.fetch_or(disk.is_full(), Ordering::Relaxed);

@@ -66,7 +66,8 @@ async fn an_attempt_outlives_an_agent_that_is_restarted_in_good_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_ended_while_the_agent_was_away_is_told() {
     let (controller, (_guard, directory)) = (Controller::start(), directory());
-    let (first, second) = (directory.join("first"), directory.join("second"));
+    let first = directory.join("first");
+    let second = directory.join("second");
     controller.order(LEASE, counts_until(&first));
     controller.order(LeaseId(8), counts_until(&second));
     controller.change(LeaseId(8), |order| {
@@ -149,7 +150,8 @@ async fn nothing_outlives_an_agent_and_a_supervisor_that_are_killed_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_was_moved_leaves_no_task_behind() {
     let (controller, (_guard, folder)) = (Controller::start(), directory());
-    let (before, after) = (folder.join("before"), folder.join("after"));
+    let before = folder.join("before");
+    let after = folder.join("after");
     fs::create_dir(&before).unwrap();
     let mark = unmistakable();
     controller.order(LEASE, script(&format!("sleep {mark}")));
@@ -171,8 +173,9 @@ async fn a_directory_that_was_moved_leaves_no_task_behind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_run_on_whose_agents_directory_was_moved_and_linked_to() {
     let (controller, (_guard, folder)) = (Controller::start(), directory());
-    let (before, after, file) =
-        (folder.join("before"), folder.join("after"), folder.join("enough"));
+    let before = folder.join("before");
+    let after = folder.join("after");
+    let file = folder.join("enough");
     fs::create_dir(&before).unwrap();
     controller.order(LEASE, counts_until(&file));
     let mut agent = Agent::start(&before, Some(&controller.mint()));
@@ -219,7 +222,8 @@ async fn a_job_may_empty_the_directory_that_it_starts_in() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_enrolled_anew_ends_what_runs_from_a_directory_that_is_gone() {
     let (controller, (_guard, folder)) = (Controller::start(), directory());
-    let (before, after) = (folder.join("before"), folder.join("after"));
+    let before = folder.join("before");
+    let after = folder.join("after");
     let mark = unmistakable();
     for directory in [&before, &after] {
         fs::create_dir(directory).unwrap();
@@ -316,7 +320,8 @@ async fn a_node_without_an_agent_can_still_leave() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_without_their_supervisor_are_not_adopted() {
     let (controller, (_guard, directory)) = (Controller::start(), directory());
-    let (mark, file) = (unmistakable(), directory.join("enough"));
+    let mark = unmistakable();
+    let file = directory.join("enough");
     controller.order(LEASE, script(&format!("sleep {mark}")));
     controller.order(LeaseId(8), counts_until(&file));
     controller.change(LeaseId(8), |order| {
@@ -326,7 +331,8 @@ async fn tasks_without_their_supervisor_are_not_adopted() {
     for lease in [LEASE, LeaseId(8)] {
         controller.wait_for_phase(lease, AttemptPhase::Running);
     }
-    let (tasks, family) = (alive_with("SPILLWAY_LEASE=lease-7"), agent.family());
+    let tasks = alive_with("SPILLWAY_LEASE=lease-7");
+    let family = agent.family();
     let mut parents = tasks.iter().filter(|pid| family.contains(pid)).map(|pid| parent(*pid));
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
     let supervisor = parents.find(|it| supervisors.contains(it)).unwrap();

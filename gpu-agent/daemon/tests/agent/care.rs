@@ -150,7 +150,8 @@ async fn a_job_stops_a_check_of_an_idle_moment() {
 async fn a_proven_gpu_is_reported_no_more_often_than_others() {
     let node = Node::start(vec![gpu(Vec::new())], &["--idle-after-seconds", "1000"]);
     node.await_state(0, GpuState::Healthy);
-    let (clock, before) = (clock(), node.controller.desk().reports);
+    let clock = clock();
+    let before = node.controller.desk().reports;
     let begun = clock.now();
     let reports = || node.controller.desk().reports - before;
     eventually("three more reports", || (reports() >= 3).then_some(()));

@@ -143,7 +143,8 @@ async fn an_attempt_that_is_no_longer_named_is_stopped() {
     controller.withdraw(LEASE);
     controller.wait("no attempts", |report| report.attempts.is_empty().then_some(()));
     // Its supervisor waits for another attempt, and ends when none comes.
-    let (tasks, family) = (alive_with("SPILLWAY_LEASE=lease-7"), agent.family());
+    let tasks = alive_with("SPILLWAY_LEASE=lease-7");
+    let family = agent.family();
     assert!(tasks.iter().all(|pid| !family.contains(pid)), "{tasks:?} {family:?}");
     eventually("the end of its supervisor", || agent.family().is_empty().then_some(()));
 }
@@ -323,7 +324,8 @@ async fn a_log_that_nobody_reads_does_not_stop_the_agent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_is_found_among_others() {
     let (first, (_guard, directory)) = (Controller::start(), directory());
-    let (second, third) = (first.fellow(2), first.fellow(3));
+    let second = first.fellow(2);
+    let third = first.fellow(3);
     first.tell_addresses([&first, &second, &third].map(Controller::address).into());
     let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
     first.desk().mood = Mood::Refuses(fault.clone());

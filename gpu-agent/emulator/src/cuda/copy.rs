@@ -150,7 +150,8 @@ fn copy_over(to: u64, from: u64, bytes: usize) -> u32 {
         return state;
     }
     with_device(|driver, _| {
-        let (source, target) = (owner(driver, from)?, owner(driver, to)?);
+        let source = owner(driver, from)?;
+        let target = owner(driver, to)?;
         let mut data = vec![0; bytes];
         driver.devices[source].copy_out(from, &mut data)?;
         if source != target {

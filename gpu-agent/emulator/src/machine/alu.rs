@@ -67,7 +67,8 @@ fn double(bits: u64) -> f64 {
 impl Registers {
     #[inline]
     pub(crate) fn bin_32(&mut self, op: Bin32, [d, a, b]: [u16; 3], mask: u32) {
-        let (a, b) = (self.word(a), self.word(b));
+        let a = self.word(a);
+        let b = self.word(b);
         let out: Words = match op {
             Bin32::Add => both(a, b, u32::wrapping_add),
             Bin32::Sub => both(a, b, u32::wrapping_sub),
@@ -96,7 +97,8 @@ impl Registers {
     #[inline]
     pub(crate) fn bin_64(&mut self, op: Bin64, [d, a, b]: [u16; 3], mask: u32) {
         if matches!(op, Bin64::Shl | Bin64::Shr | Bin64::ShrSigned) {
-            let (a, by) = (self.long(a), self.word(b));
+            let a = self.long(a);
+            let by = self.word(b);
             let out = if op == Bin64::Shl {
                 both(a, by, |a, by| if by < 64 { a << by } else { 0 })
             } else if op == Bin64::Shr {
@@ -106,7 +108,8 @@ impl Registers {
             };
             return self.set_longs(d, mask, &out);
         }
-        let (a, b) = (self.long(a), self.long(b));
+        let a = self.long(a);
+        let b = self.long(b);
         let out: Longs = match op {
             Bin64::Add => both(a, b, u64::wrapping_add),
             Bin64::Sub => both(a, b, u64::wrapping_sub),
@@ -183,7 +186,8 @@ impl Registers {
 
     #[inline]
     pub(crate) fn wide(&mut self, signed: bool, [d, a, b]: [u16; 3], mask: u32) {
-        let (a, b) = (self.word(a), self.word(b));
+        let a = self.word(a);
+        let b = self.word(b);
         let out = if signed {
             both(a, b, |a, b| (i64::from(a as i32) * i64::from(b as i32)) as u64)
         } else {
@@ -193,7 +197,9 @@ impl Registers {
     }
 
     pub(crate) fn mad_wide(&mut self, signed: bool, [d, a, b, c]: [u16; 4], mask: u32) {
-        let (a, b, c) = (self.word(a), self.word(b), self.long(c));
+        let a = self.word(a);
+        let b = self.word(b);
+        let c = self.long(c);
         let out = if signed {
             three(a, b, c, |a, b, c| {
                 ((i64::from(a as i32) * i64::from(b as i32)) as u64).wrapping_add(c)
@@ -205,7 +211,8 @@ impl Registers {
     }
 
     pub(crate) fn float_32(&mut self, op: Float, [d, a, b]: [u16; 3], mask: u32) {
-        let (a, b) = (self.word(a), self.word(b));
+        let a = self.word(a);
+        let b = self.word(b);
         let with = |f: fn(f32, f32) -> f32| both(a, b, |a, b| f(single(a), single(b)).to_bits());
         let out = match op {
             Float::Add => with(|a, b| a + b),
@@ -219,7 +226,8 @@ impl Registers {
     }
 
     pub(crate) fn float_64(&mut self, op: Float, [d, a, b]: [u16; 3], mask: u32) {
-        let (a, b) = (self.long(a), self.long(b));
+        let a = self.long(a);
+        let b = self.long(b);
         let with = |f: fn(f64, f64) -> f64| both(a, b, |a, b| f(double(a), double(b)).to_bits());
         let out = match op {
             Float::Add => with(|a, b| a + b),
@@ -282,9 +290,11 @@ impl Registers {
     }
 
     pub(crate) fn insert_32(&mut self, [d, a, b, at, count]: [u16; 5], mask: u32) {
-        let (at, count) = (self.word(at), self.word(count));
+        let at = self.word(at);
+        let count = self.word(count);
         let fields = both(at, count, |at, count| {
-            let (at, count) = (at & 255, count & 255);
+            let at = at & 255;
+            let count = count & 255;
             let ones = if count < 32 { (1_u32 << count) - 1 } else { u32::MAX };
             (at, if at < 32 { ones << at } else { 0 })
         });
@@ -295,9 +305,11 @@ impl Registers {
     }
 
     pub(crate) fn insert_64(&mut self, [d, a, b, at, count]: [u16; 5], mask: u32) {
-        let (at, count) = (self.word(at), self.word(count));
+        let at = self.word(at);
+        let count = self.word(count);
         let fields = both(at, count, |at, count| {
-            let (at, count) = (at & 255, count & 255);
+            let at = at & 255;
+            let count = count & 255;
             let ones = if count < 64 { (1_u64 << count) - 1 } else { u64::MAX };
             (at, if at < 64 { ones << at } else { 0 })
         });
@@ -355,8 +367,8 @@ impl Registers {
     }
 
     pub(crate) fn unpack(&mut self, low: u16, high: u16, a: u16, mask: u32) {
-        let (lows, highs) =
-            (each(self.long(a), |a| a as u32), each(self.long(a), |a| (a >> 32) as u32));
+        let lows = each(self.long(a), |a| a as u32);
+        let highs = each(self.long(a), |a| (a >> 32) as u32);
         self.set_words(low, mask, &lows);
         self.set_words(high, mask, &highs);
     }
@@ -366,13 +378,15 @@ impl Registers {
         match width {
             Width::Unsigned32 => ordered(op, self.word(a), self.word(b)),
             Width::Signed32 => {
-                let (a, b) = (each(self.word(a), |a| a as i32), each(self.word(b), |b| b as i32));
+                let a = each(self.word(a), |a| a as i32);
+                let b = each(self.word(b), |b| b as i32);
                 ordered(op, &a, &b)
             }
             Width::Float32 => ordered(op, &each(self.word(a), single), &each(self.word(b), single)),
             Width::Unsigned64 => ordered(op, self.long(a), self.long(b)),
             Width::Signed64 => {
-                let (a, b) = (each(self.long(a), |a| a as i64), each(self.long(b), |b| b as i64));
+                let a = each(self.long(a), |a| a as i64);
+                let b = each(self.long(b), |b| b as i64);
                 ordered(op, &a, &b)
             }
             Width::Float64 => ordered(op, &each(self.long(a), double), &each(self.long(b), double)),
@@ -380,7 +394,8 @@ impl Registers {
     }
 
     pub(crate) fn logic(&self, op: Logic, a: u16, b: u16) -> u32 {
-        let (a, b) = (self.predicate(a), self.predicate(b));
+        let a = self.predicate(a);
+        let b = self.predicate(b);
         match op {
             Logic::And => a & b,
             Logic::Or => a | b,
@@ -391,7 +406,8 @@ impl Registers {
     #[inline]
     pub(crate) fn select_32(&mut self, [d, a, b, p]: [u16; 4], mask: u32) {
         let chosen = self.predicate(p);
-        let (a, b) = (self.word(a), self.word(b));
+        let a = self.word(a);
+        let b = self.word(b);
         let out: Words =
             std::array::from_fn(|lane| if chosen >> lane & 1 == 1 { a[lane] } else { b[lane] });
         self.set_words(d, mask, &out);
@@ -399,7 +415,8 @@ impl Registers {
 
     pub(crate) fn select_64(&mut self, [d, a, b, p]: [u16; 4], mask: u32) {
         let chosen = self.predicate(p);
-        let (a, b) = (self.long(a), self.long(b));
+        let a = self.long(a);
+        let b = self.long(b);
         let out: Longs =
             std::array::from_fn(|lane| if chosen >> lane & 1 == 1 { a[lane] } else { b[lane] });
         self.set_longs(d, mask, &out);
@@ -419,7 +436,8 @@ fn to_bf16(bits: u32) -> u32 {
 }
 
 fn to_fp16(bits: u32) -> u32 {
-    let (sign, size) = (bits >> 16 & 0x8000, bits & !(1 << 31));
+    let sign = bits >> 16 & 0x8000;
+    let size = bits & !(1 << 31);
     if size > INFINITE {
         return NO_NUMBER;
     }

@@ -130,12 +130,14 @@ impl Registers {
     }
 
     fn multiply_double(&mut self, with: &Fragments) {
-        let (a, b) = (*self.long(with.a[0]), *self.long(with.b[0]));
+        let a = *self.long(with.a[0]);
+        let b = *self.long(with.b[0]);
         let at = |values: &[u64; LANES], lane: usize| f64::from_bits(values[lane]);
         for (nth, (d, c)) in with.d.iter().zip(&with.c).enumerate() {
             let c = *self.long(*c);
             let out = std::array::from_fn(|lane| {
-                let (row, column) = (lane / 4, lane % 4 * 2 + nth);
+                let row = lane / 4;
+                let column = lane % 4 * 2 + nth;
                 let sum = (0..4).fold(f64::from_bits(c[lane]), |sum, depth| {
                     at(&a, row * 4 + depth).mul_add(at(&b, column * 4 + depth), sum)
                 });

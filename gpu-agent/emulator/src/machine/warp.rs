@@ -83,7 +83,8 @@ impl Warp {
     /// Runs one group until it is no longer the furthest behind. True at a barrier.
     fn group(&mut self, with: &mut Surroundings, from: u32, of: u32) -> Result<bool, Stop> {
         let kernel = with.kernel;
-        let (mut at, mut lanes) = (from, of);
+        let mut at = from;
+        let mut lanes = of;
         let others = self.groups.last().map_or(u32::MAX, |group| group.0);
         loop {
             if at >= others {
@@ -228,7 +229,8 @@ impl Warp {
             Op::Select32(d, a, b, p) => it.select_32([*d, *a, *b, *p], mask),
             Op::Select64(d, a, b, p) => it.select_64([*d, *a, *b, *p], mask),
             Op::Shuffle(way, d, a, by) => {
-                let (from, by) = (*it.word(*a), *it.word(*by));
+                let from = *it.word(*a);
+                let by = *it.word(*by);
                 let out = std::array::from_fn(|lane| from[source(*way, lane, by[lane])]);
                 it.set_words(*d, mask, &out);
             }
@@ -292,7 +294,8 @@ impl Warp {
                 }
             }
             Op::Atom(space, kind, d, at, offset, value) => {
-                let (addresses, values) = (*self.registers.long(*at), *self.registers.word(*value));
+                let addresses = *self.registers.long(*at);
+                let values = *self.registers.word(*value);
                 for lane in lanes(mask) {
                     let address = addresses[lane].wrapping_add_signed(*offset);
                     let was = with.change(*space, address, |was| atom(*kind, was, values[lane]))?;

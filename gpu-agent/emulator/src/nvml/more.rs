@@ -258,7 +258,8 @@ pub unsafe extern "C" fn nvmlEventSetWait_v2(
     for _ in 0..=millis / STEP {
         if let Some((index, code)) = next_event() {
             let device = std::ptr::without_provenance_mut(index + 1);
-            let (kind, data) = (CRITICAL, code.into());
+            let kind = CRITICAL;
+            let data = code.into();
             let it = EventData { device, kind, data, instance: 0, compute_instance: 0 };
             // SAFETY: the library's contract.
             return done(unsafe { put(out, it) });

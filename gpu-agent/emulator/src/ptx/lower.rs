@@ -154,7 +154,8 @@ impl Lowering {
             shared.insert(name.clone(), top);
             top += bytes;
         }
-        let (mut constant, mut constants) = (BTreeMap::new(), Vec::new());
+        let mut constant = BTreeMap::new();
+        let mut constants = Vec::new();
         for (name, bytes) in &entry.constants {
             constant.insert(name.clone(), constants.len() * 4);
             let words = bytes.chunks(4).map(|word| {
@@ -307,7 +308,8 @@ impl Lowering {
             }
             ("mul" | "mad", ["wide", kind @ ("u32" | "s32")]) => {
                 let d = self.long(with, 0)?;
-                let (a, b) = (self.word(with, 1)?, self.word(with, 2)?);
+                let a = self.word(with, 1)?;
+                let b = self.word(with, 2)?;
                 let signed = *kind == "s32";
                 if base == "mul" {
                     Op::Wide(signed, d, a, b)
@@ -414,7 +416,8 @@ impl Lowering {
         let p = self.reg(self.nth(with, 0)?, File::Predicate)?;
         let is_long = matches!(width, Width::Unsigned64 | Width::Signed64 | Width::Float64);
         let file = if is_long { File::Long } else { File::Word };
-        let (a, b) = (self.reg(self.nth(with, 1)?, file)?, self.reg(self.nth(with, 2)?, file)?);
+        let a = self.reg(self.nth(with, 1)?, file)?;
+        let b = self.reg(self.nth(with, 2)?, file)?;
         Ok(Some(Op::SetP(compare, width, p, a, b)))
     }
 

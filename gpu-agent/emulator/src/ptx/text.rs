@@ -231,7 +231,8 @@ pub(crate) fn bytes_of(kind: &str) -> Option<usize> {
 
 fn register(text: &str, line: usize) -> Result<Declaration, PtxError> {
     let mut words = text.split_whitespace();
-    let (kind, name) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let kind = words.next().unwrap_or_default();
+    let name = words.next().unwrap_or_default();
     let prefix = name.split_once('<').map_or(name, |(prefix, _)| prefix);
     if prefix.is_empty() || words.next().is_some() || prefix.contains(',') {
         return Err(PtxError::new(line, format!("`.reg{text}` is not known here")));
@@ -292,7 +293,9 @@ fn statement(text: &str, line: usize) -> Result<Statement, PtxError> {
 
 /// At the commas that are in no bracket.
 fn split(text: &str) -> Vec<&str> {
-    let (mut depth, mut from, mut found) = (0_usize, 0, Vec::new());
+    let mut depth = 0_usize;
+    let mut from = 0;
+    let mut found = Vec::new();
     for (at, c) in text.char_indices() {
         match c {
             '{' | '[' => depth += 1,

@@ -21,7 +21,8 @@ pub(crate) fn sick_is_out(seen: &DemoFindings) -> Check {
     let Some(sick) = &seen.sick else {
         return check(NAME, &["no GPU was made sick".into()], String::new());
     };
-    let (before, after) = (find(sick, &seen.admitted), find(sick, &seen.gpus));
+    let before = find(sick, &seen.admitted);
+    let after = find(sick, &seen.gpus);
     let (Some(before), Some(after)) = (before, after) else {
         let fault = format!("{} does not know GPU {} of {}", sick.site, sick.index, sick.node);
         return check(NAME, &[fault], String::new());
@@ -92,7 +93,8 @@ pub(crate) fn verified_at_home(seen: &DemoFindings) -> Check {
     let mut faults = Vec::new();
     for (grant, it) in &seen.grants {
         if it.drawn > it.verified {
-            let (drawn, verified) = (it.drawn, it.verified);
+            let drawn = it.drawn;
+            let verified = it.verified;
             faults.push(format!("grant {grant}: {drawn} GPUs drawn, {verified} verified"));
         }
     }

@@ -34,7 +34,8 @@ async fn ask(
     member: Member,
     it: &ArchiveRequest,
 ) -> Result<(Vec<ArchivedRecord>, u64), String> {
-    let (asker, method) = (&group.inner.asker, Method::RaftArchive);
+    let asker = &group.inner.asker;
+    let method = Method::RaftArchive;
     let answer = asker.ask(member, BULK, method, it.encode(), PIECE_SPAN).await?;
     let answer = ArchiveResponse::decode(&answer).map_err(|error| error.to_string())?;
     let record =
@@ -73,7 +74,8 @@ impl Round {
     /// Fetches one piece. Returns how long to wait for the next.
     async fn step(&mut self, group: &RaftNode) -> io::Result<Millis> {
         let archive = &group.inner.own.archive;
-        let (after, upto) = (self.after, group.state().archived);
+        let after = self.after;
+        let upto = group.state().archived;
         if after == 0 && archive.view(upto).missing == 0 {
             return Ok(LOOK_SPAN);
         }
@@ -86,7 +88,8 @@ impl Round {
         let others = others(group);
         let request = ArchiveRequest { from, upto, job: None };
         // A member that does not answer may have what the others dropped.
-        let (mut dropped, mut have_all_answered) = (0, true);
+        let mut dropped = 0;
+        let mut have_all_answered = true;
         for nth in 0..others.len() {
             let member = others[(self.turn + nth) % others.len()].clone();
             let id = member.id;

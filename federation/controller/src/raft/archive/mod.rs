@@ -82,9 +82,12 @@ pub struct ArchiveView {
 impl Archive {
     /// Begins to read what is there, on a thread of its own.
     pub(crate) fn open(disk: Arc<dyn Disk>, threads: Threads, file_bytes: u64) -> Arc<Self> {
-        let (pending, stage) = (Mutex::default(), Mutex::new(Stage::Unread));
-        let (most, full) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
-        let (held, dropped) = (AtomicU64::new(0), AtomicU64::new(0));
+        let pending = Mutex::default();
+        let stage = Mutex::new(Stage::Unread);
+        let most = AtomicU64::new(u64::MAX);
+        let full = AtomicBool::new(false);
+        let held = AtomicU64::new(0);
+        let dropped = AtomicU64::new(0);
         let archive = Self { disk, threads, file_bytes, pending, stage, most, held, dropped, full };
         let archive = Arc::new(archive);
         archive.clone().work_off();
@@ -222,7 +225,8 @@ impl Archive {
     ) -> io::Result<Vec<ArchivedRecord>> {
         self.write_what_fits()?;
         self.with_store(Use::Reads, |store| {
-            let (mut found, mut length) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut length = 0;
             for number in from..=upto {
                 let Some(record) = self.read_one(store, number)? else { continue };
                 length += record.bytes.len();
@@ -320,7 +324,8 @@ impl Archive {
     ) -> io::Result<Vec<ArchivedRecord>> {
         self.write_what_fits()?;
         self.with_store(Use::Reads, |store| {
-            let (mut found, mut length) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut length = 0;
             for number in (store.dropped + 1..=upto).rev() {
                 if found.len() >= most || length > bytes {
                     break;

@@ -108,7 +108,8 @@ impl Ids {
 
     /// Numbers of the ids from `from` to `to`, not more than `most`.
     fn range(&self, from: JobId, to: JobId, most: usize) -> Vec<(JobId, u64)> {
-        let (from, to) = (from.0.to_be_bytes(), to.0.to_be_bytes());
+        let from = from.0.to_be_bytes();
+        let to = to.0.to_be_bytes();
         let begin = self.sorted.partition_point(|(id, _)| *id < from);
         let old = self.sorted[begin..].iter().take_while(|(id, _)| *id <= to).take(most);
         let fresh = self.fresh.range(from..=to).take(most).map(|(id, number)| (*id, *number));
@@ -402,10 +403,13 @@ struct StoredFrame {
 /// The whole frames of a file, and where the last of them ends. Damage between them is reported;
 /// damage behind them was never synced, or is lost like it.
 fn frames(bytes: &[u8], name: &str) -> (Vec<StoredFrame>, usize) {
-    let (mut found, mut at, mut end) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut at = 0;
+    let mut end = 0;
     while let Some(next) = next_frame(bytes, at) {
         if next.offset > end {
-            let (from, upto) = (end, next.offset);
+            let from = end;
+            let upto = next.offset;
             tracing::error!(file = name, from, upto, "a part of the archive is damaged");
         }
         at = next.offset + HEAD_BYTES + next.length;

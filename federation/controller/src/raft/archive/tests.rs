@@ -154,9 +154,11 @@ fn state(jobs: u64) -> State {
     };
     let spec = PackedSpec::from(&spec);
     for number in 1..=jobs {
-        let (job, at) = (JobId(u128::from(number)), Timestamp(number));
+        let job = JobId(u128::from(number));
+        let at = Timestamp(number);
         let request = format!("request-{number}").parse().unwrap();
-        let (spec, submitter) = (spec.clone(), "ada".to_owned());
+        let spec = spec.clone();
+        let submitter = "ada".to_owned();
         let admit = AdmitJobs { request, jobs: vec![job], spec, submitter, at };
         apply(&mut state, &Command::AdmitJobs(admit));
         apply(&mut state, &Command::CancelJob(CancelJob { job, at }));
@@ -235,7 +237,8 @@ fn the_oldest_are_dropped_to_keep_the_bound_and_not_asked_for_again() {
         it.newest(archived, 1_000, 1 << 30).unwrap().iter().rev().map(|it| it.number).collect()
     };
     assert_eq!(numbers(&it, 200), (view.dropped + 1..=200).collect::<Vec<_>>());
-    let (gone, kept) = (JobId(1), JobId(200));
+    let gone = JobId(1);
+    let kept = JobId(200);
     assert!(it.find(gone, gone, 1).unwrap().is_empty());
     assert_eq!(it.find(kept, kept, 1).unwrap().len(), 1);
     // Another life reads what is there, without a bound until it is told of one.

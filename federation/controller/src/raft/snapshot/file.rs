@@ -212,7 +212,8 @@ impl Writer {
         }
         let digest = std::mem::take(&mut self.digester).finish();
         let chunks = u32::try_from(self.entries.len()).map_err(io::Error::other)?;
-        let (index_crc, tail_from) = (crc32c::crc32c(&end), end.len());
+        let index_crc = crc32c::crc32c(&end);
+        let tail_from = end.len();
         end.extend_from_slice(&index_crc.to_le_bytes());
         end.extend_from_slice(&chunks.to_le_bytes());
         end.extend_from_slice(&self.records.to_le_bytes());
@@ -224,7 +225,8 @@ impl Writer {
         end.extend_from_slice(&TAIL_MARK.to_le_bytes());
         self.append(&end)?;
         self.file.sync_data()?;
-        let (plain_bytes, records) = (self.plain_bytes, self.records);
+        let plain_bytes = self.plain_bytes;
+        let records = self.records;
         let id = file_id(&self.header, &end);
         Ok(FileFacts { bytes: self.end, plain_bytes, records, digest, id })
     }
@@ -261,10 +263,14 @@ impl SnapshotReader {
         }
         let tail = read(file.as_mut(), have - TAIL_BYTES as u64, TAIL_BYTES)?;
         let mut fields = Fields(&tail);
-        let (index_crc, chunks, records) = (fields.u32(), fields.u32(), fields.u64());
-        let (plain_bytes, index_at) = (fields.u64(), fields.u64());
+        let index_crc = fields.u32();
+        let chunks = fields.u32();
+        let records = fields.u64();
+        let plain_bytes = fields.u64();
+        let index_at = fields.u64();
         let digest: StateDigest = fields.take();
-        let (tail_crc, mark) = (fields.u32(), fields.u32());
+        let tail_crc = fields.u32();
+        let mark = fields.u32();
         if mark != TAIL_MARK || tail_crc != crc32c::crc32c(&tail[..TAIL_BYTES - 8]) {
             return Err(SnapshotError::End);
         }
@@ -367,10 +373,14 @@ struct ChunkHead {
 impl ChunkHead {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut fields = Fields(bytes);
-        let (mark, table, codec, records) =
-            (fields.u32(), fields.u16(), fields.u16(), fields.u32());
-        let (plain, stored, crc, head_crc) =
-            (fields.u32(), fields.u32(), fields.u32(), fields.u32());
+        let mark = fields.u32();
+        let table = fields.u16();
+        let codec = fields.u16();
+        let records = fields.u32();
+        let plain = fields.u32();
+        let stored = fields.u32();
+        let crc = fields.u32();
+        let head_crc = fields.u32();
         let sound = mark == CHUNK_MARK
             && crc32c::crc32c(bytes.get(..CHUNK_HEAD_BYTES - CRC_BYTES)?) == head_crc;
         let plain = usize::try_from(plain).ok().filter(|it| *it <= PLAIN_MAX_BYTES)?;
@@ -439,7 +449,9 @@ fn read_header(file: &mut dyn DiskFile, have: u64) -> Result<Header, SnapshotErr
     }
     let head = read(file, 0, HEAD_BYTES)?;
     let mut fields = Fields(&head);
-    let (magic, format, meta_bytes) = (fields.take(), fields.u32(), fields.u32());
+    let magic = fields.take();
+    let format = fields.u32();
+    let meta_bytes = fields.u32();
     if &magic != MAGIC {
         return Err(SnapshotError::Magic);
     }

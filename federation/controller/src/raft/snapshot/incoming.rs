@@ -53,7 +53,8 @@ impl Offer {
         for byte in self.file {
             write!(id, "{byte:02x}").expect("writing to a string does not fail");
         }
-        let (index, term) = (self.last.index, self.last.leader_id.term);
+        let index = self.last.index;
+        let term = self.last.leader_id.term;
         format!("{index:020}-{term:020}.{id}{SUFFIX}")
     }
 }

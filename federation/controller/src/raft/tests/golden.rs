@@ -111,7 +111,8 @@ fn what_a_member_says_of_its_tail_keeps_its_bytes() {
     // As a build writes it that says nothing of versions.
     assert_eq!(hex(&response.encode()), GOLDEN_TAIL);
     assert_eq!(TailResponse::decode(&unhex(GOLDEN_TAIL)).unwrap(), response);
-    let (newest, build) = (ClusterVersion(3), "0.2.0".to_owned());
+    let newest = ClusterVersion(3);
+    let build = "0.2.0".to_owned();
     let response = TailResponse { oldest: ClusterVersion(2), newest, build, ..response };
     assert_eq!(TailResponse::decode(&response.encode()).unwrap(), response);
     assert_eq!(hex(&response.encode()), format!("{GOLDEN_TAIL}280230033a05302e322e30"));

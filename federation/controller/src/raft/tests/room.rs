@@ -58,7 +58,8 @@ async fn a_full_queue_makes_appends_wait_and_nothing_else() {
         }
     };
     let watching = async {
-        let (mut seen, mut rounds) = (0, 0);
+        let mut seen = 0;
+        let mut rounds = 0;
         while rounds < 1_000 {
             tokio::task::yield_now().await;
             rounds = if queued.get() == seen { rounds + 1 } else { 0 };

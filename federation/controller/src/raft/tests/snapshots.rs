@@ -104,7 +104,8 @@ fn equal_states_have_equal_digests_and_others_do_not() {
         (latest.digest, latest.id)
     };
     assert_eq!(digest(100, 7), digest(100, 7));
-    let (this, other) = (digest(100, 7), digest(100, 8));
+    let this = digest(100, 7);
+    let other = digest(100, 8);
     assert!(this.0 == other.0 && this.1 != other.1, "the digest is the state's, the id the file's");
     assert_ne!(digest(101, 7).0, this.0);
 }
@@ -157,7 +158,8 @@ type Work = dyn Fn(Arc<dyn Disk>) -> Result<(), SnapshotError>;
 /// Does something to a disk that has snapshot 7, with the power or the process ending after each
 /// number of steps, and checks that what is found then is snapshot 7 or 9, and whole.
 fn at_every_step(lie: Lie, work: &Work) -> Result<(), String> {
-    let (old, new) = (state(20), state(90));
+    let old = state(20);
+    let new = state(90);
     let mut found = [0, 0];
     for step in 0.. {
         let mut is_done = false;

@@ -172,7 +172,8 @@ fn whatever_field_of_the_statement_is_altered_the_signature_does_not_hold() {
 fn a_signature_over_another_gpu_or_another_kind_of_statement_is_not_one_over_this() {
     let world = World::new();
     let g1 = world.agent("g1");
-    let (one, other) = (signed(&g1, &said(0)), signed(&g1, &said(1)));
+    let one = signed(&g1, &said(0));
+    let other = signed(&g1, &said(1));
     let swapped = SignedProof { signature: other.signature, ..one.clone() };
     assert!(world.refused(&swapped).contains(NOT_ITS_KEY));
     // The bytes alone, without what says that they are a proof.

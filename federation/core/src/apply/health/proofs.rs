@@ -53,7 +53,8 @@ pub(crate) fn news(
 
 /// Takes it in.
 pub(crate) fn record(state: &mut State, it: &RecordHealth) {
-    let (version, number) = (state.version, state.revision);
+    let version = state.version;
+    let number = state.revision;
     let Some(node) = state.agreed.nodes.get_mut(&it.node).filter(|_| version >= SINCE) else {
         return;
     };

@@ -91,7 +91,9 @@ fn undraw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequ
 fn end_loan(state: &mut State, fx: &mut Effects, it: &AttemptEnd, at: Timestamp) {
     let Some(job) = state.jobs.get(&it.job) else { return };
     if let JobPhase::Loaned(loan) = &job.phase {
-        let (peer, slots, spec) = (loan.peer.clone(), loan.slots.clone(), job.spec());
+        let peer = loan.peer.clone();
+        let slots = loan.slots.clone();
+        let spec = job.spec();
         state.peer_loans.remove(&(peer.clone(), it.job));
         undraw(state, &peer, &slots, &spec.needs);
         fx.insert(Effect::SyncPeer(peer));

@@ -74,7 +74,8 @@ fn carry(state: &mut State, slot: &GrantSlot) {
     if state.version < ClusterVersion::DEMANDS {
         return;
     }
-    let (share, taken) = (resources::share(node), fits::promised(state, &slot.node));
+    let share = resources::share(node);
+    let taken = fits::promised(state, &slot.node);
     let mut left = CpuMemory::of_node(&node.facts).minus(taken);
     let Some(node) = state.agreed.nodes.get_mut(&slot.node) else { return };
     for gpu in node.gpus.iter_mut().filter(|gpu| slot.gpus.contains(&gpu.info.index)) {
@@ -351,7 +352,8 @@ fn pick(state: &State, slot: &LoanSlot, (needs, at): (&NodeRequirements, Timesta
     let of_class =
         granted.filter(|gpu| slot.class.covers_at(state.version, &gpu.info.class) && gpu.is_fit());
     let is_named = |gpu: &&Gpu| slot.which.is_empty() || slot.which.contains(&gpu.info.index);
-    let (mut idle, mut all) = (Vec::new(), GpuCount::ZERO);
+    let mut idle = Vec::new();
+    let mut all = GpuCount::ZERO;
     for gpu in of_class.filter(is_named) {
         if !rules::proofs::will_do(needs, gpu, at) {
             return Pick::Unproven(gpu.info.index);

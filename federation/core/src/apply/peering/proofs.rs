@@ -95,8 +95,10 @@ mod tests {
         let bytes = [&[0x8a, 3, 25][..], &peer_bytes, &[0x12, 17], &key, &rest].concat();
         assert_eq!(Command::RecordProofs(record.clone()).encode(), bytes);
         assert_eq!(Command::decode(&bytes), Ok(Command::RecordProofs(record)));
-        let (grants, guests) = (Vec::new(), Vec::new());
-        let (revision, at) = (Revision(1), Timestamp(2));
+        let grants = Vec::new();
+        let guests = Vec::new();
+        let revision = Revision(1);
+        let at = Timestamp(2);
         let record = RecordPeer { peer, revision, grants, guests, at, shows: true };
         let bytes = [&peer_bytes[..], &[0x10, 1, 0x28, 2, 0x50, 1]].concat();
         assert_eq!(record.encode(), bytes);

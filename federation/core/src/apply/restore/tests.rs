@@ -38,7 +38,8 @@ impl World {
     fn found() -> Self {
         let gpus_max = GpuCount(64);
         let lend = LendRule { to: None, class: None, gpus_max, keep_free: GpuCount(0) };
-        let (site, country) = ("berlin".parse().unwrap(), "DE".parse().unwrap());
+        let site = "berlin".parse().unwrap();
+        let country = "DE".parse().unwrap();
         let spec = Arc::new(SiteSpec {
             site,
             country,
@@ -48,7 +49,8 @@ impl World {
         });
         let mut world = Self::of(State::default());
         world.apply(Command::FoundSite(FoundSite { spec, address: "berlin:1".into() }));
-        let (site, country) = ("paris".parse().unwrap(), "FR".parse().unwrap());
+        let site = "paris".parse().unwrap();
+        let country = "FR".parse().unwrap();
         let peer = PeerRecord { site, country, ca: Blob(vec![1]), addresses: vec![] };
         world.apply(Command::AddPeer(AddPeer { peer }));
         for name in ["n1", "n2", "n3"] {
@@ -67,8 +69,10 @@ impl World {
     }
 
     fn enrol(&mut self, name: &str) {
-        let (token, node) = (TokenId(name.len() as u128), name.parse().unwrap());
-        let (kind, key) = (TokenKind::Enrol, Blob(vec![1]));
+        let token = TokenId(name.len() as u128);
+        let node = name.parse().unwrap();
+        let kind = TokenKind::Enrol;
+        let key = Blob(vec![1]);
         let bound = name.into();
         self.apply(Command::IssueToken(IssueToken { token, kind, key, bound, expires_at: AT }));
         let digest = Blob(name.into());
@@ -138,7 +142,9 @@ impl World {
             ..JobSpec::named(&"train".parse().unwrap())
         };
         let request = alloc::format!("request-{}", id.0).parse().unwrap();
-        let (jobs, spec, submitter) = (vec![id], PackedSpec::from(&spec), "ada".into());
+        let jobs = vec![id];
+        let spec = PackedSpec::from(&spec);
+        let submitter = "ada".into();
         self.apply(Command::AdmitJobs(AdmitJobs { request, jobs, spec, submitter, at: AT }));
     }
 
@@ -163,7 +169,8 @@ impl World {
 }
 
 fn plan() -> RestorePlan {
-    let (address, request) = ("berlin:9".into(), "restore".parse().unwrap());
+    let address = "berlin:9".into();
+    let request = "restore".parse().unwrap();
     RestorePlan { at: Timestamp(1_800_000_000_000), address, request }
 }
 
@@ -191,7 +198,9 @@ fn harm(rules: RestoreRules) -> BTreeSet<&'static str> {
     }
     old.poll();
     let granted = old.grant("n3");
-    let (epoch, lease, obeyed) = (old.epoch(RESTARTS), old.state.last_lease, old.state.revision);
+    let epoch = old.epoch(RESTARTS);
+    let lease = old.state.last_lease;
+    let obeyed = old.state.revision;
     assert_eq!(epoch, Epoch(2), "the world has gone on");
 
     let (state, done) = restore_with(&backup, &plan(), rules);
@@ -319,7 +328,8 @@ fn a_loan_from_before_is_lost_or_waited_for_but_never_run_again() {
     let (state, _) = restore(&backup, &plan());
     let judged = |on_partition| {
         let spec = PackedSpec::from(&JobSpec { on_partition, ..(*spec.whole()).clone() });
-        let (node, class) = ("n1".parse().unwrap(), "b200".parse().unwrap());
+        let node = "n1".parse().unwrap();
+        let class = "b200".parse().unwrap();
         let slots = vec![LoanSlot { grant, node, class, gpus: GpuCount(8), which: vec![] }];
         let body = Some(LoanBody { slots, spec, array_index: 0, submitter: "eva".into() });
         let order = LoanOrder {

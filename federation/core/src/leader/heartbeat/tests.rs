@@ -54,7 +54,8 @@ proptest! {
         let mut nodes: Table<NodeId, Node> = Table::default();
         let mut watches: BTreeMap<NodeId, HeartbeatTracker> = BTreeMap::new();
         let mut liveness = NodeLiveness::default();
-        let (mut now, mut asked) = (REIGN, 0);
+        let mut now = REIGN;
+        let mut asked = 0;
         for step in steps {
             match step {
                 Step::Write(n, is_heard, suspicion) => {

@@ -118,7 +118,8 @@ pub(crate) fn keep_latest<'a>(runs: impl DoubleEndedIterator<Item = &'a mut Opti
 impl Digests {
     /// The digests in a result; none if nothing of it can be compared.
     pub(super) fn read(&mut self, result: &BurnInResult) -> Option<DigestReport> {
-        let (make, told) = (result.make.as_ref()?, result.digests.as_ref()?);
+        let make = result.make.as_ref()?;
+        let told = result.digests.as_ref()?;
         let told = told.by_kernel.iter().take(DIGESTS_MAX);
         let mut digests: Vec<(Kernel, u64)> =
             told.filter_map(|(kernel, digest)| Some((self.place(kernel)?, *digest))).collect();
@@ -209,7 +210,8 @@ impl Digests {
         if self.works == expected.works {
             return Vec::new();
         }
-        let (has, wants) = (self.works.len(), expected.works.len());
+        let has = self.works.len();
+        let wants = expected.works.len();
         [format!("digests of {has} works are not those that were told, of {wants}")].into()
     }
 }
@@ -260,7 +262,8 @@ mod tests {
         fn no_more_than_a_quarter_and_one_are_ever_at_fault(
             steps in prop::collection::vec((0_u64..5, any::<bool>()), 0..200),
         ) {
-            let (mut it, mut all) = (KernelDigests::default(), Vec::new());
+            let mut it = KernelDigests::default();
+            let mut all = Vec::new();
             for (word, adds) in steps {
                 if adds {
                     it.insert(word);

@@ -97,7 +97,8 @@ impl<'a> Places<'a> {
     fn mad(&self, middle: usize, median: u64) -> u64 {
         let at = |nth: usize| self.nth(nth).unwrap_or(u64::MAX).abs_diff(median);
         // Up to the wanted place, `left` numbers lie to the left; the others from the middle on.
-        let (mut low, mut high) = (0, middle);
+        let mut low = 0;
+        let mut high = middle;
         while low < high {
             let left = low.midpoint(high);
             // One more of the left is nearer than the last that is taken of the right.
@@ -135,7 +136,8 @@ mod tests {
             steps in prop::collection::vec((0_u64..60, any::<bool>()), 0..300),
             scale in 1_u64..1_000_000_000,
         ) {
-            let (mut ranked, mut all) = (SortedNumbers::default(), Vec::new());
+            let mut ranked = SortedNumbers::default();
+            let mut all = Vec::new();
             for (value, adds) in steps {
                 let value = value * value * scale;
                 if adds || all.is_empty() {
@@ -155,7 +157,9 @@ mod tests {
 
     #[test]
     fn many_numbers_lie_in_chunks_and_are_still_in_order() {
-        let (mut ranked, mut all, mut x) = (SortedNumbers::default(), Vec::new(), 1_u64);
+        let mut ranked = SortedNumbers::default();
+        let mut all = Vec::new();
+        let mut x = 1_u64;
         for _ in 0..20_000 {
             x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             ranked.insert(x >> 40);

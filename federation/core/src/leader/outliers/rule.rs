@@ -59,7 +59,8 @@ impl Spread {
         if self.count <= PEERS_MIN || self.median == 0 {
             return Grade::Sound;
         }
-        let (deficit, median) = (self.deficit(is_more_better, value).into(), self.median.into());
+        let deficit = self.deficit(is_more_better, value).into();
+        let median = self.median.into();
         let mads = |it: u128| it * 10_000 * MAD_MIN;
         let is_far = mads(deficit) > FAR * (u128::from(self.mad) * MAD_MIN).max(median);
         let is_worse_by = |percent: u128| deficit * 100 > median * percent;

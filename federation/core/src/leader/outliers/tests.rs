@@ -268,7 +268,8 @@ proptest! {
             let numbers = result(number, &[(MEMORY, value)]).numbers;
             BurnInResult { make: Some(make(driver)), numbers, ..it }
         };
-        let (mut first, mut second) = (Comparison::default(), Comparison::default());
+        let mut first = Comparison::default();
+        let mut second = Comparison::default();
         for (nth, number) in &told {
             tell(&mut first, *nth, &[of(*nth, *number)]);
         }

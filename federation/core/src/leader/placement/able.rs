@@ -274,7 +274,8 @@ fn stand_together(spec: &JobSpec, nodes: &[&Node]) -> Result<(), UnmetRule> {
     }
     let groups: u32 = places.values().map(|nodes| nodes / wanted).sum();
     // The last group is smaller if the nodes do not divide evenly.
-    let (whole, rest) = (spec.nodes / wanted, spec.nodes % wanted);
+    let whole = spec.nodes / wanted;
+    let rest = spec.nodes % wanted;
     let has_rest = groups > whole || places.values().any(|nodes| nodes % wanted >= rest);
     if groups >= whole && has_rest {
         return Ok(());

@@ -158,7 +158,9 @@ impl<'a> BorrowedGpus<'a> {
         spec: &JobSpec,
         class: &GpuClass,
     ) -> Option<(GpuClass, Vec<LoanSlot>)> {
-        let (classes, closed, needs) = (core::slice::from_ref(class), &[][..], &*spec.needs);
+        let classes = core::slice::from_ref(class);
+        let closed = &[][..];
+        let needs = &*spec.needs;
         let gang = Gang { classes, closed, nodes: spec.nodes, gpus: spec.gpus_per_node, needs };
         let known = self.slots.take().filter(|(need, _)| *need == needs.proof);
         let mut slots = known.map_or_else(|| self.index(needs.proof.as_ref()), |(_, slots)| slots);
@@ -255,7 +257,8 @@ fn rest<'a>(
     grant: GrantId,
     (held, slot): (&'a BorrowedGrant, &'a Slot),
 ) -> SlotRemainder<'a> {
-    let (host, node) = (peer.clone(), slot.node.clone());
+    let host = peer.clone();
+    let node = slot.node.clone();
     let drawn = DrawKey { host: host.clone(), grant, node: Some(node.clone()) };
     let drawn = state.drawn.get(&drawn).copied().unwrap_or_default();
     if slot.which.is_empty() {

@@ -309,7 +309,8 @@ impl CapacityIndex {
     /// Entries that do not equal a recount. Linear in the nodes: for tests and for simulation.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
-        let (kinds, places) = (self.kinds.clone(), self.places.clone());
+        let kinds = self.kinds.clone();
+        let places = self.places.clone();
         let mut again = Self { kinds, places, ..Self::default() };
         again.classes.resize_with(self.classes.len(), Class::default);
         for (class, known) in again.classes.iter_mut().zip(&self.classes) {

@@ -79,7 +79,8 @@ pub(crate) struct JobMix {
 }
 
 fn asked(lease: &Lease) -> JobShape {
-    let (spec, needs) = (&lease.spec, &lease.spec.needs);
+    let spec = &lease.spec;
+    let needs = &lease.spec.needs;
     let milli = if needs.gpu_milli > 0 { needs.gpu_milli } else { u32::from(GPU_MILLI) };
     (u64::from(needs.cpu_milli), spec.gpus_per_node.0, milli, spec.gpu_classes.clone())
 }

@@ -44,7 +44,8 @@ fn idle(state: &State, home: &SiteId, needs: &NodeRequirements, at: Timestamp) -
 pub(crate) fn fits_idle(state: &State, home: &SiteId, want: &Demand, at: Timestamp) -> bool {
     let nothing = NodeRequirements::default();
     let needs = want.needs.as_deref().unwrap_or(&nothing);
-    let (nodes, gpus) = (want.nodes, want.gpus_per_node);
+    let nodes = want.nodes;
+    let gpus = want.gpus_per_node;
     let classes = demanded(state, want);
     let gang = Gang { classes: &classes, closed: &[], nodes, gpus, needs };
     idle(state, home, needs, at).take(&gang).is_some()
@@ -88,7 +89,8 @@ pub(crate) fn cover(
         if !fits::loans_carry(state, needs) {
             continue;
         }
-        let (nodes, gpus) = (want.nodes, want.gpus_per_node);
+        let nodes = want.nodes;
+        let gpus = want.gpus_per_node;
         let classes = demanded(state, want);
         let wanted_gang = Gang { classes: &classes, closed: &[], nodes, gpus, needs };
         let idle = idle_for.entry(needs.proof).or_insert_with(|| idle(state, home, needs, at));

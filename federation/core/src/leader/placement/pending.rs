@@ -89,8 +89,10 @@ pub(crate) fn see(order: &FairShareInputs, job: &Job) -> PendingJob {
     let since_submitted = order.at.0.saturating_sub(job.submitted_at.0);
     let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
     let since = Instant(order.now.0.saturating_sub(waited)).max(order.reign).min(order.now);
-    let (ask, charge) = (ask(&spec).into(), Charge::new(job, &spec, None));
-    let (packed, left_out) = (job.spec.clone(), Vec::new());
+    let ask = ask(&spec).into();
+    let charge = Charge::new(job, &spec, None);
+    let packed = job.spec.clone();
+    let left_out = Vec::new();
     PendingJob { since, ask, left_out, charge, spec, packed, turn: 0 }
 }
 

@@ -69,10 +69,13 @@ pub(crate) fn plan(
     let mut held: BTreeMap<SiteId, BorrowedGpus<'_>> = BTreeMap::new();
     // A request that found no place finds none later in the same plan: all that a plan does is to
     // take.
-    let (mut full_here, mut full_there) = (BTreeSet::new(), BTreeSet::new());
+    let mut full_here = BTreeSet::new();
+    let mut full_there = BTreeSet::new();
     // Peers at which nodes are kept: for the first that waits there.
-    let (mut kept_there, mut asked_there) = (BTreeSet::new(), BTreeSet::new());
-    let (mut taken, mut soon) = (PlannedUse::default(), order.soon.clone());
+    let mut kept_there = BTreeSet::new();
+    let mut asked_there = BTreeSet::new();
+    let mut taken = PlannedUse::default();
+    let mut soon = order.soon.clone();
     let mut turns = FairShareQueue::new(state, order, groups, pending_jobs.from.take());
     while !plan.is_full()
         && let Some(job) = turns.next()
@@ -95,7 +98,8 @@ pub(crate) fn plan(
         if place.is_none() && spec.reservation.is_some() {
             continue;
         }
-        let (mut leaves, mut weighed) = (None, None);
+        let mut leaves = None;
+        let mut weighed = None;
         let home_could = place.is_none() && could_stay(state, capacity, (job, spec), &tried.1);
         if place.is_none() && !(job.is_homebound() && home_could) {
             let mut stay = HomeWait::of(order, sites, (job, seen), home_could);
@@ -215,7 +219,8 @@ pub(crate) fn place_at_home(
     (job, seen, tried): (&Job, &PendingJob, &TriedAsk),
     full: &mut BTreeSet<TriedAsk>,
 ) -> Option<(GpuClass, AssignmentPlace)> {
-    let (spec, closed) = (&*seen.spec, &tried.1);
+    let spec = &*seen.spec;
+    let closed = &tried.1;
     if spec.reservation.is_some() {
         return place_in_reservation(state, capacity, job, spec, tried, order.at);
     }
@@ -228,7 +233,8 @@ pub(crate) fn place_at_home(
         if state.reserved.is_empty() {
             return None;
         }
-        let (account, at) = (job.account(), order.at);
+        let account = job.account();
+        let at = order.at;
         let may = |names: &[ReservationName]| {
             let mut all = names.iter().filter_map(|name| state.reservations.get(name));
             let is_open = all.clone().all(|it| !it.bars(&account, spec, at));

@@ -92,7 +92,8 @@ impl Mix {
             if shape.gpus == 0 || shape.cpu_milli > left.cpu_milli || !is_accessible {
                 return all as f64;
             }
-            let (mut able, mut small) = (0, 0);
+            let mut able = 0;
+            let mut small = 0;
             for &shares in left.gpus {
                 if shares >= shape.gpu_milli {
                     able += 1;
@@ -139,7 +140,8 @@ impl Mix {
 
 /// The loss that the mix causes on a GPU with that much left, from the loss on one with less.
 fn expected(lost: &[[f64; CPUS]], mix: &[Shape], shares: usize, cpu: usize) -> f64 {
-    let (mut weights, mut sum) = (0.0, 0.0);
+    let mut weights = 0.0;
+    let mut sum = 0.0;
     let cpu_milli = cpu as u64 * CPU_STEP_MILLI;
     for shape in mix.iter().filter(|it| it.gpus == 1 && it.cpu_milli <= cpu_milli) {
         let wanted = (shape.gpu_milli as usize).div_ceil(SHARE_STEP);
@@ -222,7 +224,8 @@ mod tests {
         let cost = |before: &[u32], after: &[u32]| {
             mix.cost(mix.burden(&left(96_000, before)), &left(92_000, after))
         };
-        let (full, free) = (cost(&[0, 1_000], &[0, 0]), cost(&[1_000, 1_000], &[0, 1_000]));
+        let full = cost(&[0, 1_000], &[0, 0]);
+        let free = cost(&[1_000, 1_000], &[0, 1_000]);
         assert!(full < free, "{full} {free}");
     }
 

@@ -86,7 +86,8 @@ impl Summary {
     pub(crate) fn follow(&mut self, state: &State) {
         let changes = state.nodes.changes(&mut self.seen);
         for id in changes.keys {
-            let (old, new) = (changes.before.get(&id), state.nodes.get(&id));
+            let old = changes.before.get(&id);
+            let new = state.nodes.get(&id);
             let had = old.map(of_node).unwrap_or_default();
             let has = new.map(of_node).unwrap_or_default();
             if let Some(node) = old {
@@ -187,7 +188,8 @@ impl Summary {
     /// Sums that do not follow from the state. Linear in the nodes: for tests and for simulation.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
-        let (told, is) = (self.classes(state.version), orders::capacity(state));
+        let told = self.classes(state.version);
+        let is = orders::capacity(state);
         if told == is {
             return Vec::new();
         }

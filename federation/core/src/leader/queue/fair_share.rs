@@ -285,7 +285,8 @@ impl<'a> FairShareQueue<'a> {
                 break;
             }
             next = self.groups.head_after(&key.last_of_account());
-            let (account, key) = (key.account.clone(), key.clone());
+            let account = key.account.clone();
+            let key = key.clone();
             let own = AccountQueue { next: key.clone(), group, head: key, misses: 0, repeats: 0 };
             self.own.insert(account, own);
         }
@@ -364,7 +365,8 @@ impl<'a> FairShareQueue<'a> {
     /// The next job of the same account and priority: the first of a group, or one of a group that goes
     /// on.
     fn next_of(&self, own: &AccountQueue) -> Option<(QueueKey, GroupId)> {
-        let (first, last) = (own.next.first_of_account(), own.next.last_of_account());
+        let first = own.next.first_of_account();
+        let last = own.next.last_of_account();
         let head = self.groups.head_after(&own.head).filter(|(key, _)| **key <= last);
         let more = self.more.range(first..=last).next().map(|(key, group)| (key, *group));
         head.into_iter().chain(more).min().map(|(key, group)| (key.clone(), group))

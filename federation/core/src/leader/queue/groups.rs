@@ -122,7 +122,8 @@ impl JobGroups {
             return *known;
         }
         self.last.0 += 1;
-        let (group, common) = (self.last, Arc::<[u8]>::from(common));
+        let group = self.last;
+        let common = Arc::<[u8]>::from(common);
         self.by_common.insert(common.clone(), group);
         self.members.insert(group, GroupMembers { common, jobs: BTreeSet::new() });
         group

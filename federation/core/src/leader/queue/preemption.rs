@@ -103,7 +103,8 @@ impl PreemptionPlanner {
         self.rivals.follow(state);
         let mut again = PreemptibleJobs::default();
         again.follow(state);
-        let (known, is) = (&self.rivals.counts, &again.counts);
+        let known = &self.rivals.counts;
+        let is = &again.counts;
         let differ =
             || alloc::format!("by priority there are taken to be {known:?}, and are {is:?}");
         (known != is).then(differ).into_iter().collect()
@@ -172,7 +173,8 @@ impl PreemptionPlanner {
                 victims: victims.iter().map(|key| key.job).collect(),
             });
             if !victims.is_empty() {
-                let (after, times) = (job.epoch, job.room_made());
+                let after = job.epoch;
+                let times = job.room_made();
                 let class = class.clone();
                 commands.push(PreemptJobs { job: job.id, after, times, class, victims, at });
             }
@@ -248,7 +250,8 @@ fn find<'a>(
     for class in board.classes() {
         let case = PreemptionCase::new(state, (job, spec), class, pending.clone(), at);
         let Some(case) = case else { continue };
-        let (gpus, needs) = (spec.gpus_per_node.0, &spec.needs);
+        let gpus = spec.gpus_per_node.0;
+        let needs = &spec.needs;
         let wanted = WantedRoom { class, nodes, gpus, needs, left_out, on_kept };
         let Some(room) = allowed(board, &case, &wanted) else { continue };
         let is_better =

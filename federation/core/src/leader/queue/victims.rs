@@ -129,9 +129,13 @@ impl<'a> VictimSearch<'a> {
         let found = self.spots[first..].iter().position(|spot| spot.class == class);
         let number = found.map_or(self.spots.len(), |it| first + it);
         if found.is_none() {
-            let (stopping, here) = (Vec::new(), Vec::new());
+            let stopping = Vec::new();
+            let here = Vec::new();
             let room = room_of(state, node);
-            let (free, coming, claimed, is_kept) = (0, 0, 0, false);
+            let free = 0;
+            let coming = 0;
+            let claimed = 0;
+            let is_kept = false;
             let spot =
                 NodeOccupancy { node, class, free, coming, stopping, here, is_kept, claimed, room };
             self.spots.push(spot);
@@ -240,7 +244,8 @@ impl<'a> VictimSearch<'a> {
         open: &[bool],
     ) -> Option<VictimSet> {
         let beside = CpuMemory::asked(wanted.needs);
-        let (gain, gained) = (BTreeMap::new(), BTreeMap::new());
+        let gain = BTreeMap::new();
+        let gained = BTreeMap::new();
         let mut search = OpenChoice { board: self, open, gpus: wanted.gpus, beside, gain, gained };
         let mut ready: BTreeSet<usize> =
             spots.iter().copied().filter(|spot| search.is_ready(*spot)).collect();
@@ -393,7 +398,8 @@ impl OpenChoice<'_, '_> {
         costly.sort_by_key(|it| Reverse((self.board.tenants[*it].cost, *it)));
         for tenant in costly {
             let spots = &self.board.tenants[tenant].spots;
-            let (mut gain, mut gained) = (self.gain.clone(), self.gained.clone());
+            let mut gain = self.gain.clone();
+            let mut gained = self.gained.clone();
             let beside = self.beside_of(tenant);
             for spot in spots {
                 let gpus = self.has_of(*spot, tenant);

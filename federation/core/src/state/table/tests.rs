@@ -65,7 +65,8 @@ fn apply(tree: &mut Tree<u16, u32>, model: &mut BTreeMap<u16, u32>, step: &Step,
         Step::Insert(key) => assert_eq!(tree.insert(key, stamp), model.insert(key, stamp)),
         Step::Remove(key) => assert_eq!(tree.remove(&key), model.remove(&key)),
         Step::Change(key) => {
-            let (one, another) = (tree.get_mut(&key), model.get_mut(&key));
+            let one = tree.get_mut(&key);
+            let another = model.get_mut(&key);
             assert_eq!(one, another);
             if let (Some(one), Some(another)) = (one, another) {
                 (*one, *another) = (stamp, stamp);
@@ -234,7 +235,8 @@ fn to_find_what_was_written_looks_at_little_else() {
     after.insert(77_777, 0);
     after.insert(100_000, 0);
     after.remove(&5);
-    let (mut looked_at, mut found) = (core::cell::Cell::new(0), Vec::new());
+    let mut looked_at = core::cell::Cell::new(0);
+    let mut found = Vec::new();
     let same = |a: &u32, b: &u32| {
         looked_at.set(looked_at.get() + 1);
         a == b

@@ -132,7 +132,8 @@ specs::message! {
 impl GrantPlace {
     #[must_use]
     pub fn of(state: &State, view: &GrantView) -> Self {
-        let (host, grant) = (view.host.clone(), view.grant);
+        let host = view.host.clone();
+        let grant = view.grant;
         Self { is_held: !state.is_own(&host), host, grant }
     }
 }

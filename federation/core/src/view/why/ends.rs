@@ -73,7 +73,8 @@ fn of_class(
     places.values_mut().for_each(|offers| offers.sort());
     let group = together.map_or(0, |it| it.group_nodes);
     let group = if group == 0 { nodes } else { usize::try_from(group).ok()? };
-    let (mut chosen, mut left) = (BTreeSet::new(), nodes);
+    let mut chosen = BTreeSet::new();
+    let mut left = nodes;
     while left > 0 {
         let size = group.min(left);
         let able = places.values_mut().filter(|offers| offers.len() >= size);
@@ -169,7 +170,8 @@ pub(crate) fn ended(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) ->
                 started_at: at,
                 ended_at: at,
             };
-            let (node, boot) = (part.node.clone(), part.boot);
+            let node = part.node.clone();
+            let boot = part.boot;
             let attempts = [report].into();
             node::record_parts(&mut after, fx, &RecordParts { node, boot, attempts, at });
         }

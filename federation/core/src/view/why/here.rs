@@ -58,7 +58,9 @@ pub(crate) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         view.queue.insert(job.queue_key(), job.spec.time_limit());
         view.agreed.jobs.insert(job.id, job.clone());
     }
-    let (mut binds, mut changes, mut hints) = (None, Vec::new(), 0);
+    let mut binds = None;
+    let mut changes = Vec::new();
+    let mut hints = 0;
     while let Some(BindingRule { mut reason, after }) = look(&view, leader, now, job.id) {
         if binds.is_none()
             && after.is_some()
@@ -313,7 +315,8 @@ fn of_closed(state: &State, leader: &mut Leader, job: &Job, closed: &[GpuClass])
 }
 
 fn of_reserved(state: &State, at: Timestamp, job: &Job, limit: Option<Millis>) -> BindingRule {
-    let (account, spec) = (job.account(), &*job.spec());
+    let account = job.account();
+    let spec = &*job.spec();
     let able = able(spec, &told(state), NodeView::Sound).unwrap_or_default();
     let will_do = |it: &Reservation| able.iter().any(|node| it.nodes.contains(&node.id));
     let barring = state.reservations.iter();
@@ -364,7 +367,8 @@ fn of_unproven(
     };
     let tier = if need.tier == BurnInTier::T0 { BurnInTier::T1 } else { need.tier };
     let nodes = free.iter().take(usize::try_from(spec.nodes).unwrap_or(usize::MAX));
-    let (mut after, mut commands) = (state.clone(), Vec::new());
+    let mut after = state.clone();
+    let mut commands = Vec::new();
     for node in nodes {
         commands.push(alloc::format!("`federation node burn-in start {} --tier {tier}`", node.id));
         let Some(node) = after.agreed.nodes.get_mut(&node.id) else { continue };

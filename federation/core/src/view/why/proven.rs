@@ -14,7 +14,8 @@ use crate::state::{Peer, State};
 /// will do.
 fn granted(state: &State, spec: &JobSpec, peer: &Peer, at: Timestamp) -> (u32, u32) {
     let need = spec.needs.proof.as_ref();
-    let (mut all, mut lacking) = (0, 0);
+    let mut all = 0;
+    let mut lacking = 0;
     for (grant, held) in state.held_at(&peer.site).filter(|(_, it)| !it.recalled && !it.returned) {
         let is_open = |slot: &Slot, gpu: &SlotGpu| {
             !peer_proofs::is_named(state, (&peer.site, grant), &slot.node, gpu.index)

@@ -110,7 +110,8 @@ fn unused(state: &State, spec: &JobSpec, would_do: &[&Node]) -> (String, String)
 
 /// Counts the GPUs of the nodes by their users. Guests keep theirs until they end.
 fn tally(state: &State, spec: &JobSpec, nodes: &[&Node], tells_free: bool) -> String {
-    let (mut total, mut free) = (0u32, 0u32);
+    let mut total = 0u32;
+    let mut free = 0u32;
     let mut guests: BTreeMap<&SiteId, u32> = BTreeMap::new();
     let mut idle: BTreeMap<&SiteId, u32> = BTreeMap::new();
     let classes = able::classes(spec, nodes);

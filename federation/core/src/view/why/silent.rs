@@ -17,7 +17,8 @@ use crate::state::{Job, JobPhase, Node, State};
 const NAMED_MAX: usize = 8;
 
 pub(crate) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
-    let (terms, spec) = (state.longest_terms(), job.spec());
+    let terms = state.longest_terms();
+    let spec = job.spec();
     let after = match spec.on_partition {
         OnPartition::Restart if job.cancel => Afterwards::Over,
         OnPartition::Wait if job.cancel => Afterwards::Ends,

@@ -27,7 +27,8 @@ pub(crate) fn why(
     if waited < patience {
         let waits_for_data = it.bring > Millis::ZERO && it.bring.times(2) >= patience;
         let left = span(patience.minus(waited));
-        let (patience, waited) = (span(patience), span(waited));
+        let patience = span(patience);
+        let waited = span(waited);
         if waits_for_data {
             let constraint = alloc::format!(
                 "data: {} would take {}; it waits {patience} at home first, and has for {waited}",
@@ -44,7 +45,8 @@ pub(crate) fn why(
         return of(constraint, alloc::format!("{left} more, or a lower price"));
     }
     if let Some(best) = weighed.candidates.first().filter(|best| best.site != it.site) {
-        let (here, there) = (money(it.total), money(best.total));
+        let here = money(it.total);
+        let there = money(best.total);
         let constraint = alloc::format!("{here} for each GPU, {} {there}", best.site);
         let less = money(it.total.minus(best.total));
         return of(constraint, alloc::format!("{less} less, or no grant from {}", best.site));
@@ -54,7 +56,8 @@ pub(crate) fn why(
 }
 
 fn no_room(spec: &JobSpec, it: &SiteCandidate, told: Option<&PeerStatus>) -> (String, String) {
-    let (each, class) = (spec.gpus_per_node, &it.class);
+    let each = spec.gpus_per_node;
+    let class = &it.class;
     let Some(outlook) = told.and_then(|told| told.outlook_of(class)) else {
         let constraint = alloc::format!("has not {} {class} free", spec.gpus());
         return (constraint, "more free GPUs".into());

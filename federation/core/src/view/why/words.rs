@@ -26,7 +26,9 @@ pub(crate) fn money(sum: MicroEuro) -> String {
 /// A span in the two units that matter.
 pub(crate) fn span(span: Millis) -> String {
     let seconds = span.0.div_ceil(1_000);
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match seconds {
         0..120 => alloc::format!("{seconds} s"),
         120..7_200 => alloc::format!("{minutes} min"),
@@ -57,7 +59,8 @@ pub(crate) fn bytes(count: u64) -> String {
 
 /// CPUs as a job file counts them: `1.5`.
 pub(super) fn cpus(milli: u32) -> String {
-    let (whole, rest) = (milli / 1_000, milli % 1_000);
+    let whole = milli / 1_000;
+    let rest = milli % 1_000;
     let text = alloc::format!("{whole}.{rest:03}");
     text.trim_end_matches('0').trim_end_matches('.').to_string()
 }
@@ -194,7 +197,8 @@ pub(crate) fn lack(lack: &UnmetRule, spec: &JobSpec) -> Reason {
         ),
         UnmetRule::Alone { nodes } => too_few(*nodes, "no other job", spec),
         UnmetRule::CpuMilli { nodes: 0, most } => {
-            let (most, asked) = (cores(*most), cpus(needs.cpu_milli));
+            let most = cores(*most);
+            let asked = cpus(needs.cpu_milli);
             let change = alloc::format!("at most {most} per node");
             (largest(most, asked), change)
         }
@@ -251,7 +255,9 @@ fn group_too_small(vicinity: TopologyLevel, (there, wanted): (u32, u32), spec: &
 
 /// The shortage at present of what the job needs.
 pub(crate) fn busy(lack: &UnmetRule, spec: &JobSpec) -> String {
-    let (needs, each, asked) = (&spec.needs, each(spec), nodes(spec.nodes));
+    let needs = &spec.needs;
+    let each = each(spec);
+    let asked = nodes(spec.nodes);
     let of_several = |count: u32, what: String| {
         if count == 0 && spec.nodes == 1 {
             alloc::format!("no node has {what}")

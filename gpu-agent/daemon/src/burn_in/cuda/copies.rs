@@ -86,7 +86,8 @@ impl CudaGpu {
     pub(in super::super) fn peer(&self, other: &CudaGpu) -> Result<Option<Peer>, Failure> {
         let ask = || -> Result<Option<Peer>, DriverError> {
             let device = |gpu: &CudaGpu| result::device::get(i32::from(gpu.info.index));
-            let (from, to) = (device(self)?, device(other)?);
+            let from = device(self)?;
+            let to = device(other)?;
             let mut can = 0;
             // SAFETY: writes one number; both are devices that the driver gave.
             unsafe { sys::cuDeviceCanAccessPeer(&raw mut can, from, to) }.result()?;

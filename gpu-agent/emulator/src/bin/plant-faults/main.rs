@@ -176,7 +176,8 @@ fn burn_in(agent: &Path, work: &Path, nth: usize, case: &Case) -> Result<(Value,
 fn note(tally: &Mutex<Tally>, case: &Case, report: Result<(Value, i32)>) {
     let mut tally = tally.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let tell = |what: &str, report: &dyn std::fmt::Debug| {
-        let (faults, seed) = (&case.faults, case.seed);
+        let faults = &case.faults;
+        let seed = case.seed;
         // Whoever does not read it still has the counts.
         let _ = writeln!(io::stderr(), "{what}: {faults:?}, seed {seed}: {report:?}");
     };

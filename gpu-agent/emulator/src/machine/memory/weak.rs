@@ -57,7 +57,8 @@ impl Weak {
             }
             Fault::Disturbed { address, bit, one, row, times } => {
                 let row = usize::try_from(row / 4).unwrap_or(1).max(1);
-                let (cell, bears) = (cell(*address, *bit, *one), *times);
+                let cell = cell(*address, *bit, *one);
+                let bears = *times;
                 self.disturbed.push(Disturbed { cell, row, open: usize::MAX, bears, seen: 0 });
             }
             _ => {}
@@ -74,7 +75,8 @@ impl Weak {
             }
         }
         for it in &mut self.disturbed {
-            let (row, own) = (word / it.row, it.cell.word / it.row);
+            let row = word / it.row;
+            let own = it.cell.word / it.row;
             if row == it.open {
                 continue;
             }

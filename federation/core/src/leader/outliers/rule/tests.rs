@@ -17,7 +17,9 @@ fn by_the_book(is_more_better: bool, all: &[u64], value: u64) -> Option<Grade> {
     }
     let median = middle(all.to_vec());
     let mad = middle(all.iter().map(|it| it.abs_diff(median)).collect());
-    let (median, mad, value) = (median as f64, mad as f64, value as f64);
+    let median = median as f64;
+    let mad = mad as f64;
+    let value = value as f64;
     let worse = if is_more_better { median - value } else { value - median };
     let z = -worse / (1.4826 * mad.max(0.005 * median));
     let percent = 100.0 * worse / median;

@@ -223,7 +223,8 @@ mod tests {
         fn a_set_holds_what_an_ordered_set_would(
             steps in prop::collection::vec((any::<bool>(), 0u32..300_000, 0u32..90), 1..400)
         ) {
-            let (mut members, mut bits) = (NodeSet::default(), Bits::default());
+            let mut members = NodeSet::default();
+            let mut bits = Bits::default();
             let mut known = BTreeSet::new();
             for (put, far, near) in steps {
                 // Half of the numbers lie close together, so that they are met again.

@@ -250,7 +250,8 @@ mod tests {
             for (take, whole, gpu, milli) in steps {
                 let gpu = gpu % gpus;
                 let there = left[usize::from(gpu)];
-                let (milli, one) = (if whole { GPU_MILLI } else { milli }, GpuMask::one(gpu));
+                let milli = if whole { GPU_MILLI } else { milli };
+                let one = GpuMask::one(gpu);
                 let part = if whole { part(one, None) } else { part(GpuMask(0), Some((gpu, milli))) };
                 if take && there >= milli {
                     free.take(&part);

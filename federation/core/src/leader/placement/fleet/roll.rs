@@ -153,7 +153,8 @@ impl TopologyGroups {
     /// groups: to explain, not to decide.
     pub(super) fn has_room(&self, gpus: u32, nodes: u32, wanted: u32) -> bool {
         let parts: u32 = self.each(gpus).map(|nodes| nodes / wanted).sum();
-        let (whole, rest) = (nodes / wanted, nodes % wanted);
+        let whole = nodes / wanted;
+        let rest = nodes % wanted;
         let rest_fits = || parts > whole || self.each(gpus).any(|nodes| nodes % wanted >= rest);
         parts >= whole && (rest == 0 || rest_fits())
     }
@@ -174,7 +175,8 @@ impl TopologyGroups {
             roll.settle();
             roll
         };
-        let (one, other) = (ordered(one), ordered(other));
+        let one = ordered(one);
+        let other = ordered(other);
         (0..width).all(|gpus| {
             let nodes = |roll: &Self| -> Vec<u32> {
                 let mut nodes: Vec<u32> = roll.each(gpus).collect();

@@ -115,7 +115,8 @@ enum Verdict {
 }
 
 fn judge(fleet: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
-    let (whole, kind) = (key.whole(), key.kind());
+    let whole = key.whole();
+    let kind = key.kind();
     let Some(known) = fleet.kinds.get(bits::at(kind)) else {
         return Verdict::Not;
     };

@@ -90,7 +90,8 @@ impl AgedSignals<'_> {
 /// The middle of what is known; `none` if nothing is.
 fn middle(mut values: Vec<u64>, none: u64) -> u64 {
     values.sort_unstable();
-    let (lower, upper) = (values.len().saturating_sub(1) / 2, values.len() / 2);
+    let lower = values.len().saturating_sub(1) / 2;
+    let upper = values.len() / 2;
     match (values.get(lower), values.get(upper)) {
         (Some(lower), Some(upper)) => lower.midpoint(*upper),
         _ => none,
@@ -102,8 +103,10 @@ pub(crate) fn rates(sites: &[SiteRates], weights: &Weights) -> Vec<MicroEuro> {
     let usual = |one: fn(&SiteRates) -> Option<u64>, none| {
         middle(sites.iter().filter_map(one).collect(), none)
     };
-    let (price, energy) = (usual(|it| it.price, 0), usual(|it| it.energy, 0));
-    let (carbon, water) = (usual(|it| it.carbon, 0), usual(|it| it.water, 0));
+    let price = usual(|it| it.price, 0);
+    let energy = usual(|it| it.energy, 0);
+    let carbon = usual(|it| it.carbon, 0);
+    let water = usual(|it| it.water, 0);
     let pue = usual(|it| it.pue, PUE_MIN);
     let rate = |site: &SiteRates| {
         let price = u128::from(site.price.unwrap_or(price)) * u128::from(weights.price_permille);

@@ -148,7 +148,8 @@ impl<'a> Sites<'a> {
         now: Instant,
         at: Timestamp,
     ) -> Self {
-        let (rates, weighed) = (OnceCell::new(), RefCell::default());
+        let rates = OnceCell::new();
+        let weighed = RefCell::default();
         let own = state.signals.as_deref().map(|said| cost::aged(said, at));
         Self { state, told: told.collect(), own, now, at, rates, weighed }
     }

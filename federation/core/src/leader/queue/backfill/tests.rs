@@ -56,20 +56,27 @@ fn site(ends: &[Option<u16>], wanted: u32) -> State {
 fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
     let mut state = State::default();
     let own: SiteId = "berlin".parse().unwrap();
-    let (country, terms) = ("DE".parse().unwrap(), Terms::default());
+    let country = "DE".parse().unwrap();
+    let terms = Terms::default();
     let site = SiteSpec { site: own.clone(), country, terms, lend: Vec::new(), trust: None };
     apply(&mut state, &Command::FoundSite(FoundSite { spec: site.into(), address: "a:1".into() }));
-    let (request, submitter) = ("request-1".parse().unwrap(), "ada".into());
-    let (jobs, spec_of) = (alloc::vec![JobId(1)], PackedSpec::from(&waiting));
+    let request = "request-1".parse().unwrap();
+    let submitter = "ada".into();
+    let jobs = alloc::vec![JobId(1)];
+    let spec_of = PackedSpec::from(&waiting);
     let admit = AdmitJobs { request, jobs, spec: spec_of, submitter, at: AT };
     apply(&mut state, &Command::AdmitJobs(admit));
     for (n, end) in ends.iter().enumerate() {
         let lease = end.map(|seconds| {
             let id = LeaseId(n as u64 + 1);
             let spec = PackedSpec::from(&spec(1, Millis(u64::from(seconds) * 1_000))).into();
-            let (home, parts) = (own.clone(), Vec::new());
-            let (job, epoch, array_index) = (JobId(0), Epoch(1), 0);
-            let (stop, verdict) = (None, None);
+            let home = own.clone();
+            let parts = Vec::new();
+            let job = JobId(0);
+            let epoch = Epoch(1);
+            let array_index = 0;
+            let stop = None;
+            let verdict = None;
             let lease = Lease {
                 id,
                 home,

@@ -49,9 +49,10 @@ impl NodeWalk {
     pub(super) fn new(state: &State, job: &Job, left_out: BTreeSet<NodeId>) -> Option<Self> {
         let spec = job.spec();
         let closed = PlannedUse::default().closed(state, job, &spec).ok()?;
-        let (nodes, gpus) =
-            (usize::try_from(spec.nodes).ok()?, usize::try_from(spec.gpus_per_node.0).ok()?);
-        let (ends, ready) = (BTreeMap::new(), BTreeMap::new());
+        let nodes = usize::try_from(spec.nodes).ok()?;
+        let gpus = usize::try_from(spec.gpus_per_node.0).ok()?;
+        let ends = BTreeMap::new();
+        let ready = BTreeMap::new();
         Some(Self { spec, nodes, gpus, closed, left_out, last: None, ends, ready })
     }
 
@@ -105,7 +106,8 @@ impl NodeWalk {
             return;
         }
         let spec = self.spec.clone();
-        let (needs, facts) = (&spec.needs, &node.facts);
+        let needs = &spec.needs;
+        let facts = &node.facts;
         let is_lent = || node.gpus.iter().any(|gpu| gpu.grant.is_some());
         if !fits::has_attributes(needs, facts) || (needs.exclusive && is_lent()) {
             return;
@@ -185,7 +187,8 @@ impl NodeWalk {
         if !all.covers(asked) {
             return None;
         }
-        let (mut time, mut left) = (at.0, users.as_slice());
+        let mut time = at.0;
+        let mut left = users.as_slice();
         let used = |left: &[(u64, CpuMemory)]| {
             left.iter().fold(CpuMemory::default(), |sum, (_, asked)| sum.plus(*asked))
         };
@@ -225,7 +228,8 @@ fn soonest(
     mut nodes: usize,
     group: usize,
 ) -> Option<(Vec<NodeId>, u64)> {
-    let (mut chosen, mut last) = (Vec::new(), 0);
+    let mut chosen = Vec::new();
+    let mut last = 0;
     while nodes > 0 {
         let size = group.min(nodes);
         let able = places.iter_mut().filter(|ready| ready.len() >= size);

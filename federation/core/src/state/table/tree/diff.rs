@@ -35,7 +35,8 @@ pub(in crate::state::table) fn diff<'a, K: Ord, V>(
                     continue;
                 }
                 // The higher is opened first, so that what is shared stands at one height.
-                let (a, b) = (height(a), height(b));
+                let a = height(a);
+                let b = height(b);
                 if a >= b {
                     one.open();
                 }
@@ -67,7 +68,8 @@ pub(in crate::state::table) fn diff<'a, K: Ord, V>(
 }
 
 fn height<K, V>(node: &Arc<TreeNode<K, V>>) -> usize {
-    let (mut node, mut height) = (node, 0);
+    let mut node = node;
+    let mut height = 0;
     while let TreeNode::Inner(inner) = &**node {
         let Some(first) = inner.children.first() else { break };
         (node, height) = (first, height + 1);
