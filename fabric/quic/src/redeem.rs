@@ -211,7 +211,7 @@ pub fn enrol_accept(
         ca: Blob(ca.to_vec()),
         controllers: controllers.to_vec(),
         proof: Blob(crypto.hmac(key, &proved).to_vec()),
-        boot: Incarnation(0),
+        incarnation: Incarnation(0),
     }
 }
 

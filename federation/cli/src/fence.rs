@@ -103,7 +103,7 @@ async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Out
     if let Some(command) = command {
         switch_off(client, node, command).await?;
     }
-    let question = NodeFence { node: node.clone(), boot: view.boot };
+    let question = NodeFence { node: node.clone(), incarnation: view.incarnation };
     let Empty {} = client.change(Method::NodeFence, &question).await?;
     note(&format!("{node} is off; what ran there runs elsewhere, if it allows a retry"));
     Ok(())

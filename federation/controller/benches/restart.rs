@@ -166,7 +166,12 @@ fn node(number: u64) -> Vec<Command> {
             at: AT,
             before: Incarnation(0),
         }),
-        Command::RegisterNode(RegisterNode { node, boot: Incarnation(1), inventory, at: AT }),
+        Command::RegisterNode(RegisterNode {
+            node,
+            incarnation: Incarnation(1),
+            inventory,
+            at: AT,
+        }),
         Command::CommitPlan(CommitPlan { base: Revision(0), assignments, at: AT }),
     ]
 }

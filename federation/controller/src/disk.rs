@@ -37,9 +37,9 @@ pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
 /// Identifiers of machines and disks would not do: clones of one image share them.
 #[must_use]
 pub fn disk_name(path: &Path) -> String {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    match (boot, std::fs::metadata(path)) {
-        (Ok(boot), Ok(facts)) => format!("{}/{}", boot.trim(), facts.dev()),
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    match (boot_id, std::fs::metadata(path)) {
+        (Ok(boot_id), Ok(facts)) => format!("{}/{}", boot_id.trim(), facts.dev()),
         _ => String::new(),
     }
 }

@@ -284,7 +284,7 @@ fn report(node: &NodeId, question: u64) -> NodeReport {
     let gpu = GpuInfo { index: GpuIndex(0), class, uuid: String::new(), memory_mib: 0 };
     NodeReport {
         node: node.clone(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         question: HeartbeatSeq(question),
         obeyed: Revision(0),
         answered: HeartbeatSeq(0),

@@ -101,7 +101,7 @@ fn report(n: u64, number: u64) -> NodeReport {
     };
     NodeReport {
         node: node_id(n),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         question: HeartbeatSeq(1),
         obeyed: Revision(0),
         answered: HeartbeatSeq(0),
@@ -145,9 +145,9 @@ impl Site {
             let accept =
                 AcceptNode { token, node: node.clone(), digest, at: AT, before: Incarnation(0) };
             site.apply(Command::AcceptNode(accept));
-            let boot = Incarnation(1);
+            let incarnation = Incarnation(1);
             let inventory = inventory();
-            let register = RegisterNode { node, boot, inventory, at: AT };
+            let register = RegisterNode { node, incarnation, inventory, at: AT };
             site.apply(Command::RegisterNode(register));
         }
         site

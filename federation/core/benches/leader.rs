@@ -127,7 +127,7 @@ impl Site {
         self.apply(&Command::AcceptNode(accept));
         self.apply(&Command::RegisterNode(RegisterNode {
             node,
-            boot: Incarnation(1),
+            incarnation: Incarnation(1),
             inventory,
             at: AT,
         }));
@@ -160,7 +160,7 @@ impl Site {
             let attempts = vec![report];
             self.apply(&Command::RecordParts(RecordParts {
                 node,
-                boot: Incarnation(1),
+                incarnation: Incarnation(1),
                 attempts,
                 at: AT,
             }));

@@ -77,7 +77,12 @@ fn add_node(state: &mut State, n: u32) {
     };
     done(
         state,
-        Command::RegisterNode(RegisterNode { node, boot: Incarnation(1), inventory, at: AT }),
+        Command::RegisterNode(RegisterNode {
+            node,
+            incarnation: Incarnation(1),
+            inventory,
+            at: AT,
+        }),
     );
 }
 

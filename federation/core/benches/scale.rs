@@ -131,7 +131,12 @@ fn enrol(n: u64) -> [Command; 3] {
             at: AT,
             before: Incarnation(0),
         }),
-        Command::RegisterNode(RegisterNode { node, boot: Incarnation(1), inventory, at: AT }),
+        Command::RegisterNode(RegisterNode {
+            node,
+            incarnation: Incarnation(1),
+            inventory,
+            at: AT,
+        }),
     ]
 }
 
@@ -155,9 +160,9 @@ fn report(n: u64, nodes: u64, phase: AttemptPhase) -> Command {
         ended_at: if ended { AT } else { Timestamp(0) },
     };
     let node = node_id(n % nodes);
-    let boot = Incarnation(1);
+    let incarnation = Incarnation(1);
     let attempts = vec![report];
-    Command::RecordParts(RecordParts { node, boot, attempts, at: AT })
+    Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT })
 }
 
 /// This thread's processor time: others on the machine do not count.

@@ -92,7 +92,7 @@ specs::message! {
     /// Takes note of an agent's life and of what its node has.
     pub struct RegisterNode {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => inventory: Inventory,
         4 => at: Timestamp,
     }
@@ -100,7 +100,7 @@ specs::message! {
     /// Doubts that the node is there. Frees nothing.
     pub struct SuspectNode {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         /// Absent below [`ClusterVersion::WORKFLOWS`].
         3 => at: Option<Timestamp>,
     }
@@ -172,7 +172,7 @@ specs::message! {
     pub struct MarkNode {
         1 => node: NodeId,
         /// The life of its agent that says so.
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         /// None: it can.
         3 => trouble: Option<NodeTrouble>,
         /// Absent below [`ClusterVersion::WORKFLOWS`].
@@ -183,7 +183,7 @@ specs::message! {
     pub struct RecordFeatures {
         1 => node: NodeId,
         /// The incarnation of its agent that reported them.
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         /// The numbers of its [`JobFeature`](specs::job::JobFeature)s.
         3 => features: Vec<u32>,
     }
@@ -237,7 +237,7 @@ specs::message! {
     /// Takes in what a node reported of its attempts.
     pub struct RecordParts {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => attempts: Vec<AttemptReport>,
         4 => at: Timestamp,
     }
@@ -528,7 +528,7 @@ specs::message! {
     /// Takes in what an agent's life reported of the health of its GPUs.
     pub struct RecordHealth {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => gpus: Vec<GpuHealth>,
         /// Permits that the agent has answered. Absent below [`ClusterVersion::BURN_INS`], as is
         /// the next.
@@ -565,7 +565,7 @@ specs::message! {
     pub struct NewPermit {
         1 => node: NodeId,
         /// The life of its agent that said that it heeds permits.
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => index: GpuIndex,
         4 => tier: BurnInTier,
     }

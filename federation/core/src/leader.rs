@@ -144,7 +144,7 @@ struct PeerMemory {
 
 #[derive(Debug, Clone, Default)]
 struct NodeMemory {
-    boot: Incarnation,
+    incarnation: Incarnation,
     /// Which process that life is, as it says, and on which machine.
     process: u64,
     machine: u64,
@@ -375,7 +375,7 @@ impl Leader {
         let Some(node) = state.nodes.get(&report.node) else {
             return Err(maintenance::unknown_node(state, &report.node));
         };
-        if report.boot < node.boot || report.boot <= node.before {
+        if report.incarnation < node.incarnation || report.incarnation <= node.before {
             let message = alloc::format!("a later life of the agent of {} is known", report.node);
             let hint = "run one agent per node and directory; if it came back from a backup, start it again";
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
@@ -398,15 +398,15 @@ impl Leader {
         if !news.is_empty() {
             commands.push(Command::RecordParts(RecordParts {
                 node: report.node.clone(),
-                boot: report.boot,
+                incarnation: report.incarnation,
                 attempts: news,
                 at,
             }));
         }
-        if report.boot > node.boot {
+        if report.incarnation > node.incarnation {
             commands.push(Command::RegisterNode(RegisterNode {
                 node: report.node.clone(),
-                boot: report.boot,
+                incarnation: report.incarnation,
                 inventory: report.inventory.clone(),
                 at,
             }));
@@ -769,7 +769,7 @@ impl Leader {
         if is_plain && self.capacity(state).could_hold(spec) {
             return None;
         }
-        let awaits = |node: &Node| node.boot == Incarnation(0);
+        let awaits = |node: &Node| node.incarnation == Incarnation(0);
         if self.capacity.awaits_nodes() && state.nodes.values().any(awaits) {
             return None;
         }
@@ -969,7 +969,8 @@ fn news_of_parts(state: &State, report: &NodeReport, is_present: bool) -> Vec<At
         let exited = it.outcome.as_ref().is_some_and(|it| is_own(state, it));
         let started = it.phase == AttemptPhase::Running && part.phase == AttemptPhase::Starting;
         let open = part.outcome.is_none()
-            && (it.phase == AttemptPhase::Ended || (started && part.boot == report.boot));
+            && (it.phase == AttemptPhase::Ended
+                || (started && part.incarnation == report.incarnation));
         open || (part.is_lost() && exited)
     };
     let mut news: Vec<AttemptReport> = report.attempts.iter().filter(is_news).cloned().collect();
@@ -977,8 +978,9 @@ fn news_of_parts(state: &State, report: &NodeReport, is_present: bool) -> Vec<At
     outcomes.for_each(|outcome| outcome.cut_to(state.version));
     // An attempt that the agent does not name it never had, or its end was taken in before.
     let named: BTreeSet<LeaseId> = report.attempts.iter().map(|it| it.lease).collect();
-    let is_of_earlier =
-        |lease: &&Lease| lease.part(&report.node).is_some_and(|part| part.boot < report.boot);
+    let is_of_earlier = |lease: &&Lease| {
+        lease.part(&report.node).is_some_and(|part| part.incarnation < report.incarnation)
+    };
     let lapsed = state.lapsed_of(&report.node).filter(|lease| may_tell(report, lease));
     let lapsed = lapsed.filter(|lease| is_present || is_of_earlier(lease));
     news.extend(lapsed.filter(|lease| !named.contains(&lease.id)).map(|lease| AttemptReport {
@@ -993,5 +995,7 @@ fn news_of_parts(state: &State, report: &NodeReport, is_present: bool) -> Vec<At
 
 /// True if the reporting life of the agent may know how its part of the lapsed lease ended.
 fn may_tell(report: &NodeReport, lease: &Lease) -> bool {
-    lease.part(&report.node).is_some_and(|part| part.is_lost() && part.boot <= report.boot)
+    lease
+        .part(&report.node)
+        .is_some_and(|part| part.is_lost() && part.incarnation <= report.incarnation)
 }

@@ -274,7 +274,7 @@ specs::message! {
     pub struct Node {
         1 => id: NodeId,
         /// Zero until the agent was first heard.
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => gpus: Vec<Gpu>,
         4 => address: String,
         5 => version: String,
@@ -306,7 +306,7 @@ specs::message! {
     /// The part of a lease that one node runs.
     pub struct NodeAllocation {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => gpus: Vec<GpuIndex>,
         4 => phase: AttemptPhase,
         5 => outcome: Option<Outcome>,
@@ -821,7 +821,7 @@ impl Node {
     /// True if something new may start here.
     #[must_use]
     pub fn is_usable(&self) -> bool {
-        self.boot != Incarnation(0)
+        self.incarnation != Incarnation(0)
             && self.suspicion.is_none()
             && !self.draining
             && self.trouble.is_none()

@@ -113,7 +113,12 @@ fn enrol(name: u8) -> Vec<Command> {
             at: AT,
             before: Incarnation(0),
         }),
-        Command::RegisterNode(RegisterNode { node, boot: Incarnation(1), inventory, at: AT }),
+        Command::RegisterNode(RegisterNode {
+            node,
+            incarnation: Incarnation(1),
+            inventory,
+            at: AT,
+        }),
     ]
 }
 
@@ -145,9 +150,9 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
                 ended_at: AT,
             };
             let node = node_id(node);
-            let boot = Incarnation(1);
+            let incarnation = Incarnation(1);
             let attempts = vec![report];
-            vec![Command::RecordParts(RecordParts { node, boot, attempts, at: AT })]
+            vec![Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT })]
         }
         Step::Cancel { job } => {
             vec![Command::CancelJob(CancelJob { job: JobId(u128::from(job) * 10), at: AT })]

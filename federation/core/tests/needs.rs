@@ -139,7 +139,7 @@ impl Site {
         };
         let report = NodeReport {
             node: node.parse().unwrap(),
-            boot: Incarnation(1),
+            incarnation: Incarnation(1),
             question: HeartbeatSeq(self.question),
             obeyed: Revision(0),
             answered: HeartbeatSeq(self.question - 1),

@@ -108,11 +108,11 @@ impl Site {
     fn ask(
         &mut self,
         node: &str,
-        boot: u64,
+        incarnation: u64,
         gpus: u16,
         attempts: Vec<AttemptReport>,
     ) -> NodeOrders {
-        let report = self.report(node, boot, gpus, attempts);
+        let report = self.report(node, incarnation, gpus, attempts);
         self.answered = self.question;
         let commands = self.leader.handle_node_report(self.now, AT, &self.state, &report).unwrap();
         for command in commands {
@@ -124,7 +124,7 @@ impl Site {
     fn report(
         &mut self,
         node: &str,
-        boot: u64,
+        incarnation: u64,
         gpus: u16,
         attempts: Vec<AttemptReport>,
     ) -> NodeReport {
@@ -137,7 +137,7 @@ impl Site {
         };
         NodeReport {
             node: node.parse().unwrap(),
-            boot: Incarnation(boot),
+            incarnation: Incarnation(incarnation),
             question: HeartbeatSeq(self.question),
             obeyed: Revision(0),
             answered: HeartbeatSeq(self.answered),
@@ -389,8 +389,8 @@ fn what_is_wanted_of_a_gpu_outlasts_a_life_of_its_agent_that_does_not_find_it() 
     site.says(1, GpuState::Healthy);
     site.node("n1", 2);
     assert_eq!(site.want(1, BurnInTier::T2), Reply::Done);
-    for (boot, fit) in [(2, vec![true]), (3, vec![true, false])] {
-        site.ask("n1", boot, u16::try_from(fit.len()).unwrap(), vec![]);
+    for (incarnation, fit) in [(2, vec![true]), (3, vec![true, false])] {
+        site.ask("n1", incarnation, u16::try_from(fit.len()).unwrap(), vec![]);
         let node = site.state.nodes.get(&"n1".parse().unwrap()).unwrap();
         assert_eq!(node.gpus.iter().map(|gpu| gpu.is_fit()).collect::<Vec<_>>(), fit);
     }
@@ -420,7 +420,7 @@ fn a_node_that_is_silent_at_every_look_is_burnt_in_as_soon_as_it_is_heard() {
     let node: NodeId = "n1".parse().unwrap();
     site.apply(Command::SuspectNode(SuspectNode {
         node: node.clone(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         at: None,
     }));
     site.poll();

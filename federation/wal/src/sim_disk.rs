@@ -52,7 +52,7 @@ struct SimDiskState {
     free_bytes: u64,
     locked: bool,
     /// Counts power losses: a handle from before one is dead.
-    boot: u64,
+    incarnation: u64,
     steps_until_power_cut: Option<u64>,
     /// The calls to fail, each after so many of its kind.
     faults: Vec<(Operation, u64, io::ErrorKind)>,
@@ -178,7 +178,7 @@ impl Disk for SimDisk {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "another simulated process"));
         }
         state.locked = true;
-        Ok(Box::new(SimLock { disk: self.clone(), boot: state.boot }))
+        Ok(Box::new(SimLock { disk: self.clone(), incarnation: state.incarnation }))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -208,13 +208,13 @@ impl Disk for SimDisk {
         state.files.insert(id, file);
         state.change(vec![(name.to_owned(), Some(id))]);
         outcome?;
-        Ok(Box::new(SimHandle { disk: self.clone(), id, boot: state.boot }))
+        Ok(Box::new(SimHandle { disk: self.clone(), id, incarnation: state.incarnation }))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let state = self.state();
         let id = *state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Box::new(SimHandle { disk: self.clone(), id, boot: state.boot }))
+        Ok(Box::new(SimHandle { disk: self.clone(), id, incarnation: state.incarnation }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -248,13 +248,13 @@ impl Disk for SimDisk {
 
 struct SimLock {
     disk: SimDisk,
-    boot: u64,
+    incarnation: u64,
 }
 
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
-        if state.boot == self.boot {
+        if state.incarnation == self.incarnation {
             state.locked = false;
         }
     }
@@ -263,7 +263,7 @@ impl Drop for SimLock {
 struct SimHandle {
     disk: SimDisk,
     id: FileId,
-    boot: u64,
+    incarnation: u64,
 }
 
 impl SimHandle {
@@ -272,7 +272,7 @@ impl SimHandle {
         act: impl FnOnce(&mut SimDiskState, FileId) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.disk.state();
-        if state.boot != self.boot {
+        if state.incarnation != self.incarnation {
             return Err(io::Error::other("the process that opened this file is gone"));
         }
         act(&mut state, self.id)
@@ -374,7 +374,7 @@ impl SimDiskState {
     }
 
     fn restart(&mut self) {
-        self.boot += 1;
+        self.incarnation += 1;
         self.locked = false;
         self.steps_until_power_cut = None;
         self.faults.clear();

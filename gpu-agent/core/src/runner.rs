@@ -145,7 +145,7 @@ struct PendingReport {
 #[derive(Debug, Clone)]
 pub struct Runner {
     node: NodeId,
-    boot: Incarnation,
+    incarnation: Incarnation,
     inventory: Inventory,
     process: u64,
     machine: u64,
@@ -175,7 +175,7 @@ impl Runner {
     #[must_use]
     pub fn new(
         node: NodeId,
-        boot: Incarnation,
+        incarnation: Incarnation,
         inventory: Inventory,
         ended: impl IntoIterator<Item = AttemptReport>,
     ) -> Self {
@@ -195,7 +195,7 @@ impl Runner {
         });
         Self {
             node,
-            boot,
+            incarnation,
             inventory,
             process: 0,
             machine: 0,
@@ -362,7 +362,7 @@ impl Runner {
         }
         NodeReport {
             node: self.node.clone(),
-            boot: self.boot,
+            incarnation: self.incarnation,
             question: self.last_question,
             obeyed: self.obeyed,
             answered: self.answered,
@@ -389,7 +389,7 @@ impl Runner {
 
     /// An answer came.
     pub fn handle_orders(&mut self, now: Instant, at: Timestamp, orders: NodeOrders) {
-        if orders.node != self.node || orders.boot != self.boot {
+        if orders.node != self.node || orders.incarnation != self.incarnation {
             return;
         }
         if !self.asked.contains_key(&orders.question) {

@@ -51,7 +51,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
     };
     let orders = NodeOrders {
         node: report.node,
-        boot: report.boot,
+        incarnation: report.incarnation,
         question: report.question,
         revision: Revision(1),
         lease_term: Millis(lease_term * SECOND),

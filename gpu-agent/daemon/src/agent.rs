@@ -94,7 +94,7 @@ struct Attempt {
 pub(crate) struct Agent {
     env: Env,
     config: Config,
-    boot: Incarnation,
+    incarnation: Incarnation,
     runner: Runner,
     engine: Engine,
     link: Link,
@@ -135,12 +135,12 @@ pub(crate) struct Agent {
 
 fn metrics_of(
     config: &Config,
-    boot: Incarnation,
+    incarnation: Incarnation,
     gpus: &inventory::Gpus,
 ) -> Result<Metrics, Fault> {
     let internal = |it: prometheus::Error| Fault::new(FaultCode::Internal, it.to_string());
     let metrics = Metrics::new().map_err(internal)?;
-    metrics.set_node(&config.node, boot, gpus);
+    metrics.set_node(&config.node, incarnation, gpus);
     Ok(metrics)
 }
 
@@ -162,12 +162,12 @@ fn inventory_of(gpus: inventory::Gpus, config: &Config, facts: NodeFacts) -> Inv
 
 fn announce(
     config: &Config,
-    boot: Incarnation,
+    incarnation: Incarnation,
     gpus: &inventory::Gpus,
     (listen, metrics): (SocketAddr, SocketAddr),
 ) {
     tracing::info!(
-        node = %config.node, site = %config.site, %boot, gpus = gpus.gpus.len(), source = %gpus.source, %listen,
+        node = %config.node, site = %config.site, boot = %incarnation, gpus = gpus.gpus.len(), source = %gpus.source, %listen,
         metrics = %format_args!("http://{metrics}/metrics"), "the agent runs"
     );
 }
@@ -179,8 +179,8 @@ fn runner_of(
     left_behind: Vec<AttemptReport>,
 ) -> Runner {
     let node = config.node.clone();
-    let boot = Incarnation(life.boot);
-    Runner::new(node, boot, inventory.clone(), left_behind)
+    let incarnation = Incarnation(life.incarnation);
+    Runner::new(node, incarnation, inventory.clone(), left_behind)
         .of_process(life.process, life::machine())
 }
 
@@ -221,10 +221,10 @@ impl Agent {
         let attempts = Attempts::below(&home.path);
         let io = |action| error::disk(action, &home.path);
         attempts.create_all().map_err(io("create"))?;
-        let boot = Incarnation(life.boot);
+        let incarnation = Incarnation(life.incarnation);
         let runs_on = adopted.iter().map(|it| it.lease).collect();
         let left_behind = attempts.left_behind(env.clock.wall(), &runs_on).map_err(io("read"))?;
-        let metrics = metrics_of(&config, boot, &gpus)?;
+        let metrics = metrics_of(&config, incarnation, &gpus)?;
         let metrics_at = metrics.serve(env, options.metrics).await?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
         let marks = Marks::of_directory(&home.path);
@@ -240,7 +240,7 @@ impl Agent {
         env.spawn(link.clone().hear_callers(called));
         let current = Current::tended(credentials, &endpoint, &link, &home.path);
         metrics.watch_certificate(current.clone());
-        announce(&config, boot, &gpus, (endpoint.local_address(), metrics_at));
+        announce(&config, incarnation, &gpus, (endpoint.local_address(), metrics_at));
         let care = options.health.clone();
         let node = &config.node;
         let ward = GpuHealthTask::new(env, &home.path, node, &gpus, current, care, &metrics);
@@ -253,7 +253,7 @@ impl Agent {
             env: env.clone(),
             outputs: OutputSender::start(env, &attempts, &config.node, &link),
             config,
-            boot,
+            incarnation,
             untold: UntoldEnds::of(env.clock.now(), runner.ended()),
             runner,
             engine,
@@ -363,7 +363,7 @@ impl Agent {
         if !is_unknown || !self.live.is_empty() || self.leaving_since.is_some() {
             return false;
         }
-        let adopted = rename::adopt(&self.env, home, &self.config, &self.link, self.boot);
+        let adopted = rename::adopt(&self.env, home, &self.config, &self.link, self.incarnation);
         match Box::pin(adopted).await {
             Ok(name) => {
                 tracing::info!(%name, "the node was renamed; the agent restarts");
@@ -398,11 +398,15 @@ impl Agent {
                 return;
             }
         };
-        self.boot = Incarnation(life.boot);
-        tracing::info!(boot = %self.boot, "the site is told anew what this node has");
+        self.incarnation = Incarnation(life.incarnation);
+        tracing::info!(boot = %self.incarnation, "the site is told anew what this node has");
         self.outdated = Outdated::of_life(true, &self.home, &self.inventory);
         let Inventory { source, gpus, .. } = self.inventory.clone();
-        self.metrics.set_node(&self.config.node, self.boot, &inventory::Gpus { source, gpus });
+        self.metrics.set_node(
+            &self.config.node,
+            self.incarnation,
+            &inventory::Gpus { source, gpus },
+        );
         let rebooter = self.runner.rebooter().clone();
         self.runner = runner_of(&self.config, &life, &self.inventory, Vec::new());
         *self.runner.rebooter() = rebooter;
@@ -635,7 +639,7 @@ impl Agent {
             job,
             epoch,
             node: self.config.node.clone(),
-            boot: self.boot,
+            incarnation: self.incarnation,
             launch,
             wish: SupervisorOrders {
                 deadline,

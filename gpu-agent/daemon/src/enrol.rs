@@ -116,7 +116,7 @@ pub(crate) async fn enrol(
         return Err(Fault::new(FaultCode::Internal, message));
     }
     credentials.save(&directory, IDENTITY).map_err(broken)?;
-    home.write_first_boot(accept.boot)?;
+    home.write_first_incarnation(accept.incarnation)?;
     config.save(&home.path)?;
     for ending in ["key", "csr"] {
         // It is of no use any more, and does no harm.

@@ -44,7 +44,8 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AgentLife {
-    pub(crate) boot: u64,
+    #[serde(rename = "boot")]
+    pub(crate) incarnation: u64,
     /// Drawn anew for each life: two that have copies of one directory differ in nothing else.
     pub(crate) process: u64,
     /// Which start of the machine it is.
@@ -135,7 +136,7 @@ impl DataDir {
     }
 
     /// Says which life was before the first: zero, or the last one whose directory is lost.
-    pub(crate) fn write_first_boot(&self, before: Incarnation) -> Result<(), Fault> {
+    pub(crate) fn write_first_incarnation(&self, before: Incarnation) -> Result<(), Fault> {
         let path = self.path.join(BOOT);
         let text = fs::read_to_string(&path).unwrap_or_default();
         // One that cannot be read is not replaced: its life could be taken for an earlier one.
@@ -147,7 +148,7 @@ impl DataDir {
     }
 
     /// The number of this life, durably one more than the last.
-    pub(crate) fn next_boot(&self) -> Result<Incarnation, Fault> {
+    pub(crate) fn next_incarnation(&self) -> Result<Incarnation, Fault> {
         let path = self.path.join(BOOT);
         let text = fs::read_to_string(&path).map_err(|error| {
             error::disk("read", &path)(error).with_hint(
@@ -165,26 +166,34 @@ impl DataDir {
         Ok(next)
     }
 
-    fn life(&self, boot: u64, process: u64) -> io::Result<AgentLife> {
+    fn life(&self, incarnation: u64, process: u64) -> io::Result<AgentLife> {
         let found = fs::metadata(&self.path)?;
         let directory = (found.dev(), found.ino());
-        Ok(AgentLife { boot, process, machine: boot_id(), directory, path: self.path.clone() })
+        Ok(AgentLife {
+            incarnation,
+            process,
+            machine: boot_id(),
+            directory,
+            path: self.path.clone(),
+        })
     }
 
     /// The last life, if it may go on: on the same machine, which has not been restarted since.
     pub(crate) fn last_life(&self) -> Option<AgentLife> {
         let kept = kept_life(&self.path)?;
-        let boot = fs::read_to_string(self.path.join(BOOT)).ok()?.trim().parse::<u64>().ok()?;
-        let now = self.life(boot, kept.process).ok()?;
+        let incarnation =
+            fs::read_to_string(self.path.join(BOOT)).ok()?.trim().parse::<u64>().ok()?;
+        let now = self.life(incarnation, kept.process).ok()?;
         (now == kept && !now.machine.is_empty()).then_some(kept)
     }
 
     /// Begins a new life.
     pub(crate) fn begin_life(&self, env: &Env) -> Result<AgentLife, Fault> {
-        let boot = self.next_boot()?;
+        let incarnation = self.next_incarnation()?;
         let path = self.path.join(LIFE);
-        let life =
-            self.life(boot.0, env.random_u64()).map_err(error::disk("look at", &self.path))?;
+        let life = self
+            .life(incarnation.0, env.random_u64())
+            .map_err(error::disk("look at", &self.path))?;
         let text =
             serde_json::to_vec(&life).map_err(|it| error::disk("write", &path)(it.into()))?;
         disk::replace_in_room(&path, &text).map_err(error::disk("write", &path))?;
@@ -388,25 +397,25 @@ mod tests {
     fn each_life_has_a_higher_number_and_the_number_is_never_guessed() {
         let directory = tempfile::tempdir().unwrap();
         let home = DataDir::take(directory.path()).unwrap();
-        assert!(home.next_boot().is_err());
-        home.write_first_boot(Incarnation(0)).unwrap();
-        assert_eq!(home.next_boot().unwrap(), Incarnation(1));
-        assert_eq!(home.next_boot().unwrap(), Incarnation(2));
-        home.write_first_boot(Incarnation(0)).unwrap();
-        assert_eq!(home.next_boot().unwrap(), Incarnation(3));
+        assert!(home.next_incarnation().is_err());
+        home.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(home.next_incarnation().unwrap(), Incarnation(1));
+        assert_eq!(home.next_incarnation().unwrap(), Incarnation(2));
+        home.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(home.next_incarnation().unwrap(), Incarnation(3));
         fs::write(home.path.join(BOOT), "").unwrap();
-        assert!(home.next_boot().is_err());
+        assert!(home.next_incarnation().is_err());
         fs::write(home.path.join(BOOT), u64::MAX.to_string()).unwrap();
-        assert!(home.next_boot().is_err());
+        assert!(home.next_incarnation().is_err());
     }
 
     #[test]
     fn an_interrupted_write_of_the_number_does_not_lose_it() {
         let directory = tempfile::tempdir().unwrap();
         let home = DataDir::take(directory.path()).unwrap();
-        home.write_first_boot(Incarnation(0)).unwrap();
-        assert_eq!(home.next_boot().unwrap(), Incarnation(1));
+        home.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(home.next_incarnation().unwrap(), Incarnation(1));
         fs::write(home.path.join("boot.tmp"), "garb").unwrap();
-        assert_eq!(home.next_boot().unwrap(), Incarnation(2));
+        assert_eq!(home.next_incarnation().unwrap(), Incarnation(2));
     }
 }

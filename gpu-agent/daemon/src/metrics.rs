@@ -39,7 +39,7 @@ const BURN_IN_SECONDS: [f64; 10] =
 #[derive(Clone)]
 pub(crate) struct Metrics {
     registry: Registry,
-    boot: IntGauge,
+    incarnation: IntGauge,
     pub(crate) attempts_running: IntGauge,
     pub(crate) attempts_ended: IntCounterVec,
     orders_age: Gauge,
@@ -67,7 +67,7 @@ impl Metrics {
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         registry.register(Box::new(build))?;
         let metrics = Self {
-            boot: IntGauge::new("spillway_agent_boot", "Which life of the agent this is.")?,
+            incarnation: IntGauge::new("spillway_agent_boot", "Which life of the agent this is.")?,
             attempts_running: IntGauge::new(
                 "spillway_agent_attempts_running",
                 "Attempts on this node that have not ended.",
@@ -129,7 +129,7 @@ impl Metrics {
     }
 
     fn register(&self) -> Result<(), prometheus::Error> {
-        self.registry.register(Box::new(self.boot.clone()))?;
+        self.registry.register(Box::new(self.incarnation.clone()))?;
         self.registry.register(Box::new(self.attempts_running.clone()))?;
         self.registry.register(Box::new(self.attempts_ended.clone()))?;
         self.registry.register(Box::new(self.orders_age.clone()))?;
@@ -145,10 +145,10 @@ impl Metrics {
     }
 
     /// Sets the agent's node and life, and its GPUs.
-    pub(crate) fn set_node(&self, node: &NodeId, boot: Incarnation, found: &Gpus) {
+    pub(crate) fn set_node(&self, node: &NodeId, incarnation: Incarnation, found: &Gpus) {
         let source = found.source;
         let gpus = &found.gpus;
-        self.boot.set(i64::try_from(boot.0).unwrap_or(i64::MAX));
+        self.incarnation.set(i64::try_from(incarnation.0).unwrap_or(i64::MAX));
         self.exporter.set_node(node, gpus);
         self.gpus.reset();
         for gpu in gpus {

@@ -23,7 +23,7 @@ specs::message! {
         3 => job: JobId,
         4 => epoch: Epoch,
         5 => node: NodeId,
-        6 => boot: Incarnation,
+        6 => incarnation: Incarnation,
         7 => launch: Launch,
         8 => wish: SupervisorOrders,
         /// The attempt runs on without its agent, until its deadline: the agent's next process adopts it.

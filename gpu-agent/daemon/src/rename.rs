@@ -46,7 +46,7 @@ pub(crate) async fn adopt(
     let new = NewName::decode(&answer.map_err(CallError::into_fault)?).map_err(internal)?;
     let identity = Identity::Agent { site: config.site.clone(), node: new.node.clone() };
     let credentials = own.with_identity(&new.certificate.0, &identity).map_err(internal)?;
-    home.write_first_boot(new.incarnation)?;
+    home.write_first_incarnation(new.incarnation)?;
     let path = home.path.join(FORMER_NAMES);
     let names = format!("{}{}\n", fs::read_to_string(&path).unwrap_or_default(), config.node);
     disk::replace(&path, names.as_bytes()).map_err(error::disk("write", &path))?;

@@ -169,7 +169,7 @@ crate::message! {
     /// All that an agent knows.
     pub struct NodeReport {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         3 => question: HeartbeatSeq,
         /// Revision of the orders last obeyed; zero before the first.
         4 => obeyed: Revision,
@@ -261,7 +261,7 @@ crate::message! {
     /// All that is wanted of a node. A lease that is not named must not run.
     pub struct NodeOrders {
         1 => node: NodeId,
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
         /// The question that this answers.
         3 => question: HeartbeatSeq,
         /// Revision of the state that this was read from.

@@ -438,7 +438,7 @@ crate::message! {
     pub struct NodeView {
         1 => node: NodeId,
         2 => state: NodeState,
-        3 => boot: Incarnation,
+        3 => incarnation: Incarnation,
         4 => class: Option<GpuClass>,
         5 => gpus: GpuCount,
         6 => gpus_leased: GpuCount,
@@ -505,7 +505,7 @@ crate::message! {
     pub struct NodeFence {
         1 => node: NodeId,
         /// The life of its agent that is meant: another one may run there by now.
-        2 => boot: Incarnation,
+        2 => incarnation: Incarnation,
     }
 
     /// A GPU of a node, with what is known of its health.

@@ -67,7 +67,7 @@ crate::message! {
         4 => proof: Blob,
         /// The last life of an agent that the site knows for this node; zero if it knows none. The first
         /// life in a new directory comes after it.
-        5 => boot: Incarnation,
+        5 => incarnation: Incarnation,
     }
 
     /// Asks for a new certificate for the same name and key.

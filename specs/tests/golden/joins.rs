@@ -40,7 +40,7 @@ pub(crate) fn all() -> Vec<Sample> {
             ca: Blob(vec![0x30, 8]),
             controllers: vec!["c1.berlin:7000".to_owned(), "c2.berlin:7000".to_owned()],
             proof: Blob(vec![10; 32]),
-            boot: Incarnation(3),
+            incarnation: Incarnation(3),
         }),
     ]
 }

@@ -484,7 +484,7 @@ pub(crate) fn agents() -> Vec<Sample> {
         sample(&trouble()),
         sample(&agent::NodeReport {
             node: node("n01"),
-            boot: Incarnation(4),
+            incarnation: Incarnation(4),
             question: HeartbeatSeq(900),
             obeyed: Revision(77),
             answered: HeartbeatSeq(899),
@@ -507,7 +507,7 @@ pub(crate) fn agents() -> Vec<Sample> {
         sample(&lease_order()),
         sample(&agent::NodeOrders {
             node: node("n02"),
-            boot: Incarnation(5),
+            incarnation: Incarnation(5),
             question: HeartbeatSeq(901),
             revision: Revision(78),
             lease_term: Millis(15_000),
@@ -672,7 +672,7 @@ pub(crate) fn node_view() -> client::NodeView {
     client::NodeView {
         node: node("n03"),
         state: NodeState::Draining,
-        boot: Incarnation(6),
+        incarnation: Incarnation(6),
         class: Some(class("b200")),
         gpus: GpuCount(8),
         gpus_leased: GpuCount(5),
@@ -953,7 +953,7 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
             next: Blob(vec![8, 7]),
         }),
         sample(&client::NodeRemove { node: node("n05"), force: true }),
-        sample(&client::NodeFence { node: node("n05"), boot: Incarnation(3) }),
+        sample(&client::NodeFence { node: node("n05"), incarnation: Incarnation(3) }),
         sample(&node_drain()),
         sample(&output::proof_view()),
         sample(&gpu_view()),

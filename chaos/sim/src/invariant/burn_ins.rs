@@ -101,7 +101,8 @@ fn permits_hold(world: &World, site: usize, after: &State) -> BrokenProperties {
         if at.site != site || node.is_old || is_new || is_still || it.number.is_none() {
             continue;
         }
-        if node.boot == after.nodes.get(&node.id).map(|node| node.boot).unwrap_or_default()
+        if node.incarnation
+            == after.nodes.get(&node.id).map(|node| node.incarnation).unwrap_or_default()
             && !is_permitted(after, &node.id, it)
         {
             found.push((PERMIT, format!("{} goes on with GPU {}", world.node_name(*at), it.gpu)));

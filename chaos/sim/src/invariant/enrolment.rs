@@ -21,7 +21,7 @@ pub(crate) fn on_commit(before: &State, after: &State) -> BrokenProperties {
         }
         let node = token.bound.parse::<NodeId>().ok().and_then(|node| before.nodes.get(&node));
         if let Some(node) =
-            node.filter(|node| node.boot != Incarnation(0) && node.suspicion.is_none())
+            node.filter(|node| node.incarnation != Incarnation(0) && node.suspicion.is_none())
         {
             found.push(("a node that is there is not replaced", format!("{} was", node.id)));
         }

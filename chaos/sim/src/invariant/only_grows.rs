@@ -26,7 +26,7 @@ pub(crate) fn on_commit(before: &State, after: &State) -> BrokenProperties {
     for node in before.nodes.values() {
         // One that was taken out of its site is another when it comes back.
         let Some(now) = after.nodes.get(&node.id) else { continue };
-        grows("the boot of a node", node.boot.0, now.boot.0);
+        grows("the boot of a node", node.incarnation.0, now.incarnation.0);
     }
     found
 }

@@ -34,10 +34,10 @@ impl World {
             self.schedule_in(20, Event::Rise(at));
             return;
         }
-        let shrinks = !self.healing && self.node(at).boot.0 > 0 && self.chance.chance(60);
+        let shrinks = !self.healing && self.node(at).incarnation.0 > 0 && self.chance.chance(60);
         let gone = self.chance.index(self.node(at).all_gpus.len());
         let node = self.node_mut(at);
-        node.boot = Incarnation(node.boot.0 + 1);
+        node.incarnation = Incarnation(node.incarnation.0 + 1);
         node.life += 1;
         node.gpus = node.all_gpus.clone();
         if shrinks && node.gpus.len() > 1 {
@@ -45,16 +45,16 @@ impl World {
         }
         let ended: Vec<AttemptReport> = node.durable.values().cloned().collect();
         let exited = ended.iter().filter(|it| oracle::has_exited(it)).count() as u64;
-        node.runner = Some(Runner::new(node.id.clone(), node.boot, node.inventory(), ended));
+        node.runner = Some(Runner::new(node.id.clone(), node.incarnation, node.inventory(), ended));
         let life = node.life;
-        let boot = node.boot;
+        let incarnation = node.incarnation;
         self.load_rebooter(at);
         self.health_rises(at, false);
         self.coverage.add(Mark::ResultsAcrossLives, exited);
         if shrinks {
             self.mark(Mark::InventoryShrunk);
         }
-        self.note(|world| format!("{} rises, boot {boot}", world.node_name(at)));
+        self.note(|world| format!("{} rises, boot {incarnation}", world.node_name(at)));
         self.schedule_in(1, Event::Ask { at, life, periodic: true });
     }
 
@@ -75,16 +75,16 @@ impl World {
         let adopted: Vec<AdoptedAttempt> = adopted.collect();
         let ended: Vec<AttemptReport> = node.durable.values().cloned().collect();
         let id = node.id.clone();
-        let boot = node.boot;
+        let incarnation = node.incarnation;
         let inventory = node.inventory();
         let count = adopted.len() as u64;
         let asked = HeartbeatSeq(now.0);
-        node.runner = Some(Runner::new(id, boot, inventory, ended).resumed(asked, adopted));
+        node.runner = Some(Runner::new(id, incarnation, inventory, ended).resumed(asked, adopted));
         let life = node.life;
         self.load_rebooter(at);
         self.health_rises(at, true);
         self.coverage.add(Mark::AttemptsAdopted, count);
-        self.note(|world| format!("{} goes on, boot {boot}", world.node_name(at)));
+        self.note(|world| format!("{} goes on, boot {incarnation}", world.node_name(at)));
         self.schedule_in(1, Event::Ask { at, life, periodic: true });
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct Node {
     pub(crate) all_gpus: Vec<GpuInfo>,
     /// The GPUs that this life of the agent found.
     pub(crate) gpus: Vec<GpuInfo>,
-    pub(crate) boot: Incarnation,
+    pub(crate) incarnation: Incarnation,
     /// Counts lives; events of an earlier one are void.
     pub(crate) life: u64,
     /// None between two lives.
@@ -63,7 +63,7 @@ impl Node {
             facts,
             all_gpus: gpus.clone(),
             gpus,
-            boot: Incarnation(0),
+            incarnation: Incarnation(0),
             life: 0,
             runner: None,
             target: 0,

@@ -118,8 +118,8 @@ async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     let certificate = shared.authority.issue(&shared.env, &identity, &request.csr.0);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
-    let boot = first_boot(&state, &request.node);
-    shared.propose(accept(shared, &state, &request, boot)?).await?;
+    let incarnation = first_incarnation(&state, &request.node);
+    shared.propose(accept(shared, &state, &request, incarnation)?).await?;
     tracing::info!(node = %request.node, "enrolled");
     let accept = redeem::enrol_accept(
         crypto,
@@ -130,13 +130,13 @@ async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
         shared.authority.certificate(),
         &addresses(&state),
     );
-    Ok(encode(&EnrolAccept { boot, ..accept }))
+    Ok(encode(&EnrolAccept { incarnation, ..accept }))
 }
 
 /// After which life those of a new directory come: later than any of an old one, also of a machine that was
 /// taken out and is started again.
-fn first_boot(state: &State, node: &NodeId) -> Incarnation {
-    let known = state.nodes.get(node).map(|node| node.boot).unwrap_or_default();
+fn first_incarnation(state: &State, node: &NodeId) -> Incarnation {
+    let known = state.nodes.get(node).map(|node| node.incarnation).unwrap_or_default();
     let is_of_node = |it: &federation_core::Token| {
         it.kind == AgreedKind::Enrol && it.bound == node.as_str() && !it.used_by.0.is_empty()
     };
@@ -151,9 +151,9 @@ fn accept(
     shared: &Shared,
     state: &State,
     request: &EnrolRequest,
-    boot: Incarnation,
+    incarnation: Incarnation,
 ) -> Result<Command, Fault> {
-    let before = if state.version < ClusterVersion::ENDINGS { Incarnation(0) } else { boot };
+    let before = if state.version < ClusterVersion::ENDINGS { Incarnation(0) } else { incarnation };
     let token = request.token;
     let node = request.node.clone();
     let digest = digest(shared, &request.csr.0);

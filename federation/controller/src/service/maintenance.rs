@@ -92,7 +92,8 @@ pub(crate) async fn new_name(shared: &Arc<Shared>, asked: &ClientRequest) -> Res
     let state = shared.confirm().await?;
     let node = state.renames.get(old).and_then(|name| state.nodes.get(name));
     // A machine that had the old name before the renamed one has a lower incarnation.
-    let node = node.filter(|node| query.incarnation >= node.boot).ok_or_else(|| no_node(old))?;
+    let node =
+        node.filter(|node| query.incarnation >= node.incarnation).ok_or_else(|| no_node(old))?;
     let identity = Identity::Agent { site: shared.site.clone(), node: node.id.clone() };
     let certificate = shared
         .authority

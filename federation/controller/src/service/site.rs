@@ -122,11 +122,11 @@ pub(crate) fn no_node(node: &NodeId) -> Fault {
 
 /// Gives up what a node had whose machine is off: nobody has to wait for its leases.
 pub(crate) async fn fence(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodeFence { node, boot } = decode(asked)?;
+    let NodeFence { node, incarnation } = decode(asked)?;
     let state = shared.confirm().await?;
     check_version(&state, "fencing a node", ClusterVersion::ENDINGS)?;
     let known = state.nodes.get(&node).ok_or_else(|| no_node(&node))?;
-    let Some(suspicion) = known.suspicion.filter(|_| known.boot == boot) else {
+    let Some(suspicion) = known.suspicion.filter(|_| known.incarnation == incarnation) else {
         let message = format!("{node} is heard, so its machine is not off");
         let hint = "one that was switched off is silent after some seconds: repeat this then";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));

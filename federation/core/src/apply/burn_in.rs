@@ -110,7 +110,7 @@ pub(crate) fn bars(node: &Node, it: &NewPermit) -> bool {
         !gpu.is_leased() && !is_out && is_enough
     });
     let is_alone = node.gpus.iter().all(|gpu| gpu.permit.is_none());
-    let is_there = node.boot == it.boot && node.suspicion.is_none();
+    let is_there = node.incarnation == it.incarnation && node.suspicion.is_none();
     !(is_able && is_alone && is_there)
 }
 
@@ -227,10 +227,10 @@ mod tests {
     /// A command, and its bytes as hexadecimal digits.
     fn kept() -> [(Command, &'static str); 6] {
         let node: NodeId = "n1".parse().expect("a name that keeps the rules");
-        let boot = Incarnation(2);
+        let incarnation = Incarnation(2);
         let index = GpuIndex(3);
         let tier = BurnInTier::T2;
-        let new = NewPermit { node: node.clone(), boot, index, tier };
+        let new = NewPermit { node: node.clone(), incarnation, index, tier };
         let bound = |unit, value| GpuBound { unit, value };
         let limits = HealthLimits {
             retests: bound(BoundUnit::Percent, 2),
@@ -243,7 +243,7 @@ mod tests {
             let gpus = [GpuHealth::new(index, GpuState::Suspect, "slow")].into();
             Command::RecordHealth(RecordHealth {
                 node: node.clone(),
-                boot,
+                incarnation,
                 gpus,
                 ended,
                 at,

@@ -14,7 +14,8 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordFeatures) -
     if state.version < ClusterVersion::FEATURES {
         return Reply::NoOp("the site's version knows no job features");
     }
-    let Some(node) = state.agreed.nodes.get_mut(&it.node).filter(|node| node.boot == it.boot)
+    let Some(node) =
+        state.agreed.nodes.get_mut(&it.node).filter(|node| node.incarnation == it.incarnation)
     else {
         return Reply::NoOp("there is no such incarnation of the node's agent");
     };

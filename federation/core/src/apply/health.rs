@@ -123,7 +123,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordHealth) -> 
     let version = state.version;
     match state.nodes.get(&it.node) {
         None => return Reply::NoOp("there is no such node"),
-        Some(node) if node.boot != it.boot => {
+        Some(node) if node.incarnation != it.incarnation => {
             return Reply::NoOp("another life of the agent is known");
         }
         Some(_) => {}

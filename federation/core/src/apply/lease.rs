@@ -107,12 +107,12 @@ pub(crate) fn open(state: &mut State, fx: &mut Effects, mut lease: Lease, parts:
         }
     }
     for plan in parts {
-        let boot = take_gpus(state, &lease, plan, milli);
+        let incarnation = take_gpus(state, &lease, plan, milli);
         state.node_leases.insert((plan.node.clone(), lease.id), ());
         fx.insert(Effect::SyncNode(plan.node.clone()));
         lease.parts.push(NodeAllocation {
             node: plan.node.clone(),
-            boot,
+            incarnation,
             gpus: plan.gpus.clone(),
             phase: AttemptPhase::Starting,
             outcome: None,
@@ -142,7 +142,7 @@ fn take_gpus(state: &mut State, lease: &Lease, plan: &PartPlan, milli: u32) -> I
     if lease.spec.needs.exclusive {
         node.alone = Some(lease.id);
     }
-    node.boot
+    node.incarnation
 }
 
 /// Takes in that a part has started.
@@ -319,7 +319,7 @@ fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
 fn lapse(state: &mut State, lease: Lease) {
     let may_tell = |part: &NodeAllocation| {
         let node = state.nodes.get(&part.node);
-        part.is_lost() && node.is_some_and(|node| node.boot == part.boot)
+        part.is_lost() && node.is_some_and(|node| node.incarnation == part.incarnation)
     };
     if !lease.parts.iter().any(may_tell) {
         return;

@@ -26,17 +26,19 @@ pub(crate) fn register(state: &mut State, fx: &mut Effects, it: &RegisterNode) -
     let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
         return Reply::NoOp("the node is not enrolled");
     };
-    if it.boot <= node.boot || it.boot <= node.before {
+    if it.incarnation <= node.incarnation || it.incarnation <= node.before {
         return Reply::NoOp("a later life of the agent is known");
     }
-    node.boot = it.boot;
+    node.incarnation = it.incarnation;
     node.suspicion = None;
     node.address.clone_from(&it.inventory.address);
     node.version.clone_from(&it.inventory.version);
     node.source = Some(it.inventory.source);
     node.facts.clone_from(&it.inventory.facts);
     let detail = "its agent was restarted";
-    lease::lose_parts(state, fx, &it.node, detail, it.at, |_, part| part.boot < it.boot);
+    lease::lose_parts(state, fx, &it.node, detail, it.at, |_, part| {
+        part.incarnation < it.incarnation
+    });
     forget_lapsed(state, it);
     replace_gpus(state, fx, it);
     rename::forget_old_name(state, &it.node);
@@ -48,8 +50,9 @@ pub(crate) fn register(state: &mut State, fx: &mut Effects, it: &RegisterNode) -
 /// An earlier life has nothing more to tell: the first report of a life names every end that an
 /// earlier one left, and is recorded before the life is.
 fn forget_lapsed(state: &mut State, it: &RegisterNode) {
-    let is_over =
-        |part: &NodeAllocation| part.node == it.node && part.boot < it.boot && part.is_lost();
+    let is_over = |part: &NodeAllocation| {
+        part.node == it.node && part.incarnation < it.incarnation && part.is_lost()
+    };
     let lapsed = state.lapsed_of(&it.node);
     let over: Vec<LeaseId> =
         lapsed.filter(|lease| lease.parts.iter().any(is_over)).map(|lease| lease.id).collect();
@@ -99,7 +102,10 @@ pub(crate) fn suspect(state: &mut State, it: &SuspectNode) -> Reply {
     let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
         return Reply::NoOp("there is no such node");
     };
-    if node.boot != it.boot || node.boot == Incarnation(0) || node.suspicion.is_some() {
+    if node.incarnation != it.incarnation
+        || node.incarnation == Incarnation(0)
+        || node.suspicion.is_some()
+    {
         return Reply::NoOp("the suspicion is not about the present");
     }
     node.suspicion = Some(revision);
@@ -187,7 +193,8 @@ pub(crate) fn mark(state: &mut State, fx: &mut Effects, it: &MarkNode) -> Reply 
         return Reply::NoOp("the site's version knows nothing of unsound nodes");
     }
     let since = recorded_time(state, it.at);
-    let Some(node) = state.agreed.nodes.get_mut(&it.node).filter(|node| node.boot <= it.boot)
+    let Some(node) =
+        state.agreed.nodes.get_mut(&it.node).filter(|node| node.incarnation <= it.incarnation)
     else {
         return Reply::NoOp("there is no such node, or a later life of its agent is known");
     };
@@ -202,17 +209,19 @@ pub(crate) fn mark(state: &mut State, fx: &mut Effects, it: &MarkNode) -> Reply 
 pub(crate) fn record_parts(state: &mut State, fx: &mut Effects, it: &RecordParts) -> Reply {
     for report in &it.attempts {
         let lapsed = state.lapsed.get(&report.lease).and_then(|lease| lease.part(&it.node));
-        if lapsed.is_some_and(|part| it.boot >= part.boot) && report.phase == AttemptPhase::Ended {
+        if lapsed.is_some_and(|part| it.incarnation >= part.incarnation)
+            && report.phase == AttemptPhase::Ended
+        {
             lease::end_lapsed(state, fx, &it.node, report, it.at);
             continue;
         }
         let lease = state.leases.get(&report.lease);
         let Some(part) = lease.and_then(|lease| lease.part(&it.node)) else { continue };
         match report.phase {
-            AttemptPhase::Ended if it.boot >= part.boot => {
+            AttemptPhase::Ended if it.incarnation >= part.incarnation => {
                 lease::end_part(state, fx, &it.node, report, it.at);
             }
-            AttemptPhase::Running if it.boot == part.boot => {
+            AttemptPhase::Running if it.incarnation == part.incarnation => {
                 lease::start_part(state, fx, &it.node, report);
             }
             AttemptPhase::Starting
@@ -228,7 +237,7 @@ impl Node {
     pub(crate) fn awaited(id: NodeId) -> Self {
         Self {
             id,
-            boot: Incarnation(0),
+            incarnation: Incarnation(0),
             gpus: Vec::new(),
             address: alloc::string::String::new(),
             version: alloc::string::String::new(),

@@ -126,7 +126,7 @@ impl<'a> RebootGroup<'a> {
 
 fn is_reporting(state: &State, id: &NodeId) -> bool {
     let node = state.nodes.get(id);
-    node.is_some_and(|node| node.boot != Incarnation(0) && node.suspicion.is_none())
+    node.is_some_and(|node| node.incarnation != Incarnation(0) && node.suspicion.is_none())
 }
 
 pub(crate) fn advance(state: &mut State, fx: &mut Effects, at: Timestamp) -> Reply {
@@ -166,7 +166,7 @@ pub(crate) fn order(state: &mut State, fx: &mut Effects, it: &OrderReboot) -> Re
     if state.leases_of(&it.node).next().is_some() {
         return Reply::NoOp("the node has jobs");
     }
-    if state.nodes.get(&it.node).is_none_or(|node| node.boot != it.incarnation) {
+    if state.nodes.get(&it.node).is_none_or(|node| node.incarnation != it.incarnation) {
         return Reply::NoOp("the boot id is from another incarnation of the agent");
     }
     let reboot = state.agreed.reboots.get_mut(&it.node).filter(|reboot| {

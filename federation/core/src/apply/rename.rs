@@ -38,7 +38,7 @@ pub(crate) fn rename(state: &mut State, fx: &mut Effects, it: &RenameNode) -> Re
         return Reply::NoOp("there is no such node");
     };
     node.id = it.name.clone();
-    node.before = it.before.max(node.boot);
+    node.before = it.before.max(node.incarnation);
     // No agent reports this cause, so its first report replaces the trouble.
     node.trouble = Some(Box::new(NodeTrouble {
         cause_number: 0,
@@ -70,7 +70,7 @@ fn check_idle(state: &State, id: &NodeId) -> Result<(), Fault> {
         let message = "the site recovers from a restore, and does not know yet what runs".into();
         return conflict(message, "`federation site ls` shows when the recovery ends");
     }
-    if node.boot == Incarnation(0) {
+    if node.incarnation == Incarnation(0) {
         let message = format!("the agent of {id} has never reported");
         return conflict(message, "start it first, or remove the node and enrol the other name");
     }

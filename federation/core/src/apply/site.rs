@@ -215,7 +215,7 @@ fn check_nodes_token(state: &State, it: &EnrolNode, is_known: bool) -> Result<()
         return fault(FaultCode::TokenExpired, "the token has expired");
     }
     let node = state.nodes.get(&it.node);
-    if node.is_some_and(|node| node.boot != Incarnation(0) && node.suspicion.is_none()) {
+    if node.is_some_and(|node| node.incarnation != Incarnation(0) && node.suspicion.is_none()) {
         let message = alloc::format!("{} is another machine, which is there", it.node);
         let hint = "if that one was installed anew, this goes on once it has been silent for a while; \
                     otherwise give this one another name: --node NAME";

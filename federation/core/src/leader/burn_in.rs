@@ -18,7 +18,7 @@ const PERMITS_MAX: usize = 1_024;
 /// The burn-ins that a node's GPUs need, by its last report.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BurnInNeeds {
-    boot: Incarnation,
+    incarnation: Incarnation,
     /// The site's own requests go first.
     wished: Vec<(GpuIndex, BurnInTier)>,
     due: Vec<(GpuIndex, BurnInTier)>,
@@ -37,7 +37,7 @@ pub(crate) fn has_permits(state: &State, node: &NodeId) -> bool {
 
 /// Results of permits in a report that the log does not have yet.
 pub(crate) fn ends(state: &State, report: &NodeReport) -> Vec<PermitEnd> {
-    let node = state.nodes.get(&report.node).filter(|node| node.boot == report.boot);
+    let node = state.nodes.get(&report.node).filter(|node| node.incarnation == report.incarnation);
     let of = |it: &GpuReport| {
         let gpu = node?.gpus.iter().find(|gpu| gpu.info.index == it.health.index)?;
         let permit = gpu.permit.as_ref()?;
@@ -65,7 +65,7 @@ pub(crate) fn permits_of(node: &Node) -> Vec<BurnInPermit> {
 /// The burn-ins that a node's GPUs need, by the site's requests and by its agent's report. Nothing
 /// of an agent that does not heed permits: it burns in as it likes, and answers no wish.
 pub(crate) fn needs(state: &State, report: &NodeReport) -> BurnInNeeds {
-    let mut needs = BurnInNeeds { boot: report.boot, ..BurnInNeeds::default() };
+    let mut needs = BurnInNeeds { incarnation: report.incarnation, ..BurnInNeeds::default() };
     let Some(node) = state.nodes.get(&report.node).filter(|_| report.heeds_permits) else {
         return needs;
     };
@@ -123,8 +123,8 @@ pub(crate) fn plan<'a>(
             let new = wants.iter().find_map(|(index, tier)| {
                 let index = *index;
                 let tier = *tier;
-                let boot = needs.boot;
-                let new = NewPermit { node: (*id).clone(), boot, index, tier };
+                let incarnation = needs.incarnation;
+                let new = NewPermit { node: (*id).clone(), incarnation, index, tier };
                 let gpu = node.gpus.iter().find(|gpu| gpu.info.index == index)?;
                 let left = room.get_mut(&kind_of(gpu)).filter(|left| **left > 0)?;
                 if bars(node, &new) {

@@ -17,7 +17,7 @@ pub(crate) fn news(state: &State, report: &NodeReport) -> Option<RecordFeatures>
     }
     let node = state.nodes.get(&report.node)?;
     // A new incarnation registers first, and that replaces the attributes.
-    let is_registered = report.boot == node.boot;
+    let is_registered = report.incarnation == node.incarnation;
     let recorded = node.facts.attributes.keys().filter_map(|name| JobFeature::of_attribute(name));
     let recorded: BTreeSet<JobFeature> = recorded.filter(|_| is_registered).collect();
     let reported = reported(report).filter(|feature| feature.since() <= state.version);
@@ -27,7 +27,7 @@ pub(crate) fn news(state: &State, report: &NodeReport) -> Option<RecordFeatures>
     }
     Some(RecordFeatures {
         node: report.node.clone(),
-        boot: report.boot,
+        incarnation: report.incarnation,
         features: reported.into_iter().map(JobFeature::number).collect(),
     })
 }

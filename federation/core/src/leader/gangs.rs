@@ -31,7 +31,7 @@ impl Leader {
         // One that was under way while the node was cut off does not name what began since.
         let is_present = !is_late && node.is_some_and(|node| node.suspicion.is_none());
         let news = news_of_parts(state, report, is_present);
-        if node.is_none_or(|node| node.boot < report.boot) {
+        if node.is_none_or(|node| node.incarnation < report.incarnation) {
             // A new life gives up what is not recorded before it.
             return news;
         }
@@ -108,7 +108,7 @@ impl FailedGangs {
                 return true;
             }
             let is_other_life = |it: &NodeAllocation| {
-                state.nodes.get(&it.node).is_none_or(|node| node.boot > it.boot)
+                state.nodes.get(&it.node).is_none_or(|node| node.incarnation > it.incarnation)
             };
             let mut parts = lease.parts.iter().filter(|it| it.node != *node);
             let is_gone = |it: &NodeAllocation| {

@@ -21,7 +21,7 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
         return None;
     }
     let node = state.nodes.get(&report.node)?;
-    let is_new_life = report.boot > node.boot;
+    let is_new_life = report.incarnation > node.incarnation;
     let source = if is_new_life { Some(report.inventory.source) } else { node.source };
     let trust = trust(state);
     let differs = |it: &GpuHealth| {
@@ -34,9 +34,9 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
     let proven = apply::health::proofs::news(state, node, report, at);
     let at = if state.version >= apply::burn_in::SINCE { at } else { Timestamp(0) };
     let node = report.node.clone();
-    let boot = report.boot;
+    let incarnation = report.incarnation;
     let is_news = !gpus.is_empty() || !ended.is_empty() || !proven.is_empty();
-    is_news.then_some(RecordHealth { node, boot, gpus, ended, at, proven })
+    is_news.then_some(RecordHealth { node, incarnation, gpus, ended, at, proven })
 }
 
 /// True if that much is held against a GPU; whether it was spared is the site's to say.
@@ -80,5 +80,5 @@ pub(crate) fn news_of_trouble(
         trouble.why.truncate(end);
     }
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
-    Some(MarkNode { node: report.node.clone(), boot: report.boot, trouble, at })
+    Some(MarkNode { node: report.node.clone(), incarnation: report.incarnation, trouble, at })
 }

@@ -118,7 +118,7 @@ impl NodeLiveness {
             if !self.seen.contains(&id) {
                 gone.push(id.clone());
             }
-            let node = self.seen.get(&id).filter(|node| node.boot != Incarnation(0));
+            let node = self.seen.get(&id).filter(|node| node.incarnation != Incarnation(0));
             match node.and_then(|node| node.suspicion) {
                 Some(suspicion) => self.suspected.insert(id.clone(), suspicion),
                 None => self.suspected.remove(&id),
@@ -185,7 +185,7 @@ impl NodeLiveness {
     ) -> Vec<String> {
         self.follow(nodes, reign);
         let mut found = Vec::new();
-        let heard = || nodes.values().filter(|node| node.boot != Incarnation(0));
+        let heard = || nodes.values().filter(|node| node.incarnation != Incarnation(0));
         if !heard().map(|node| &node.id).eq(self.due.keys()) {
             found.push("others are listened for than there are".into());
         }

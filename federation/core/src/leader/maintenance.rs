@@ -43,7 +43,7 @@ pub(super) fn unknown_node(state: &State, node: &NodeId) -> Fault {
 
 pub(super) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
-    Command::SuspectNode(SuspectNode { node: node.id.clone(), boot: node.boot, at })
+    Command::SuspectNode(SuspectNode { node: node.id.clone(), incarnation: node.incarnation, at })
 }
 
 pub(super) fn advance_reboots(state: &State, at: Timestamp) -> Option<Command> {
@@ -85,7 +85,7 @@ pub(super) fn reboot_news(state: &State, report: &NodeReport, at: Timestamp) -> 
     Some(Command::OrderReboot(OrderReboot {
         node: report.node.clone(),
         order: RebootOrder { request: reboot.request, boot_id },
-        incarnation: report.boot,
+        incarnation: report.incarnation,
         at,
     }))
 }
@@ -96,7 +96,7 @@ fn has_rebooted(reboot: &Reboot, report: &NodeReport) -> bool {
     if reboot.boot_id.is_empty() || current.boot_id.is_empty() {
         return false;
     }
-    report.boot > reboot.incarnation && current.boot_id != reboot.boot_id
+    report.incarnation > reboot.incarnation && current.boot_id != reboot.boot_id
 }
 
 fn failure(reboot: &Reboot, report: &NodeReport) -> Option<String> {

@@ -52,13 +52,14 @@ pub(crate) fn node_orders(
     validity: impl Fn(&Lease) -> LeaseValidity,
     bytes: usize,
 ) -> Option<NodeOrders> {
-    let node = state.nodes.get(&report.node).filter(|node| node.boot == report.boot)?;
+    let node =
+        state.nodes.get(&report.node).filter(|node| node.incarnation == report.incarnation)?;
     // A node is heard when it reports that the last answer came. So two reports, and one that a controller fails to
     // answer, can be made before it is suspected.
     let report_after = Millis(state.terms().suspect_node_after.0 * 2 / 5);
     let mut orders = NodeOrders {
         node: report.node.clone(),
-        boot: report.boot,
+        incarnation: report.incarnation,
         question: report.question,
         revision: state.revision,
         lease_term: state.terms().node_lease,

@@ -22,7 +22,8 @@ impl Leader {
 impl NodeMemory {
     /// Takes note of which life and which process a report is from.
     pub(super) fn enter(&mut self, report: &NodeReport) -> Result<(), Fault> {
-        let is_same_life = self.boot == report.boot && self.process > 0 && report.process > 0;
+        let is_same_life =
+            self.incarnation == report.incarnation && self.process > 0 && report.process > 0;
         if is_same_life && self.process != report.process {
             let who = &report.node;
             let message = format!("another agent of {who} runs with a copy of its directory");
@@ -30,8 +31,8 @@ impl NodeMemory {
                         other, since the directory came back from a backup? Start the agent again";
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
         }
-        if self.boot != report.boot {
-            (self.boot, self.process) = (report.boot, report.process);
+        if self.incarnation != report.incarnation {
+            (self.incarnation, self.process) = (report.incarnation, report.process);
             self.machine = report.machine;
             self.watch.reset();
             self.burn_ins.clear();
@@ -54,7 +55,7 @@ pub(super) fn check(
     (now, reign): (Instant, Instant),
 ) -> Result<(), Fault> {
     let Some(node) = state.nodes.get(&report.node) else { return Ok(()) };
-    if node.boot >= report.boot || state.leases_of(&report.node).next().is_none() {
+    if node.incarnation >= report.incarnation || state.leases_of(&report.node).next().is_none() {
         return Ok(());
     }
     let is_elsewhere = node.address != report.inventory.address;

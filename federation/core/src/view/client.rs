@@ -282,7 +282,7 @@ fn unnamed() -> SiteId {
 }
 
 fn node_state(node: &Node) -> NodeState {
-    if node.boot == Incarnation(0) {
+    if node.incarnation == Incarnation(0) {
         NodeState::Awaited
     } else if node.suspicion.is_some() {
         NodeState::Suspected
@@ -304,7 +304,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
     NodeView {
         node: node.id.clone(),
         state: node_state(node),
-        boot: node.boot,
+        incarnation: node.incarnation,
         class: node.gpus.first().map(|gpu| gpu.info.class.clone()),
         gpus: count(node.gpus.len()),
         gpus_leased: count(node.gpus.iter().filter(|gpu| gpu.is_leased()).count()),

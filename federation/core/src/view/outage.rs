@@ -52,7 +52,7 @@ fn reboot_progress(reboot: &Reboot) -> String {
 
 fn trouble(node: &Node) -> Option<NodeOutage> {
     let trouble = node.trouble.as_ref()?;
-    let is_renamed = node.boot != Incarnation(0) && node.boot <= node.before;
+    let is_renamed = node.incarnation != Incarnation(0) && node.incarnation <= node.before;
     Some(NodeOutage {
         reason: trouble.why.clone(),
         by: if is_renamed { "controller" } else { "agent" }.into(),
@@ -61,7 +61,7 @@ fn trouble(node: &Node) -> Option<NodeOutage> {
 }
 
 fn silence(node: &Node) -> Option<NodeOutage> {
-    let reason = if node.boot == Incarnation(0) {
+    let reason = if node.incarnation == Incarnation(0) {
         "enrolled, but its agent has never reported"
     } else {
         node.suspicion?;

@@ -39,7 +39,7 @@ fn finish_guest(giga: &mut Site, id: u128) {
         };
         giga.apply(Command::RecordParts(RecordParts {
             node: part.node.clone(),
-            boot: Incarnation(1),
+            incarnation: Incarnation(1),
             attempts: vec![report],
             at: specs::unit::Timestamp(giga.now),
         }));

@@ -97,8 +97,12 @@ fn a_time_limit_ends_a_gang_whatever_its_other_tasks_exit_with() {
             ended_at: at,
         };
         let node = node.parse().unwrap();
-        let record =
-            federation_core::RecordParts { node, boot: Incarnation(1), attempts: vec![report], at };
+        let record = federation_core::RecordParts {
+            node,
+            incarnation: Incarnation(1),
+            attempts: vec![report],
+            at,
+        };
         site.apply(Command::RecordParts(record));
     }
     let view = job_view(&site.state, site.state.jobs.get(&JobId(1)).unwrap(), None);
@@ -141,8 +145,12 @@ fn a_node_that_cannot_start_jobs_costs_them_no_retry() {
         restarts: false,
         leaves: false,
     };
-    let mark =
-        |trouble| MarkNode { node: bad.parse().unwrap(), boot: Incarnation(1), trouble, at: None };
+    let mark = |trouble| MarkNode {
+        node: bad.parse().unwrap(),
+        incarnation: Incarnation(1),
+        trouble,
+        at: None,
+    };
     assert_eq!(site.apply(Command::MarkNode(mark(Some(trouble)))), Reply::Done);
     site.end(1, Millis(site.now), &refused(Cause::Disk));
     site.poll();
@@ -256,8 +264,12 @@ fn a_job_whose_directory_a_host_lacks_waits_for_its_home() {
         ended_at: at,
     };
     let node = "g1".parse().unwrap();
-    let record =
-        federation_core::RecordParts { node, boot: Incarnation(1), attempts: vec![report], at };
+    let record = federation_core::RecordParts {
+        node,
+        incarnation: Incarnation(1),
+        attempts: vec![report],
+        at,
+    };
     giga.apply(Command::RecordParts(record));
     for _ in 0..400 {
         turn(&mut berlin, &mut giga);

@@ -82,7 +82,7 @@ fn a_gang_stops_on_all_its_nodes_when_the_agent_of_one_leaves() {
     for leaves in [false, true] {
         assert!(!is_stopped(&site, 1));
         let trouble = trouble(leaves);
-        let mark = MarkNode { node: node.clone(), boot: Incarnation(1), trouble, at: None };
+        let mark = MarkNode { node: node.clone(), incarnation: Incarnation(1), trouble, at: None };
         assert_eq!(site.apply(Command::MarkNode(mark)), Reply::Done);
         site.now += 1_000;
         site.poll();

@@ -153,9 +153,14 @@ fn tell(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
         let outcome = outcome.clone();
         let report = AttemptReport { lease, phase, outcome, started_at, ended_at };
         let node = part.node.clone();
-        let boot = part.boot;
+        let incarnation = part.incarnation;
         let attempts = vec![report];
-        site.apply(federation_core::Command::RecordParts(RecordParts { node, boot, attempts, at }));
+        site.apply(federation_core::Command::RecordParts(RecordParts {
+            node,
+            incarnation,
+            attempts,
+            at,
+        }));
     }
 }
 

@@ -75,8 +75,12 @@ impl Site {
             let set = SetTimeLimit { jobs: vec![JobId(id)], time_limit };
             assert_eq!(self.apply(Command::SetTimeLimit(set)), Reply::Done);
         } else if hint.ends_with("in order again: its disk is full") {
-            let mark =
-                MarkNode { node: node(words[0]), boot: Incarnation(1), trouble: None, at: None };
+            let mark = MarkNode {
+                node: node(words[0]),
+                incarnation: Incarnation(1),
+                trouble: None,
+                at: None,
+            };
             assert_eq!(self.apply(Command::MarkNode(mark)), Reply::Done);
         } else if hint.starts_with("the end of the reservation") || hint == "time" {
             self.now += 5 * 3_600_000;
@@ -113,7 +117,7 @@ impl Site {
             let attempts = vec![ended];
             self.apply(Command::RecordParts(RecordParts {
                 node,
-                boot: Incarnation(1),
+                incarnation: Incarnation(1),
                 attempts,
                 at,
             }));
@@ -253,7 +257,7 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     for node in ["n1", "n2", "n3"] {
         site.node(node, "b200", 1);
     }
-    let boot = Incarnation(1);
+    let incarnation = Incarnation(1);
     let why = "its disk is full".into();
     let trouble = Some(NodeTrouble {
         cause_number: Cause::Disk.number(),
@@ -263,7 +267,7 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     });
     site.apply(Command::MarkNode(MarkNode {
         node: "n1".parse().unwrap(),
-        boot,
+        incarnation,
         trouble,
         at: None,
     }));
@@ -273,7 +277,11 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     site.clone().waits_until(1, job("acme", 2, 1), two);
     site.drain("n3", true);
     site.drain("n2", false);
-    site.apply(Command::SuspectNode(SuspectNode { node: "n2".parse().unwrap(), boot, at: None }));
+    site.apply(Command::SuspectNode(SuspectNode {
+        node: "n2".parse().unwrap(),
+        incarnation,
+        at: None,
+    }));
     let one = "of 3 of its nodes, 1 is drained, 1 is silent, 1 is unsound";
     assert_eq!(site.waits_for(1, job("acme", 1, 1)).0, one);
     // The only one.
@@ -287,7 +295,7 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     });
     site.apply(Command::MarkNode(MarkNode {
         node: "n1".parse().unwrap(),
-        boot,
+        incarnation,
         trouble,
         at: None,
     }));

@@ -22,8 +22,8 @@ fn site() -> Site {
 fn support_all_features(site: &mut Site, node: &str) {
     let features = JobFeature::ALL.iter().map(|it| it.number()).collect();
     let node = node.parse().unwrap();
-    let boot = Incarnation(1);
-    site.apply(Command::RecordFeatures(RecordFeatures { node, boot, features }));
+    let incarnation = Incarnation(1);
+    site.apply(Command::RecordFeatures(RecordFeatures { node, incarnation, features }));
 }
 
 fn driver_job(nodes: u32) -> JobSpec {
@@ -66,7 +66,7 @@ fn end_part(site: &mut Site, id: u128, rank: usize, outcome: Outcome) {
         started_at: at,
         ended_at: at,
     };
-    let record = RecordParts { node, boot: Incarnation(1), attempts: vec![report], at };
+    let record = RecordParts { node, incarnation: Incarnation(1), attempts: vec![report], at };
     site.apply(Command::RecordParts(record));
 }
 

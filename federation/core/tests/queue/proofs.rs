@@ -77,7 +77,7 @@ pub(crate) fn report(site: &mut Site, node: &str, proofs: &[(BurnInTier, u64)]) 
 pub(crate) fn report_of(node: &str, health: Vec<GpuReport>) -> NodeReport {
     NodeReport {
         node: node.parse().unwrap(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         question: HeartbeatSeq(1),
         obeyed: Revision(0),
         answered: HeartbeatSeq(0),
@@ -323,7 +323,7 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
     let found = GpuHealth::new(GpuIndex(0), GpuState::Quarantined, "it is lost");
     let record = RecordHealth {
         node: "n1".parse().unwrap(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         gpus: vec![found],
         ended: vec![],
         at,

@@ -62,7 +62,7 @@ fn end_guest(site: &mut Site, id: u128) {
     };
     let record = federation_core::RecordParts {
         node,
-        boot: specs::id::Incarnation(1),
+        incarnation: specs::id::Incarnation(1),
         attempts: vec![report],
         at,
     };

@@ -31,9 +31,9 @@ fn register(site: &mut Site, node: &str, model: &str, memory_gib: u64) {
         version: "test".into(),
         facts: OrDefault::default(),
     };
-    let boot = Incarnation(site.state.nodes.get(&node).unwrap().boot.0 + 1);
+    let incarnation = Incarnation(site.state.nodes.get(&node).unwrap().incarnation.0 + 1);
     let at = Timestamp(site.now);
-    site.apply(Command::RegisterNode(RegisterNode { node, boot, inventory, at }));
+    site.apply(Command::RegisterNode(RegisterNode { node, incarnation, inventory, at }));
 }
 
 /// A site with the nodes `small` and `large`: two A100 each, of 40 and of 80 GB.

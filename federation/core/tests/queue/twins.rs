@@ -12,9 +12,9 @@ use crate::proofs::report_of;
 use crate::world::{Site, job};
 
 /// The answer to a life of the node's agent; what follows from it is agreed on.
-fn ask(site: &mut Site, boot: u64, machine: u64, address: &str) -> Result<(), FaultCode> {
+fn ask(site: &mut Site, incarnation: u64, machine: u64, address: &str) -> Result<(), FaultCode> {
     let mut report = report_of("n1", Vec::new());
-    (report.boot, report.question) = (Incarnation(boot), HeartbeatSeq(site.now));
+    (report.incarnation, report.question) = (Incarnation(incarnation), HeartbeatSeq(site.now));
     report.inventory.address = address.into();
     report.machine = machine;
     let now = Instant(site.now);
@@ -62,7 +62,7 @@ fn a_job_that_no_clock_ends_keeps_its_nodes_name_until_the_machine_is_fenced() {
     let node: NodeId = "n1".parse().unwrap();
     site.apply(Command::SuspectNode(SuspectNode {
         node: node.clone(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         at: None,
     }));
     site.now += 10 * 24 * 3_600_000;
@@ -86,8 +86,8 @@ fn a_report_that_was_under_way_for_long_forgets_no_end_of_what_began_since() {
     site.poll();
     site.start(1);
     let node: NodeId = "n1".parse().unwrap();
-    let boot = Incarnation(1);
-    site.apply(Command::SuspectNode(SuspectNode { node: node.clone(), boot, at: None }));
+    let incarnation = Incarnation(1);
+    site.apply(Command::SuspectNode(SuspectNode { node: node.clone(), incarnation, at: None }));
     let suspicion = site.state.nodes.get(&node).unwrap().suspicion.unwrap();
     let fence = FenceNode { node: node.clone(), suspicion, at: Timestamp(site.now) };
     assert_eq!(site.apply(Command::FenceNode(fence)), Reply::Done);

@@ -86,9 +86,9 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
         let running = site.state.jobs.get(&JobId(1)).unwrap().clone();
         assert_eq!(why(&site.state, &mut site.leader, Instant(site.now), &running), []);
         let node = "n1".parse().unwrap();
-        let boot = Incarnation(1);
+        let incarnation = Incarnation(1);
         assert_eq!(
-            site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None })),
+            site.apply(Command::SuspectNode(SuspectNode { node, incarnation, at: None })),
             Reply::Done
         );
         let (constraint, change) = site.said(1, "berlin");
@@ -111,8 +111,13 @@ fn a_node_that_is_heard_again_is_not_removed_with_its_jobs() {
         let at = Timestamp(9_000);
         Command::RemoveNode(RemoveNode { node, suspicion, at })
     };
-    let suspect =
-        || Command::SuspectNode(SuspectNode { node: node.clone(), boot: Incarnation(1), at: None });
+    let suspect = || {
+        Command::SuspectNode(SuspectNode {
+            node: node.clone(),
+            incarnation: Incarnation(1),
+            at: None,
+        })
+    };
     assert!(matches!(site.apply(remove(None)), Reply::Refused(_)));
     site.apply(suspect());
     let before = site.state.nodes.get(&node).unwrap().suspicion;
@@ -157,8 +162,11 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
     assert_eq!(site.refuses(&asks(with_memory(24_105))), Vec::<String>::new());
     // A silent node counts with what it last told: the same is refused, and it is said.
     let node = "n1".parse().unwrap();
-    let boot = Incarnation(1);
-    assert_eq!(site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None })), Reply::Done);
+    let incarnation = Incarnation(1);
+    assert_eq!(
+        site.apply(Command::SuspectNode(SuspectNode { node, incarnation, at: None })),
+        Reply::Done
+    );
     assert!(could_ever_run(&site.state, &mut site.leader, &asks(with_memory(24_105))));
     let said = site.refuses(&asks(with_memory(921_600)));
     assert!(said[0].ends_with("921600 MiB (n1 is silent; what it last told counts)"), "{said:?}");
@@ -174,8 +182,8 @@ fn nodes_that_are_not_in_use_are_named_as_such() {
     assert_eq!(change, "`federation node drain n1 --undo`");
     site.node("n2", "b200", 1);
     let node = "n2".parse().unwrap();
-    let boot = Incarnation(1);
-    site.apply(Command::SuspectNode(SuspectNode { node, boot, at: None }));
+    let incarnation = Incarnation(1);
+    site.apply(Command::SuspectNode(SuspectNode { node, incarnation, at: None }));
     site.node("n3", "h100", 1);
     let class: GpuClass = "b200".parse().unwrap();
     let (constraint, _) =

@@ -109,7 +109,7 @@ impl Site {
     pub(crate) fn register(
         &mut self,
         name: &str,
-        boot: u64,
+        incarnation: u64,
         (class, gpus): (&str, u16),
         facts: NodeFacts,
     ) {
@@ -127,9 +127,9 @@ impl Site {
             facts: OrDefault(facts),
         };
         let node = name.parse().unwrap();
-        let boot = Incarnation(boot);
+        let incarnation = Incarnation(incarnation);
         let at = self.at();
-        self.apply(Command::RegisterNode(RegisterNode { node, boot, inventory, at }));
+        self.apply(Command::RegisterNode(RegisterNode { node, incarnation, inventory, at }));
     }
 
     pub(crate) fn submit(&mut self, id: u128, spec: JobSpec) -> Reply {
@@ -225,7 +225,8 @@ impl Site {
         for node in nodes {
             let outcome = outcome.clone();
             let report = AttemptReport { lease, phase, outcome, started_at, ended_at };
-            let record = RecordParts { node, boot: Incarnation(1), attempts: vec![report], at };
+            let record =
+                RecordParts { node, incarnation: Incarnation(1), attempts: vec![report], at };
             self.apply(Command::RecordParts(record));
         }
     }
@@ -245,7 +246,7 @@ impl Site {
     pub(crate) fn report(&mut self, node: NodeId, checkpoints: Vec<Checkpoint>) -> NodeReport {
         let report = NodeReport {
             node,
-            boot: Incarnation(1),
+            incarnation: Incarnation(1),
             question: HeartbeatSeq(self.now),
             obeyed: Revision(0),
             answered: HeartbeatSeq(0),

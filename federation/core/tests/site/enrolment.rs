@@ -62,7 +62,7 @@ fn a_node_that_is_there_is_not_replaced_by_another_machine_of_its_name() {
     assert_eq!(enrol(&mut site, 1, 2, AT), Err(FaultCode::Busy));
     // Installed anew, it comes back once the old one is silent, and counts no second time.
     let node = "new1".parse().unwrap();
-    site.apply(Command::SuspectNode(SuspectNode { node, boot: Incarnation(1), at: None }));
+    site.apply(Command::SuspectNode(SuspectNode { node, incarnation: Incarnation(1), at: None }));
     assert_eq!(enrol(&mut site, 1, 2, AT), Ok(()));
     assert_eq!(enrol(&mut site, 2, 3, AT), Ok(()));
 }
@@ -118,7 +118,7 @@ fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
     site.ask("new1", 1, 4, vec![]);
     let node: NodeId = "new1".parse().unwrap();
-    let suspect = SuspectNode { node: node.clone(), boot: Incarnation(1), at: None };
+    let suspect = SuspectNode { node: node.clone(), incarnation: Incarnation(1), at: None };
     site.apply(Command::SuspectNode(suspect));
     let suspicion = site.state.nodes.get(&node).unwrap().suspicion;
     let out = RemoveNode { node: node.clone(), suspicion, at: AT };
@@ -127,11 +127,11 @@ fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
     let digest = Blob(vec![2]);
     let next = EnrolNode { token: TOKEN, member, node, digest, at: AT, before: Incarnation(1_000) };
     assert_eq!(site.apply(Command::EnrolNode(next)), Reply::Done);
-    for (boot, answer) in
+    for (incarnation, answer) in
         [(1, Err(FaultCode::Conflict)), (1_000, Err(FaultCode::Conflict)), (1_001, Ok(()))]
     {
-        let report = site.report("new1", boot, 4, vec![]);
+        let report = site.report("new1", incarnation, 4, vec![]);
         let heard = site.leader.handle_node_report(site.now, AT, &site.state, &report);
-        assert_eq!(heard.map(drop).map_err(|fault| fault.code), answer, "{boot}");
+        assert_eq!(heard.map(drop).map_err(|fault| fault.code), answer, "{incarnation}");
     }
 }

@@ -159,7 +159,7 @@ fn a_node_that_does_not_return_keeps_its_place_until_it_is_resumed() {
     site.report_boot("n1", 1, "first");
     site.apply(Command::SuspectNode(SuspectNode {
         node: id("n1"),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         at: None,
     }));
     site.poll_later();

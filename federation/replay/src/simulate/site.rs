@@ -359,7 +359,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
     let gpus = u16::try_from(gpus).unwrap_or(u16::MAX);
     NodeReport {
         node,
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         question: HeartbeatSeq(0),
         obeyed: Revision(0),
         answered: HeartbeatSeq(0),

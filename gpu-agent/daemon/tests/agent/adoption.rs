@@ -39,7 +39,7 @@ fn outlives_its_agent(signal: Signal) {
         agent = Agent::start(&directory, None);
         controller.wait("the same life", |report| {
             let runs = report.attempts.iter().any(|it| it.phase == AttemptPhase::Running);
-            assert!(runs && report.boot == Incarnation(1), "{report:?}");
+            assert!(runs && report.incarnation == Incarnation(1), "{report:?}");
             Some(())
         });
     }
@@ -163,7 +163,7 @@ async fn a_directory_that_was_moved_leaves_no_task_behind() {
     assert!(!alive_with(&mark).is_empty());
     fs::rename(&before, &after).unwrap();
     let _next = Agent::start(&after, None);
-    controller.wait("a second life", |report| (report.boot == Incarnation(2)).then_some(()));
+    controller.wait("a second life", |report| (report.incarnation == Incarnation(2)).then_some(()));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
     // Its log is asked for when it is dropped.
     fs::create_dir(&before).unwrap();
@@ -189,7 +189,8 @@ async fn jobs_run_on_whose_agents_directory_was_moved_and_linked_to() {
             std::os::unix::fs::symlink(&after, &before).unwrap();
         }
         agent = Agent::start(directory, None);
-        controller.wait("the same life", |report| (report.boot == Incarnation(1)).then_some(()));
+        controller
+            .wait("the same life", |report| (report.incarnation == Incarnation(1)).then_some(()));
         controller.wait_for_phase(LEASE, AttemptPhase::Running);
     }
     fs::write(&file, "").unwrap();
@@ -262,8 +263,9 @@ async fn what_changed_while_jobs_ran_is_told_when_they_have_ended() {
     fs::write(&file, "").unwrap();
     controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     controller.withdraw(LEASE);
-    let report = controller
-        .wait("a new life", |report| (report.boot == Incarnation(2)).then(|| report.clone()));
+    let report = controller.wait("a new life", |report| {
+        (report.incarnation == Incarnation(2)).then(|| report.clone())
+    });
     assert_eq!((report.inventory.gpus.len(), report.trouble), (2, None));
 }
 

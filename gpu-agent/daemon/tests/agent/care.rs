@@ -423,8 +423,8 @@ async fn a_gpu_whose_driver_cannot_be_used_is_never_proven_and_the_agent_runs_on
     {
         let node = Node::start(vec![gpu(vec![fault])], &[]);
         node.await_reason(0, GpuState::Discovered, word);
-        let boot = node.controller.wait("a report", |report| Some(report.boot));
-        assert_eq!(boot, Incarnation(1), "it is the first life");
+        let incarnation = node.controller.wait("a report", |report| Some(report.incarnation));
+        assert_eq!(incarnation, Incarnation(1), "it is the first life");
         assert!(!node.agent.log().contains("panicked"));
     }
 }

@@ -235,7 +235,7 @@ impl Desk {
         });
         let orders = NodeOrders {
             node: report.node.clone(),
-            boot: report.boot,
+            incarnation: report.incarnation,
             question: report.question,
             revision: Revision(self.revision),
             lease_term: self.lease_term,

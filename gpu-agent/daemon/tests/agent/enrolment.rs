@@ -38,7 +38,7 @@ fn check_refused(seen: &(Option<i32>, String), exit_code: i32, text: &str) {
 async fn an_enrolled_agent_needs_no_token_and_its_secrets_are_its_own() {
     let (controller, (_guard, directory)) = (Controller::start(), directory());
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
-    controller.wait("a first life", |report| (report.boot == Incarnation(1)).then_some(()));
+    controller.wait("a first life", |report| (report.incarnation == Incarnation(1)).then_some(()));
     agent.signal(Signal::TERM);
     assert!(agent.wait().success());
     for file in ["agent.toml", "boot", "lock", "identity/agent.key"] {
@@ -48,8 +48,9 @@ async fn an_enrolled_agent_needs_no_token_and_its_secrets_are_its_own() {
     assert!(!directory.join("identity/pending.key").exists());
     // What was declared is kept.
     let _agent = Agent::start_with(&directory, None, &[]);
-    let report = controller
-        .wait("a second life", |report| (report.boot == Incarnation(2)).then(|| report.clone()));
+    let report = controller.wait("a second life", |report| {
+        (report.incarnation == Incarnation(2)).then(|| report.clone())
+    });
     assert_eq!(report.inventory.gpus.len(), 4);
 }
 
@@ -64,7 +65,7 @@ async fn an_interrupted_enrolment_goes_on_with_the_same_key() {
     agent.wait();
     assert!(!directory.join("agent.toml").exists());
     let _agent = Agent::start(&directory, Some(&token));
-    controller.wait("a report", |report| (report.boot == Incarnation(1)).then_some(()));
+    controller.wait("a report", |report| (report.incarnation == Incarnation(1)).then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,7 +169,7 @@ async fn orphans_of_an_earlier_life_are_ended_before_the_first_report() {
         .unwrap();
     eventually("the orphans", || (alive_with(&mark).len() >= 3).then_some(()));
     let _agent = Agent::start(&directory, None);
-    controller.wait("a second life", |report| (report.boot == Incarnation(2)).then_some(()));
+    controller.wait("a second life", |report| (report.incarnation == Incarnation(2)).then_some(()));
     // The one that left its ancestry and its environment behind cannot be known.
     let left = alive_with(&mark);
     for pid in left.iter().copied().filter_map(rustix::process::Pid::from_raw) {

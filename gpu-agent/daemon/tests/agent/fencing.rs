@@ -116,8 +116,9 @@ async fn a_supervisor_that_is_stopped_does_not_outlive_its_agent_for_long() {
     agent.wait();
     assert!(!alive_with(&mark).is_empty());
     let _agent = Agent::start(&directory, None);
-    let report = controller
-        .wait("a second life", |report| (report.boot == Incarnation(2)).then(|| report.clone()));
+    let report = controller.wait("a second life", |report| {
+        (report.incarnation == Incarnation(2)).then(|| report.clone())
+    });
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
     // Whoever killed it, it did not exit.
     let outcome = report.attempts[0].outcome.clone().unwrap();

@@ -104,7 +104,7 @@ async fn a_job_runs_to_its_end_and_is_forgotten() {
     controller.order(LEASE, script("echo hello; exit 3"));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     let report = controller.wait("a report", |report| Some(report.clone()));
-    assert_eq!(report.boot, Incarnation(1));
+    assert_eq!(report.incarnation, Incarnation(1));
     assert_eq!(report.inventory.source, InventorySource::Declared);
     assert_eq!(report.inventory.gpus.len(), 4);
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);

@@ -44,7 +44,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         job: job_id(),
         epoch: Epoch(2),
         node: node(),
-        boot: Incarnation(1),
+        incarnation: Incarnation(1),
         launch: launch(spec),
         wish: wish(deadline, None),
         outlives_agent: false,

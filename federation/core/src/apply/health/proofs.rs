@@ -33,7 +33,7 @@ pub(crate) fn news(
     if state.version < SINCE {
         return Vec::new();
     }
-    let is_new_life = report.boot > node.boot;
+    let is_new_life = report.incarnation > node.incarnation;
     let differs = |it: &&GpuReport| {
         let gpu = node.gpus.iter().find(|gpu| gpu.info.index == it.health.index);
         let known = gpu.and_then(|gpu| gpu.proven.as_ref()).filter(|_| !is_new_life);
@@ -86,7 +86,7 @@ mod tests {
         let told = |index, passed| GpuPassed { index: GpuIndex(index), passed };
         let command = Command::RecordHealth(RecordHealth {
             node: "n1".parse().expect("a name that keeps the rules"),
-            boot: Incarnation(1),
+            incarnation: Incarnation(1),
             gpus: Vec::new(),
             ended: Vec::new(),
             at: Timestamp(9),

@@ -86,7 +86,12 @@ impl World {
         self.ask(name, 1, vec![]);
     }
 
-    fn ask(&mut self, node: &str, boot: u64, attempts: Vec<AttemptReport>) -> Option<NodeOrders> {
+    fn ask(
+        &mut self,
+        node: &str,
+        incarnation: u64,
+        attempts: Vec<AttemptReport>,
+    ) -> Option<NodeOrders> {
         self.question += 1;
         let info = |index| GpuInfo {
             index: GpuIndex(index),
@@ -96,7 +101,7 @@ impl World {
         };
         let report = NodeReport {
             node: node.parse().unwrap(),
-            boot: Incarnation(boot),
+            incarnation: Incarnation(incarnation),
             question: HeartbeatSeq(self.question),
             obeyed: Revision(0),
             answered: HeartbeatSeq(self.question.saturating_sub(2)),

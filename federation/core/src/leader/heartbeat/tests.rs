@@ -41,9 +41,9 @@ fn id(n: u8) -> NodeId {
 }
 
 fn node(n: u8, is_heard: bool, suspicion: Option<u8>) -> Node {
-    let boot = Incarnation(u64::from(is_heard));
+    let incarnation = Incarnation(u64::from(is_heard));
     let suspicion = suspicion.map(|revision| Revision(revision.into()));
-    Node { boot, suspicion, ..Node::awaited(id(n)) }
+    Node { incarnation, suspicion, ..Node::awaited(id(n)) }
 }
 
 proptest! {
@@ -77,7 +77,7 @@ proptest! {
                     };
                     liveness.follow(&nodes, REIGN);
                     let until = Instant(now.0 - AFTER.0);
-                    let heard = || nodes.values().filter(|node| node.boot != Incarnation(0));
+                    let heard = || nodes.values().filter(|node| node.incarnation != Incarnation(0));
                     let is_silent = |node: &&Node| now.since(since(&node.id)) >= AFTER;
                     let silent: Vec<NodeId> =
                         heard().filter(is_silent).map(|node| node.id.clone()).collect();

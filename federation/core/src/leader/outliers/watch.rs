@@ -82,7 +82,7 @@ impl OutlierWatch {
         if told.any(|(index, last)| self.comparison.lacks(node, index, last)) {
             self.waiting.insert(node.clone());
         }
-        if report.health.is_empty() || self.told.get(node) == Some(&report.boot) {
+        if report.health.is_empty() || self.told.get(node) == Some(&report.incarnation) {
             return;
         }
         if report.health.iter().all(|it| it.earlier.is_some()) {
@@ -91,7 +91,7 @@ impl OutlierWatch {
                 Some((it.health.index, results.into_iter().take(RESULTS_MAX).collect()))
             });
             self.earlier.insert(node.clone(), earlier.collect());
-            self.told.insert(node.clone(), report.boot);
+            self.told.insert(node.clone(), report.incarnation);
             self.asked.remove(node);
             self.waiting.insert(node.clone());
             return;
@@ -116,7 +116,7 @@ impl OutlierWatch {
                 continue;
             };
             // A node whose GPUs are not agreed on yet tells them again.
-            if memory.boot != node.boot {
+            if memory.incarnation != node.incarnation {
                 self.told.remove(&id);
                 continue;
             }

@@ -286,7 +286,7 @@ fn stand_together(spec: &JobSpec, nodes: &[&Node]) -> Result<(), UnmetRule> {
 
 /// Nodes that have told what they have, whether they are in use or not.
 pub(crate) fn told(state: &State) -> Vec<&Node> {
-    state.nodes.values().filter(|node| node.boot != Incarnation(0)).collect()
+    state.nodes.values().filter(|node| node.incarnation != Incarnation(0)).collect()
 }
 
 /// The leader's memory of which jobs its own nodes could never hold: a refusal walks through all nodes

@@ -171,9 +171,9 @@ pub(crate) fn ended(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) ->
                 ended_at: at,
             };
             let node = part.node.clone();
-            let boot = part.boot;
+            let incarnation = part.incarnation;
             let attempts = [report].into();
-            node::record_parts(&mut after, fx, &RecordParts { node, boot, attempts, at });
+            node::record_parts(&mut after, fx, &RecordParts { node, incarnation, attempts, at });
         }
     }
     after

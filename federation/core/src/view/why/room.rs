@@ -158,7 +158,7 @@ pub(crate) fn never(state: &State, spec: &JobSpec, lack: &UnmetRule) -> Reason {
             constraint += &alloc::format!(" ({silent} are silent; what they last told counts)");
         }
     }
-    let unheard = state.nodes.values().filter(|node| node.boot == Incarnation(0)).count();
+    let unheard = state.nodes.values().filter(|node| node.incarnation == Incarnation(0)).count();
     if unheard > 0 {
         constraint += &alloc::format!("; {unheard} more have not told yet what they have");
     }

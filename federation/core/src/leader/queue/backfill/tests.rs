@@ -115,7 +115,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
         state
             .agreed
             .nodes
-            .insert(node(n), Node { boot: Incarnation(1), gpus, ..Node::awaited(node(n)) });
+            .insert(node(n), Node { incarnation: Incarnation(1), gpus, ..Node::awaited(node(n)) });
     }
     state
 }
