@@ -456,6 +456,12 @@ impl JobSpec {
         spec
     }
 
+    /// The base of jobs in tests, benchmarks and simulations: `JobSpec { nodes: 4, ..JobSpec::sample() }`.
+    #[must_use]
+    pub fn sample() -> Self {
+        Self::named(&"sample".parse().expect("the text is a valid job name"))
+    }
+
     #[must_use]
     pub fn name(&self) -> &str {
         self.full_name.as_ref().map_or(self.legacy_name.as_str(), JobName::as_str)
