@@ -1,7 +1,7 @@
 //! `federation simulate`: what if, with the decisions of the core in virtual time.
 
 mod args;
-mod lines;
+mod tables;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -25,7 +25,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::Format;
 use crate::output::{line, note};
 use crate::replay::{Bar, unread};
-use lines::{CaseLine, GangLine, SiteLine, TrialLine};
+use tables::{CaseLine, GangLine, SiteLine, TrialLine};
 
 pub(crate) use args::SimulateArgs;
 
