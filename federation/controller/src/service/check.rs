@@ -17,7 +17,7 @@ pub(crate) async fn check(shared: &Arc<Shared>, asked: &ClientRequest) -> Result
     let JobCheck { spec } = decode(asked)?;
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let spec = with_priority(&state, (&user(&asked.caller), None), spec);
+    let spec = with_priority(&state, &user(&asked.caller), None, spec);
     let request = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let request = request.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
     let refusal = submit::check(shared, &state, &request, &spec).err();

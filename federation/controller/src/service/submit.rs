@@ -125,7 +125,7 @@ async fn admit(
     let mut commands = Vec::new();
     let mut checked = Vec::new();
     for JobSubmit { request, spec } in submits {
-        let spec = with_priority(&state, (submitter, Some(&request)), spec);
+        let spec = with_priority(&state, submitter, Some(&request), spec);
         let spec = with_known_options(&state, spec);
         if let Err(fault) = check(shared, &state, &request, &spec) {
             checked.push(Err(fault));

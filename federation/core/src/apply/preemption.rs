@@ -109,7 +109,8 @@ impl<'a> PreemptionCase<'a> {
     /// None if the job would not run here on that class whoever made room.
     pub(crate) fn new(
         state: &'a State,
-        (job, spec): (&Job, &JobSpec),
+        job: &Job,
+        spec: &JobSpec,
         class: &GpuClass,
         pending: StopsUnderWay,
         at: Timestamp,
@@ -218,7 +219,7 @@ fn recheck(state: &State, it: &PreemptJobs) -> Result<Vec<LeaseId>, &'static str
     if job.epoch != it.after || job.room_made() != it.times {
         return Err("the job has had its turn since");
     }
-    let case = PreemptionCase::new(state, (job, &job.spec()), &it.class, under_way(state), it.at);
+    let case = PreemptionCase::new(state, job, &job.spec(), &it.class, under_way(state), it.at);
     let mut case = case.ok_or("the job does not wait for that")?;
     let mut leases = BTreeSet::new();
     for key in &it.victims {

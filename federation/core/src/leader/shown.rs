@@ -101,7 +101,7 @@ impl Leader {
         let wanted = core::mem::take(&mut memory.shown.wanted);
         let show = |key: &ProofKey| {
             let proof = self.proof(&key.node, key.index)?;
-            peer_proofs::shown(state, home, key, (proof, self.at))
+            peer_proofs::shown(state, home, key, proof, self.at)
         };
         wanted.iter().take(PROOFS_SHOWN_MAX).filter_map(show).collect()
     }
@@ -148,7 +148,7 @@ impl Leader {
         let mut refused = Vec::new();
         for (it, signed) in checked {
             let judged =
-                signed.and_then(|()| peer_proofs::judge(&report.host, &it, (at, now.since(asked))));
+                signed.and_then(|()| peer_proofs::judge(&report.host, &it, at, now.since(asked)));
             match judged {
                 Ok(proof) => proofs.push(proof),
                 Err(why) => {

@@ -49,7 +49,8 @@ pub(crate) fn shown(
     state: &State,
     home: &SiteId,
     key: &ProofKey,
-    (proof, at): (&SignedProof, Timestamp),
+    proof: &SignedProof,
+    at: Timestamp,
 ) -> Option<ShownProof> {
     let node = state.nodes.get(&key.node)?;
     let gpu = node.gpus.iter().find(|gpu| gpu.info.index == key.index)?;
@@ -108,7 +109,8 @@ pub(crate) fn find<'a>(proofs: &'a [VerifiedProof], key: &ProofKey) -> Option<&'
 /// At the home: whether a loan names the GPU.
 pub(crate) fn is_named(
     state: &State,
-    (host, grant): (&SiteId, GrantId),
+    host: &SiteId,
+    grant: GrantId,
     node: &NodeId,
     gpu: GpuIndex,
 ) -> bool {
@@ -135,7 +137,8 @@ pub(crate) fn lacking_of(held: &BorrowedGrant) -> impl Iterator<Item = ProofKey>
 pub(crate) fn judge(
     host: &SiteId,
     it: &ShownProof,
-    (at, since_asked): (Timestamp, Millis),
+    at: Timestamp,
+    since_asked: Millis,
 ) -> Result<VerifiedProof, String> {
     let said = HealthProof::decode(&it.proof.body.0).map_err(|error| error.to_string())?;
     let ProofKey { node, index, .. } = &it.key;

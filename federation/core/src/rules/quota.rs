@@ -271,7 +271,8 @@ fn refuses_priority(state: &State, account: &AccountId, priority: u32) -> Option
 #[must_use]
 pub fn with_priority(
     state: &State,
-    (submitter, request): (&str, Option<&RequestId>),
+    submitter: &str,
+    request: Option<&RequestId>,
     mut spec: Arc<JobSpec>,
 ) -> Arc<JobSpec> {
     if !spec.is_priority_default {

@@ -400,7 +400,7 @@ fn an_account_uses_the_priorities_that_an_operator_gives_it() {
     let settled = |site: &Site, account: &str, is_priority_default, request: Option<&str>| {
         let spec = JobSpec { is_priority_default, ..job(account, 1, 1) };
         let request = request.map(|request| request.parse().unwrap());
-        let spec = with_priority(&site.state, ("ada", request.as_ref()), Arc::new(spec));
+        let spec = with_priority(&site.state, "ada", request.as_ref(), Arc::new(spec));
         assert!(!spec.is_priority_default, "nothing of it enters the log");
         spec.priority
     };

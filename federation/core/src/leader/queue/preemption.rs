@@ -248,7 +248,7 @@ fn find<'a>(
     let nodes = usize::try_from(spec.nodes).ok()?;
     let mut best: Option<(&GpuClass, VictimSet)> = None;
     for class in board.classes() {
-        let case = PreemptionCase::new(state, (job, spec), class, pending.clone(), at);
+        let case = PreemptionCase::new(state, job, spec, class, pending.clone(), at);
         let Some(case) = case else { continue };
         let gpus = spec.gpus_per_node.0;
         let needs = &spec.needs;

@@ -18,7 +18,7 @@ fn granted(state: &State, spec: &JobSpec, peer: &Peer, at: Timestamp) -> (u32, u
     let mut lacking = 0;
     for (grant, held) in state.held_at(&peer.site).filter(|(_, it)| !it.recalled && !it.returned) {
         let is_open = |slot: &Slot, gpu: &SlotGpu| {
-            !peer_proofs::is_named(state, (&peer.site, grant), &slot.node, gpu.index)
+            !peer_proofs::is_named(state, &peer.site, grant, &slot.node, gpu.index)
         };
         for slot in held.slots.iter().filter(|slot| fits::class_will_do(spec, &slot.class)) {
             for gpu in slot.which.iter().filter(|gpu| is_open(slot, gpu)) {
