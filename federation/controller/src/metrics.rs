@@ -231,7 +231,7 @@ fn health(state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let mut by_state: BTreeMap<&str, u64> =
         GpuState::ALL.iter().map(|state| (state.as_str(), 0)).collect();
     for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
-        let state = gpu.doubt.as_ref().map_or(GpuState::Healthy, |doubt| doubt.state);
+        let state = gpu.condition.as_ref().map_or(GpuState::Healthy, |condition| condition.state);
         *by_state.entry(state.as_str()).or_default() += 1;
     }
     let values = by_state.into_iter().map(|(state, count)| ([state.into()], count));
@@ -293,7 +293,7 @@ fn bad_gpus(state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let mut bad: BTreeMap<[String; 1], u64> = BTreeMap::new();
     let mut spared: BTreeMap<[String; 1], u64> = BTreeMap::new();
     for node in state.nodes.values() {
-        for condition in node.gpus.iter().filter_map(|gpu| gpu.doubt.as_ref()) {
+        for condition in node.gpus.iter().filter_map(|gpu| gpu.condition.as_ref()) {
             if matches!(condition.state, GpuState::Quarantined | GpuState::Rma) {
                 *bad.entry([node.id.to_string()]).or_default() += 1;
             }

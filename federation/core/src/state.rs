@@ -253,13 +253,13 @@ specs::message! {
         4 => shares: Vec<Share>,
         /// Its condition, if its agent has found fault with it. Absent below
         /// [`ClusterVersion::HEALTH`], as are the next two.
-        10 => doubt: Option<GpuCondition>,
+        10 => condition: Option<GpuCondition>,
         /// Why an operator holds it back.
         11 => withheld: Option<String>,
         /// An operator lets it go, and its agent has not said that it burns it in.
         12 => released: bool,
         /// Absent below [`ClusterVersion::BURN_INS`], as is the next.
-        13 => wish: Option<BurnInRequest>,
+        13 => burn_in_request: Option<BurnInRequest>,
         /// Invariant: nothing is leased on it since the permit was given.
         14 => permit: Option<Permit>,
         /// Its grant has with it its part of its node's CPU and memory. Invariant: only with a

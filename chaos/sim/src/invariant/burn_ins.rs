@@ -88,7 +88,7 @@ fn note_wish(world: &mut World, site: usize, node: &NodeId, index: GpuIndex, is_
 
 fn is_bad(gpu: &Gpu) -> bool {
     let is_bad = |state| matches!(state, GpuState::Quarantined | GpuState::Rma);
-    gpu.doubt.as_ref().is_some_and(|doubt| is_bad(doubt.state))
+    gpu.condition.as_ref().is_some_and(|condition| is_bad(condition.state))
 }
 
 /// Whatever is burnt in has its permit; an agent that does not execute cannot end anything.
@@ -156,7 +156,8 @@ fn budget_holds(limits: &HealthLimits, before: &State, after: &State) -> BrokenP
         let Some(was) = gpu(before, node, now.info.index).filter(|it| it.permit.is_none()) else {
             continue;
         };
-        let is_sound = was.doubt.is_none() && was.withheld.is_none() && was.wish.is_none();
+        let is_sound =
+            was.condition.is_none() && was.withheld.is_none() && was.burn_in_request.is_none();
         if is_sound != (permit.kind == PermitKind::Retest) || was.lease.is_some() {
             found.push((BUDGET, format!("{node} GPU {} as {}", now.info.index, permit.kind)));
         }
@@ -172,7 +173,7 @@ fn breaker_holds(
     after: &State,
 ) -> BrokenProperties {
     let mut found = BrokenProperties::new();
-    let is_out = |gpu: &Gpu| is_bad(gpu) && gpu.doubt.as_ref().is_some_and(|it| !it.spared);
+    let is_out = |gpu: &Gpu| is_bad(gpu) && gpu.condition.as_ref().is_some_and(|it| !it.spared);
     // Controllers' clocks are minutes apart; the site counts by that of who leads.
     let times = world.oracle.quarantines.entry(site).or_default();
     times.retain(|before| before.0.abs_diff(at.0) < QUARANTINES_SPAN.0);

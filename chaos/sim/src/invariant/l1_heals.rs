@@ -175,11 +175,13 @@ fn unfit(world: &World) -> Vec<String> {
                 let name = &site.name;
                 let id = &node.id;
                 let index = gpu.info.index;
-                let doubt = &gpu.doubt;
+                let condition = &gpu.condition;
                 let withheld = &gpu.withheld;
-                let wish = &gpu.wish;
+                let request = &gpu.burn_in_request;
                 let permit = &gpu.permit;
-                format!("{name} {id} GPU {index}: {doubt:?} {withheld:?} {wish:?} {permit:?}")
+                format!(
+                    "{name} {id} GPU {index}: {condition:?} {withheld:?} {request:?} {permit:?}"
+                )
             }));
         }
     }

@@ -289,7 +289,8 @@ impl World {
         let state = self.sites[at.site].log.latest();
         let gpus = state.nodes.get(&id).map(|node| node.gpus.as_slice()).unwrap_or_default();
         let told = gpus.iter().any(|it| {
-            it.info.index == gpu && it.doubt.as_ref().is_some_and(|doubt| is_left(doubt.state))
+            it.info.index == gpu
+                && it.condition.as_ref().is_some_and(|condition| is_left(condition.state))
         });
         if !knows && !told {
             return;

@@ -46,7 +46,8 @@ async fn start(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fau
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
     let is_left = |state| matches!(state, GpuState::Quarantined | GpuState::Rma);
-    let sound = named.iter().filter(|gpu| !gpu.doubt.as_ref().is_some_and(|it| is_left(it.state)));
+    let sound =
+        named.iter().filter(|gpu| !gpu.condition.as_ref().is_some_and(|it| is_left(it.state)));
     let gpus: Vec<_> = sound.map(|gpu| gpu.info.index).collect();
     if gpus.is_empty() {
         let message = format!("all that is meant of {node} is quarantined");

@@ -28,8 +28,8 @@ pub fn limits(state: &State) -> HealthLimits {
 
 /// GPUs of the node that are bad, and whose jobs run on.
 pub(crate) fn spared(node: &Node) -> usize {
-    let is_spared = |doubt: &GpuCondition| doubt.spared;
-    node.gpus.iter().filter(|gpu| gpu.doubt.as_ref().is_some_and(is_spared)).count()
+    let is_spared = |condition: &GpuCondition| condition.spared;
+    node.gpus.iter().filter(|gpu| gpu.condition.as_ref().is_some_and(is_spared)).count()
 }
 
 pub(crate) fn set_limits(state: &mut State, fx: &mut Effects, it: &SetHealthLimits) -> Reply {
@@ -49,9 +49,9 @@ fn pools(state: &State) -> BTreeMap<GpuClass, (u32, u32)> {
     let mut pools: BTreeMap<GpuClass, (u32, u32)> = BTreeMap::new();
     for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
         let pool = pools.entry(gpu.info.class.clone()).or_default();
-        let is_out = |doubt: &GpuCondition| ends_attempts(doubt.state) && !doubt.spared;
+        let is_out = |condition: &GpuCondition| ends_attempts(condition.state) && !condition.spared;
         pool.0 += 1;
-        pool.1 += u32::from(gpu.doubt.as_ref().is_some_and(is_out));
+        pool.1 += u32::from(gpu.condition.as_ref().is_some_and(is_out));
     }
     pools
 }
@@ -74,7 +74,7 @@ pub(crate) fn trip(state: &mut State, it: &RecordHealth) -> BTreeSet<GpuIndex> {
         let gpus = state.nodes.get(&it.node).map(|node| &node.gpus);
         let mut gpus = gpus.into_iter().flatten();
         let Some(gpu) = gpus.find(|gpu| gpu.info.index == health.index) else { continue };
-        let before = gpu.doubt.as_ref().filter(|doubt| ends_attempts(doubt.state));
+        let before = gpu.condition.as_ref().filter(|condition| ends_attempts(condition.state));
         if let Some(before) = before {
             if before.spared {
                 spared.insert(health.index);

@@ -66,9 +66,10 @@ pub(crate) fn kind_of(gpu: &Gpu) -> PermitKind {
 }
 
 /// Wishes a burn-in of a GPU, of this tier or the more thorough one that is wished already.
-pub(crate) fn wish(gpu: &mut Gpu, number: Revision, tier: BurnInTier) {
-    let before = gpu.wish.as_ref().map(|it| it.tier).filter(|it| it.rank() > tier.rank());
-    gpu.wish = Some(BurnInRequest { number, tier: before.unwrap_or(tier) });
+pub(crate) fn add_request(gpu: &mut Gpu, number: Revision, tier: BurnInTier) {
+    let before =
+        gpu.burn_in_request.as_ref().map(|it| it.tier).filter(|it| it.rank() > tier.rank());
+    gpu.burn_in_request = Some(BurnInRequest { number, tier: before.unwrap_or(tier) });
 }
 
 pub(crate) fn want(state: &mut State, fx: &mut Effects, it: &RequestBurnIns) -> Reply {
@@ -83,7 +84,7 @@ pub(crate) fn want(state: &mut State, fx: &mut Effects, it: &RequestBurnIns) -> 
     for gpu in node.gpus.iter_mut().filter(|gpu| it.gpus.contains(&gpu.info.index)) {
         // From quarantine only an operator's word leads out.
         if !gpu.is_quarantined() {
-            wish(gpu, number, it.tier);
+            add_request(gpu, number, it.tier);
             is_wished = true;
         }
     }
@@ -104,7 +105,10 @@ fn changed(state: &State, fx: &mut Effects, node: &NodeId) {
 pub(crate) fn bars(node: &Node, it: &NewPermit) -> bool {
     let gpu = node.gpus.iter().find(|gpu| gpu.info.index == it.index);
     let is_able = gpu.is_some_and(|gpu| {
-        let is_enough = gpu.wish.as_ref().is_none_or(|wish| it.tier.rank() >= wish.tier.rank());
+        let is_enough = gpu
+            .burn_in_request
+            .as_ref()
+            .is_none_or(|request| it.tier.rank() >= request.tier.rank());
         let is_out =
             matches!(gpu.availability(), Availability::Quarantined | Availability::Cordoned);
         !gpu.is_leased() && !is_out && is_enough
@@ -170,7 +174,7 @@ pub(crate) fn answered(state: &mut State, node: &NodeId, ended: &[PermitEnd]) {
         };
         state.permits.remove(&(node.clone(), end.index));
         if end.judged {
-            gpu.wish.take_if(|wish| wish.number < permit.number);
+            gpu.burn_in_request.take_if(|request| request.number < permit.number);
         }
     }
 }
@@ -199,7 +203,7 @@ pub(crate) fn leave(
     absent.retain(|gpu| self::absent(found, &gpu.info).is_none());
     for mut gpu in old {
         state.permits.remove(&(node.clone(), gpu.info.index));
-        let is_wanted = gpu.wish.is_some() || gpu.withheld.is_some();
+        let is_wanted = gpu.burn_in_request.is_some() || gpu.withheld.is_some();
         if is_wanted && self::absent(found, &gpu.info).is_none() {
             (gpu.lease, gpu.grant, gpu.permit) = (None, None, None);
             gpu.shares.clear();

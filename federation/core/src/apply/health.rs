@@ -33,7 +33,10 @@ pub(crate) const UNPROVEN: &str = "no proof of its health has come";
 const TOO_EARLY: Reply = Reply::NoOp("the site's version knows nothing of health");
 
 /// The condition of a GPU that nobody has reported on yet.
-fn first_doubt(trust: Option<Trust>, source: Option<InventorySource>) -> Option<GpuCondition> {
+fn initial_condition(
+    trust: Option<Trust>,
+    source: Option<InventorySource>,
+) -> Option<GpuCondition> {
     match (trust, source) {
         (None, _) | (Some(Trust::Declared), Some(InventorySource::Declared)) => None,
         (Some(Trust::Declared | Trust::Proven), _) => {
@@ -43,14 +46,14 @@ fn first_doubt(trust: Option<Trust>, source: Option<InventorySource>) -> Option<
 }
 
 /// The condition of a GPU by its agent's report.
-pub(crate) fn doubt(
+pub(crate) fn condition(
     trust: Option<Trust>,
     source: Option<InventorySource>,
     it: &GpuHealth,
 ) -> Option<GpuCondition> {
     match it.state {
         GpuState::Healthy => None,
-        GpuState::Discovered if first_doubt(trust, source).is_none() => None,
+        GpuState::Discovered if initial_condition(trust, source).is_none() => None,
         GpuState::Discovered
         | GpuState::BurningIn
         | GpuState::Suspect
@@ -70,16 +73,16 @@ pub(crate) fn inherit(
     before: Option<&Gpu>,
     grant: Option<GrantId>,
 ) -> Gpu {
-    let fresh = first_doubt(trust(state), Some(source));
+    let fresh = initial_condition(trust(state), Some(source));
     Gpu {
         info: info.clone(),
         lease: None,
         grant,
         shares: Vec::new(),
-        doubt: before.and_then(|before| before.doubt.clone()).or(fresh),
+        condition: before.and_then(|before| before.condition.clone()).or(fresh),
         withheld: before.and_then(|before| before.withheld.clone()),
         released: before.is_some_and(|before| before.released),
-        wish: before.and_then(|before| before.wish.clone()),
+        burn_in_request: before.and_then(|before| before.burn_in_request.clone()),
         permit: None,
         carries: false,
         proven: None,
@@ -100,12 +103,12 @@ pub(crate) fn set_trust(state: &mut State, fx: &mut Effects, it: &SetTrust) -> R
     let nodes: Vec<NodeId> = state.nodes.keys().cloned().collect();
     for id in nodes {
         let Some(node) = state.agreed.nodes.get_mut(&id) else { continue };
-        let fresh = first_doubt(Some(it.trust), node.source);
+        let fresh = initial_condition(Some(it.trust), node.source);
         for gpu in &mut node.gpus {
-            let is_open = gpu.doubt.as_ref().is_none_or(|it| it.state == GpuState::Discovered);
+            let is_open = gpu.condition.as_ref().is_none_or(|it| it.state == GpuState::Discovered);
             // An agent repeats with its next report whatever it has proven in the meantime.
             if is_open {
-                gpu.doubt.clone_from(&fresh);
+                gpu.condition.clone_from(&fresh);
             }
         }
         sync_homes(state, fx, &id);
@@ -138,12 +141,12 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordHealth) -> 
         let found = node.gpus.iter_mut().find(|gpu| gpu.info.index == health.index);
         let Some(gpu) = found else { continue };
         let was_quarantined = gpu.is_quarantined();
-        gpu.doubt = doubt(trust, source, health);
+        gpu.condition = condition(trust, source, health);
         // Who let a suspect go did not know of a fault that came later.
         gpu.released &= may_be_released(version, gpu) && was_quarantined == gpu.is_quarantined();
         let is_spared = spared.contains(&health.index);
-        if let Some(doubt) = &mut gpu.doubt {
-            doubt.spared = is_spared;
+        if let Some(condition) = &mut gpu.condition {
+            condition.spared = is_spared;
         }
         if ends_attempts(health.state) && !is_spared {
             broken.extend(gpu.lease);
@@ -181,12 +184,13 @@ pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Rep
     let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
         return Reply::NoOp("there is no such node");
     };
-    let first = first_doubt(trust, node.source);
+    let first = initial_condition(trust, node.source);
     let Some(gpu) = node.gpus.iter_mut().find(|gpu| gpu.info.index == it.index) else {
         return Reply::NoOp("the node has no such GPU");
     };
     let is_released = it.why.is_none() && may_be_released(version, gpu);
-    let spared = gpu.doubt.as_mut().filter(|_| it.why.is_some()).map(|doubt| &mut doubt.spared);
+    let spared =
+        gpu.condition.as_mut().filter(|_| it.why.is_some()).map(|condition| &mut condition.spared);
     let is_agreed = spared.is_some_and(core::mem::take);
     if gpu.withheld == it.why && gpu.released == is_released && !is_agreed {
         return Reply::NoOp("nothing changes");
@@ -194,10 +198,10 @@ pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Rep
     gpu.withheld.clone_from(&it.why);
     gpu.released = is_released;
     if it.why.is_none() && first.is_some() && version >= burn_in::SINCE {
-        burn_in::wish(gpu, number, BurnInTier::T2);
+        burn_in::add_request(gpu, number, BurnInTier::T2);
     }
-    if it.why.is_none() && gpu.doubt.is_none() {
-        gpu.doubt = first;
+    if it.why.is_none() && gpu.condition.is_none() {
+        gpu.condition = first;
     }
     let mut broken: Vec<LeaseId> = Vec::new();
     if is_agreed {
@@ -215,7 +219,7 @@ pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Rep
 
 /// True if its agent must be told that an operator lets it go.
 fn may_be_released(version: ClusterVersion, gpu: &Gpu) -> bool {
-    let is_suspect = gpu.doubt.as_ref().is_some_and(|it| it.state == GpuState::Suspect);
+    let is_suspect = gpu.condition.as_ref().is_some_and(|it| it.state == GpuState::Suspect);
     gpu.is_quarantined() || (is_suspect && version >= ClusterVersion::ENDINGS)
 }
 

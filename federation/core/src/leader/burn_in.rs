@@ -89,7 +89,7 @@ pub(crate) fn needs(state: &State, report: &NodeReport) -> BurnInNeeds {
         };
         let gpu = node.gpus.iter().find(|gpu| gpu.info.index == index);
         let Some(gpu) = gpu.filter(|_| !is_left) else { continue };
-        let wish = gpu.wish.as_ref().filter(|wish| !is_answered(gpu, wish));
+        let wish = gpu.burn_in_request.as_ref().filter(|request| !is_answered(gpu, request));
         match (wish, it.due.filter(|_| asks)) {
             (Some(wish), _) => needs.wished.push((index, wish.tier)),
             (None, Some(tier)) => needs.due.push((index, tier)),

@@ -10,7 +10,7 @@ use specs::wire::agent::{NodeReport, NodeTrouble, TROUBLE_BYTES_MAX};
 
 use super::burn_in;
 use crate::apply;
-use crate::apply::health::{UNPROVEN, doubt};
+use crate::apply::health::{UNPROVEN, condition};
 use crate::command::{MarkNode, RecordHealth};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, State};
@@ -26,7 +26,7 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
     let trust = trust(state);
     let differs = |it: &GpuHealth| {
         let known = node.gpus.iter().find(|gpu| gpu.info.index == it.index);
-        is_new_life || known.is_some_and(|gpu| !is_same(gpu, doubt(trust, source, it).as_ref()))
+        is_new_life || known.is_some_and(|gpu| !is_same(gpu, condition(trust, source, it).as_ref()))
     };
     let told = report.health.iter().map(claim);
     let gpus: Vec<GpuHealth> = told.filter(differs).collect();
@@ -40,9 +40,9 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
 }
 
 /// True if that much is held against a GPU; whether it was spared is the site's to say.
-fn is_same(gpu: &Gpu, doubt: Option<&GpuCondition>) -> bool {
-    let of = |doubt: &GpuCondition| (doubt.state, doubt.why.clone());
-    gpu.doubt.as_ref().map(of) == doubt.map(of)
+fn is_same(gpu: &Gpu, condition: Option<&GpuCondition>) -> bool {
+    let of = |condition: &GpuCondition| (condition.state, condition.why.clone());
+    gpu.condition.as_ref().map(of) == condition.map(of)
 }
 
 /// An agent that calls a GPU healthy shows a proof; without one the GPU is unproven.

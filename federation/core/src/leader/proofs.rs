@@ -33,7 +33,7 @@ fn wished(state: &State, spec: &JobSpec, need: &ProofNeed) -> (u32, u32) {
     let mut all = 0;
     let mut useful = 0;
     for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
-        let Some(wish) = &gpu.wish else { continue };
+        let Some(wish) = &gpu.burn_in_request else { continue };
         all += 1;
         let will_do = wish.tier.rank() >= need.tier.rank();
         useful += u32::from(will_do && fits::class_will_do(spec, &gpu.info.class));

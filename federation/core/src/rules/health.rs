@@ -32,8 +32,8 @@ impl Gpu {
         if self.withheld.is_some() {
             return Availability::Cordoned;
         }
-        let is_burnt_in = self.wish.is_some() || self.permit.is_some();
-        match self.doubt.as_ref().map(|doubt| doubt.state) {
+        let is_burnt_in = self.burn_in_request.is_some() || self.permit.is_some();
+        match self.condition.as_ref().map(|condition| condition.state) {
             Some(GpuState::Quarantined | GpuState::Rma) => Availability::Quarantined,
             Some(GpuState::Resetting) => Availability::Resetting,
             _ if is_burnt_in => Availability::BurnIn,
@@ -51,9 +51,10 @@ impl Gpu {
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {
-        let is_left =
-            |doubt: &GpuCondition| matches!(doubt.state, GpuState::Quarantined | GpuState::Rma);
-        self.doubt.as_ref().is_some_and(is_left)
+        let is_left = |condition: &GpuCondition| {
+            matches!(condition.state, GpuState::Quarantined | GpuState::Rma)
+        };
+        self.condition.as_ref().is_some_and(is_left)
     }
 }
 

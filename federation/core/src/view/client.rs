@@ -355,17 +355,17 @@ pub fn gpu_views_of(state: &State, node: &Node, leader: Option<&Leader>) -> Vec<
     let reserved = rules::reservation::of_node(state, &node.id);
     let reservations: Vec<_> = reserved.map(|(name, _)| name.clone()).collect();
     let view = |gpu: &Gpu| {
-        let (state_of, why) = match &gpu.doubt {
-            Some(doubt) => (doubt.state, doubt.why.clone()),
+        let (state_of, why) = match &gpu.condition {
+            Some(condition) => (condition.state, condition.why.clone()),
             None => (GpuState::Healthy, out_of_service(node)),
         };
         let lease = gpu.lease.and_then(|id| state.leases.get(&id));
         let grant = gpu.grant.and_then(|id| state.grants.get(&id));
         let proof = leader.and_then(|it| it.proof(&node.id, gpu.info.index));
         // The leader sees a proof a moment before the log has what follows from it.
-        let is_agreed = gpu.doubt.as_ref().is_none_or(|it| it.state == GpuState::Suspect);
+        let is_agreed = gpu.condition.as_ref().is_none_or(|it| it.state == GpuState::Suspect);
         let proof = proof.filter(|_| is_agreed);
-        let is_told = asks && (gpu.doubt.is_some() || proof.is_some());
+        let is_told = asks && (gpu.condition.is_some() || proof.is_some());
         GpuView {
             node: node.id.clone(),
             index: gpu.info.index,
@@ -379,10 +379,10 @@ pub fn gpu_views_of(state: &State, node: &Node, leader: Option<&Leader>) -> Vec<
             job: lease.map(|lease| lease.job),
             granted_to: grant.map(|grant| grant.home.clone()),
             proof: proof.and_then(proof_view),
-            wanted: gpu.wish.as_ref().map(|wish| wish.tier),
+            wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),
             permitted: gpu.permit.as_ref().map(|permit| permit.tier),
             last: leader.and_then(|it| it.last_burn_in(&node.id, gpu.info.index)).cloned(),
-            spared: gpu.doubt.as_ref().is_some_and(|doubt| doubt.spared),
+            spared: gpu.condition.as_ref().is_some_and(|condition| condition.spared),
             reservations: reservations.clone(),
             behind: leader.map_or(&[][..], |it| it.behind(&node.id, gpu.info.index)).to_vec(),
             differs: leader.map_or(&[][..], |it| it.differs(&node.id, gpu.info.index)).to_vec(),

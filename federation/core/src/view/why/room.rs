@@ -293,6 +293,6 @@ fn returned(state: &State, spec: &JobSpec, would_do: &[&Node]) -> Option<(String
 fn restore(node: &mut Node) {
     (node.draining, node.suspicion, node.trouble) = (false, None, None);
     for gpu in &mut node.gpus {
-        (gpu.doubt, gpu.withheld, gpu.wish, gpu.permit) = (None, None, None, None);
+        (gpu.condition, gpu.withheld, gpu.burn_in_request, gpu.permit) = (None, None, None, None);
     }
 }
