@@ -4,11 +4,11 @@
 pub(crate) mod charge;
 pub(crate) mod chunk;
 pub(crate) mod compact;
+pub(crate) mod cpu_memory;
 pub(crate) mod dependencies;
 pub(crate) mod index;
 mod job;
 pub(crate) mod maintenance;
-pub(crate) mod pool;
 pub(crate) mod table;
 pub(crate) mod tries;
 pub(crate) mod usage;
@@ -37,11 +37,11 @@ use specs::wire::peer::{GuestPhase, LoanSlot, ProofKey, Slot};
 
 use charge::{GpuUse, UseKey};
 use compact::{Few, LeaseSpec};
+use cpu_memory::CpuMemory;
 use dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
 use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 pub use maintenance::DrainNote;
 use maintenance::{NodeHistory, Reboot};
-use pool::CpuMemory;
 use table::{Index, Table};
 use tries::RetryState;
 use usage::RecentUsage;
@@ -649,7 +649,7 @@ impl State {
                 JobPhase::Queued(_) => queue.push((job.queue_key(), job.spec.time_limit())),
                 JobPhase::Loaned(loan) => {
                     peer_loans.insert((loan.peer.clone(), job.id), ());
-                    pool::draw(&mut beside, &loan.peer, &loan.slots, &job.spec().needs);
+                    cpu_memory::draw(&mut beside, &loan.peer, &loan.slots, &job.spec().needs);
                     for slot in &loan.slots {
                         let key = DrawKey::of(&loan.peer, slot);
                         let before = drawn.get(&key).copied().unwrap_or_default();

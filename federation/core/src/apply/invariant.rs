@@ -9,7 +9,7 @@ use specs::job::GPU_MILLI;
 use specs::wire::peer::{GuestPhase, ProofKey, SlotGpu};
 
 use crate::rules::{fits, resources};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::{JobPhase, Lease, Node, State};
 
 /// A broken invariant.

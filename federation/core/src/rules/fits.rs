@@ -12,8 +12,8 @@ use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
 use super::{peer_proofs, proofs, residency, resources};
 use crate::command::{LeasePlan, LoanPlan, PartPlan};
+use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
-use crate::state::pool::{CpuMemory, loan_nodes};
 use crate::state::{BorrowedGrantKey, Node, State};
 
 /// The Union's members, by ISO 3166-1: what `EU` in a residency rule stands for.

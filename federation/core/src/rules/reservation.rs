@@ -13,7 +13,7 @@ use specs::wire::client::Period;
 use super::fits;
 use crate::command::{CreateReservation, LeasePlan};
 use crate::state::charge::account_of;
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Job, Lease, Node, Reservation, State};
 
 /// The request for a reservation.

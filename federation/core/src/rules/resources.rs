@@ -15,8 +15,8 @@ use specs::id::{NodeId, SiteId};
 use specs::wire::peer::Slot;
 
 use super::fits;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::BesideKey;
-use crate::state::pool::CpuMemory;
 use crate::state::{BorrowedGrantKey, Gpu, Grant, Node, State};
 
 /// CPU and memory that are left on a node beside own jobs and granted GPUs; nothing of a node that a job

@@ -21,7 +21,7 @@ use crate::command::{
 use crate::rules::{self, fits, resources};
 use crate::state::charge::Charge;
 use crate::state::index::{DrawKey, NamedKey};
-use crate::state::{BorrowedGrant, BorrowedGrantKey, Job, JobPhase, Loan, State, pool};
+use crate::state::{BorrowedGrant, BorrowedGrantKey, Job, JobPhase, Loan, State, cpu_memory};
 
 /// The version that takes back loans of which no host has heard.
 const WITHDRAWN_SINCE: ClusterVersion = ClusterVersion::ENDINGS;
@@ -40,7 +40,7 @@ pub(crate) fn assign_there(
     {
         return false;
     }
-    let nodes = pool::loan_nodes(&plan.slots).map(|(node, _)| node.clone()).collect();
+    let nodes = cpu_memory::loan_nodes(&plan.slots).map(|(node, _)| node.clone()).collect();
     job::begin_attempt(&mut job, plan.peer.clone(), nodes, LeaseId(0));
     let key = job.queue_key();
     state.queue.remove(&key);
@@ -60,7 +60,7 @@ pub(crate) fn assign_there(
 }
 
 fn draw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequirements) {
-    pool::draw(&mut state.beside, peer, slots, needs);
+    cpu_memory::draw(&mut state.beside, peer, slots, needs);
     for slot in slots {
         let key = DrawKey::of(peer, slot);
         let drawn = state.drawn.get(&key).copied().unwrap_or_default();
@@ -72,7 +72,7 @@ fn draw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequir
 }
 
 fn undraw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequirements) {
-    pool::undraw(&mut state.beside, peer, slots, needs);
+    cpu_memory::undraw(&mut state.beside, peer, slots, needs);
     for slot in slots {
         let key = DrawKey::of(peer, slot);
         let left = state.drawn.get(&key).copied().unwrap_or_default().minus(slot.gpus);

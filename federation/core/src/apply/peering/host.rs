@@ -18,8 +18,8 @@ use crate::apply::effect::{Effect, Effects};
 use crate::apply::{job, lease, restore, time_limit};
 use crate::command::{ApplyPeerOrders, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply};
 use crate::rules::{self, fits, residency, resources};
+use crate::state::cpu_memory::{self, CpuMemory};
 use crate::state::index::count_gpus;
-use crate::state::pool::{self, CpuMemory};
 use crate::state::{Gpu, Grant, GrantSlot, Guest, GuestKey, Lease, State, StopReason};
 
 pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, it: &CreateGrant) -> Reply {
@@ -250,7 +250,7 @@ pub(crate) fn judge(
     if !fits::loans_carry(state, &spec.needs) {
         return refuse("it asks for more of its nodes than a loan can carry".into());
     }
-    let nodes: Vec<_> = pool::loan_nodes(&body.slots).collect();
+    let nodes: Vec<_> = cpu_memory::loan_nodes(&body.slots).collect();
     let whole = nodes.iter().all(|(_, gpus)| *gpus == spec.gpus_per_node);
     if !whole || nodes.len() as u64 != u64::from(spec.nodes) {
         return refuse("its slots do not make up its gang".into());
@@ -310,7 +310,7 @@ fn pick_all(
         }
     }
     let asked = CpuMemory::asked(&spec.needs);
-    for (node, _) in pool::loan_nodes(&body.slots).filter(|_| spec.needs.ask_beside_gpus()) {
+    for (node, _) in cpu_memory::loan_nodes(&body.slots).filter(|_| spec.needs.ask_beside_gpus()) {
         let carried = resources::granted(state, home, node);
         if !carried.covers(asked) {
             let (cpu, memory) = carried.numbers();
@@ -321,7 +321,7 @@ fn pick_all(
             return Admission::Later;
         }
     }
-    let ordered = pool::loan_nodes(&body.slots).map(|(node, _)| PartPlan {
+    let ordered = cpu_memory::loan_nodes(&body.slots).map(|(node, _)| PartPlan {
         node: node.clone(),
         gpus: parts.remove(node).unwrap_or_default(),
     });

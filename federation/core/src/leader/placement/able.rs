@@ -12,7 +12,7 @@ use specs::job::{GPU_MILLI, JobSpec, TopologyLevel};
 use super::pending::ask;
 use crate::apply::peering;
 use crate::rules::{fits, resources};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Gpu, Node, State};
 

@@ -18,8 +18,8 @@ use specs::wire::peer::{LoanSlot, Slot};
 
 use super::slots::{Counts, Gang, Slots};
 use crate::rules::{fits, peer_proofs, resources};
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::{DrawKey, NamedKey};
-use crate::state::pool::CpuMemory;
 use crate::state::{BorrowedGrant, State, VerifiedProof};
 
 /// By so much a proof must outlast the plan.

@@ -24,7 +24,7 @@ use super::names::{self, Names};
 use crate::command::PartPlan;
 use crate::rules::fits;
 use crate::state::table::Table;
-use crate::state::{Gpu, Node, State, pool};
+use crate::state::{Gpu, Node, State, cpu_memory};
 
 /// An attribute of nodes whose GPUs are all of one class. In the fleet, who asks for a node for
 /// himself asks for it, since what stands there twice is not seen to be free as a whole.
@@ -337,7 +337,7 @@ fn of_class<'a>(node: &'a Node, class: &'a GpuClass) -> impl Iterator<Item = &'a
 }
 
 /// The node's GPUs of the class that are not free, and CPU and memory promised of the rest.
-fn busy(node: &Node, class: &GpuClass, promised: pool::CpuMemory) -> Busy {
+fn busy(node: &Node, class: &GpuClass, promised: cpu_memory::CpuMemory) -> Busy {
     let (cpu_milli, memory_mib) = promised.numbers();
     let exclusive = node.alone.is_some();
     let mut busy = Busy { cpu_milli, memory_mib, exclusive, ..Busy::default() };

@@ -10,7 +10,7 @@ use specs::wire::agent::NodeFacts;
 
 use super::fleet::{Ask, CapacityIndex, ClassIndex, NodeShape};
 use super::names::{self, Names};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 
 /// GPUs by class and node.
 pub(crate) type Counts = BTreeMap<(GpuClass, NodeId), GpuCount>;

@@ -17,7 +17,7 @@ use specs::wire::peer::ClassCapacity;
 
 use crate::leader::orders;
 use crate::rules::{self, resources};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Node, State};
 

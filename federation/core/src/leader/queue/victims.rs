@@ -17,7 +17,7 @@ use specs::unit::{Millis, Timestamp};
 
 use crate::leader::saves::CheckpointTimes;
 use crate::rules::{self, fits};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Lease, Node, State};
 
 /// The loss of a victim: work that is done once more and the time to start again, in

@@ -15,7 +15,7 @@ use crate::leader::queue::endings::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::leader::queue::kept_nodes::BackfillHold;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits, resources};
-use crate::state::pool::CpuMemory;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Job, Node, State};
 
 /// A GPU, in the thousandths in which it is shared.
