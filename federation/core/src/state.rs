@@ -9,8 +9,8 @@ pub(crate) mod dependencies;
 pub(crate) mod index;
 mod job;
 pub(crate) mod maintenance;
+pub(crate) mod retry;
 pub(crate) mod table;
-pub(crate) mod tries;
 pub(crate) mod usage;
 
 use alloc::boxed::Box;
@@ -42,8 +42,8 @@ use dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
 use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 pub use maintenance::DrainNote;
 use maintenance::{NodeHistory, Reboot};
+use retry::RetryState;
 use table::{Index, Table};
-use tries::RetryState;
 use usage::RecentUsage;
 
 /// Most attempts that a job's record keeps; the oldest go first.

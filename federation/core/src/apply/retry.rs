@@ -24,7 +24,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
 use super::job::AttemptEnd;
-use crate::state::tries::{PAUSE_MAX, RefusingSite, RetryState};
+use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 
 /// In so many places the working directory of a job is looked for.

@@ -15,7 +15,7 @@ use specs::unit::GpuCount;
 use super::*;
 use crate::apply::apply;
 use crate::command::{AdmitJobs, Command, FoundSite};
-use crate::state::tries::RetryState;
+use crate::state::retry::RetryState;
 use crate::state::{Lease, Node, RecordedProof};
 use specs::id::NodeId;
 use specs::job::JobSpec;
