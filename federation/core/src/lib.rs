@@ -76,8 +76,8 @@ pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use specs::packed::PackedSpec;
 pub use state::charge::account_of;
 pub use state::chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
-pub use state::compact::{Few, LeaseSpec};
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
+pub use state::lease_spec::{Few, LeaseSpec};
 pub use state::maintenance::{NodeHistory, Reboot};
 pub use state::table::{Index, Table};
 pub use state::{

@@ -3,11 +3,11 @@
 
 pub(crate) mod charge;
 pub(crate) mod chunk;
-pub(crate) mod compact;
 pub(crate) mod cpu_memory;
 pub(crate) mod dependencies;
 pub(crate) mod index;
 mod job;
+pub(crate) mod lease_spec;
 pub(crate) mod maintenance;
 pub(crate) mod retry;
 pub(crate) mod table;
@@ -36,10 +36,10 @@ use specs::wire::client::{JobState, Period};
 use specs::wire::peer::{GuestPhase, LoanSlot, ProofKey, Slot};
 
 use charge::{GpuUse, UseKey};
-use compact::{Few, LeaseSpec};
 use cpu_memory::CpuMemory;
 use dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
 use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
+use lease_spec::{Few, LeaseSpec};
 pub use maintenance::DrainNote;
 use maintenance::{NodeHistory, Reboot};
 use retry::RetryState;

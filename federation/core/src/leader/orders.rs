@@ -29,9 +29,9 @@ use crate::apply::driver;
 use crate::apply::ports::{self, PORTS_PER_JOB};
 use crate::rules::capacity::attribute;
 use crate::rules::{self, peer_proofs, residency, resources};
-use crate::state::compact::LeaseSpec;
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::count_gpus;
+use crate::state::lease_spec::LeaseSpec;
 use crate::state::{Gpu, Grant, JobPhase, Lease, Node, State};
 
 /// Most bytes with which an answer tells what new leases or loans ask for; one that has more goes

@@ -20,7 +20,7 @@ use specs::codec::{DecodeError, Message, Reader, Value, get_pair, put_pair};
 use specs::packed::PackedSpec;
 use specs::version::ClusterVersion;
 
-use super::compact::LeaseSpec;
+use super::lease_spec::LeaseSpec;
 use super::{AgreedState, Job, Lease, State};
 
 /// Most bytes of a chunk, unless it holds a single record that is longer.

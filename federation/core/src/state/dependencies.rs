@@ -6,7 +6,7 @@
 use specs::dependency::Condition;
 use specs::id::{JobId, Revision};
 
-use super::compact::Few;
+use super::lease_spec::Few;
 use super::table::Index;
 use super::{AgreedState, Job, State};
 
