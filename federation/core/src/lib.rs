@@ -75,10 +75,10 @@ pub use rules::quota::with_priority;
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use specs::packed::PackedSpec;
 pub use state::charge::account_of;
-pub use state::chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
 pub use state::lease_spec::{Few, LeaseSpec};
 pub use state::maintenance::{NodeHistory, Reboot};
+pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::table::{Index, Table};
 pub use state::{
     AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, DrainNote, Gpu, GpuCondition,

@@ -2,7 +2,6 @@
 //! only [`crate::apply()`] changes it.
 
 pub(crate) mod charge;
-pub(crate) mod chunk;
 pub(crate) mod cpu_memory;
 pub(crate) mod dependencies;
 pub(crate) mod index;
@@ -10,6 +9,7 @@ mod job;
 pub(crate) mod lease_spec;
 pub(crate) mod maintenance;
 pub(crate) mod retry;
+pub(crate) mod snapshot_chunk;
 pub(crate) mod table;
 pub(crate) mod usage;
 
