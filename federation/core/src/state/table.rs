@@ -1,7 +1,7 @@
 //! The ordered maps that agreed state is made of: persistent, so that a reader's or a planner's
 //! view is one cheap clone, and always iterated in the order of their keys.
 
-mod tree;
+mod btree;
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -12,7 +12,7 @@ use core::ops::RangeBounds;
 
 use specs::codec::{DecodeError, Field, Reader, Value, Wire};
 
-use tree::Tree;
+use btree::Tree;
 
 /// An ordered map of records whose clone shares all of them with the original. A record is copied
 /// when it is written while a clone has it.
@@ -63,7 +63,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     /// Shows the keys of records that only one of two tables has, or that were written since both
     /// were one. Costs about as much as was written.
     pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K)) {
-        tree::diff(&self.0, &other.0, Arc::ptr_eq, visit);
+        btree::diff(&self.0, &other.0, Arc::ptr_eq, visit);
     }
 
     fn value(stored: &Arc<V>) -> &V {
@@ -82,7 +82,7 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
     where
         V: PartialEq,
     {
-        tree::diff(&self.0, &other.0, PartialEq::eq, visit);
+        btree::diff(&self.0, &other.0, PartialEq::eq, visit);
     }
 
     pub fn insert(&mut self, key: K, value: V) {

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use crate::state::table::tree::{INNER_MAX, LEAF_MAX, Tree, diff};
+use crate::state::table::btree::{INNER_MAX, LEAF_MAX, Tree, diff};
 use crate::state::table::{Index, Table};
 
 #[derive(Debug, Clone)]
