@@ -12,7 +12,7 @@ use specs::wire::peer::GuestPhase;
 
 use super::effect::{Effect, Effects};
 use super::job::{self, AttemptEnd};
-use super::{driver, eviction, peering, ports, quota, retry};
+use super::{eviction, gang_driver, peering, ports, quota, retry};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -161,7 +161,7 @@ pub(crate) fn start_part(
     part.started_at = report.started_at;
     if let Some(first) = lease.parts.first().filter(|_| lease.spec.launch.starts_on_first)
         && first.phase == AttemptPhase::Starting
-        && !driver::awaits_workers(lease, &first.node)
+        && !gang_driver::awaits_workers(lease, &first.node)
     {
         fx.insert(Effect::SyncNode(first.node.clone()));
     }
@@ -230,7 +230,7 @@ fn reason_to_stop(lease: &Lease, node: &NodeId, outcome: &Outcome) -> Option<Sto
 }
 
 fn put_end(lease: &mut Lease, node: &NodeId, report: &AttemptReport, outcome: &Outcome) {
-    let decides = !driver::is_worker_exit(lease, node, outcome);
+    let decides = !gang_driver::is_worker_exit(lease, node, outcome);
     let Some(part) = lease.part_mut(node) else { return };
     part.phase = AttemptPhase::Ended;
     part.outcome = Some(outcome.clone());
@@ -263,10 +263,10 @@ fn overall(lease: &Lease) -> (Outcome, Option<NodeId>) {
         return (verdict.clone(), None);
     }
     let lacks_output = all().any(|(it, _)| it.lacks_output);
-    if driver::has_succeeded(lease) || all().all(|(it, _)| it.is_success()) {
+    if gang_driver::has_succeeded(lease) || all().all(|(it, _)| it.is_success()) {
         return (Outcome { lacks_output, ..Outcome::exited(0, 0) }, None);
     }
-    let mut deciding = all().filter(|(it, node)| !driver::is_worker_exit(lease, node, it));
+    let mut deciding = all().filter(|(it, node)| !gang_driver::is_worker_exit(lease, node, it));
     let failed = deciding.find(|(it, _)| !it.is_success() && it.ending != Ending::Stopped);
     let telling = limited.or(failed);
     let telling = telling.or_else(|| all().find(|(it, _)| it.ending == Ending::Stopped));

@@ -25,7 +25,7 @@ use specs::wire::peer::{
 use super::{burn_in, features, maintenance, release};
 use crate::apply;
 use crate::apply::address::own_addresses;
-use crate::apply::driver;
+use crate::apply::gang_driver;
 use crate::apply::ports::{self, PORTS_PER_JOB};
 use crate::rules::capacity::attribute;
 use crate::rules::{self, peer_proofs, residency, resources};
@@ -87,7 +87,7 @@ pub(crate) fn node_orders(
         // The agent was downgraded after the lease was granted.
         let is_unsupported = is_new && !features::are_reported(&lease.spec, report);
         let stops = lease.stop.is_some() || is_unsupported;
-        let is_ready = is_new && !stops && !driver::awaits_workers(lease, &node.id);
+        let is_ready = is_new && !stops && !gang_driver::awaits_workers(lease, &node.id);
         // On this an agent never starts anything.
         let may_start = validity.kind != ValidityKind::AsBefore;
         let spec = if is_ready && may_start { room.take(&lease.spec) } else { None };
