@@ -22,10 +22,10 @@ pub(crate) mod ports;
 pub(crate) mod preemption;
 pub(crate) mod quota;
 pub(crate) mod reboot;
+pub(crate) mod remove_node;
 mod rename;
 pub(crate) mod reservation;
 pub(crate) mod restore;
-pub(crate) mod retire;
 mod retry;
 mod site;
 mod sized;
@@ -63,7 +63,7 @@ pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
         Command::DrainNode(it) => node::drain(state, fx, it),
         Command::MarkNode(it) => node::mark(state, fx, it),
         Command::RecordFeatures(it) => features::record(state, fx, it),
-        Command::RemoveNode(it) => retire::remove(state, fx, it),
+        Command::RemoveNode(it) => remove_node::remove(state, fx, it),
         Command::RequestReboots(it) => reboot::request(state, fx, it),
         Command::AdvanceReboots(it) => reboot::advance(state, fx, it.at),
         Command::OrderReboot(it) => reboot::order(state, fx, it),

@@ -65,7 +65,7 @@ use specs::wire::peer::{ClassCapacity, Demand};
 
 use crate::apply::invariant::Violation;
 use crate::apply::peering::host::in_use;
-use crate::apply::{breaker, restore, retire};
+use crate::apply::{breaker, remove_node, restore};
 use crate::command::{
     ClearNodeSuspicion, Command, CommitPlan, EndPermits, EndRecovery, ExpireGrant, ReclaimLoans,
     RecordParts, RegisterNode, ReturnGrant, SuspectPeer,
@@ -555,7 +555,7 @@ impl Leader {
             self.liveness.silent(until, |node| silent_since(memory, node, reign))
         });
         // A retired node's silence says nothing about the way to the others.
-        let retired = silent.iter().filter(|id| retire::is_retired(state, id)).count();
+        let retired = silent.iter().filter(|id| remove_node::is_retired(state, id)).count();
         let nodes = self.liveness.nodes() - retired;
         let heard = nodes + retired - silent.len();
         for node in silent.iter().filter_map(|id| state.nodes.get(id)) {

@@ -38,8 +38,8 @@ pub use apply::burn_in::permitted;
 pub use apply::effect::Effect;
 pub use apply::invariant::{Violation, check};
 pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
+pub use apply::remove_node::{in_use, waits_there};
 pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
-pub use apply::retire::{in_use, waits_there};
 pub use apply::version::{KNOWN, raised_by};
 #[cfg(feature = "next")]
 pub use command::Note;

@@ -20,7 +20,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::NodeTrouble;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::retire;
+use super::remove_node;
 use crate::command::{RenameNode, Reply};
 use crate::rules::reservation::of_node;
 use crate::state::{State, Token, TokenKind};
@@ -122,7 +122,7 @@ fn release_gpus(state: &mut State, fx: &mut Effects, id: &NodeId) {
         gpu.permit = None;
         state.permits.remove(&(id.clone(), gpu.info.index));
     }
-    retire::leave_grants(state, fx, id);
+    remove_node::leave_grants(state, fx, id);
 }
 
 fn move_reservations(state: &mut State, it: &RenameNode) {

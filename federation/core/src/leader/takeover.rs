@@ -8,7 +8,7 @@ use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 
 use super::{Leader, NodeMemory};
-use crate::apply::retire::waits_there;
+use crate::apply::remove_node::waits_there;
 use crate::state::State;
 
 impl Leader {
