@@ -23,7 +23,7 @@ pub(crate) mod preemption;
 pub(crate) mod quota;
 pub(crate) mod reboot;
 pub(crate) mod remove_node;
-mod rename;
+mod rename_node;
 pub(crate) mod reservation;
 pub(crate) mod restore;
 mod retry;
@@ -68,7 +68,7 @@ pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
         Command::AdvanceReboots(it) => reboot::advance(state, fx, it.at),
         Command::OrderReboot(it) => reboot::order(state, fx, it),
         Command::EndReboot(it) => reboot::end(state, fx, it),
-        Command::RenameNode(it) => rename::rename(state, fx, it),
+        Command::RenameNode(it) => rename_node::rename(state, fx, it),
         Command::RemoveAccount(it) => quota::remove_account(state, fx, it),
         Command::EvictJobs(it) => eviction::evict(state, fx, it),
         Command::RecordParts(it) => node::record_parts(state, fx, it),

@@ -12,7 +12,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::AttemptPhase;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{burn_in, health, lease, peering, reboot, rename};
+use super::{burn_in, health, lease, peering, reboot, rename_node};
 use crate::command::{
     ClearNodeSuspicion, DrainNode, FenceNode, MarkNode, ReclaimJobs, ReclaimNode, RecordParts,
     RegisterNode, Reply, SuspectNode,
@@ -41,7 +41,7 @@ pub(crate) fn register(state: &mut State, fx: &mut Effects, it: &RegisterNode) -
     });
     forget_lapsed(state, it);
     replace_gpus(state, fx, it);
-    rename::forget_old_name(state, &it.node);
+    rename_node::forget_old_name(state, &it.node);
     fx.insert(Effect::Plan);
     fx.insert(Effect::SyncNode(it.node.clone()));
     Reply::Done

@@ -11,7 +11,7 @@ use specs::job::OnPartition;
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{burn_in, eviction, lease, peering, rename};
+use super::{burn_in, eviction, lease, peering, rename_node};
 use crate::command::{RemoveNode, Reply};
 use crate::state::{Lease, Node, State, index};
 
@@ -47,7 +47,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, it: &RemoveNode) -> Re
     give_up_gpus(state, fx, &it.node);
     state.agreed.nodes.remove(&it.node);
     state.agreed.reboots.remove(&it.node);
-    rename::forget_old_name(state, &it.node);
+    rename_node::forget_old_name(state, &it.node);
     fx.insert(Effect::Plan);
     Reply::Done
 }

@@ -8,7 +8,7 @@ use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
 use super::node::recorded_time;
-use super::rename;
+use super::rename_node;
 use crate::command::{
     AcceptNode, AcceptPeer, AddController, AddPeer, EnrolNode, FoundSite, IssueNodesToken,
     IssueToken, PeerRecord, RemoveController, RemoveToken, Reply,
@@ -160,7 +160,7 @@ pub(crate) fn add_peer(state: &mut State, fx: &mut Effects, it: &AddPeer) -> Rep
 }
 
 pub(crate) fn accept_node(state: &mut State, it: &AcceptNode) -> Reply {
-    if let Err(fault) = rename::check_released(state, &it.node) {
+    if let Err(fault) = rename_node::check_released(state, &it.node) {
         return Reply::Refused(fault);
     }
     let token = state.tokens.get(&it.token);
@@ -181,7 +181,7 @@ fn await_node(state: &mut State, node: &NodeId, before: Incarnation, at: Timesta
 }
 
 pub(crate) fn enrol_node(state: &mut State, it: &EnrolNode) -> Reply {
-    if let Err(fault) = rename::check_released(state, &it.node) {
+    if let Err(fault) = rename_node::check_released(state, &it.node) {
         return Reply::Refused(fault);
     }
     let known = state.tokens.get(&it.member);
