@@ -28,7 +28,7 @@ pub(crate) mod reservation;
 pub(crate) mod restore;
 mod retry;
 mod site;
-mod sized;
+mod sized_classes;
 mod terms;
 mod time_limit;
 mod usage;

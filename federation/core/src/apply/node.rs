@@ -72,7 +72,7 @@ fn replace_gpus(state: &mut State, fx: &mut Effects, it: &RegisterNode) {
         if gpus.iter().any(|gpu| gpu.info.index == info.index) {
             continue;
         }
-        let info = &super::sized::recorded(state.version, Some(it.inventory.source), info);
+        let info = &super::sized_classes::recorded(state.version, Some(it.inventory.source), info);
         let before = old.iter().find(|gpu| gpu.info.index == info.index);
         let same = before.filter(|gpu| gpu.info.class == info.class);
         let grant = same.and_then(|gpu| gpu.grant);

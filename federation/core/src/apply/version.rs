@@ -13,7 +13,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::gpu::SIZED_SINCE;
 use specs::version::{ClusterVersion, Versions};
 
-use super::{quota, sized};
+use super::{quota, sized_classes};
 use crate::command::{Command, Reply, SetVersion};
 use crate::state::State;
 
@@ -135,7 +135,7 @@ pub(crate) fn set(state: &mut State, it: &SetVersion) -> Reply {
         quota::charge_running(state);
     }
     if it.version == SIZED_SINCE {
-        sized::reclassify(state);
+        sized_classes::reclassify(state);
     }
     Reply::Done
 }
