@@ -15,7 +15,7 @@ pub(crate) mod invariant;
 pub(crate) mod job;
 mod lease;
 #[cfg(feature = "next")]
-mod next;
+mod next_release;
 pub(crate) mod node;
 pub(crate) mod peering;
 pub(crate) mod ports;
@@ -121,7 +121,7 @@ pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
         Command::CreateReservation(it) => reservation::create(state, fx, it),
         Command::DeleteReservation(it) => reservation::end(state, fx, it),
         #[cfg(feature = "next")]
-        Command::Note(_) => next::note(state),
+        Command::Note(_) => next_release::note(state),
     };
     (reply, effects.into_sorted())
 }

@@ -24,7 +24,7 @@ pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NE
 #[cfg(not(feature = "next"))]
 const NEWEST: ClusterVersion = ClusterVersion::WORKFLOWS;
 #[cfg(feature = "next")]
-const NEWEST: ClusterVersion = crate::apply::next::SINCE;
+const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
 impl Command {
     /// The version from which on this may enter the log.
@@ -102,7 +102,7 @@ impl Command {
             Self::RecordFeatures(_) => ClusterVersion::FEATURES,
             Self::AdmitDependentJobs(_) => ClusterVersion::WORKFLOWS,
             #[cfg(feature = "next")]
-            Self::Note(_) => crate::apply::next::SINCE,
+            Self::Note(_) => crate::apply::next_release::SINCE,
         }
     }
 }
