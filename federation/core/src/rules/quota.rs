@@ -16,7 +16,7 @@ use specs::quota::{Limit, Priorities};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
-use super::names::meant_account;
+use super::suggestions::meant_account;
 use crate::state::charge::{Charge, GpuUse, UseKey, account_of, is_own, keys};
 use crate::state::{Job, State};
 

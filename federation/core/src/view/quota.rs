@@ -9,7 +9,7 @@ use specs::id::{AccountId, GpuClass};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{ClassCount, QuotaView};
 
-use crate::rules::names::meant_account;
+use crate::rules::suggestions::meant_account;
 use crate::state::State;
 use crate::state::charge::UseKey;
 

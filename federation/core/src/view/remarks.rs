@@ -16,7 +16,7 @@ use specs::quota::Limit;
 use specs::unit::{GpuCount, Instant};
 
 use crate::leader::Leader;
-use crate::rules::names::{COMPARED_MAX, meant};
+use crate::rules::suggestions::{COMPARED_MAX, meant};
 use crate::state::{JobPhase, State};
 
 /// Refuses a job that reads a data set of which neither this site nor a peer knows.
