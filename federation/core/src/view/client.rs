@@ -1,7 +1,7 @@
 //! State as people see it.
 
+mod job_query;
 mod listing;
-mod names;
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -36,10 +36,10 @@ use crate::rules::{self, peer_proofs, resources};
 use crate::state::index::DrawKey;
 use crate::state::{Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, Job, JobPhase, Node, State};
 
+pub use job_query::{ArrayElements, JobQuery, ids_from, resolve_jobs};
 pub use listing::{
     GrantPlace, LoanPlace, Outlines, check_filter, count_states, if_submitted, matches,
 };
-pub use names::{ArrayElements, JobQuery, ids_from, resolve_jobs};
 
 /// Most names of nodes that the earlier attempts of a job are told with: sixteen attempts of the
 /// largest gang would not fit into an answer.
