@@ -92,7 +92,7 @@ pub use view::client::{
 };
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::quota::{no_quota, quota_views};
-pub use view::remarks::{account_remark, check_data, keep_old_limits, quota_remarks};
 pub use view::reservation::reservation_views;
+pub use view::warnings::{account_remark, check_data, keep_old_limits, quota_remarks};
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

@@ -7,6 +7,6 @@ mod notice;
 pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod quota;
-pub(crate) mod remarks;
 pub(crate) mod reservation;
+pub(crate) mod warnings;
 pub(crate) mod why;
