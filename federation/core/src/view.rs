@@ -3,7 +3,7 @@
 pub(crate) mod client;
 mod deadline;
 mod dependency;
-mod notice;
+mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod quota;

@@ -22,7 +22,7 @@ use specs::wire::client::{
 use specs::wire::listing::JobStatus;
 use specs::wire::peer::{ClassCapacity, GuestPhase};
 
-use super::notice;
+use super::next_step;
 use super::why::room::out_of_service;
 use crate::apply::address::own_addresses;
 use crate::apply::breaker::{limits, spared};
@@ -161,7 +161,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         JobPhase::Leased(leased) => {
             let stopped = preempted.map(|by| alloc::format!("is stopped for {by}"));
             let lease = || state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
-            stopped.or_else(|| notice::notice(state, lease()?, at)).unwrap_or_default()
+            stopped.or_else(|| next_step::notice(state, lease()?, at)).unwrap_or_default()
         }
     }
 }
@@ -260,7 +260,7 @@ pub fn job_view_of(
             .and_then(|(leader, _)| leader.saved_at(state, job))
             .or_else(|| saved_before(job)),
         cause_number: last_outcome(job).map_or(0, cause_number),
-        next: notice::next_in_words(
+        next: next_step::next_in_words(
             job,
             leader.map(|(leader, _)| leader.wall()).unwrap_or_default(),
         ),

@@ -14,7 +14,7 @@ use crate::leader::Leader;
 use crate::leader::queue::backfill::{Backfill, latest_start};
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::{Job, JobPhase, State};
-use crate::view::{self, deadline, notice};
+use crate::view::{self, deadline, next_step};
 
 /// Nothing for a job that neither waits nor is being stopped. The leader tells what the last plan saw.
 #[must_use]
@@ -57,7 +57,7 @@ fn of_stop(state: &State, job: &Job, spec: &JobSpec) -> QueueWhy {
 
 /// When its next try is due, and where.
 fn of_tries(at: Timestamp, job: &Job) -> Option<QueueWhy> {
-    let constraint = notice::next_in_words(job, at);
+    let constraint = next_step::next_in_words(job, at);
     (!constraint.is_empty()).then(|| QueueWhy { constraint, change: String::new() })
 }
 
