@@ -1,8 +1,8 @@
 //! Placement: proposes, outside the log; what it proposes is rechecked inside.
 
-pub(crate) mod able;
 mod borrowed;
 pub(crate) mod capacity;
+pub(crate) mod feasibility;
 pub(crate) mod fleet;
 pub(crate) mod fragmentation;
 pub(crate) mod lend;

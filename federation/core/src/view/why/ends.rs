@@ -14,7 +14,7 @@ use super::words::{list, span};
 use crate::apply::effect::Effects;
 use crate::apply::{node, peering};
 use crate::command::RecordParts;
-use crate::leader::placement::able::{self, NodeView};
+use crate::leader::placement::feasibility::{self, NodeView};
 use crate::rules::fits;
 use crate::state::{Lease, Node, State};
 
@@ -38,7 +38,7 @@ pub(crate) fn find(
         return None;
     }
     let (closed, open): (Vec<GpuClass>, Vec<GpuClass>) =
-        able::classes(spec, nodes).into_iter().partition(|class| closed.contains(class));
+        feasibility::classes(spec, nodes).into_iter().partition(|class| closed.contains(class));
     let best = |classes: &[GpuClass]| {
         let found = classes.iter().filter_map(|class| of_class(state, spec, class, nodes));
         found.min_by_key(BTreeSet::len)
@@ -52,7 +52,7 @@ fn of_class(
     class: &GpuClass,
     nodes: &[&Node],
 ) -> Option<BTreeSet<LeaseId>> {
-    let able = able::of_class(spec, class, nodes, NodeView::Sound).ok()?;
+    let able = feasibility::of_class(spec, class, nodes, NodeView::Sound).ok()?;
     let counted = able.into_iter().map(|node| (state.leases_of(&node.id).count(), node));
     let mut able: Vec<(usize, &Node)> = counted.collect();
     able.sort_by_key(|(leases, node)| (*leases, &node.id));
@@ -94,7 +94,7 @@ fn on_node(
     node: &Node,
 ) -> Option<BTreeSet<LeaseId>> {
     let fits = |gone: &BTreeSet<LeaseId>| {
-        able::of_class(one, class, &[node], NodeView::After(state, gone)).is_ok()
+        feasibility::of_class(one, class, &[node], NodeView::After(state, gone)).is_ok()
     };
     let mut gone = BTreeSet::new();
     if fits(&gone) {

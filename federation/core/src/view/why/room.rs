@@ -12,7 +12,7 @@ use specs::unit::Timestamp;
 use super::ends;
 use super::here::BindingRule;
 use super::words::{self, Reason};
-use crate::leader::placement::able::{self, NodeView, UnmetRule, able, told};
+use crate::leader::placement::feasibility::{self, NodeView, UnmetRule, able, told};
 use crate::rules::health::Availability;
 use crate::state::{Gpu, Node, State};
 
@@ -68,8 +68,10 @@ fn shortage(state: &State, spec: &JobSpec, nodes: &[&Node]) -> Option<UnmetRule>
     let none = none();
     let sight = NodeView::After(state, &none);
     let mut nearest = UnmetRule::Class { nodes: 0 };
-    for class in able::classes(spec, nodes) {
-        let Ok(able) = able::of_class(spec, &class, nodes, NodeView::Sound) else { continue };
+    for class in feasibility::classes(spec, nodes) {
+        let Ok(able) = feasibility::of_class(spec, &class, nodes, NodeView::Sound) else {
+            continue;
+        };
         let free = |node: &&&Node| {
             let of_class = node.gpus.iter().filter(|gpu| gpu.info.class == class);
             of_class.filter(|gpu| sight.has(spec, node, gpu)).count()
@@ -80,7 +82,7 @@ fn shortage(state: &State, spec: &JobSpec, nodes: &[&Node]) -> Option<UnmetRule>
         let lack = if nodes < spec.nodes {
             UnmetRule::Gpus { nodes, most: 0, is_mixed: false }
         } else {
-            able::of_class(spec, &class, &able, sight).err()?
+            feasibility::of_class(spec, &class, &able, sight).err()?
         };
         nearest = nearest.max(lack);
     }
@@ -114,7 +116,7 @@ fn tally(state: &State, spec: &JobSpec, nodes: &[&Node], tells_free: bool) -> St
     let mut free = 0u32;
     let mut guests: BTreeMap<&SiteId, u32> = BTreeMap::new();
     let mut idle: BTreeMap<&SiteId, u32> = BTreeMap::new();
-    let classes = able::classes(spec, nodes);
+    let classes = feasibility::classes(spec, nodes);
     for node in nodes {
         let will_do = |gpu: &&Gpu| gpu.is_fit() && classes.contains(&gpu.info.class);
         for gpu in node.gpus.iter().filter(will_do) {

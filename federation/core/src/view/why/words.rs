@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use specs::job::{JobFeature, JobSpec, TopologyLevel};
 use specs::unit::{MicroEuro, Millis};
 
-use crate::leader::placement::able::UnmetRule;
+use crate::leader::placement::feasibility::UnmetRule;
 
 /// The remedy for a job feature that nodes do not support.
 const UPGRADE: &str = "upgraded agents and controllers, then `federation upgrade finalize`";
