@@ -1,6 +1,6 @@
 //! Placement: proposes, outside the log; what it proposes is rechecked inside.
 
-mod borrowed;
+mod borrowed_gpus;
 pub(crate) mod capacity;
 pub(crate) mod feasibility;
 pub(crate) mod fleet;

@@ -10,7 +10,7 @@ use specs::id::{Epoch, GpuClass, JobId, NodeId, ReservationName, Revision, SiteI
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use super::borrowed::BorrowedGpus;
+use super::borrowed_gpus::BorrowedGpus;
 use super::capacity::Capacity;
 use super::capacity::plan_view::PlanView;
 use super::pending::{PendingJob, PendingJobs};
