@@ -9,7 +9,7 @@ use specs::unit::{Millis, Timestamp};
 
 use super::Leader;
 use super::placement::capacity::plan_view::PlanView;
-use super::placement::capacity::screen::Blocker;
+use super::placement::capacity::proof_filter::Blocker;
 use crate::apply::breaker;
 use crate::command::RequestBurnIns;
 use crate::rules::quota::PlannedUse;

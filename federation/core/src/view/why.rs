@@ -22,7 +22,7 @@ use specs::wire::client::SiteWhy;
 use specs::wire::peer::ClassCapacity;
 
 use crate::leader::Leader;
-use crate::leader::placement::capacity::screen::UnprovenGpus;
+use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::leader::placement::feasibility::UnmetRule;
 use crate::leader::placement::plan::could_stay;
 use crate::rules::capacity::{could_carry, could_hold, may_have_attributes};

@@ -3,7 +3,7 @@
 //! is given back at its end.
 
 pub(crate) mod plan_view;
-pub(crate) mod screen;
+pub(crate) mod proof_filter;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

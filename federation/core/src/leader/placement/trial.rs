@@ -11,7 +11,7 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use super::capacity::Capacity;
-use super::capacity::screen::UnprovenGpus;
+use super::capacity::proof_filter::UnprovenGpus;
 use super::pending::{PendingJob, see};
 use super::plan::{keep, place_at_home};
 use crate::leader::queue::fair_share::FairShareInputs;

@@ -18,7 +18,7 @@ use super::{ends, of_proofs, room};
 use crate::apply::effect::Effects;
 use crate::apply::{self, job};
 use crate::command::{Assignment, AssignmentPlace};
-use crate::leader::placement::capacity::screen::UnprovenGpus;
+use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::leader::placement::feasibility::{NodeView, UnmetRule, able, classes, told};
 use crate::leader::placement::trial::HomeBlocker;
 use crate::leader::{self, Leader};

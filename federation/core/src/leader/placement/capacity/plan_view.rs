@@ -8,7 +8,7 @@ use specs::id::{GpuClass, NodeId, ReservationName};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::{GpuCount, Timestamp};
 
-use super::screen::ProofFilter;
+use super::proof_filter::ProofFilter;
 use super::{Capacity, UNMIXED, busy};
 use crate::command::PartPlan;
 use crate::leader::placement::fleet::{Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart};
