@@ -20,7 +20,7 @@ use super::fleet::{
     Shortage, TakenPart,
 };
 use super::fragmentation::JobMix;
-use super::names::{self, Names};
+use super::interner::{self, Names};
 use crate::command::PartPlan;
 use crate::rules::fits;
 use crate::state::table::Table;
@@ -205,8 +205,8 @@ impl Capacity {
             unordered: spec.gpu_classes.is_empty(),
             attributes,
             exclusive: needs.exclusive,
-            together: names::together(needs),
-            fill: names::fill(needs),
+            together: interner::together(needs),
+            fill: interner::fill(needs),
             lent: false,
             entire: false,
         })

@@ -9,7 +9,7 @@ use specs::unit::GpuCount;
 use specs::wire::agent::NodeFacts;
 
 use super::fleet::{Ask, CapacityIndex, ClassIndex, NodeShape};
-use super::names::{self, Names};
+use super::interner::{self, Names};
 use crate::state::cpu_memory::CpuMemory;
 
 /// GPUs by class and node.
@@ -90,8 +90,8 @@ impl Slots {
             memory_mib: needs.memory_mib,
             entire: needs.exclusive,
             attributes: self.names.asked(needs),
-            together: names::together(needs),
-            fill: names::fill(needs),
+            together: interner::together(needs),
+            fill: interner::fill(needs),
             ..Ask::whole(nodes, gpus.0)
         };
         let placement = self.fleet.place(&ask)?;

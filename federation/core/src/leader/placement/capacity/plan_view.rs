@@ -12,7 +12,7 @@ use super::proof_filter::ProofFilter;
 use super::{Capacity, UNMIXED, busy};
 use crate::command::PartPlan;
 use crate::leader::placement::fleet::{Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart};
-use crate::leader::placement::names;
+use crate::leader::placement::interner;
 use crate::rules::fits;
 use crate::state::{Node, State};
 
@@ -315,8 +315,8 @@ impl PlanView<'_> {
             entire: needs.exclusive,
             exclusive: needs.exclusive,
             attributes,
-            together: names::together(needs),
-            fill: names::fill(needs),
+            together: interner::together(needs),
+            fill: interner::fill(needs),
             ..Ask::whole(nodes, gpus.0)
         })
     }
