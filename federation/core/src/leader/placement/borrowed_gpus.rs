@@ -16,7 +16,7 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot};
 
-use super::slots::{Counts, Gang, Slots};
+use super::grant_slots::{Counts, Gang, Slots};
 use crate::rules::{fits, peer_proofs, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::{DrawKey, NamedKey};

@@ -10,7 +10,7 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::Demand;
 
 use super::capacity::plan_view::PlanView;
-use super::slots::{Counts, Gang, Slots};
+use super::grant_slots::{Counts, Gang, Slots};
 use crate::command::CreateGrant;
 use crate::rules::lend::{LendBudget, count};
 use crate::rules::{self, fits, resources};
