@@ -2,6 +2,7 @@
 
 mod borrowed_gpus;
 pub(crate) mod capacity;
+pub(crate) mod capacity_summary;
 pub(crate) mod feasibility;
 pub(crate) mod fleet;
 pub(crate) mod fragmentation;
@@ -13,5 +14,4 @@ pub(crate) mod plan;
 pub mod score;
 pub(crate) mod sites;
 pub mod spill;
-pub(crate) mod summary;
 pub(crate) mod trial;
