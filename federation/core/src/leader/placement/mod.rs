@@ -3,6 +3,7 @@
 mod borrowed_gpus;
 pub(crate) mod capacity;
 pub(crate) mod capacity_summary;
+pub(crate) mod dry_run;
 pub(crate) mod feasibility;
 pub(crate) mod fleet;
 pub(crate) mod fragmentation;
@@ -14,4 +15,3 @@ pub(crate) mod plan;
 pub mod score;
 pub(crate) mod sites;
 pub mod spill;
-pub(crate) mod trial;
