@@ -84,7 +84,7 @@ use placement::capacity::plan_view::PlanView;
 use placement::capacity_summary::Summary;
 use placement::dry_run::{HomeBlocker, trial};
 use placement::feasibility::{Inventory, UnmetRule};
-use placement::pending::{LOOKED_AT_MAX, PendingJobs};
+use placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
 use placement::plan::{Plan, plan};
 use placement::sites::PeerStatus;
 use placement::sites::forecast::WaitHistory;

@@ -12,7 +12,7 @@ use specs::signals::{ClassForecast, DATA_SETS_MAX, FreeNodes, PRICES_MAX, SiteCo
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, Demand, PeerReport};
 
-use super::placement::pending::PendingJob;
+use super::placement::pending_jobs::PendingJob;
 use super::placement::sites::cost::{aged, signals_of};
 use super::placement::sites::forecast::{CLASSES_MAX, WaitingAges as Ages, outlook};
 use super::placement::sites::{PeerStatus, Sites};

@@ -12,7 +12,7 @@ use specs::unit::{Millis, Timestamp};
 
 use super::capacity::Capacity;
 use super::capacity::proof_filter::UnprovenGpus;
-use super::pending::{PendingJob, see};
+use super::pending_jobs::{PendingJob, see};
 use super::plan::{keep, place_at_home};
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::rules::quota::{PlannedUse, QuotaExceeded};

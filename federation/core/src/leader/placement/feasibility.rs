@@ -9,7 +9,7 @@ use specs::gpu::InventorySource;
 use specs::id::{GpuClass, Incarnation, LeaseId, NodeId};
 use specs::job::{GPU_MILLI, JobSpec, TopologyLevel};
 
-use super::pending::ask;
+use super::pending_jobs::ask;
 use crate::apply::peering;
 use crate::rules::{fits, resources};
 use crate::state::cpu_memory::CpuMemory;

@@ -10,7 +10,7 @@ pub(crate) mod fragmentation;
 mod grant_slots;
 mod interner;
 pub(crate) mod lend;
-pub(crate) mod pending;
+pub(crate) mod pending_jobs;
 pub(crate) mod plan;
 pub mod score;
 pub(crate) mod sites;

@@ -13,7 +13,7 @@ use specs::unit::{Millis, Timestamp};
 use super::borrowed_gpus::BorrowedGpus;
 use super::capacity::Capacity;
 use super::capacity::plan_view::PlanView;
-use super::pending::{PendingJob, PendingJobs};
+use super::pending_jobs::{PendingJob, PendingJobs};
 use super::sites::{GRANT_AWAITED, REFUSAL_AVOIDED, SiteScores, Sites};
 use crate::command::{Assignment, AssignmentPlace, LeasePlan, LoanPlan, PartPlan};
 use crate::leader::queue::endings::LEAVING;

@@ -28,7 +28,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use super::kept_nodes::{BackfillHold, PendingPreemption};
 use crate::leader::placement::capacity::Capacity;
-use crate::leader::placement::pending::{PendingJob, PendingJobs};
+use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
 use crate::state::{Gpu, Job, State};

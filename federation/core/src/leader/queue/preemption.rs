@@ -22,7 +22,7 @@ use super::kept_nodes::{BackfillHold, PendingPreemption};
 use super::victims::{VictimSearch, VictimSet, WantedRoom};
 use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX};
 use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
-use crate::leader::placement::pending::PendingJobs;
+use crate::leader::placement::pending_jobs::PendingJobs;
 use crate::leader::saves::CheckpointTimes;
 use crate::rules::fits;
 use crate::state::table::Table;

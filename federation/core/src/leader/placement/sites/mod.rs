@@ -34,7 +34,7 @@ use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
 use specs::wire::peer::ClassCapacity;
 
-use super::pending::PendingJob;
+use super::pending_jobs::PendingJob;
 use super::spill::Spill;
 use crate::rules::capacity::could_hold;
 use crate::rules::{fits, peer_proofs, residency};
