@@ -21,7 +21,6 @@
 //!
 //! Deliberately absent: names, jobs, time. The index's owner knows what its numbers stand for.
 
-mod ask;
 mod bits;
 mod choose;
 mod explain;
@@ -29,6 +28,7 @@ mod record;
 mod roll;
 mod shape;
 mod together;
+mod types;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -39,11 +39,11 @@ use record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
 use roll::{GROUP_NODES_MAX, TopologyGroups};
 use shape::{Class, Key, Kind};
 
-pub use ask::{
+pub use explain::{ClassTotals, Shortage};
+pub use types::{
     Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GpuAsk, GpuMask, GroupIndex, Level,
     NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart, Together,
 };
-pub use explain::{ClassTotals, Shortage};
 
 /// Most shapes that one decision looks at. Fewer than this many distinct shapes of a class are
 /// judged exactly; among more, a decision may say *no* although the last ones would do.

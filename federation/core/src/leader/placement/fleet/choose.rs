@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::ops::ControlFlow;
 
-use super::ask::{Ask, ClassIndex, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
 use super::bits::{NodeSet, at, number};
 use super::record::FreeResources;
 use super::shape::{Class, Key, each_shared, each_whole};
+use super::types::{Ask, ClassIndex, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, LOOKED_AT_MAX};
 
 /// A node that will do, and what is left of the GPU that it would share; none for whole GPUs.

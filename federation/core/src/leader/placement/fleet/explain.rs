@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
-use super::ask::{Ask, ClassIndex, GpuAsk, Level};
 use super::bits::{at, number};
 use super::choose::FoundNodes;
 use super::shape::Class;
+use super::types::{Ask, ClassIndex, GpuAsk, Level};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, NodeIndex, TakenPart};
 
 /// The shortage that keeps a request from a place, in the class that comes nearest.

@@ -4,7 +4,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::ask::TakenPart;
+use super::types::TakenPart;
 use super::{GPU_MILLI, GpuMask, NODE_GPUS_MAX};
 
 /// One node.

@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::CapacityIndex;
-use super::ask::{Ask, AttributeIndex, ClassIndex, FreeShape};
 use super::bits::{self, NodeSet};
 use super::record::FreeResources;
 use super::roll::TopologyGroups;
+use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
 
 /// Nodes that are alike when empty.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use super::ask::{Ask, Fill, Placement, TakenPart};
 use super::bits::at;
 use super::choose::ChosenNode;
+use super::types::{Ask, Fill, Placement, TakenPart};
 use super::{CapacityIndex, GROUPS_LOOKED_AT_MAX};
 
 impl CapacityIndex {
