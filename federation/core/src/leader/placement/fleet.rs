@@ -21,7 +21,7 @@
 //!
 //! Deliberately absent: names, jobs, time. The index's owner knows what its numbers stand for.
 
-mod bits;
+mod bitset;
 mod choose;
 mod explain;
 mod record;
@@ -34,7 +34,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use bits::{at, number};
+use bitset::{at, number};
 use record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
 use roll::{GROUP_NODES_MAX, TopologyGroups};
 use shape::{Class, Key, Kind};

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::ops::ControlFlow;
 
-use super::bits::{NodeSet, at, number};
+use super::bitset::{NodeSet, at, number};
 use super::record::FreeResources;
 use super::shape::{Class, Key, each_shared, each_whole};
 use super::types::{Ask, ClassIndex, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};

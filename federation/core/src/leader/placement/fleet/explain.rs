@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::bits::{at, number};
+use super::bitset::{at, number};
 use super::choose::FoundNodes;
 use super::shape::Class;
 use super::types::{Ask, ClassIndex, GpuAsk, Level};

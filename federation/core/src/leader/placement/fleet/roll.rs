@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use super::bits::{Bits, NodeSet, at, number};
+use super::bitset::{Bits, NodeSet, at, number};
 
 /// Most nodes of one group; more belong to none.
 pub(crate) const GROUP_NODES_MAX: u16 = u16::MAX;

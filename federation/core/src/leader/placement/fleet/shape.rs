@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::CapacityIndex;
-use super::bits::{self, NodeSet};
+use super::bitset::{self, NodeSet};
 use super::record::FreeResources;
 use super::roll::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
@@ -117,7 +117,7 @@ enum Verdict {
 fn judge(fleet: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
     let whole = key.whole();
     let kind = key.kind();
-    let Some(known) = fleet.kinds.get(bits::at(kind)) else {
+    let Some(known) = fleet.kinds.get(bitset::at(kind)) else {
         return Verdict::Not;
     };
     if !known.will_do(ask) {

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::bits::at;
+use super::bitset::at;
 use super::choose::ChosenNode;
 use super::types::{Ask, Fill, Placement, TakenPart};
 use super::{CapacityIndex, GROUPS_LOOKED_AT_MAX};

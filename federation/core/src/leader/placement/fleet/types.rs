@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::bits::number;
+use super::bitset::number;
 
 macro_rules! indexes {
     ($($(#[$meta:meta])* $name:ident($ty:ty);)*) => {$(
