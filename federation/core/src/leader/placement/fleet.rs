@@ -25,9 +25,9 @@ mod bitset;
 mod choose;
 mod explain;
 mod record;
-mod roll;
 mod shape;
 mod together;
+mod topology_groups;
 mod types;
 
 use alloc::collections::BTreeMap;
@@ -36,8 +36,8 @@ use alloc::vec::Vec;
 
 use bitset::{at, number};
 use record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
-use roll::{GROUP_NODES_MAX, TopologyGroups};
 use shape::{Class, Key, Kind};
+use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
 pub use explain::{ClassTotals, Shortage};
 pub use types::{

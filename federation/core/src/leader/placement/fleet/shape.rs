@@ -8,7 +8,7 @@ use core::ops::ControlFlow;
 use super::CapacityIndex;
 use super::bitset::{self, NodeSet};
 use super::record::FreeResources;
-use super::roll::TopologyGroups;
+use super::topology_groups::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
 
 /// Nodes that are alike when empty.
