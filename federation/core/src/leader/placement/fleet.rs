@@ -23,10 +23,10 @@
 
 mod bitset;
 mod choose;
+mod colocation;
 mod explain;
 mod record;
 mod shape;
-mod together;
 mod topology_groups;
 mod types;
 
