@@ -25,7 +25,7 @@ mod bitset;
 mod choose;
 mod colocation;
 mod explain;
-mod record;
+mod node_record;
 mod shape;
 mod topology_groups;
 mod types;
@@ -35,7 +35,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bitset::{at, number};
-use record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
+use node_record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
 use shape::{Class, Key, Kind};
 use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 

@@ -6,7 +6,7 @@ use core::cmp::Reverse;
 use core::ops::ControlFlow;
 
 use super::bitset::{NodeSet, at, number};
-use super::record::FreeResources;
+use super::node_record::FreeResources;
 use super::shape::{Class, Key, each_shared, each_whole};
 use super::types::{Ask, ClassIndex, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, LOOKED_AT_MAX};

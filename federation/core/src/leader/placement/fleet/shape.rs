@@ -7,7 +7,7 @@ use core::ops::ControlFlow;
 
 use super::CapacityIndex;
 use super::bitset::{self, NodeSet};
-use super::record::FreeResources;
+use super::node_record::FreeResources;
 use super::topology_groups::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
 
