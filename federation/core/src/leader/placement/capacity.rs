@@ -15,7 +15,7 @@ use specs::signals::FreeNodes;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
-use super::fleet::{
+use super::capacity_index::{
     Ask, AttributeIndex, Busy, CapacityIndex, ClassIndex, GpuAsk, GpuMask, NodeIndex, NodeShape,
     Shortage, TakenPart,
 };

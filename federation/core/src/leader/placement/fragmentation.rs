@@ -11,7 +11,7 @@ use core::cmp::Reverse;
 
 use specs::id::{GpuClass, LeaseId};
 
-use super::fleet::{FreeShape, GPU_MILLI, Scorer};
+use super::capacity_index::{FreeShape, GPU_MILLI, Scorer};
 use super::score::{Mix, NodeRemainder, Shape};
 use crate::state::table::Table;
 use crate::state::{Lease, State};

@@ -8,7 +8,7 @@ use specs::job::NodeRequirements;
 use specs::unit::GpuCount;
 use specs::wire::agent::NodeFacts;
 
-use super::fleet::{Ask, CapacityIndex, ClassIndex, NodeShape};
+use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeShape};
 use super::interner::{self, Names};
 use crate::state::cpu_memory::CpuMemory;
 
@@ -95,8 +95,9 @@ impl Slots {
             ..Ask::whole(nodes, gpus.0)
         };
         let placement = self.fleet.place(&ask)?;
-        let at =
-            |part: &crate::leader::placement::fleet::TakenPart| usize::try_from(part.node.0).ok();
+        let at = |part: &crate::leader::placement::capacity_index::TakenPart| {
+            usize::try_from(part.node.0).ok()
+        };
         let class = self.fleet.class(placement.parts.first()?.node)?;
         let nodes = placement.parts.iter().filter_map(|part| self.nodes.get(at(part)?).cloned());
         Some((self.classes.get(usize::from(class.0))?.clone(), nodes.collect()))

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use specs::job::{Colocation, NodeRequirements, TopologyLevel};
 use specs::wire::agent::NodeFacts;
 
-use super::fleet::{self, AttributeIndex, Fill, GroupIndex, Level, NodeShape};
+use super::capacity_index::{self, AttributeIndex, Fill, GroupIndex, Level, NodeShape};
 use crate::rules::fits;
 
 /// An attribute that no node has.
@@ -62,14 +62,14 @@ impl Names {
     }
 }
 
-pub(crate) fn together(needs: &NodeRequirements) -> Option<fleet::Together> {
+pub(crate) fn together(needs: &NodeRequirements) -> Option<capacity_index::Together> {
     needs.together.as_ref().map(|Colocation { level, required, group_nodes }| {
         let level = match level {
             TopologyLevel::Hall => Level::Hall,
             TopologyLevel::Rack => Level::Rack,
             TopologyLevel::Domain => Level::Domain,
         };
-        fleet::Together { level, required: *required, group: *group_nodes }
+        capacity_index::Together { level, required: *required, group: *group_nodes }
     })
 }
 

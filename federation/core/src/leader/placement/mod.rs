@@ -2,10 +2,10 @@
 
 mod borrowed_gpus;
 pub(crate) mod capacity;
+pub(crate) mod capacity_index;
 pub(crate) mod capacity_summary;
 pub(crate) mod dry_run;
 pub(crate) mod feasibility;
-pub(crate) mod fleet;
 pub(crate) mod fragmentation;
 mod grant_slots;
 mod interner;

@@ -11,7 +11,9 @@ use specs::unit::{GpuCount, Timestamp};
 use super::proof_filter::ProofFilter;
 use super::{Capacity, UNMIXED, busy};
 use crate::command::PartPlan;
-use crate::leader::placement::fleet::{Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart};
+use crate::leader::placement::capacity_index::{
+    Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart,
+};
 use crate::leader::placement::interner;
 use crate::rules::fits;
 use crate::state::{Node, State};

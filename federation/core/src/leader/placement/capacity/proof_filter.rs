@@ -13,7 +13,7 @@ use specs::unit::Timestamp;
 
 use super::plan_view::PlanView;
 use super::{Capacity, of_class};
-use crate::leader::placement::fleet::{GpuMask, NodeIndex, Shortage, TakenPart};
+use crate::leader::placement::capacity_index::{GpuMask, NodeIndex, Shortage, TakenPart};
 use crate::rules::{self, fits};
 use crate::state::{Gpu, Node};
 

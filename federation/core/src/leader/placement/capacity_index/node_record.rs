@@ -231,7 +231,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::leader::placement::fleet::NodeIndex;
+    use crate::leader::placement::capacity_index::NodeIndex;
 
     fn part(gpus: GpuMask, share: Option<(u8, u16)>) -> TakenPart {
         TakenPart { node: NodeIndex(0), gpus, share, cpu_milli: 0, memory_mib: 0, exclusive: false }

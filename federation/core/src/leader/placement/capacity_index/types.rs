@@ -334,7 +334,7 @@ pub trait Scorer {
     /// Most shapes of a class that it is asked about for one decision: those that an unscored search
     /// meets first.
     fn most(&self) -> u32 {
-        crate::leader::placement::fleet::LOOKED_AT_MAX
+        crate::leader::placement::capacity_index::LOOKED_AT_MAX
     }
 }
 
