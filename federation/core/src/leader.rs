@@ -89,9 +89,9 @@ use placement::plan::{Plan, plan};
 use placement::sites::PeerStatus;
 use placement::sites::forecast::WaitHistory;
 use queue::backfill::{Backfill, BarredNodes};
-use queue::endings::LeaseEnds;
 use queue::fair_share::FairShareInputs;
 use queue::groups::JobGroups;
+use queue::lease_ends::LeaseEnds;
 use queue::preemption::PreemptionPlanner;
 use saves::CheckpointTimes;
 

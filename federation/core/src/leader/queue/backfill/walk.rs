@@ -11,8 +11,8 @@ use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
 use super::may_come_free;
-use crate::leader::queue::endings::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::leader::queue::kept_nodes::BackfillHold;
+use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits, resources};
 use crate::state::cpu_memory::CpuMemory;
