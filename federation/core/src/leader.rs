@@ -90,7 +90,7 @@ use placement::sites::PeerStatus;
 use placement::sites::forecast::WaitHistory;
 use queue::backfill::{Backfill, BarredNodes};
 use queue::fair_share::FairShareInputs;
-use queue::groups::JobGroups;
+use queue::job_groups::JobGroups;
 use queue::lease_ends::LeaseEnds;
 use queue::preemption::PreemptionPlanner;
 use saves::CheckpointTimes;

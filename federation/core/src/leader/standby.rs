@@ -3,7 +3,7 @@
 
 use super::Leader;
 use super::placement::capacity::Capacity;
-use super::queue::groups::JobGroups;
+use super::queue::job_groups::JobGroups;
 use crate::state::State;
 
 /// Indexes that follow from the state alone and take long to make anew.

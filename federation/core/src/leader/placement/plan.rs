@@ -17,7 +17,7 @@ use super::pending_jobs::{PendingJob, PendingJobs};
 use super::sites::{GRANT_AWAITED, REFUSAL_AVOIDED, SiteScores, Sites};
 use crate::command::{Assignment, AssignmentPlace, LeasePlan, LoanPlan, PartPlan};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
-use crate::leader::queue::groups::JobGroups;
+use crate::leader::queue::job_groups::JobGroups;
 use crate::leader::queue::lease_ends::LEAVING;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};

@@ -6,7 +6,7 @@
 //! Accounts are compared level by level, organisations first, so that no organisation gets more by
 //! having more projects. Below its guarantee an account goes before all that are above theirs.
 //!
-//! Jobs that are alike are looked at as a group ([`crate::leader::queue::groups`]). Once a job has found no place, so
+//! Jobs that are alike are looked at as a group ([`crate::leader::queue::job_groups`]). Once a job has found no place, so
 //! many more of its group have turns as are needed to tell how much is wanted; then the group is left
 //! out, and the account's other jobs have theirs. A group that quota or its array holds back is left
 //! out at once.
@@ -24,7 +24,7 @@ use specs::id::{AccountId, GpuClass, JobId, Revision};
 use specs::quota::{Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::groups::{GroupId, JobGroups};
+use super::job_groups::{GroupId, JobGroups};
 use super::kept_nodes::{BackfillHold, PendingPreemption};
 use super::lease_ends::FreeSoon;
 use crate::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};

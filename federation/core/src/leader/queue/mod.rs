@@ -2,7 +2,7 @@
 
 pub(crate) mod backfill;
 pub(crate) mod fair_share;
-pub(crate) mod groups;
+pub(crate) mod job_groups;
 mod kept_nodes;
 pub(crate) mod lease_ends;
 pub(crate) mod preemption;
