@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 use specs::id::{JobId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::kept_nodes::{BackfillHold, PendingPreemption};
+use super::held_nodes::{BackfillHold, PendingPreemption};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::rules::quota::PlannedUse;

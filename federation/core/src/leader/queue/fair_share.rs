@@ -24,8 +24,8 @@ use specs::id::{AccountId, GpuClass, JobId, Revision};
 use specs::quota::{Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
 
+use super::held_nodes::{BackfillHold, PendingPreemption};
 use super::job_groups::{GroupId, JobGroups};
-use super::kept_nodes::{BackfillHold, PendingPreemption};
 use super::lease_ends::FreeSoon;
 use crate::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};
 use crate::state::charge::{Charge, GpuUse, UseKey};

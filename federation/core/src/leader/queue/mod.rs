@@ -2,8 +2,8 @@
 
 pub(crate) mod backfill;
 pub(crate) mod fair_share;
+mod held_nodes;
 pub(crate) mod job_groups;
-mod kept_nodes;
 pub(crate) mod lease_ends;
 pub(crate) mod preemption;
 mod victims;

@@ -18,7 +18,7 @@ use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
-use super::kept_nodes::{BackfillHold, PendingPreemption};
+use super::held_nodes::{BackfillHold, PendingPreemption};
 use super::victims::{VictimSearch, VictimSet, WantedRoom};
 use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX};
 use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};

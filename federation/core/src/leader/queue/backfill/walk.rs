@@ -11,7 +11,7 @@ use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
 use super::may_come_free;
-use crate::leader::queue::kept_nodes::BackfillHold;
+use crate::leader::queue::held_nodes::BackfillHold;
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits, resources};
