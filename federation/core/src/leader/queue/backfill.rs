@@ -18,7 +18,7 @@
 //! * Nodes are walked only to choose, which begins at most once in [`CHOSEN_EVERY`], and no more than
 //!   [`WALKED_MAX`] of them in one look: a choice at a large site takes several looks.
 
-mod walk;
+mod node_scan;
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -32,7 +32,7 @@ use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
 use crate::state::{Gpu, Job, State};
-use walk::NodeWalk;
+use node_scan::NodeWalk;
 
 /// How long a job may be passed over, unless the site says otherwise.
 pub(crate) const PATIENCE: Millis = Millis(600_000);
