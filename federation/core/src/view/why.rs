@@ -1,7 +1,7 @@
 //! Why a job is not running: per site the constraint that binds, and what would change it. For the job's
 //! home the planner's own rules tell, for other sites what they said they have.
 
-mod ends;
+mod blocking_leases;
 mod here;
 mod proven;
 pub(crate) mod queue;

@@ -14,7 +14,7 @@ use specs::wire::client::QueueWhy;
 
 use super::queue::of_bound;
 use super::words::{self, Reason, list, span};
-use super::{ends, of_proofs, room};
+use super::{blocking_leases, of_proofs, room};
 use crate::apply::effect::Effects;
 use crate::apply::{self, job};
 use crate::command::{Assignment, AssignmentPlace};
@@ -359,11 +359,11 @@ fn of_unproven(
     let none = BTreeSet::new();
     let Ok(free) = able(spec, &usable, NodeView::After(state, &none)) else {
         // The GPUs that can be burnt in are in use.
-        let Some(leases) = ends::find(state, spec, &usable, &[]) else {
+        let Some(leases) = blocking_leases::find(state, spec, &usable, &[]) else {
             return BindingRule::last((constraint, "another spec.health".into()));
         };
-        let change = ends::in_words(state, &leases, at);
-        return BindingRule::new((constraint, change), ends::ended(state, &leases, at));
+        let change = blocking_leases::in_words(state, &leases, at);
+        return BindingRule::new((constraint, change), blocking_leases::ended(state, &leases, at));
     };
     let tier = if need.tier == BurnInTier::T0 { BurnInTier::T1 } else { need.tier };
     let nodes = free.iter().take(usize::try_from(spec.nodes).unwrap_or(usize::MAX));

@@ -9,7 +9,7 @@ use specs::id::{GpuClass, Incarnation, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
-use super::ends;
+use super::blocking_leases;
 use super::here::BindingRule;
 use super::words::{self, Reason};
 use crate::leader::placement::feasibility::{self, NodeView, UnmetRule, able, told};
@@ -44,16 +44,19 @@ pub(crate) fn why(
             return BindingRule::last(("no place was found for it".into(), String::new()));
         }
         let constraint = "its GPUs are granted and idle, and are being taken back for it";
-        return BindingRule::new((constraint.into(), String::new()), ends::idle_back(state));
+        return BindingRule::new(
+            (constraint.into(), String::new()),
+            blocking_leases::idle_back(state),
+        );
     };
     let mut constraint = words::busy(&lack, spec);
     constraint += &tally(state, spec, &open, matches!(lack, UnmetRule::Gpus { .. }));
     let (others, other) = unused(state, spec, &would_do);
     constraint += &others;
-    match ends::find(state, spec, &open, closed) {
+    match blocking_leases::find(state, spec, &open, closed) {
         Some(leases) => {
-            let change = ends::in_words(state, &leases, at) + &other;
-            BindingRule::new((constraint, change), ends::ended(state, &leases, at))
+            let change = blocking_leases::in_words(state, &leases, at) + &other;
+            BindingRule::new((constraint, change), blocking_leases::ended(state, &leases, at))
         }
         None => BindingRule::last((constraint, "more room".into())),
     }
