@@ -2,7 +2,7 @@
 //! home the planner's own rules tell, for other sites what they said they have.
 
 mod blocking_leases;
-mod here;
+mod home_site;
 mod proven;
 pub(crate) mod queue;
 pub(crate) mod room;
@@ -168,7 +168,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
     }
     reasons.push(match forbids(state, spec, &site.site, site.country) {
         Some(why) => why,
-        None => of(&site.site, here::why(state, leader, now, job)),
+        None => of(&site.site, home_site::why(state, leader, now, job)),
     });
     let bound = PlannedUse::default().closed(state, job, spec);
     let closed = bound.as_deref().unwrap_or_default();
@@ -195,7 +195,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
         let unproven = proven::why(state, spec, told, leader.wall());
         let mut why = match (refuses(state, leader, now, spec, peer), &bound) {
             (Some(why), _) => why,
-            (None, Some(bound)) => of(&peer.site, here::said_of_quota(state, bound, spec)),
+            (None, Some(bound)) => of(&peer.site, home_site::said_of_quota(state, bound, spec)),
             (None, None) if let Some(reason) = unproven => of(&peer.site, reason),
             (None, None) => match place {
                 // The GPUs that are held there already may carry it, but no new grant will.

@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
 use super::blocking_leases;
-use super::here::BindingRule;
+use super::home_site::BindingRule;
 use super::words::{self, Reason};
 use crate::leader::placement::feasibility::{self, NodeView, UnmetRule, able, told};
 use crate::rules::health::Availability;
