@@ -3,7 +3,7 @@
 
 mod blocking_leases;
 mod home_site;
-mod proven;
+mod peer_proofs;
 pub(crate) mod queue;
 pub(crate) mod room;
 mod silent;
@@ -192,7 +192,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
             (Ok(_), None) => None,
         };
         let told = (peer, leader.peer_capacity(&peer.site));
-        let unproven = proven::why(state, spec, told, leader.wall());
+        let unproven = peer_proofs::why(state, spec, told, leader.wall());
         let mut why = match (refuses(state, leader, now, spec, peer), &bound) {
             (Some(why), _) => why,
             (None, Some(bound)) => of(&peer.site, home_site::said_of_quota(state, bound, spec)),
