@@ -23,7 +23,7 @@ use specs::wire::listing::JobStatus;
 use specs::wire::peer::{ClassCapacity, GuestPhase};
 
 use super::next_step;
-use super::why::room::out_of_service;
+use super::why::node_shortage::out_of_service;
 use crate::apply::address::own_addresses;
 use crate::apply::breaker::{limits, spared};
 use crate::apply::burn_in::permitted;

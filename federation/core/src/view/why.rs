@@ -3,9 +3,9 @@
 
 mod blocking_leases;
 mod home_site;
+pub(crate) mod node_shortage;
 mod peer_proofs;
 pub(crate) mod queue;
-pub(crate) mod room;
 mod silent;
 mod there;
 pub(crate) mod words;
@@ -46,7 +46,7 @@ pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy>
     let Some(site) = &state.site else { return Vec::new() };
     let here = forbids(state, spec, &site.site, site.country).or_else(|| {
         let lack = leader.lack(state, spec)?;
-        Some(of(&site.site, room::never(state, spec, &lack)))
+        Some(of(&site.site, node_shortage::never(state, spec, &lack)))
     });
     let peers = state.peers.values().map(|peer| never_there(state, leader, spec, peer));
     core::iter::once(here).chain(peers).collect::<Option<Vec<SiteWhy>>>().unwrap_or_default()

@@ -14,7 +14,7 @@ use specs::wire::client::QueueWhy;
 
 use super::queue::of_bound;
 use super::words::{self, Reason, list, span};
-use super::{blocking_leases, of_proofs, room};
+use super::{blocking_leases, node_shortage, of_proofs};
 use crate::apply::effect::Effects;
 use crate::apply::{self, job};
 use crate::command::{Assignment, AssignmentPlace};
@@ -131,7 +131,7 @@ fn look(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Option<B
         return Some(BindingRule::new((constraint, "time".into()), after));
     }
     let closed = || PlannedUse::default().closed(state, job, spec).unwrap_or_default();
-    let no_room = || room::why(state, at, spec, (job.avoided(), &closed()));
+    let no_room = || node_shortage::why(state, at, spec, (job.avoided(), &closed()));
     let held = match leader.trial(now, state, job) {
         Ok(()) => return of_turn(state, leader, now, job),
         Err(held) => held,
