@@ -6,7 +6,7 @@ mod home_site;
 pub(crate) mod node_shortage;
 mod peer_proofs;
 pub(crate) mod queue;
-mod silent;
+mod silent_hosts;
 mod there;
 pub(crate) mod words;
 
@@ -159,7 +159,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
     let spec = &job.spec();
     let mut reasons = Vec::new();
     let Some(site) = &state.site else { return reasons };
-    let JobPhase::Queued(_) = job.phase else { return silent::why(state, leader, now, job) };
+    let JobPhase::Queued(_) = job.phase else { return silent_hosts::why(state, leader, now, job) };
     if state.is_blocked(job) {
         return reasons;
     }

@@ -7,7 +7,7 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{JobState, QueueWhy};
 
-use super::silent;
+use super::silent_hosts;
 use super::words::span;
 use crate::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use crate::leader::Leader;
@@ -43,7 +43,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
 }
 
 fn of_stop(state: &State, job: &Job, spec: &JobSpec) -> QueueWhy {
-    let constraint = match silent::first(state, job) {
+    let constraint = match silent_hosts::first(state, job) {
         Some(who) => {
             alloc::format!("it is to stop; {who} may not know that yet, since it is silent")
         }
