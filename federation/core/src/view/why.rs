@@ -5,9 +5,9 @@ mod blocking_leases;
 mod home_site;
 pub(crate) mod node_shortage;
 mod peer_proofs;
+mod peer_sites;
 pub(crate) mod queue;
 mod silent_hosts;
-mod there;
 pub(crate) mod words;
 
 use alloc::string::{String, ToString};
@@ -200,12 +200,12 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
             (None, None) => match place {
                 // The GPUs that are held there already may carry it, but no new grant will.
                 Some(it) if is_carried(leader.peer_capacity(&peer.site), spec) => {
-                    there::why(spec, &weighed, it, (waited, patience), sites.told(&peer.site))
+                    peer_sites::why(spec, &weighed, it, (waited, patience), sites.told(&peer.site))
                 }
                 Some(_) | None => of(&peer.site, sum_up(leader.peer_capacity(&peer.site), spec)),
             },
         };
-        why.cost = place.map(|it| there::cost(&weighed, it, patience));
+        why.cost = place.map(|it| peer_sites::cost(&weighed, it, patience));
         reasons.push(why);
     }
     reasons
