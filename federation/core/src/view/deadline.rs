@@ -6,7 +6,7 @@ use alloc::string::String;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
-use super::why::words::span;
+use super::why::messages::span;
 use crate::leader::Leader;
 use crate::leader::placement::sites::run_of;
 use crate::leader::queue::backfill::latest_start;

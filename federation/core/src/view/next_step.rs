@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use specs::id::NodeId;
 use specs::unit::{Millis, Timestamp};
 
-use super::why::words::span;
+use super::why::messages::span;
 use crate::apply::eviction::is_in_the_way;
 use crate::rules;
 use crate::state::{Job, Lease, Reservation, State};

@@ -8,7 +8,7 @@ use specs::job::JobSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::ReservationView;
 
-use super::why::words::{span, time_limit};
+use super::why::messages::{span, time_limit};
 use crate::rules::fits;
 use crate::rules::reservation::gpus_of;
 use crate::state::{Job, Reservation, State};

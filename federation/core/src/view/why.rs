@@ -3,12 +3,12 @@
 
 mod blocking_leases;
 mod home_site;
+pub(crate) mod messages;
 pub(crate) mod node_shortage;
 mod peer_proofs;
 mod peer_sites;
 pub(crate) mod queue;
 mod silent_hosts;
-pub(crate) mod words;
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ use crate::rules::quota::{PlannedUse, check};
 use crate::rules::{fits, residency};
 use crate::state::charge::Charge;
 use crate::state::{Job, JobPhase, Peer, State};
-use words::Reason;
+use messages::Reason;
 
 /// True if any site could ever hold the gang, going by what each said it has. A peer that was never
 /// heard may be able to.
@@ -65,7 +65,7 @@ fn sum_up(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {
     let of_class = capacity.iter().filter(|it| fits::class_will_do(spec, &it.class));
     let of_class: Vec<_> = of_class.collect();
     if of_class.is_empty() {
-        return words::has_no_class(spec);
+        return messages::has_no_class(spec);
     }
     let has_all = |it: &&&ClassCapacity| may_have_attributes(it, &spec.needs);
     let fitting: Vec<_> = of_class.iter().filter(has_all).copied().collect();
@@ -78,14 +78,14 @@ fn sum_up(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {
             (!is_told).then(|| alloc::format!("{name}={value}"))
         };
         let missing = spec.needs.attributes.iter().find_map(one);
-        return words::has_no_attribute(spec, &missing.unwrap_or_default());
+        return messages::has_no_attribute(spec, &missing.unwrap_or_default());
     }
     let free: u32 = fitting.iter().map(|it| it.free.0).sum();
     let total: u32 = fitting.iter().map(|it| it.total.0).sum();
     let node = fitting.iter().map(|it| it.node_gpus_max.0).max().unwrap_or(0);
     if node < spec.gpus_per_node.0 {
         let lack = UnmetRule::Gpus { nodes: 0, most: node, is_mixed: false };
-        return words::lack(&lack, spec);
+        return messages::lack(&lack, spec);
     }
     if !fitting.iter().any(|it| could_carry(it, spec)) {
         return too_little_carried(&fitting, spec);

@@ -11,7 +11,7 @@ use specs::unit::{Millis, Timestamp};
 
 use super::job_state;
 use crate::state::{Job, State};
-use crate::view::why::words::span;
+use crate::view::why::messages::span;
 
 /// Most candidates that an error lists.
 const CANDIDATES_SHOWN: usize = 5;

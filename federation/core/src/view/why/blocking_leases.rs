@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Outcome};
 
-use super::words::{list, span};
+use super::messages::{list, span};
 use crate::apply::effect::Effects;
 use crate::apply::{node, peering};
 use crate::command::RecordParts;

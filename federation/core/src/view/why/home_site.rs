@@ -12,8 +12,8 @@ use specs::packed::PackedSpec;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
+use super::messages::{self, Reason, list, span};
 use super::queue::of_bound;
-use super::words::{self, Reason, list, span};
 use super::{blocking_leases, node_shortage, of_proofs};
 use crate::apply::effect::Effects;
 use crate::apply::{self, job};
@@ -248,7 +248,7 @@ fn of_ahead(
         alloc::format!("its free nodes are kept for {other}, which has its turn first");
     match limit {
         Some(limit) => {
-            let change = alloc::format!("{}, or the end of {other}", words::time_limit(limit));
+            let change = alloc::format!("{}, or the end of {other}", messages::time_limit(limit));
             BindingRule::new((constraint, change), limited(state, job.id, limit))
         }
         None => {
@@ -327,7 +327,7 @@ fn of_reserved(state: &State, at: Timestamp, job: &Job, limit: Option<Millis>) -
     let constraint = alloc::format!("its free nodes are reserved for {}", list(&names));
     if let Some(limit) = limit {
         return BindingRule::new(
-            (constraint, words::time_limit(limit)),
+            (constraint, messages::time_limit(limit)),
             limited(state, job.id, limit),
         );
     }
@@ -349,7 +349,7 @@ fn of_unproven(
 ) -> BindingRule {
     let all = told(state);
     if let Err(lack @ UnmetRule::Proof { .. }) = able(spec, &all, NodeView::Whole) {
-        return BindingRule::last(words::lack(&lack, spec));
+        return BindingRule::last(messages::lack(&lack, spec));
     }
     let constraint = of_proofs(unproven, spec);
     let Some(need) = &spec.needs.proof else {

@@ -11,7 +11,7 @@ use specs::unit::Timestamp;
 
 use super::blocking_leases;
 use super::home_site::BindingRule;
-use super::words::{self, Reason};
+use super::messages::{self, Reason};
 use crate::leader::placement::feasibility::{self, NodeView, UnmetRule, able, told};
 use crate::rules::health::Availability;
 use crate::state::{Gpu, Node, State};
@@ -49,7 +49,7 @@ pub(crate) fn why(
             blocking_leases::idle_back(state),
         );
     };
-    let mut constraint = words::busy(&lack, spec);
+    let mut constraint = messages::busy(&lack, spec);
     constraint += &tally(state, spec, &open, matches!(lack, UnmetRule::Gpus { .. }));
     let (others, other) = unused(state, spec, &would_do);
     constraint += &others;
@@ -136,7 +136,7 @@ fn tally(state: &State, spec: &JobSpec, nodes: &[&Node], tells_free: bool) -> St
     if tells_free {
         let are = if free == 1 { "is" } else { "are" };
         said +=
-            &alloc::format!("; {free} of {} that would do {are} free", words::gpus(total, spec));
+            &alloc::format!("; {free} of {} that would do {are} free", messages::gpus(total, spec));
     }
     for (home, gpus) in guests {
         said += &match gpus {
@@ -153,13 +153,13 @@ fn tally(state: &State, spec: &JobSpec, nodes: &[&Node], tells_free: bool) -> St
 /// The rule that keeps the job from the site's nodes whatever becomes free. Silent nodes count as they
 /// last reported.
 pub(crate) fn never(state: &State, spec: &JobSpec, lack: &UnmetRule) -> Reason {
-    let (mut constraint, change) = words::lack(lack, spec);
+    let (mut constraint, change) = messages::lack(lack, spec);
     let silent: Vec<&Node> = told(state).into_iter().filter(|it| it.suspicion.is_some()).collect();
     match silent.as_slice() {
         [] => {}
         [one] => constraint += &alloc::format!(" ({} is silent; what it last told counts)", one.id),
         more => {
-            let silent = words::nodes(u32::try_from(more.len()).unwrap_or(u32::MAX));
+            let silent = messages::nodes(u32::try_from(more.len()).unwrap_or(u32::MAX));
             constraint += &alloc::format!(" ({silent} are silent; what they last told counts)");
         }
     }

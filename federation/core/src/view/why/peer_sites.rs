@@ -6,8 +6,8 @@ use specs::job::JobSpec;
 use specs::unit::Millis;
 use specs::wire::client::{SiteCost, SiteWhy};
 
+use super::messages::{bytes, money, span};
 use super::one_site;
-use super::words::{bytes, money, span};
 use crate::leader::placement::sites::forecast::{nodes_with, wait_for};
 use crate::leader::placement::sites::{PeerStatus, SiteCandidate, SiteScores};
 

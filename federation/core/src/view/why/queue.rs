@@ -7,8 +7,8 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{JobState, QueueWhy};
 
+use super::messages::span;
 use super::silent_hosts;
-use super::words::span;
 use crate::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use crate::leader::Leader;
 use crate::leader::queue::backfill::{Backfill, latest_start};

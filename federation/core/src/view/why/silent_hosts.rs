@@ -8,8 +8,8 @@ use specs::job::OnPartition;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::SiteWhy;
 
+use super::messages::span;
 use super::one_site;
-use super::words::span;
 use crate::leader::{Leader, release};
 use crate::state::{Job, JobPhase, Node, State};
 
