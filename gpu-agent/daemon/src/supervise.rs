@@ -33,22 +33,22 @@ use crate::protocol::{
     SupervisorRequest, frame,
 };
 
-mod asking;
+mod attempt_state;
+mod disk_full;
 mod environment;
-mod family;
 mod launcher_files;
-mod leaders;
 mod output_copy;
 mod output_drain;
-mod overseer;
-mod room;
+mod reaper;
+mod signal_order;
 mod task;
-mod workers;
+mod worker_processes;
+mod wrapper_processes;
 
-use family::Reaper;
+use attempt_state::{AttemptState, Step};
+use disk_full::Room;
 use output_copy::OutputCopy;
-use overseer::{AttemptState, Step};
-use room::Room;
+use reaper::Reaper;
 
 /// How long nothing is looked at. Timers stop while a machine sleeps, and the deadline does not.
 const TICK: Millis = Millis(200);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::asking::Leads;
+use super::signal_order::Leads;
 use crate::tree;
 
 /// Programs that pass the signals which they get on to the program that they have started, and end when that has. Some of those for

@@ -5,7 +5,7 @@ use specs::job::LimitSignal;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 
-use super::asking::GracePeriod;
+use super::signal_order::GracePeriod;
 use super::task::Refusal;
 use crate::protocol::{End, SupervisorOrders};
 

@@ -17,12 +17,12 @@ use specs::first::ended_first;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Outcome};
 
-use super::asking::{Asks, Conduct, EndRequest, GracePeriod, Leads, above};
-use super::leaders;
+use super::attempt_state::AttemptState;
 use super::output_drain::OutputDrain;
-use super::overseer::AttemptState;
+use super::signal_order::{Asks, Conduct, EndRequest, GracePeriod, Leads, above};
 use super::task::{Plan, Refusal, Remark, SpawnResult, Task};
-use super::workers;
+use super::worker_processes;
+use super::wrapper_processes;
 use crate::namespace;
 use crate::protocol::Assignment;
 use crate::remote_shell::RemoteShellServer;
@@ -220,8 +220,8 @@ impl Reaper {
         let conduct = |process: &Process| Conduct {
             catches: tree::catches(process.pid, Signal::TERM),
             waits: tree::waits_for_others(process.pid),
-            works: workers::is_worker(process, &alive, Signal::TERM),
-            leads: leaders::leads(process.pid),
+            works: worker_processes::is_worker(process, &alive, Signal::TERM),
+            leads: wrapper_processes::leads(process.pid),
         };
         let server = self.remote_shell.as_ref();
         let Asks { hold, ask } = self.request.next(grace, &alive, &all, conduct, || {
@@ -256,12 +256,13 @@ impl Reaper {
         let alive = tree::own_descendants(&all);
         let catching = alive.iter().filter(|it| tree::catches(it.pid, signal));
         // MPI would forward it to ranks that do not catch it.
-        let catching = catching.filter(|it| leaders::leads(it.pid) != Leads::AsMpi);
+        let catching = catching.filter(|it| wrapper_processes::leads(it.pid) != Leads::AsMpi);
         let own: Vec<&Process> =
-            catching.filter(|it| !workers::is_worker(it, &alive, signal)).collect();
+            catching.filter(|it| !worker_processes::is_worker(it, &alive, signal)).collect();
         let above: BTreeSet<i32> = own.iter().flat_map(|it| above(it, &all)).collect();
-        let passes_on =
-            |it: &Process| above.contains(&it.pid) && leaders::leads(it.pid) != Leads::Nobody;
+        let passes_on = |it: &Process| {
+            above.contains(&it.pid) && wrapper_processes::leads(it.pid) != Leads::Nobody
+        };
         for process in own.into_iter().filter(|it| !passes_on(it)) {
             tree::signal(process, signal);
         }

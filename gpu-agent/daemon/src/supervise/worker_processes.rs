@@ -8,7 +8,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::leaders;
+use super::wrapper_processes;
 use crate::tree::{self, Process};
 
 /// How Python starts a process of its `multiprocessing` that is no copy of its parent.
@@ -32,7 +32,7 @@ fn is_spawned_rank(process: &Process, parent: &Process) -> bool {
     process.parent == parent.pid
         && tree::variable(process.pid, "LOCAL_RANK").is_some()
         && tree::variable(parent.pid, "LOCAL_RANK").is_none()
-        && leaders::program(process.pid) == leaders::program(parent.pid)
+        && wrapper_processes::program(process.pid) == wrapper_processes::program(parent.pid)
 }
 
 /// A trainer that another one started has GPUs that this one does not use.
