@@ -11,12 +11,12 @@
 //!
 //! Nobody looks after GPUs that were only declared: there is nothing to ask.
 
-mod doctor;
-mod events;
-mod kept;
-mod library;
+mod gpu_tasks;
+mod kernel_log;
+mod nvml_events;
 mod proof;
 mod results;
+mod state_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -39,8 +39,8 @@ use crate::inventory::Gpus;
 use crate::metrics::Metrics;
 use crate::renewal::Current;
 use crate::scribe::Scribe;
-use doctor::{BurnInRunner, UnderWay};
-use events::HeardLines;
+use gpu_tasks::{BurnInRunner, UnderWay};
+use kernel_log::HeardLines;
 use proof::Signer;
 
 const NEWS_QUEUE: usize = 256;
@@ -121,7 +121,7 @@ impl GpuHealthTask {
             InventorySource::Declared => Vec::new(),
         };
         let (tell, news) = mpsc::channel(NEWS_QUEUE);
-        let kept = kept::load(directory, &gpus, env.clock.wall());
+        let kept = state_file::load(directory, &gpus, env.clock.wall());
         let all = gpus.iter().map(|gpu| (gpu.index, kept.get(&gpu.index).cloned()));
         let policy = Policy {
             soaks: options.soak_minutes > 0,
@@ -136,7 +136,7 @@ impl GpuHealthTask {
         let health = health.remembering(earlier.unwrap_or_default());
         let events = options.events.clone();
         let signer = Signer::new(node.clone(), credentials);
-        let heard = HeardLines::after(kept::heard(directory));
+        let heard = HeardLines::after(state_file::heard(directory));
         let doctor = BurnInRunner::new(env, gpus, signer, options, (tell, heard));
         doctor.watch();
         Self {
@@ -379,8 +379,8 @@ impl GpuHealthTask {
         let gpus = &self.doctor.gpus;
         let wall = self.env.clock.wall();
         let heard = self.doctor.heard.get();
-        match kept::text(gpus, &kept, heard, wall) {
-            Ok(text) => self.scribe.replace(kept::path(&self.directory), text),
+        match state_file::text(gpus, &kept, heard, wall) {
+            Ok(text) => self.scribe.replace(state_file::path(&self.directory), text),
             Err(error) => tracing::warn!(%error, "cannot keep what is known of the GPUs"),
         }
     }

@@ -1,5 +1,5 @@
 //! The kernel's log, where the driver tells of its events: each of them, also when several come at
-//! once, which the management library does not ([`super::library`]).
+//! once, which the management library does not ([`super::nvml_events`]).
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Seek, SeekFrom};

@@ -16,9 +16,9 @@ use specs::unit::{Instant, Millis};
 use tokio::process::Command;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use super::events::HeardLines;
+use super::kernel_log::HeardLines;
 use super::proof::{self, Signer};
-use super::{HealthOptions, News, events, library};
+use super::{HealthOptions, News, kernel_log, nvml_events};
 use crate::burn_in::{self, BurnInOptions, Reading, Stop, StopHandle};
 
 /// How often counters are read.
@@ -223,11 +223,11 @@ impl BurnInRunner {
         if !self.gpus.is_empty() {
             let log = &self.options.kernel_log;
             let heard = self.heard.clone();
-            events::follow(log, self.gpus.clone(), heard, self.tell.clone());
+            kernel_log::follow(log, self.gpus.clone(), heard, self.tell.clone());
             let doctor = self.clone();
             self.env.spawn(async move {
                 let resets = doctor.is_resetting.subscribe();
-                library::hear(&doctor.env, &doctor.gpus, &doctor.tell, resets).await;
+                nvml_events::hear(&doctor.env, &doctor.gpus, &doctor.tell, resets).await;
             });
         }
     }
