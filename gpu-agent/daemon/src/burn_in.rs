@@ -12,34 +12,34 @@
 //! * Results come through pinned host memory with checksums, never through the memory under test.
 
 mod arch;
-mod ask;
-mod ballot;
 mod caches;
-mod child;
+mod child_main;
+mod child_process;
+mod compute_units;
 mod cuda;
-mod gauges;
 mod golden;
 mod kernels;
 mod links;
-mod listen;
-mod management;
+mod load_cycling;
 mod memory;
+mod nvml_counters;
+mod nvml_gauges;
+mod nvml_listener;
 mod power;
 mod replay;
 mod report;
 mod request;
 mod run;
 mod sampler;
-mod votes;
-mod wave;
+mod sm_launch;
 
-pub use ask::{Stop, StopHandle};
-pub use child::answer_stdin;
-pub(crate) use gauges::Gauges;
+pub use child_main::answer_stdin;
+pub use child_process::{Stop, StopHandle};
 pub use gpu_agent_core::burn_in::dump::BYTES_MAX as DUMP_BYTES_MAX;
 pub(crate) use kernels::MANIFEST;
-pub(crate) use listen::ChildLine;
-pub use listen::listen;
+pub(crate) use nvml_gauges::Gauges;
+pub(crate) use nvml_listener::ChildLine;
+pub use nvml_listener::listen;
 pub use replay::{
     ReplayOptions, ReplayReport, example, replay, write_replay_json, write_replay_text,
 };

@@ -4,9 +4,9 @@
 use gpu_agent_core::burn_in::tensor::Exact;
 use gpu_agent_core::burn_in::{FaultLocation, Finding, Severity};
 
+use super::compute_units::VoteTest;
 use super::kernels;
 use super::request::Check;
-use super::votes::VoteTest;
 
 /// One file.
 pub(super) struct GpuFamily {

@@ -6,10 +6,10 @@ use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::digest::{LANES, WARPS, join};
 use gpu_agent_core::burn_in::vote::{self, Expected, Round};
 
-use super::ballot::{About, Ballot};
 use super::cuda::{Argument, CudaGpu, Failure, Kernel, Shape};
 use super::kernels;
 use super::request::Request;
+use super::sm_launch::{About, Ballot};
 
 /// Tenths of the second level that are filled. The rest is for what else there is.
 const TENTHS: u64 = 8;

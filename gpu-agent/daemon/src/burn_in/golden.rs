@@ -6,9 +6,9 @@ use gpu_agent_core::burn_in::dump::{self, Dump};
 use gpu_agent_core::burn_in::golden::{OperandFormat, Operands, Shape, Unfit, exact_digests};
 use gpu_agent_core::burn_in::vote::{Expected, Round};
 
-use super::ballot::{About, Ballot};
 use super::cuda::{Argument, CudaGpu, Failure, Kernel, Pinned};
 use super::request::Request;
+use super::sm_launch::{About, Ballot};
 use super::{caches, kernels};
 
 /// Repetitions of a step in one launch.

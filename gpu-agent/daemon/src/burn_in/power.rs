@@ -6,10 +6,10 @@ use std::cell::Cell;
 use gpu_agent_core::burn_in::vote::{self, Round};
 
 use super::arch::{self, Power};
-use super::ballot::{About, Ballot};
 use super::cuda::{Argument, CudaGpu, Failure, FailureKind, Kernel};
 use super::kernels;
 use super::request::Request;
+use super::sm_launch::{About, Ballot};
 
 /// The load that all GPUs have.
 const COMMON: (&str, Power) =

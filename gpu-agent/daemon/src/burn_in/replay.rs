@@ -10,7 +10,7 @@ use gpu_agent_core::burn_in::{FaultLocation, Finding, Severity, Verdict, verdict
 use serde::Serialize;
 use specs::fault::{Fault, FaultCode};
 
-use super::ask::{Stop, ask};
+use super::child_process::{Stop, ask};
 use super::cuda::DeviceInfo;
 use super::kernels;
 use super::report::{API_VERSION, gravest};

@@ -19,7 +19,7 @@ use specs::unit::{Millis, Timestamp};
 
 use super::cuda::DeviceInfo;
 use super::kernels;
-use super::management::DriverInfo;
+use super::nvml_counters::DriverInfo;
 use super::run::BurnInOptions;
 use crate::health_event::Origin;
 

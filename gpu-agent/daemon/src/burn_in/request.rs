@@ -8,7 +8,7 @@ use gpu_agent_core::burn_in::wave::Wave;
 use serde::{Deserialize, Serialize};
 
 use super::cuda::{DeviceInfo, Failure};
-use super::management;
+use super::nvml_counters;
 
 /// One check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +135,7 @@ pub(super) enum CheckAnswer {
     Memory(Numbers),
     Links(Links),
     Wave(Wave, Vec<Round>),
-    Counters(Counters, management::DriverInfo),
-    Watch(Box<management::GpuSample>),
+    Counters(Counters, nvml_counters::DriverInfo),
+    Watch(Box<nvml_counters::GpuSample>),
     Failed(Failure),
 }

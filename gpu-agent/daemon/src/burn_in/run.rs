@@ -13,9 +13,9 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
 
 use super::arch;
-use super::ask::{Missed, Stop, ask};
+use super::child_process::{Missed, Stop, ask};
 use super::cuda::{DeviceInfo, FailureKind};
-use super::management::GpuSample;
+use super::nvml_counters::GpuSample;
 use super::report::{GpuReport, Numbers, Report};
 use super::request::{Check, CheckAnswer, Request};
 

@@ -4,9 +4,9 @@ use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::tensor::{self, Exact};
 use gpu_agent_core::burn_in::vote::{self, Expected, Round};
 
-use super::ballot::{self, About, Ballot};
 use super::cuda::{Argument, CudaGpu, Failure, FailureKind, Kernel, Pinned};
 use super::request::Request;
+use super::sm_launch::{self, About, Ballot};
 use super::{arch, caches, kernels, power};
 
 /// A launch that takes as long is long enough.
@@ -118,7 +118,7 @@ pub(super) fn own(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failur
 /// A driver that does not take kernels for one architecture leaves them unjudged, and nothing else.
 fn refused(gpu: &CudaGpu, of: &arch::GpuFamily, failure: &Failure) -> Vec<Round> {
     let round = |test: &VoteTest| {
-        let mut round = ballot::empty(gpu, About { name: test.name, ..About::default() });
+        let mut round = sm_launch::empty(gpu, About { name: test.name, ..About::default() });
         round.refused = Some(failure.message.clone());
         round
     };

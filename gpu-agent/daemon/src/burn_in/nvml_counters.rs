@@ -9,7 +9,7 @@ use nvml_wrapper_sys::bindings::nvmlEccSramErrorStatus_v1_t;
 use serde::{Deserialize, Serialize};
 
 use super::cuda::{Failure, FailureKind};
-use super::gauges::{self, Gauges};
+use super::nvml_gauges::{self, Gauges};
 
 /// The values that are read of a GPU again and again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub(super) fn read(uuid: &str) -> Result<(Counters, DriverInfo), Failure> {
 
 /// NVLinks that are up; none where the GPU has none.
 fn nvlinks(device: &Device) -> Option<u32> {
-    let links = (0..gauges::LINKS_MAX).map(|link| device.link_wrapper_for(link).is_active());
+    let links = (0..nvml_gauges::LINKS_MAX).map(|link| device.link_wrapper_for(link).is_active());
     let known: Vec<bool> = links.flatten().collect();
     let up = known.iter().filter(|is_up| **is_up).count();
     (!known.is_empty()).then(|| u32::try_from(up).unwrap_or(u32::MAX))
@@ -90,7 +90,7 @@ fn driven(nvml: &Nvml, device: &Device) -> DriverInfo {
 pub(super) fn watch(uuid: &str) -> Result<GpuSample, Failure> {
     with(uuid, |nvml, device| GpuSample {
         counters: counters(nvml, device),
-        gauges: gauges::read(nvml, device, remapped(nvml, device)),
+        gauges: nvml_gauges::read(nvml, device, remapped(nvml, device)),
     })
 }
 

@@ -10,7 +10,7 @@ use specs::fault::{Fault, FaultCode};
 
 use super::cuda::{self, CudaGpu, Failure, FailureKind};
 use super::request::{Check, CheckAnswer, Request};
-use super::{golden, links, management, memory, votes, wave};
+use super::{compute_units, golden, links, load_cycling, memory, nvml_counters};
 
 /// Longest question that is read.
 const QUESTION_BYTES_MAX: u64 = 64 << 10;
@@ -19,14 +19,14 @@ fn answer(request: &Request) -> CheckAnswer {
     let done = match request.check {
         Check::Devices => cuda::devices().map(CheckAnswer::Devices),
         Check::Order => cuda::devices_of_any_release().map(CheckAnswer::Devices),
-        Check::Units => {
-            open(request).and_then(|gpu| votes::units(&gpu, request)).map(CheckAnswer::Votes)
-        }
-        Check::Tensor => {
-            open(request).and_then(|gpu| votes::tensor(&gpu, request)).map(CheckAnswer::Votes)
-        }
+        Check::Units => open(request)
+            .and_then(|gpu| compute_units::units(&gpu, request))
+            .map(CheckAnswer::Votes),
+        Check::Tensor => open(request)
+            .and_then(|gpu| compute_units::tensor(&gpu, request))
+            .map(CheckAnswer::Votes),
         Check::Own => {
-            open(request).and_then(|gpu| votes::own(&gpu, request)).map(CheckAnswer::Votes)
+            open(request).and_then(|gpu| compute_units::own(&gpu, request)).map(CheckAnswer::Votes)
         }
         Check::Golden => {
             open(request).and_then(|gpu| golden::test(&gpu, request)).map(CheckAnswer::Votes)
@@ -44,11 +44,13 @@ fn answer(request: &Request) -> CheckAnswer {
             open(request).and_then(|gpu| links::test_peers(&gpu, request)).map(CheckAnswer::Links)
         }
         Check::Wave => open(request)
-            .and_then(|gpu| wave::test(&gpu, request))
+            .and_then(|gpu| load_cycling::test(&gpu, request))
             .map(|(wave, rounds)| CheckAnswer::Wave(wave, rounds)),
-        Check::Counters => management::read(&request.uuid)
+        Check::Counters => nvml_counters::read(&request.uuid)
             .map(|(counters, driven)| CheckAnswer::Counters(counters, driven)),
-        Check::Watch => management::watch(&request.uuid).map(|it| CheckAnswer::Watch(Box::new(it))),
+        Check::Watch => {
+            nvml_counters::watch(&request.uuid).map(|it| CheckAnswer::Watch(Box::new(it)))
+        }
     };
     done.unwrap_or_else(CheckAnswer::Failed)
 }
