@@ -52,7 +52,7 @@ fn the_states_of_reserved_gpus_are_described_as_exported() {
 
 #[test]
 fn every_variable_of_a_task_is_described() {
-    let source = read("gpu-agent/daemon/src/supervise/environment.rs");
+    let source = read("gpu-agent/daemon/src/attempt/supervisor/environment.rs");
     let literals = source.split('"').skip(1).step_by(2);
     let defined: BTreeSet<&str> =
         literals.filter(|word| word.starts_with(|c: char| c.is_ascii_uppercase())).collect();

@@ -23,27 +23,31 @@ use specs::wire::agent::{
 };
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::adopt::AdoptedSupervisor;
-use crate::attempts::Attempts;
-use crate::checkpoints::Checkpoints;
+use crate::attempt::adopt::AdoptedSupervisor;
+use crate::attempt::checkpoints::Checkpoints;
+use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::Marks;
+use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
+use crate::attempt::unreported_ends::UntoldEnds;
 use crate::config::Config;
-use crate::engine::{AttemptProgress, Engine, Launcher};
+use crate::error;
+use crate::facts;
 use crate::health::GpuHealthTask;
+use crate::inventory;
+use crate::leave;
 use crate::life::{self, AgentLife, DataDir};
 use crate::link::{ASK_DEADLINE, Link};
 use crate::logs::{Logs, Shelf};
 use crate::metrics::Metrics;
 use crate::outputs::OutputSender;
-use crate::protocol::{Assignment, Attendance, End, SupervisorOrders};
 use crate::reboot::RebootCommand;
 use crate::registered::Outdated;
+use crate::rename;
 use crate::renewal::{self, Current};
 use crate::service::AgentService;
 use crate::soundness::Soundness;
 use crate::start::{AgentEnd, AgentOptions, Departure, bind};
-use crate::tree::Marks;
-use crate::untold::UntoldEnds;
-use crate::{error, facts, inventory, leave, rename};
 
 /// Answers that find a node idle before it begins a new life. The first may be to a question that was asked before the site knew that
 /// it is to place nothing here.

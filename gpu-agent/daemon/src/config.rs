@@ -14,8 +14,9 @@ use specs::job::GPUS_PER_NODE_MAX;
 use specs::jobfile::{self, Format, JobFileError, read_settings_as};
 use specs::site::each_address;
 
+use crate::disk;
+use crate::error;
 use crate::facts::{Attribute, Topology};
-use crate::{disk, error};
 
 /// Name of the file.
 const FILE: &str = "agent.toml";

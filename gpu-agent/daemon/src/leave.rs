@@ -15,10 +15,12 @@ use specs::unit::Millis;
 use specs::wire::agent::{Cause, Ending, Outcome};
 
 use crate::agent::FAREWELL_SPAN;
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::{
+    Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
+};
 use crate::config::Config;
 use crate::life::{DataDir, Orphans};
-use crate::protocol::{Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame};
 
 const LOOK_SPAN: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);

@@ -22,16 +22,13 @@
 //! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers), containers, and
 //! cgroups.
 
-mod adopt;
 mod agent;
-mod attempts;
+mod attempt;
 pub mod bars;
 pub mod burn_in;
-mod checkpoints;
 mod config;
 mod cuda_order;
 mod disk;
-mod engine;
 mod enrol;
 mod error;
 mod exporter;
@@ -44,9 +41,7 @@ mod life;
 mod link;
 mod logs;
 mod metrics;
-mod namespace;
 mod outputs;
-pub mod protocol;
 mod reboot;
 mod registered;
 mod relief;
@@ -58,22 +53,19 @@ mod scribe;
 mod service;
 mod soundness;
 mod start;
-mod supervise;
-mod tree;
-mod untold;
-mod workdir;
 
 /// For a child that is this program again, also when its file was replaced since, as an upgrade does.
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
 
+pub use attempt::engine::{Launcher, SelfLauncher};
+pub use attempt::namespace::settle;
+pub use attempt::protocol;
+pub use attempt::supervisor::supervise;
 pub use config::Declared;
-pub use engine::{Launcher, SelfLauncher};
 pub use enrol::parse_token;
 pub use error::print_fault;
 pub use facts::{Attribute, Topology};
 pub use health::HealthOptions;
 pub use leave::{configured_directory, leave};
-pub use namespace::settle;
 pub use reboot::RebootOptions;
 pub use start::{AgentEnd, AgentOptions, Departure, check, is_enrolled, run};
-pub use supervise::supervise;

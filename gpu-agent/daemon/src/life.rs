@@ -19,8 +19,9 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, LeaseId};
 use specs::unit::Millis;
 
-use crate::tree::{self, Marks, Process};
-use crate::{disk, error};
+use crate::attempt::process_table::{self, Marks, Process};
+use crate::disk;
+use crate::error;
 
 /// How long supervisors of an earlier life may take to end their attempts by themselves.
 const SUPERVISORS_SPAN: Millis = Millis(3_000);
@@ -123,7 +124,8 @@ impl DataDir {
             let mut owner = String::new();
             lock.rewind().map_err(error::disk("read", &path))?;
             lock.read_to_string(&mut owner).map_err(error::disk("read", &path))?;
-            let owner = owner.trim().parse().ok().filter(|pid| tree::may_have_open(*pid, &lock));
+            let owner =
+                owner.trim().parse().ok().filter(|pid| process_table::may_have_open(*pid, &lock));
             if owner.is_some() {
                 return Ok(owner);
             }
@@ -267,31 +269,32 @@ impl Orphans {
             // As nearly always.
             return Self::default();
         }
-        let all = tree::processes();
-        let own = tree::own_pid();
+        let all = process_table::processes();
+        let own = process_table::own_pid();
         if !spared.is_empty() {
             let supervisors: BTreeSet<i32> =
                 spared.iter().map(|(process, _)| process.pid).collect();
-            let theirs = tree::descendants(&supervisors, &all);
+            let theirs = process_table::descendants(&supervisors, &all);
             let is_spared = |pid: &i32| {
                 // A parent that ended while all were listed breaks the line to one's supervisor.
                 let has_lease = || {
-                    tree::lease_of(*pid)
+                    process_table::lease_of(*pid)
                         .is_some_and(|it| spared.iter().any(|(_, lease)| *lease == it))
                 };
                 supervisors.contains(pid) || theirs.contains(pid) || has_lease()
             };
             marked.retain(|pid| !is_spared(pid));
         }
-        let mut pids = tree::descendants(&marked, &all);
+        let mut pids = process_table::descendants(&marked, &all);
         pids.extend(&marked);
         // The process that started this agent is not its orphan.
-        for ancestor in tree::ancestors(own, &all) {
+        for ancestor in process_table::ancestors(own, &all) {
             pids.remove(&ancestor);
         }
         let marks = marks.and_supervisor();
-        let (supervisors, others) =
-            tree::alive(&pids, &all).into_iter().partition(|it| marks.match_process(it.pid));
+        let (supervisors, others) = process_table::alive(&pids, &all)
+            .into_iter()
+            .partition(|it| marks.match_process(it.pid));
         Self { supervisors, others }
     }
 
@@ -307,7 +310,8 @@ impl Orphans {
     /// How long they may take to end by themselves. One that has no task any more writes down how its attempt ended, and the
     /// disk may be busy.
     pub(crate) fn patience(&self) -> Millis {
-        let writes = self.others.is_empty() && !self.supervisors.iter().all(tree::is_stopped);
+        let writes =
+            self.others.is_empty() && !self.supervisors.iter().all(process_table::is_stopped);
         if writes { SUPERVISORS_SPAN.plus(WRITING_SPAN) } else { SUPERVISORS_SPAN }
     }
 
@@ -333,14 +337,14 @@ impl Orphans {
     /// cannot take a kill of ours for an end of the task's own.
     fn kill(&self) {
         for supervisor in &self.supervisors {
-            tree::signal(supervisor, Signal::STOP);
+            process_table::signal(supervisor, Signal::STOP);
         }
         for other in &self.others {
-            tree::signal(other, Signal::KILL);
+            process_table::signal(other, Signal::KILL);
         }
         if self.others.is_empty() {
             for supervisor in &self.supervisors {
-                tree::signal(supervisor, Signal::KILL);
+                process_table::signal(supervisor, Signal::KILL);
             }
         }
     }

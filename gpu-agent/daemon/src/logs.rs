@@ -14,8 +14,8 @@ use specs::wire::agent::{LogChunk, NodeLogs};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
-use crate::attempts::{AttemptRecord, Attempts};
-use crate::protocol::Assignment;
+use crate::attempt::files::{AttemptRecord, Attempts};
+use crate::attempt::protocol::Assignment;
 use crate::relief::next_data;
 
 /// Largest piece.

@@ -24,7 +24,7 @@ use specs::wire::output::{
 };
 use tokio::sync::{mpsc, watch};
 
-use crate::attempts::{AttemptRecord, Attempts, SEND_SPAN};
+use crate::attempt::files::{AttemptRecord, Attempts, SEND_SPAN};
 use crate::link::Link;
 use crate::relief::next_data;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek, statvfs};
 use specs::unit::Timestamp;
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
 use crate::logs::Shelf;
 
 /// So much of the disk is kept free: one part of so many, and no more than the second.

@@ -17,10 +17,11 @@ use specs::wire::method::Method;
 use specs::wire::node::{NameQuery, NewName};
 
 use crate::config::Config;
+use crate::disk;
 use crate::enrol::{self, IDENTITY};
+use crate::error;
 use crate::life::DataDir;
 use crate::link::{ASK_DEADLINE, Link};
-use crate::{disk, error};
 
 /// The names that the node had before, one on each line.
 const FORMER_NAMES: &str = "former-names";

@@ -9,17 +9,18 @@ use rustix::process::geteuid;
 use specs::fault::{Fault, FaultCode};
 use tokio::net::UnixStream;
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table;
 use crate::config::Config;
+use crate::enrol;
 use crate::life::{DataDir, Orphans, end_all};
-use crate::{enrol, tree};
 
 /// Ends what runs from other directories of the node, before a new life begins.
 ///
 /// # Errors
 /// An agent looks after it.
 pub(crate) async fn end(env: &Env, home: &DataDir, config: &Config) -> Result<(), Fault> {
-    let others = tree::agent_directories().into_iter().filter(|it| *it != home.path);
+    let others = process_table::agent_directories().into_iter().filter(|it| *it != home.path);
     for directory in others.filter(|it| is_of_same_node(env, home, config, it)) {
         let shown = directory.display();
         if let Some(pid) = DataDir::owner(&directory)? {
@@ -51,7 +52,7 @@ pub(crate) fn check_user(home: &DataDir, mark: &str) -> Result<(), Fault> {
     if own.is_root() {
         return Ok(());
     }
-    let mut strangers = tree::supervisors_of_others(own.as_raw(), mark);
+    let mut strangers = process_table::supervisors_of_others(own.as_raw(), mark);
     // Those of earlier releases do not name their node, but they answer.
     let attempts = Attempts::below(&home.path);
     for socket in attempts.with_door().into_iter().filter_map(|lease| attempts.knock(lease).ok()) {
@@ -72,7 +73,7 @@ fn is_of_same_node(env: &Env, home: &DataDir, config: &Config, directory: &Path)
     let its = match Config::load(directory) {
         Ok(Some(its)) => its,
         // It was deleted or renamed.
-        Ok(None) => return tree::runs_on_node(directory, &config.site, &config.node),
+        Ok(None) => return process_table::runs_on_node(directory, &config.site, &config.node),
         Err(_) => return false,
     };
     let authority = |path: &Path, config: &Config| {

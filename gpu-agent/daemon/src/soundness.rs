@@ -16,7 +16,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::Notify;
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
 use crate::logs::Shelf;
 use crate::relief;
 

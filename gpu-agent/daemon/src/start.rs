@@ -14,17 +14,22 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::wire::join::ADDRESSES_MAX;
 
-use crate::adopt::adopt;
 use crate::agent::Agent;
-use crate::attempts::Attempts;
+use crate::attempt::adopt::adopt;
+use crate::attempt::engine::SelfLauncher;
+use crate::attempt::files::Attempts;
 use crate::config::{Config, Declared, check_declared};
-use crate::engine::SelfLauncher;
+use crate::enrol;
+use crate::facts;
 use crate::facts::{Attribute, Topology};
 use crate::health::HealthOptions;
+use crate::inventory;
+use crate::leave;
 use crate::life::DataDir;
 use crate::reboot::RebootOptions;
+use crate::rename;
+use crate::rivals;
 use crate::service::AgentService;
-use crate::{enrol, facts, inventory, leave, rename, rivals};
 
 /// How an agent is started.
 #[derive(Debug, Clone)]

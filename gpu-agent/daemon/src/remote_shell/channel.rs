@@ -14,7 +14,7 @@ use fabric_quic::env::Env;
 use specs::codec::{Blob, Message};
 use specs::unit::Millis;
 
-use crate::protocol::{Inbox, frame};
+use crate::attempt::protocol::{Inbox, frame};
 
 /// A node that does not answer for so long counts as lost.
 pub(super) const SILENCE_MAX: Millis = Millis(8_000);

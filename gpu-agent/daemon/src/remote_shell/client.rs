@@ -18,9 +18,9 @@ use super::channel::{
     Channel, Chunk, GangAccess, Packet, PacketReceiver, PacketSender, RemoteCommand, SILENCE_MAX,
     Variable,
 };
-use crate::attempts::Attempts;
-use crate::protocol::Inbox;
-use crate::tree::{DIRECTORY_MARK, LEASE_MARK};
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
+use crate::attempt::protocol::Inbox;
 
 /// The exit code for a failure of the remote shell itself, as with `ssh`.
 pub const FAILURE: u8 = 255;

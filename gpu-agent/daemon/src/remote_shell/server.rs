@@ -20,8 +20,8 @@ use super::channel::{Channel, GangAccess, Heartbeat, Packet, Side, Variable};
 use super::children::SessionChildren;
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
-use crate::protocol::frame;
-use crate::tree;
+use crate::attempt::process_table;
+use crate::attempt::protocol::frame;
 
 /// The most connections that have not authenticated yet. A further one replaces the oldest.
 const UNAUTHENTICATED_MAX: usize = 64;
@@ -144,7 +144,7 @@ impl Drop for RemoteShellServer {
 
 impl ServerState {
     fn send_access(&self, mut stream: UnixStream) -> io::Result<()> {
-        if !tree::is_own_descendant(getsockopt(&stream, PeerCredentials)?.pid()) {
+        if !process_table::is_own_descendant(getsockopt(&stream, PeerCredentials)?.pid()) {
             return Ok(());
         }
         stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;

@@ -20,7 +20,7 @@ use super::channel::{
     Variable,
 };
 use super::children::SessionChildren;
-use crate::tree;
+use crate::attempt::process_table;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most output of each stream that is logged after the client has disconnected.
@@ -38,7 +38,8 @@ impl CommandContext {
     fn command(&self, request: &RemoteCommand) -> Command {
         // The login shell of a service account is `nologin`.
         let login_shell = self.env.get(OsStr::new("SHELL")).map(Path::new);
-        let shell = login_shell.filter(|it| tree::is_shell_program(it) && it.is_absolute());
+        let shell =
+            login_shell.filter(|it| process_table::is_shell_program(it) && it.is_absolute());
         let mut command = Command::new(shell.unwrap_or(Path::new("/bin/sh")));
         command.arg("-c").arg(self.localize(&request.line.0, request));
         command.env_clear().envs(&self.env).current_dir(&self.workdir).process_group(0);

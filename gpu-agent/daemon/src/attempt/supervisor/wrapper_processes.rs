@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::signal_order::Leads;
-use crate::tree;
+use crate::attempt::process_table;
 
 /// Programs that pass the signals which they get on to the program that they have started, and end when that has. Some of those for
 /// trainers also kill it soon after, whether it has saved or not.
@@ -49,8 +49,8 @@ const MPI_LAUNCHERS: &[&str] = &[
 ];
 
 pub(super) fn leads(pid: i32) -> Leads {
-    if tree::is_shell(pid) {
-        return if tree::waits_for_others(pid) { Leads::AsShell } else { Leads::Nobody };
+    if process_table::is_shell(pid) {
+        return if process_table::waits_for_others(pid) { Leads::AsShell } else { Leads::Nobody };
     }
     match program(pid) {
         Some(name) if MPI_LAUNCHERS.contains(&name.as_str()) => Leads::AsMpi,

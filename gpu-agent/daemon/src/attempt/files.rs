@@ -30,8 +30,8 @@ use specs::id::{Epoch, Incarnation, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome};
 
+use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::disk;
-use crate::protocol::{Assignment, ExitRecord};
 
 /// Attempts whose output is kept after the controllers have their end.
 const KEPT_MAX: usize = 1_000;

@@ -9,7 +9,7 @@ use std::thread;
 use specs::unit::Millis;
 
 use super::pause;
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
 
 const LOOK_SPAN: Millis = Millis(500);
 

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use specs::unit::{Instant, Millis};
 
-use crate::tree::{self, Process};
+use crate::attempt::process_table::{self, Process};
 
 /// How long a launcher may take to exit after its trainers.
 const LAUNCHER_EXIT_SPAN: Millis = Millis(10_000);
@@ -141,7 +141,7 @@ impl EndRequest {
             if catching.is_empty() || catching.contains(&it.pid) {
                 return true;
             }
-            let above = tree::ancestors(it.pid, all);
+            let above = process_table::ancestors(it.pid, all);
             only_wait && was_there(it) && catching.iter().all(|pid| above.contains(pid))
         };
         let mut ask: Vec<Process> = alive
@@ -184,8 +184,8 @@ impl EndRequest {
             return;
         }
         let spared: BTreeSet<i32> =
-            launchers.iter().flat_map(|pid| tree::ancestors(*pid, all)).collect();
-        let below = tree::descendants(&launchers, all);
+            launchers.iter().flat_map(|pid| process_table::ancestors(*pid, all)).collect();
+        let below = process_table::descendants(&launchers, all);
         ask.retain(|it| self.leads(it) && below.contains(&it.pid) && !spared.contains(&it.pid));
     }
 
@@ -202,7 +202,7 @@ impl EndRequest {
 /// The processes that started one, by way of others.
 pub(super) fn above(process: &Process, all: &[Process]) -> impl Iterator<Item = i32> + use<> {
     let own = process.pid;
-    tree::ancestors(own, all).into_iter().filter(move |pid| *pid != own)
+    process_table::ancestors(own, all).into_iter().filter(move |pid| *pid != own)
 }
 
 /// Shells and launchers above a process that catches the signal for itself. MPI always leads, because its trainers may be on

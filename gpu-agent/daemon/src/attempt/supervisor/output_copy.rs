@@ -20,8 +20,8 @@ use specs::output_files::{Placeholders, placeholders};
 use specs::wire::agent::{Cause, LogStream};
 
 use super::task::Refusal;
-use crate::attempts::Attempts;
-use crate::protocol::Assignment;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::Assignment;
 use crate::relief::next_data;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

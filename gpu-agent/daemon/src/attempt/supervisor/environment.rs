@@ -13,11 +13,11 @@ use std::path::Path;
 use nix::unistd::{User, geteuid};
 
 use super::launcher_files::LauncherFiles;
-use crate::attempts::Attempts;
-use crate::checkpoints;
-use crate::protocol::Assignment;
+use crate::attempt::checkpoints;
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
+use crate::attempt::protocol::Assignment;
 use crate::remote_shell;
-use crate::tree::{DIRECTORY_MARK, LEASE_MARK};
 
 /// Variables that tasks take over from the agent's environment.
 const INHERITED: &[&str] =

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use specs::host_list;
 use specs::wire::agent::Launch;
 
-use crate::{remote_shell, tree};
+use crate::attempt::process_table;
+use crate::remote_shell;
 
 #[derive(Default)]
 pub(super) struct LauncherFiles {
@@ -41,7 +42,7 @@ impl LauncherFiles {
         fs::write(&mpich_hostfile, lines(&hosts, &format!(":{slots}\n")))?;
         let remote_shell = directory.join(remote_shell::PROGRAM);
         // This link also works after an upgrade has replaced the program, and on a disk mounted with `noexec`.
-        symlink(format!("/proc/{}/exe", tree::own_pid()), &remote_shell)?;
+        symlink(format!("/proc/{}/exe", process_table::own_pid()), &remote_shell)?;
         let gang = GangFiles { mpich_hostfile, remote_shell };
         Ok(Self { hostfile: Some(hostfile), gang: Some(gang) })
     }

@@ -17,8 +17,8 @@ use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Ending, Outcome};
 use tokio::sync::{oneshot, watch};
 
-use crate::protocol::{Assignment, SupervisorOrders};
-use crate::tree;
+use crate::attempt::process_table;
+use crate::attempt::protocol::{Assignment, SupervisorOrders};
 
 /// How long after the start of the machine or container a mount may still appear.
 const AFTER_BOOT: Millis = Millis(300_000);
@@ -47,7 +47,7 @@ impl BootWindow {
     /// The window of an agent that starts now.
     pub(crate) fn new(now: Instant) -> Self {
         // The agent's clock counts from the kernel's start. A container starts later, with its first process.
-        let init_ticks = tree::process(1).map_or(0, |init| init.started);
+        let init_ticks = process_table::process(1).map_or(0, |init| init.started);
         let booted = Instant(init_ticks.saturating_mul(MILLIS_PER_TICK));
         Self { until: booted.after(AFTER_BOOT).max(now.after(AFTER_AGENT_START)) }
     }

@@ -14,14 +14,14 @@ use rustix::process::Pid;
 use specs::id::LeaseId;
 use specs::wire::agent::{Cause, Ending, LogStream, Outcome};
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::Assignment;
+use crate::attempt::supervisor::environment::Environment;
+use crate::attempt::supervisor::launcher_files::LauncherFiles;
+use crate::attempt::supervisor::output_copy::OutputCopy;
+use crate::attempt::supervisor::output_drain::OutputDrain;
 use crate::disk;
-use crate::protocol::Assignment;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
-use crate::supervise::environment::Environment;
-use crate::supervise::launcher_files::LauncherFiles;
-use crate::supervise::output_copy::OutputCopy;
-use crate::supervise::output_drain::OutputDrain;
 
 /// Exit code of a shell whose command is not there.
 const NOT_FOUND: i32 = 127;

@@ -7,7 +7,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 
 use super::signal_order::GracePeriod;
 use super::task::Refusal;
-use crate::protocol::{End, SupervisorOrders};
+use crate::attempt::protocol::{End, SupervisorOrders};
 
 /// The next action on the tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

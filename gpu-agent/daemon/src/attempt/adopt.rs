@@ -16,10 +16,10 @@ use specs::unit::Millis;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-use crate::attempts::{AttemptRecord, Attempts};
+use crate::attempt::files::{AttemptRecord, Attempts};
+use crate::attempt::process_table::Process;
+use crate::attempt::protocol::{Attendance, Inbox, Notice};
 use crate::life::{DataDir, Orphans, PAUSE};
-use crate::protocol::{Attendance, Inbox, Notice};
-use crate::tree::Process;
 
 /// How long a supervisor may take to answer; it looks around five times a second.
 const ANSWER_SPAN: Millis = Millis(1_000);

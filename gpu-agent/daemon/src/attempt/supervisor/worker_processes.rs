@@ -9,7 +9,7 @@ use std::fs;
 use rustix::process::Signal;
 
 use super::wrapper_processes;
-use crate::tree::{self, Process};
+use crate::attempt::process_table::{self, Process};
 
 /// How Python starts a process of its `multiprocessing` that is no copy of its parent.
 const PYTHON: &[u8] = b"from multiprocessing.";
@@ -17,9 +17,10 @@ const GPUS: &str = "/dev/nvidia";
 
 /// True if the process works for one above it that catches the signal. `attempt` are all processes that it may work for.
 pub(super) fn is_worker(process: &Process, attempt: &[Process], signal: Signal) -> bool {
-    let above = tree::ancestors(process.pid, attempt);
+    let above = process_table::ancestors(process.pid, attempt);
     attempt.iter().filter(|it| it.pid != process.pid && above.contains(&it.pid)).any(|it| {
-        let has_workers = tree::catches(it.pid, signal) && !tree::waits_for_others(it.pid);
+        let has_workers =
+            process_table::catches(it.pid, signal) && !process_table::waits_for_others(it.pid);
         has_workers
             && (works_for(process.pid, it.pid)
                 || (signal == Signal::TERM && is_spawned_rank(process, it)))
@@ -30,8 +31,8 @@ pub(super) fn is_worker(process: &Process, attempt: &[Process], signal: Signal) 
 /// and a second SIGTERM makes the ranks deadlock.
 fn is_spawned_rank(process: &Process, parent: &Process) -> bool {
     process.parent == parent.pid
-        && tree::variable(process.pid, "LOCAL_RANK").is_some()
-        && tree::variable(parent.pid, "LOCAL_RANK").is_none()
+        && process_table::variable(process.pid, "LOCAL_RANK").is_some()
+        && process_table::variable(parent.pid, "LOCAL_RANK").is_none()
         && wrapper_processes::program(process.pid) == wrapper_processes::program(parent.pid)
 }
 

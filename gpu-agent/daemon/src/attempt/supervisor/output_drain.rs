@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use specs::unit::{Instant, Millis};
 
-use crate::tree;
+use crate::attempt::process_table;
 
 /// After this, all processes but filters are killed. A filter does not flush and exit while a daemon holds its pipe open.
 const WRITERS_SPAN: Millis = Millis(5_000);
@@ -29,11 +29,11 @@ impl OutputDrain {
     /// True while output may still be written. To be called repeatedly once all tasks have exited.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         let waited = now.since(*self.since.get_or_insert(now));
-        if waited >= FILTERS_SPAN || tree::children().is_empty() {
+        if waited >= FILTERS_SPAN || process_table::children().is_empty() {
             return false;
         }
-        let all = tree::processes();
-        let alive = tree::own_descendants(&all);
+        let all = process_table::processes();
+        let alive = process_table::own_descendants(&all);
         let filters: BTreeSet<i32> =
             alive.iter().map(|it| it.pid).filter(|pid| is_filter(*pid)).collect();
         if waited < WRITERS_SPAN {
@@ -42,11 +42,11 @@ impl OutputDrain {
                 || alive.is_empty()
                 || alive.iter().any(|it| self.writes_log(it.pid) || !it.is_alive());
         }
-        let helpers = tree::descendants(&filters, &all);
+        let helpers = process_table::descendants(&filters, &all);
         for process in
             alive.iter().filter(|it| !filters.contains(&it.pid) && !helpers.contains(&it.pid))
         {
-            tree::signal(process, Signal::KILL);
+            process_table::signal(process, Signal::KILL);
         }
         !filters.is_empty()
     }

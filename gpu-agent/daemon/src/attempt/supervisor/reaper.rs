@@ -23,10 +23,10 @@ use super::signal_order::{Asks, Conduct, EndRequest, GracePeriod, Leads, above};
 use super::task::{Plan, Refusal, Remark, SpawnResult, Task};
 use super::worker_processes;
 use super::wrapper_processes;
-use crate::namespace;
-use crate::protocol::Assignment;
+use crate::attempt::namespace;
+use crate::attempt::process_table::{self, Marks, Process};
+use crate::attempt::protocol::Assignment;
 use crate::remote_shell::RemoteShellServer;
-use crate::tree::{self, Marks, Process};
 
 /// How long the output of a failed task may take before the other tasks are stopped.
 const FAILURE_OUTPUT_SPAN: Millis = Millis(1_000);
@@ -215,11 +215,11 @@ impl Reaper {
         if !self.request.has_begun() && (have_exited || self.is_failure_being_logged(grace.now)) {
             return;
         }
-        let all = tree::processes();
-        let alive = tree::own_descendants(&all);
+        let all = process_table::processes();
+        let alive = process_table::own_descendants(&all);
         let conduct = |process: &Process| Conduct {
-            catches: tree::catches(process.pid, Signal::TERM),
-            waits: tree::waits_for_others(process.pid),
+            catches: process_table::catches(process.pid, Signal::TERM),
+            waits: process_table::waits_for_others(process.pid),
             works: worker_processes::is_worker(process, &alive, Signal::TERM),
             leads: wrapper_processes::leads(process.pid),
         };
@@ -231,18 +231,18 @@ impl Reaper {
             server.report_stop(self.request.has_saved());
         }
         for process in &hold {
-            tree::signal(process, Signal::STOP);
+            process_table::signal(process, Signal::STOP);
         }
         // A stopped shell gets SIGTERM in advance, which stays pending: Open MPI resumes its children before it kills them.
         self.pausing_shells.extend(hold);
-        for shell in self.pausing_shells.extract_if(.., |it| tree::is_stopped(it)) {
-            tree::signal(&shell, Signal::TERM);
+        for shell in self.pausing_shells.extract_if(.., |it| process_table::is_stopped(it)) {
+            process_table::signal(&shell, Signal::TERM);
         }
         for process in ask {
-            tree::signal(&process, Signal::TERM);
+            process_table::signal(&process, Signal::TERM);
             if self.request.leads(&process) {
                 // It takes note of the other signal first.
-                tree::signal(&process, Signal::CONT);
+                process_table::signal(&process, Signal::CONT);
             }
         }
     }
@@ -252,9 +252,9 @@ impl Reaper {
         let Some(signal) = i32::try_from(number).ok().and_then(Signal::from_named_raw) else {
             return;
         };
-        let all = tree::processes();
-        let alive = tree::own_descendants(&all);
-        let catching = alive.iter().filter(|it| tree::catches(it.pid, signal));
+        let all = process_table::processes();
+        let alive = process_table::own_descendants(&all);
+        let catching = alive.iter().filter(|it| process_table::catches(it.pid, signal));
         // MPI would forward it to ranks that do not catch it.
         let catching = catching.filter(|it| wrapper_processes::leads(it.pid) != Leads::AsMpi);
         let own: Vec<&Process> =
@@ -264,7 +264,7 @@ impl Reaper {
             above.contains(&it.pid) && wrapper_processes::leads(it.pid) != Leads::Nobody
         };
         for process in own.into_iter().filter(|it| !passes_on(it)) {
-            tree::signal(process, signal);
+            process_table::signal(process, signal);
         }
     }
 
@@ -274,7 +274,7 @@ impl Reaper {
         if !self.request.has_begun() {
             return self.output_drain.poll(now);
         }
-        !tree::own_descendants(&tree::processes()).is_empty()
+        !process_table::own_descendants(&process_table::processes()).is_empty()
     }
 
     /// True while the filters of a failed task may still write its error message.
@@ -295,7 +295,7 @@ impl Reaper {
     }
 
     fn kill_processes(&self) -> bool {
-        if tree::own_pid() == namespace::FIRST {
+        if process_table::own_pid() == namespace::FIRST {
             return namespace::kill_others();
         }
         // The tasks at once, the others once they are found: after a pause of the whole machine
@@ -304,9 +304,10 @@ impl Reaper {
             // It has not been waited for, so that the group is still its own.
             let _ = kill_process_group(pid, Signal::KILL);
         }
-        let all = tree::processes();
-        let own = tree::own_pid();
-        let mut victims = tree::alive(&tree::descendants(&BTreeSet::from([own]), &all), &all);
+        let all = process_table::processes();
+        let own = process_table::own_pid();
+        let mut victims =
+            process_table::alive(&process_table::descendants(&BTreeSet::from([own]), &all), &all);
         if victims.is_empty() {
             // The attempt's processes are no older than its supervisor, which is this process.
             let began = all.iter().find(|it| it.pid == own).map_or(0, |it| it.started);
@@ -315,7 +316,7 @@ impl Reaper {
             victims = others.filter(|it| self.marks.match_process(it.pid)).collect();
         }
         for victim in &victims {
-            tree::signal(victim, Signal::KILL);
+            process_table::signal(victim, Signal::KILL);
         }
         !victims.is_empty()
     }

@@ -8,7 +8,7 @@ use std::thread;
 use specs::id::LeaseId;
 use specs::unit::{Instant, Millis};
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
 
 /// An end that was not told for so long is synced.
 const PATIENCE: Millis = Millis(200);

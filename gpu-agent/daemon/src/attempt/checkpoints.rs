@@ -15,7 +15,7 @@ use specs::id::LeaseId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Checkpoint;
 
-use crate::attempts::Attempts;
+use crate::attempt::files::Attempts;
 
 /// In the environment of each task.
 pub(crate) const FILE_VARIABLE: &str = "SPILLWAY_CHECKPOINT_FILE";

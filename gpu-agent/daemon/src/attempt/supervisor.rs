@@ -26,9 +26,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Outcome;
 
-use crate::attempts::Attempts;
-use crate::checkpoints::saved_at;
-use crate::protocol::{
+use crate::attempt::checkpoints::saved_at;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::{
     Assignment, Attendance, ExitRecord, Inbox, Notice, Started, SupervisorOrders,
     SupervisorRequest, frame,
 };

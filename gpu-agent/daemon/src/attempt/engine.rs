@@ -20,15 +20,15 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
 use crate::THIS_PROGRAM;
-use crate::adopt::AdoptedSupervisor;
-use crate::attempts::Attempts;
-use crate::cuda_order::CudaOrder;
-use crate::namespace;
-use crate::protocol::{
+use crate::attempt::adopt::AdoptedSupervisor;
+use crate::attempt::files::Attempts;
+use crate::attempt::mount_wait::{BootWindow, WorkdirWait};
+use crate::attempt::namespace;
+use crate::attempt::process_table::{self, DIRECTORY_MARK, Marks, Process, SUPERVISOR_MARK};
+use crate::attempt::protocol::{
     Assignment, End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
-use crate::tree::{self, DIRECTORY_MARK, Marks, Process, SUPERVISOR_MARK};
-use crate::workdir::{BootWindow, WorkdirWait};
+use crate::cuda_order::CudaOrder;
 
 /// How much later than it should have, an attempt may end before its supervisor is given up.
 const KILL_BUDGET: Millis = Millis(3_000);
@@ -129,7 +129,7 @@ impl SupervisorProcess {
         match self {
             // It may have ended a moment ago.
             Self::Child(child) => drop(child.kill()),
-            Self::Adopted(known) => tree::signal(known, Signal::KILL),
+            Self::Adopted(known) => process_table::signal(known, Signal::KILL),
         }
     }
 
@@ -184,7 +184,8 @@ impl Engine {
     ) -> io::Result<Self> {
         // Orphans of a supervisor that was killed come back here and can be found.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        let children = Children { strangers: tree::children(), supervisors: BTreeSet::new() };
+        let children =
+            Children { strangers: process_table::children(), supervisors: BTreeSet::new() };
         let children = Arc::new(Mutex::new(children));
         let idle = Arc::default();
         let cuda_order = Arc::new(CudaOrder::new(gpus));
@@ -372,7 +373,7 @@ impl Engine {
             let root = Some(process.pid()).filter(|_| !process.has_ended());
             let victims = self.remains(&marks, root);
             for victim in &victims {
-                tree::signal(victim, Signal::KILL);
+                process_table::signal(victim, Signal::KILL);
             }
             if root.is_none() && victims.is_empty() {
                 return;
@@ -386,8 +387,8 @@ impl Engine {
     /// came back from it to this process, and those that carry the attempt's marks.
     fn remains(&self, marks: &Marks, supervisor: Option<i32>) -> Vec<Process> {
         let children = lock(&self.children);
-        let all = tree::processes();
-        let own = tree::own_pid();
+        let all = process_table::processes();
+        let own = process_table::own_pid();
         // Other children of this process look after GPUs.
         let is_orphan = |it: &&Process| {
             !self.launcher.has_namespaces()
@@ -404,9 +405,9 @@ impl Engine {
         }
         let marked = all.iter().filter(|it| it.pid != own && marks.match_process(it.pid));
         roots.extend(marked.map(|it| it.pid));
-        let mut pids = tree::descendants(&roots, &all);
+        let mut pids = process_table::descendants(&roots, &all);
         pids.extend(roots);
-        tree::alive(&pids, &all)
+        process_table::alive(&pids, &all)
     }
 
     fn exit_without_supervisor(&self, lease: LeaseId, outcome: Outcome) -> ExitRecord {

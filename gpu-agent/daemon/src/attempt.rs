@@ -1,0 +1,12 @@
+//! Attempts on this node: their files, their supervisors, and the engine that starts those.
+
+pub(crate) mod adopt;
+pub(crate) mod checkpoints;
+pub(crate) mod engine;
+pub(crate) mod files;
+pub(crate) mod mount_wait;
+pub(crate) mod namespace;
+pub(crate) mod process_table;
+pub mod protocol;
+pub(crate) mod supervisor;
+pub(crate) mod unreported_ends;
