@@ -13,7 +13,7 @@ use specs::wire::agent::{NodeLogs, Wakeup};
 use specs::wire::method::Method;
 use tokio::sync::{Notify, mpsc};
 
-use crate::logs::Logs;
+use crate::output::logs::Logs;
 
 pub(crate) struct AgentService {
     /// Makes the agent ask at once.

@@ -17,8 +17,8 @@ use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::Notify;
 
 use crate::attempt::files::Attempts;
-use crate::logs::Shelf;
-use crate::relief;
+use crate::output::disk_cleanup;
+use crate::output::logs::Shelf;
 
 /// How often the disk is looked at.
 const LOOK_SPAN: Millis = Millis(5_000);
@@ -110,7 +110,7 @@ impl Soundness {
         let wake = self.wake.clone();
         let shelf = self.shelf.clone();
         let look = move || {
-            relief::make(&attempts, &shelf, wall);
+            disk_cleanup::make(&attempts, &shelf, wall);
             let is_news = seen.set(Disk::of(&attempts.probe()));
             seen.is_looking.store(false, Ordering::Relaxed);
             if is_news {

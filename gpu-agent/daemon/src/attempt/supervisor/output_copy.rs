@@ -22,7 +22,7 @@ use specs::wire::agent::{Cause, LogStream};
 use super::task::Refusal;
 use crate::attempt::files::Attempts;
 use crate::attempt::protocol::Assignment;
-use crate::relief::next_data;
+use crate::output::disk_cleanup::next_data;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BUFFER_BYTES: usize = 256 << 10;

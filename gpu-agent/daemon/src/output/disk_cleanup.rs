@@ -10,7 +10,7 @@ use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek, statvfs};
 use specs::unit::Timestamp;
 
 use crate::attempt::files::Attempts;
-use crate::logs::Shelf;
+use crate::output::logs::Shelf;
 
 /// So much of the disk is kept free: one part of so many, and no more than the second.
 const FREE_SHARE: u64 = 10;

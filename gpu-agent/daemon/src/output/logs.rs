@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use crate::attempt::files::{AttemptRecord, Attempts};
 use crate::attempt::protocol::Assignment;
-use crate::relief::next_data;
+use crate::output::disk_cleanup::next_data;
 
 /// Largest piece.
 const CHUNK_MAX: u32 = 1 << 20;

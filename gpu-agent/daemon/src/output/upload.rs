@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::attempt::files::{AttemptRecord, Attempts, SEND_SPAN};
 use crate::link::Link;
-use crate::relief::next_data;
+use crate::output::disk_cleanup::next_data;
 
 const RETRY: Backoff = Backoff { base: Millis(500), cap: Millis(600_000) };
 const CALL_SPAN: Millis = Millis(10_000);
