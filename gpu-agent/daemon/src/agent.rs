@@ -30,19 +30,19 @@ use crate::attempt::files::Attempts;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
 use crate::attempt::unreported_ends::UntoldEnds;
-use crate::config::Config;
+use crate::data_dir::agent_lifetime::{self, AgentLife, DataDir};
+use crate::data_dir::config::Config;
+use crate::data_dir::registration::Outdated;
 use crate::error;
 use crate::facts;
 use crate::health::GpuHealthTask;
 use crate::inventory;
 use crate::leave;
-use crate::life::{self, AgentLife, DataDir};
 use crate::link::{ASK_DEADLINE, Link};
 use crate::metrics::Metrics;
 use crate::output::logs::{Logs, Shelf};
 use crate::output::upload::OutputSender;
 use crate::reboot::RebootCommand;
-use crate::registered::Outdated;
 use crate::rename;
 use crate::renewal::{self, Current};
 use crate::service::AgentService;
@@ -185,7 +185,7 @@ fn runner_of(
     let node = config.node.clone();
     let incarnation = Incarnation(life.incarnation);
     Runner::new(node, incarnation, inventory.clone(), left_behind)
-        .of_process(life.process, life::machine())
+        .of_process(life.process, agent_lifetime::machine())
 }
 
 /// Takes over the attempts of an earlier process.

@@ -26,9 +26,9 @@ use specs::unit::Millis;
 use specs::wire::join::EnrolAccept;
 use specs::wire::method::Method;
 
-use crate::config::{Config, Declared};
+use crate::data_dir::agent_lifetime::DataDir;
+use crate::data_dir::config::{Config, Declared};
 use crate::facts::Topology;
-use crate::life::DataDir;
 
 /// Names of the files of a node's identity, without their endings.
 pub(crate) const IDENTITY: &str = "agent";

@@ -34,11 +34,11 @@ use specs::unit::{Instant, Millis};
 use tokio::sync::mpsc;
 
 use crate::burn_in::Gauges;
+use crate::data_dir::file_writer::Scribe;
 use crate::health_event::{self, Origin};
 use crate::inventory::Gpus;
 use crate::metrics::Metrics;
 use crate::renewal::Current;
-use crate::scribe::Scribe;
 use gpu_tasks::{BurnInRunner, UnderWay};
 use kernel_log::HeardLines;
 use proof::Signer;

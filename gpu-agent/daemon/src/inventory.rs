@@ -13,7 +13,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::gpu::{GpuInfo, InventorySource, class_of_product, usual_class};
 use specs::id::{GpuClass, GpuIndex};
 
-use crate::config::Declared;
+use crate::data_dir::config::Declared;
 
 /// Version of the JSON form.
 const API_VERSION: &str = "spillway/v1";

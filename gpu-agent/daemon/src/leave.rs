@@ -19,8 +19,8 @@ use crate::attempt::files::Attempts;
 use crate::attempt::protocol::{
     Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
-use crate::config::Config;
-use crate::life::{DataDir, Orphans};
+use crate::data_dir::agent_lifetime::{DataDir, Orphans};
+use crate::data_dir::config::Config;
 
 const LOOK_SPAN: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use specs::wire::node::RebootOrder;
 use tokio::process::Command;
 use tokio::sync::mpsc;
 
-use crate::disk;
+use crate::data_dir::atomic_file;
 
 const FILE: &str = "reboot.json";
 
@@ -100,7 +100,7 @@ impl RebootCommand {
             started_millis: attempt.started.0,
             failure: attempt.failure.clone(),
         };
-        disk::replace(&self.path, &serde_json::to_vec(&stored)?)
+        atomic_file::replace(&self.path, &serde_json::to_vec(&stored)?)
     }
 }
 

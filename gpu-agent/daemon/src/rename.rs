@@ -16,11 +16,11 @@ use specs::id::{Incarnation, NodeId};
 use specs::wire::method::Method;
 use specs::wire::node::{NameQuery, NewName};
 
-use crate::config::Config;
-use crate::disk;
+use crate::data_dir::agent_lifetime::DataDir;
+use crate::data_dir::atomic_file;
+use crate::data_dir::config::Config;
 use crate::enrol::{self, IDENTITY};
 use crate::error;
-use crate::life::DataDir;
 use crate::link::{ASK_DEADLINE, Link};
 
 /// The names that the node had before, one on each line.
@@ -50,7 +50,7 @@ pub(crate) async fn adopt(
     home.write_first_incarnation(new.incarnation)?;
     let path = home.path.join(FORMER_NAMES);
     let names = format!("{}{}\n", fs::read_to_string(&path).unwrap_or_default(), config.node);
-    disk::replace(&path, names.as_bytes()).map_err(error::disk("write", &path))?;
+    atomic_file::replace(&path, names.as_bytes()).map_err(error::disk("write", &path))?;
     credentials.save_certificate(&enrol::directory(&home.path), IDENTITY).map_err(internal)?;
     Ok(new.node)
 }

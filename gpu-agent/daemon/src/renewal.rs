@@ -11,7 +11,7 @@ use fabric_quic::renew::{ask, ask_late, is_due};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
-use crate::config::Config;
+use crate::data_dir::config::Config;
 use crate::enrol::{self, IDENTITY, directory};
 use crate::link::Link;
 

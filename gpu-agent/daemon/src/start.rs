@@ -18,17 +18,17 @@ use crate::agent::Agent;
 use crate::attempt::adopt::adopt;
 use crate::attempt::engine::SelfLauncher;
 use crate::attempt::files::Attempts;
-use crate::config::{Config, Declared, check_declared};
+use crate::data_dir::agent_lifetime::DataDir;
+use crate::data_dir::config::{Config, Declared, check_declared};
+use crate::data_dir::other_agents;
 use crate::enrol;
 use crate::facts;
 use crate::facts::{Attribute, Topology};
 use crate::health::HealthOptions;
 use crate::inventory;
 use crate::leave;
-use crate::life::DataDir;
 use crate::reboot::RebootOptions;
 use crate::rename;
-use crate::rivals;
 use crate::service::AgentService;
 
 /// How an agent is started.
@@ -93,8 +93,8 @@ pub async fn run(
     };
     let status = format!("node {} of {}", config.node, config.site);
     let attempts = Attempts::below(&home.path);
-    let mark = rivals::mark(&env, &home, &config)?;
-    rivals::check_user(&home, &mark)?;
+    let mark = other_agents::mark(&env, &home, &config)?;
+    other_agents::check_user(&home, &mark)?;
     let last = home.last_life();
     let adopted = match last {
         Some(_) => adopt(&env, &home, &attempts).await?,
@@ -105,7 +105,7 @@ pub async fn run(
         Some(life) => life,
         None => {
             home.end_orphans(&env).await?;
-            rivals::end(&env, &home, &config).await?;
+            other_agents::end(&env, &home, &config).await?;
             home.begin_life(&env)?
         }
     };

@@ -19,7 +19,7 @@ use tokio::net::UnixStream;
 use crate::attempt::files::{AttemptRecord, Attempts};
 use crate::attempt::process_table::Process;
 use crate::attempt::protocol::{Attendance, Inbox, Notice};
-use crate::life::{DataDir, Orphans, PAUSE};
+use crate::data_dir::agent_lifetime::{DataDir, Orphans, PAUSE};
 
 /// How long a supervisor may take to answer; it looks around five times a second.
 const ANSWER_SPAN: Millis = Millis(1_000);

@@ -60,7 +60,7 @@ pub trait Launcher: fmt::Debug + Send + Sync {
 pub struct SelfLauncher {
     /// The agent's directory, by the name that marks its processes.
     directory: PathBuf,
-    /// See [`crate::rivals::mark`].
+    /// See [`crate::data_dir::other_agents::mark`].
     node: String,
     /// Each supervisor has a PID namespace of its own.
     has_namespaces: bool,

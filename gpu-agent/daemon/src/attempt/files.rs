@@ -31,7 +31,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome};
 
 use crate::attempt::protocol::{Assignment, ExitRecord};
-use crate::disk;
+use crate::data_dir::atomic_file;
 
 /// Attempts whose output is kept after the controllers have their end.
 const KEPT_MAX: usize = 1_000;
@@ -114,7 +114,7 @@ impl Attempts {
 
     pub(crate) fn create_all(&self) -> io::Result<()> {
         directory_builder().recursive(true).create(&self.directory)?;
-        self.directory.parent().map_or(Ok(()), disk::sync)
+        self.directory.parent().map_or(Ok(()), atomic_file::sync)
     }
 
     /// Tries what every start needs: a directory with a file in it, and some room besides.
@@ -160,9 +160,9 @@ impl Attempts {
             home: it.home.clone(),
             nodes: it.launch.spec.nodes,
         };
-        let written = disk::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
+        let written = atomic_file::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
             .and_then(|()| directory_builder().create(path.join(WORK)))
-            .and_then(|()| disk::fill(&path.join(RECORD), &record.encode()));
+            .and_then(|()| atomic_file::fill(&path.join(RECORD), &record.encode()));
         if written.is_err() {
             // Nothing was started, and a full disk needs the room.
             let _ = fs::remove_dir_all(&path);
@@ -183,14 +183,14 @@ impl Attempts {
     }
 
     pub(crate) fn write_exit(&self, lease: LeaseId, exit: &ExitRecord) -> io::Result<()> {
-        disk::fill(&self.path(lease).join(EXIT), &exit.encode())
+        atomic_file::fill(&self.path(lease).join(EXIT), &exit.encode())
     }
 
     /// Makes an attempt that has ended outlast a loss of power, but for its output.
     pub(crate) fn sync(&self, lease: LeaseId) -> io::Result<()> {
         let path = self.path(lease);
         for path in [&path.join(RECORD), &path.join(EXIT), &path, &self.directory] {
-            disk::sync(path)?;
+            atomic_file::sync(path)?;
         }
         Ok(())
     }
@@ -420,7 +420,7 @@ mod tests {
             home: "berlin".parse().unwrap(),
             nodes: 1,
         };
-        disk::fill(&attempts.path(lease).join(RECORD), &record.encode()).unwrap();
+        atomic_file::fill(&attempts.path(lease).join(RECORD), &record.encode()).unwrap();
         File::create(attempts.path(lease).join(FORGOTTEN)).unwrap();
         for left in [vec![], vec![0; 40]] {
             fs::write(attempts.path(lease).join(EXIT), left).unwrap();

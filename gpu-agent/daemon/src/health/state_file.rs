@@ -11,7 +11,7 @@ use specs::gpu::{GpuHealth, GpuInfo, GpuState, SignedProof};
 use specs::id::GpuIndex;
 use specs::unit::{Millis, Timestamp};
 
-use crate::life::boot_id;
+use crate::data_dir::agent_lifetime::boot_id;
 
 const FILE: &str = "health.json";
 

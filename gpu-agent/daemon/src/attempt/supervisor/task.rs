@@ -20,7 +20,7 @@ use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
-use crate::disk;
+use crate::data_dir::atomic_file;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
 
 /// Exit code of a shell whose command is not there.
@@ -93,7 +93,7 @@ impl Remark {
 
     pub(super) fn write(&self, attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
         let path = attempts.output(lease, self.rank, LogStream::Stderr);
-        writeln!(disk::private().append(true).open(path)?, "{}", self.text)
+        writeln!(atomic_file::private().append(true).open(path)?, "{}", self.text)
     }
 }
 
@@ -119,7 +119,7 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
     })?;
     let open = |rank, stream| {
         let path = attempts.output(it.lease, rank, stream);
-        let opened = disk::private().append(true).create(true).open(&path);
+        let opened = atomic_file::private().append(true).create(true).open(&path);
         opened.map_err(|error| {
             Refusal::new(Cause::Disk, format!("cannot open `{}`: {error}", path.display()))
         })

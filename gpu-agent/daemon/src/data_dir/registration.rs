@@ -9,7 +9,7 @@ use specs::gpu::GpuInfo;
 use specs::unit::Instant;
 use specs::wire::agent::{Cause, Inventory, NodeTrouble};
 
-use crate::disk;
+use crate::data_dir::atomic_file;
 
 const FILE: &str = "registered";
 
@@ -19,7 +19,7 @@ fn path(home: &Path) -> PathBuf {
 
 /// A life begins, and its site is told this.
 fn keep(home: &Path, inventory: &Inventory) {
-    if let Err(error) = disk::fill(&path(home), &inventory.encode()) {
+    if let Err(error) = atomic_file::fill(&path(home), &inventory.encode()) {
         tracing::warn!(%error, "what the site was told of this node is not kept");
         // What an earlier life told it is wrong now.
         let _ = fs::remove_file(path(home));

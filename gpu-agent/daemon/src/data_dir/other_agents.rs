@@ -11,9 +11,9 @@ use tokio::net::UnixStream;
 
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
-use crate::config::Config;
+use crate::data_dir::agent_lifetime::{DataDir, Orphans, end_all};
+use crate::data_dir::config::Config;
 use crate::enrol;
-use crate::life::{DataDir, Orphans, end_all};
 
 /// Ends what runs from other directories of the node, before a new life begins.
 ///

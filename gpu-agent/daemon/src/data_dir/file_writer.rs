@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-use crate::disk;
+use crate::data_dir::atomic_file;
 
 /// How long anybody waits until all is written.
 const FLUSH_SPAN: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ fn write(tasks: Receiver<ScribeTask>) {
             }
         }
         for (path, bytes) in files {
-            if let Err(error) = disk::replace(&path, &bytes) {
+            if let Err(error) = atomic_file::replace(&path, &bytes) {
                 // Then the next life burns in again, or hears of a quarantine from the controllers.
                 tracing::warn!(path = %path.display(), %error, "cannot keep what is known of the GPUs");
             }

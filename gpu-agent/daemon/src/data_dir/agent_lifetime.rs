@@ -20,7 +20,7 @@ use specs::id::{Incarnation, LeaseId};
 use specs::unit::Millis;
 
 use crate::attempt::process_table::{self, Marks, Process};
-use crate::disk;
+use crate::data_dir::atomic_file;
 use crate::error;
 
 /// How long supervisors of an earlier life may take to end their attempts by themselves.
@@ -89,7 +89,7 @@ impl DataDir {
             path = life.path;
         }
         let lock_path = path.join(LOCK);
-        let opened = disk::private().read(true).write(true).create(true).open(&lock_path);
+        let opened = atomic_file::private().read(true).write(true).create(true).open(&lock_path);
         let mut lock = opened.map_err(error::disk("open", &lock_path))?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             let mut owner = String::new();
@@ -101,7 +101,7 @@ impl DataDir {
         }
         for file in [BOOT, LIFE] {
             // It is there already, or the disk has none.
-            let _ = disk::reserve(&path.join(file), disk::ROOM_BYTES);
+            let _ = atomic_file::reserve(&path.join(file), atomic_file::ROOM_BYTES);
         }
         // For people; the lock itself is the kernel's.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
@@ -146,7 +146,8 @@ impl DataDir {
         if is_later {
             return Ok(());
         }
-        disk::replace(&path, format!("{before}\n").as_bytes()).map_err(error::disk("write", &path))
+        atomic_file::replace(&path, format!("{before}\n").as_bytes())
+            .map_err(error::disk("write", &path))
     }
 
     /// The number of this life, durably one more than the last.
@@ -163,7 +164,7 @@ impl DataDir {
             Fault::new(FaultCode::Internal, message)
         })?;
         let next = Incarnation(last + 1);
-        let written = disk::replace_in_room(&path, format!("{next}\n").as_bytes());
+        let written = atomic_file::replace_in_room(&path, format!("{next}\n").as_bytes());
         written.map_err(error::disk("write", &path))?;
         Ok(next)
     }
@@ -198,7 +199,7 @@ impl DataDir {
             .map_err(error::disk("look at", &self.path))?;
         let text =
             serde_json::to_vec(&life).map_err(|it| error::disk("write", &path)(it.into()))?;
-        disk::replace_in_room(&path, &text).map_err(error::disk("write", &path))?;
+        atomic_file::replace_in_room(&path, &text).map_err(error::disk("write", &path))?;
         Ok(life)
     }
 

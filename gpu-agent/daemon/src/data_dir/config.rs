@@ -14,7 +14,7 @@ use specs::job::GPUS_PER_NODE_MAX;
 use specs::jobfile::{self, Format, JobFileError, read_settings_as};
 use specs::site::each_address;
 
-use crate::disk;
+use crate::data_dir::atomic_file;
 use crate::error;
 use crate::facts::{Attribute, Topology};
 
@@ -114,7 +114,7 @@ impl Config {
         let path = path(directory);
         let text = toml::to_string(&raw)
             .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
-        disk::replace(&path, text.as_bytes()).map_err(error::disk("write", &path))
+        atomic_file::replace(&path, text.as_bytes()).map_err(error::disk("write", &path))
     }
 }
 
