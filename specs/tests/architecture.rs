@@ -90,7 +90,7 @@ const SIMULATOR_MAY_USE: &[&str] = &["anyhow", "clap", "serde", "serde_json", "t
 /// Outside crates whose names stay in one place: crate, the manifests and the sources that may
 /// name it, by the beginning of their path.
 const CONFINED: &[(&str, &str, &str)] = &[
-    ("cudarc", "gpu-agent/daemon", "gpu-agent/daemon/src/burn_in/cuda"),
+    ("cudarc", "gpu-agent/daemon", "gpu-agent/daemon/src/gpu/burn_in/cuda"),
     ("openraft", "federation/controller", "federation/controller/src/raft"),
     ("openraft-rt-tokio", "federation/controller", "federation/controller/src/raft"),
     ("quinn", "fabric/quic", "fabric/quic/"),

@@ -10,7 +10,7 @@ use gpu_agent_core::xid;
 use specs::gpu::{GpuInfo, GpuReport, GpuState};
 use specs::id::{GpuIndex, NodeId};
 
-use crate::burn_in::Gauges;
+use crate::gpu::burn_in::Gauges;
 
 /// The meaning of each name. Names that are left out are gauges without a help text.
 const FIELDS: &[(&str, &str, &str)] = &[

@@ -670,7 +670,7 @@ fn try_replay(args: &ReplayArgs) -> Result<Outcome, Fault> {
 }
 
 fn show_bars(reports: &Path) -> ExitCode {
-    match gpu_agent_daemon::bars::judge(reports, &mut io::stdout().lock()) {
+    match gpu_agent_daemon::acceptance::judge(reports, &mut io::stdout().lock()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) | Err(_) => ExitCode::FAILURE,
     }

@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::exporter::Exporter;
-use crate::inventory::Gpus;
+use crate::gpu::inventory::Gpus;
 use crate::renewal::Current;
 
 /// Longest request that is read.

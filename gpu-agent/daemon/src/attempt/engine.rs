@@ -28,7 +28,7 @@ use crate::attempt::process_table::{self, DIRECTORY_MARK, Marks, Process, SUPERV
 use crate::attempt::protocol::{
     Assignment, End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
-use crate::cuda_order::CudaOrder;
+use crate::gpu::cuda_order::CudaOrder;
 
 /// How much later than it should have, an attempt may end before its supervisor is given up.
 const KILL_BUDGET: Millis = Millis(3_000);

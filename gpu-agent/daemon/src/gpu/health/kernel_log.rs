@@ -18,7 +18,7 @@ use specs::id::GpuIndex;
 use tokio::sync::mpsc;
 
 use super::News;
-use crate::inventory;
+use crate::gpu::inventory;
 
 /// How long a log that has nothing more is left alone.
 const PAUSE: Duration = Duration::from_millis(200);

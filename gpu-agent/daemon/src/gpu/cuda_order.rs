@@ -10,7 +10,7 @@ use specs::gpu::GpuInfo;
 use specs::id::GpuIndex;
 use tokio::sync::Mutex;
 
-use crate::burn_in;
+use crate::gpu::burn_in;
 
 #[derive(Debug)]
 pub(crate) struct CudaOrder {

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use super::kernel_log::HeardLines;
 use super::proof::{self, Signer};
 use super::{HealthOptions, News, kernel_log, nvml_events};
-use crate::burn_in::{self, BurnInOptions, Reading, Stop, StopHandle};
+use crate::gpu::burn_in::{self, BurnInOptions, Reading, Stop, StopHandle};
 
 /// How often counters are read.
 const READ_SPAN: Millis = Millis(10_000);

@@ -21,7 +21,7 @@ use super::cuda::DeviceInfo;
 use super::kernels;
 use super::nvml_counters::DriverInfo;
 use super::run::BurnInOptions;
-use crate::health_event::Origin;
+use crate::gpu::health_event::Origin;
 
 /// Version of the JSON form.
 pub(super) const API_VERSION: &str = "spillway/v1";

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::News;
 use crate::THIS_PROGRAM;
-use crate::burn_in::ChildLine;
+use crate::gpu::burn_in::ChildLine;
 
 /// The pause before a process that ended is started again.
 const PAUSE: Millis = Millis(10_000);

@@ -33,10 +33,10 @@ use specs::id::{GpuIndex, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use tokio::sync::mpsc;
 
-use crate::burn_in::Gauges;
 use crate::data_dir::file_writer::Scribe;
-use crate::health_event::{self, Origin};
-use crate::inventory::Gpus;
+use crate::gpu::burn_in::Gauges;
+use crate::gpu::health_event::{self, Origin};
+use crate::gpu::inventory::Gpus;
 use crate::metrics::Metrics;
 use crate::renewal::Current;
 use gpu_tasks::{BurnInRunner, UnderWay};

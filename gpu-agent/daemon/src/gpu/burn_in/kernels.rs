@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 pub(super) use gpu_agent_core::burn_in::digest::mix;
 
-pub(super) const MEMORY: &str = include_str!("../../kernels/ptx/memory.ptx");
-pub(super) const UNITS: &str = include_str!("../../kernels/ptx/units.ptx");
-pub(super) const TENSOR: &str = include_str!("../../kernels/ptx/tensor.ptx");
-pub(super) const TENSOR_FP8: &str = include_str!("../../kernels/ptx/tensor_fp8.ptx");
-pub(super) const GOLDEN: &str = include_str!("../../kernels/ptx/golden.ptx");
-pub(super) const CACHES: &str = include_str!("../../kernels/ptx/caches.ptx");
-pub(super) const CONSTANT: &str = include_str!("../../kernels/ptx/constant.ptx");
+pub(super) const MEMORY: &str = include_str!("../../../kernels/ptx/memory.ptx");
+pub(super) const UNITS: &str = include_str!("../../../kernels/ptx/units.ptx");
+pub(super) const TENSOR: &str = include_str!("../../../kernels/ptx/tensor.ptx");
+pub(super) const TENSOR_FP8: &str = include_str!("../../../kernels/ptx/tensor_fp8.ptx");
+pub(super) const GOLDEN: &str = include_str!("../../../kernels/ptx/golden.ptx");
+pub(super) const CACHES: &str = include_str!("../../../kernels/ptx/caches.ptx");
+pub(super) const CONSTANT: &str = include_str!("../../../kernels/ptx/constant.ptx");
 /// For one compute capability each.
-pub(super) const WGMMA: &str = include_str!("../../kernels/ptx/wgmma_sm90a.ptx");
-pub(super) const TCGEN05: &str = include_str!("../../kernels/ptx/tcgen05_sm100a.ptx");
-pub(super) const MMA_SM120A: &str = include_str!("../../kernels/ptx/mma_sm120a.ptx");
-pub(crate) const MANIFEST: &str = include_str!("../../kernels/ptx/manifest.txt");
+pub(super) const WGMMA: &str = include_str!("../../../kernels/ptx/wgmma_sm90a.ptx");
+pub(super) const TCGEN05: &str = include_str!("../../../kernels/ptx/tcgen05_sm100a.ptx");
+pub(super) const MMA_SM120A: &str = include_str!("../../../kernels/ptx/mma_sm120a.ptx");
+pub(crate) const MANIFEST: &str = include_str!("../../../kernels/ptx/manifest.txt");
 
 /// BLAKE3 of each file of PTX, by its name.
 pub(super) fn hashes() -> BTreeMap<String, String> {

@@ -8,7 +8,7 @@ use specs::codec::{Blob, Message};
 use specs::gpu::{BurnInTier, GpuInfo, HealthProof, SignedProof};
 use specs::id::NodeId;
 
-use crate::burn_in;
+use crate::gpu::burn_in;
 use crate::renewal::Current;
 
 /// Signs with the agent's own key: whoever trusts its site can tell that it did.
