@@ -38,14 +38,14 @@ use crate::facts;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory;
 use crate::leave;
+use crate::link::certificate_renewal::{self, Current};
+use crate::link::node_rename;
+use crate::link::service::AgentService;
 use crate::link::{ASK_DEADLINE, Link};
 use crate::metrics::Metrics;
 use crate::output::logs::{Logs, Shelf};
 use crate::output::upload::OutputSender;
 use crate::reboot::RebootCommand;
-use crate::rename;
-use crate::renewal::{self, Current};
-use crate::service::AgentService;
 use crate::soundness::Soundness;
 use crate::start::{AgentEnd, AgentOptions, Departure, bind};
 
@@ -220,7 +220,7 @@ impl Agent {
         options: &AgentOptions,
         launcher: Arc<dyn Launcher>,
     ) -> Result<(Self, Endpoint), Fault> {
-        let credentials = renewal::at_start(env, &home.path, &config).await?;
+        let credentials = certificate_renewal::at_start(env, &home.path, &config).await?;
         let (gpus, facts) = find_all(&config)?;
         let attempts = Attempts::below(&home.path);
         let io = |action| error::disk(action, &home.path);
@@ -367,7 +367,8 @@ impl Agent {
         if !is_unknown || !self.live.is_empty() || self.leaving_since.is_some() {
             return false;
         }
-        let adopted = rename::adopt(&self.env, home, &self.config, &self.link, self.incarnation);
+        let adopted =
+            node_rename::adopt(&self.env, home, &self.config, &self.link, self.incarnation);
         match Box::pin(adopted).await {
             Ok(name) => {
                 tracing::info!(%name, "the node was renamed; the agent restarts");

@@ -4,6 +4,11 @@
 //! Every answer tells where the site's controllers are. An address that is no longer among them is kept
 //! as long as it works, and for some time after: an operator may have written it down.
 
+pub(crate) mod certificate_renewal;
+pub(crate) mod enrol;
+pub(crate) mod node_rename;
+pub(crate) mod service;
+
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;

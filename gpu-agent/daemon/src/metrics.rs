@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::exporter::Exporter;
 use crate::gpu::inventory::Gpus;
-use crate::renewal::Current;
+use crate::link::certificate_renewal::Current;
 
 /// Longest request that is read.
 const REQUEST_MAX: usize = 8 * 1_024;

@@ -21,15 +21,15 @@ use crate::attempt::files::Attempts;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
 use crate::data_dir::other_agents;
-use crate::enrol;
 use crate::facts;
 use crate::facts::{Attribute, Topology};
 use crate::gpu::health::HealthOptions;
 use crate::gpu::inventory;
 use crate::leave;
+use crate::link::enrol;
+use crate::link::node_rename;
+use crate::link::service::AgentService;
 use crate::reboot::RebootOptions;
-use crate::rename;
-use crate::service::AgentService;
 
 /// How an agent is started.
 #[derive(Debug, Clone)]
@@ -152,8 +152,8 @@ pub fn is_enrolled(directory: &Path) -> bool {
 }
 
 async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<Config, Fault> {
-    rename::complete(env, &home.path)?;
-    let former_names = rename::former_names(&home.path);
+    node_rename::complete(env, &home.path)?;
+    let former_names = node_rename::former_names(&home.path);
     let mut config = match (Config::load(&home.path)?, &options.token) {
         (Some(config), None) => config,
         (Some(config), Some(token)) => {

@@ -13,7 +13,7 @@ use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::data_dir::agent_lifetime::{DataDir, Orphans, end_all};
 use crate::data_dir::config::Config;
-use crate::enrol;
+use crate::link::enrol;
 
 /// Ends what runs from other directories of the node, before a new life begins.
 ///

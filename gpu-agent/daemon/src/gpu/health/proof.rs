@@ -9,7 +9,7 @@ use specs::gpu::{BurnInTier, GpuInfo, HealthProof, SignedProof};
 use specs::id::NodeId;
 
 use crate::gpu::burn_in;
-use crate::renewal::Current;
+use crate::link::certificate_renewal::Current;
 
 /// Signs with the agent's own key: whoever trusts its site can tell that it did.
 pub(super) struct Signer {

@@ -12,8 +12,8 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
 use crate::data_dir::config::Config;
-use crate::enrol::{self, IDENTITY, directory};
 use crate::link::Link;
+use crate::link::enrol::{self, IDENTITY, directory};
 
 /// How often it is looked at: a clock may step.
 const LOOK_EVERY: Millis = Millis(10_000);

@@ -19,8 +19,8 @@ use specs::wire::node::{NameQuery, NewName};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::atomic_file;
 use crate::data_dir::config::Config;
-use crate::enrol::{self, IDENTITY};
 use crate::error;
+use crate::link::enrol::{self, IDENTITY};
 use crate::link::{ASK_DEADLINE, Link};
 
 /// The names that the node had before, one on each line.
