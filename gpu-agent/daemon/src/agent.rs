@@ -34,19 +34,19 @@ use crate::data_dir::agent_lifetime::{self, AgentLife, DataDir};
 use crate::data_dir::config::Config;
 use crate::data_dir::registration::Outdated;
 use crate::error;
-use crate::facts;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory;
-use crate::leave;
 use crate::link::certificate_renewal::{self, Current};
 use crate::link::node_rename;
 use crate::link::service::AgentService;
 use crate::link::{ASK_DEADLINE, Link};
 use crate::metrics::Metrics;
+use crate::node::facts;
+use crate::node::leave;
+use crate::node::reboot::RebootCommand;
+use crate::node::self_test::Soundness;
 use crate::output::logs::{Logs, Shelf};
 use crate::output::upload::OutputSender;
-use crate::reboot::RebootCommand;
-use crate::soundness::Soundness;
 use crate::start::{AgentEnd, AgentOptions, Departure, bind};
 
 /// Answers that find a node idle before it begins a new life. The first may be to a question that was asked before the site knew that

@@ -21,15 +21,15 @@ use crate::attempt::files::Attempts;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
 use crate::data_dir::other_agents;
-use crate::facts;
-use crate::facts::{Attribute, Topology};
 use crate::gpu::health::HealthOptions;
 use crate::gpu::inventory;
-use crate::leave;
 use crate::link::enrol;
 use crate::link::node_rename;
 use crate::link::service::AgentService;
-use crate::reboot::RebootOptions;
+use crate::node::facts;
+use crate::node::facts::{Attribute, Topology};
+use crate::node::leave;
+use crate::node::reboot::RebootOptions;
 
 /// How an agent is started.
 #[derive(Debug, Clone)]

@@ -16,7 +16,7 @@ use specs::site::each_address;
 
 use crate::data_dir::atomic_file;
 use crate::error;
-use crate::facts::{Attribute, Topology};
+use crate::node::facts::{Attribute, Topology};
 
 /// Name of the file.
 const FILE: &str = "agent.toml";

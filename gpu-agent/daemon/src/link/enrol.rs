@@ -28,7 +28,7 @@ use specs::wire::method::Method;
 
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared};
-use crate::facts::Topology;
+use crate::node::facts::Topology;
 
 /// Names of the files of a node's identity, without their endings.
 pub(crate) const IDENTITY: &str = "agent";
