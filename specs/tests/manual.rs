@@ -26,7 +26,7 @@ fn every_metric_is_described() {
         "federation/controller/src/metrics.rs",
         "federation/controller/src/timings.rs",
         "gpu-agent/daemon/src/metrics.rs",
-        "gpu-agent/daemon/src/exporter.rs",
+        "gpu-agent/daemon/src/metrics/gpu_exporter.rs",
     ];
     let defined: BTreeSet<String> =
         sources.iter().flat_map(|path| words(&read(path), "spillway_", '"')).collect();

@@ -26,7 +26,6 @@ mod agent;
 mod attempt;
 mod data_dir;
 mod error;
-mod exporter;
 mod gpu;
 mod link;
 mod metrics;

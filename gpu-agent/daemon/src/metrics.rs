@@ -1,5 +1,7 @@
 //! An agent's metrics, and a small HTTP server for them.
 
+pub(crate) mod gpu_exporter;
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,9 +23,9 @@ use specs::unit::{Instant, Millis};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::exporter::Exporter;
 use crate::gpu::inventory::Gpus;
 use crate::link::certificate_renewal::Current;
+use crate::metrics::gpu_exporter::Exporter;
 
 /// Longest request that is read.
 const REQUEST_MAX: usize = 8 * 1_024;
