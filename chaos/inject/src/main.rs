@@ -10,28 +10,16 @@
 //!                      history ─▶ judge (chaos-scenario) ─▶ report
 //! ```
 
-mod beat;
-mod cage;
-mod client;
-mod compare;
-mod disk;
-mod fault;
-mod folder;
+mod builtin_scenarios;
+mod commands;
 mod hold;
 mod live;
-mod load;
-mod machine;
-mod mutants;
-mod network;
-mod observe;
-mod page;
+mod local;
 mod process;
 mod programs;
 mod report;
-mod run;
-mod shipped;
-mod soak;
-mod world;
+mod run_folder;
+mod workload;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -43,8 +31,12 @@ use chaos_scenario::history::History;
 use chaos_scenario::judge::{Breach, Checked, Verdict, judge};
 use chaos_scenario::scenario::{SCHEMA, Scenario};
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use commands::{compare, mutants, soak};
+use local::sites::RunWorld;
+use local::{run, sandbox};
 use programs::Programs;
-use world::RunWorld;
+use report::html;
+use workload::heartbeat_job;
 
 /// Breaks sites on purpose, and says what held.
 #[derive(Debug, Parser)]
@@ -183,7 +175,7 @@ fn main() -> ExitCode {
 fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
     match command {
         ChaosCommand::Run(args) => {
-            let (name, scenario) = shipped::find(&args.scenario)?;
+            let (name, scenario) = builtin_scenarios::find(&args.scenario)?;
             for file in [&args.html, &args.history].into_iter().flatten() {
                 report::check_writable(file)?;
             }
@@ -200,23 +192,23 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             }
             args.live.check_unused()?;
             if !args.caged {
-                return cage::enter("--caged");
+                return sandbox::enter("--caged");
             }
             let history = once(&name, &scenario, &args)?;
             report(&name, &scenario, &args, (&history, None))
         }
         ChaosCommand::Mutants(args) => mutants::check(&args),
-        ChaosCommand::Soak(args) if !args.caged => cage::enter("--caged"),
+        ChaosCommand::Soak(args) if !args.caged => sandbox::enter("--caged"),
         ChaosCommand::Soak(args) => soak::soak(&args),
-        ChaosCommand::Compare(args) if !args.is_caged() => cage::enter("--caged"),
+        ChaosCommand::Compare(args) if !args.is_caged() => sandbox::enter("--caged"),
         ChaosCommand::Compare(args) => compare::compare(&args),
         ChaosCommand::Halt(args) => live::halt(&args),
         ChaosCommand::Hold(args) => hold::hold(&args),
         ChaosCommand::Keep { id } => hold::keep(&id),
-        ChaosCommand::Init { command } => cage::init(&command),
-        ChaosCommand::Ls { output } => report::list(&shipped::all()?, output),
+        ChaosCommand::Init { command } => sandbox::init(&command),
+        ChaosCommand::Ls { output } => report::list(&builtin_scenarios::all()?, output),
         ChaosCommand::Show { scenario } => {
-            report::line(shipped::text(&scenario)?.trim_end())?;
+            report::line(builtin_scenarios::text(&scenario)?.trim_end())?;
             Ok(ExitCode::SUCCESS)
         }
         ChaosCommand::Schema => {
@@ -233,12 +225,12 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         ChaosCommand::Check { scenario } => {
-            shipped::find(&scenario)?;
+            builtin_scenarios::find(&scenario)?;
             report::line(&format!("{scenario} is right"))?;
             Ok(ExitCode::SUCCESS)
         }
         ChaosCommand::Beat { dir, milliseconds, together } => {
-            let is_done = beat::run(&dir, milliseconds, together)?;
+            let is_done = heartbeat_job::run(&dir, milliseconds, together)?;
             Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
     }
@@ -251,7 +243,7 @@ fn once(name: &str, scenario: &Scenario, args: &RunArgs) -> anyhow::Result<Histo
     let next = args.next.clone();
     let next = next.map_or_else(|| Ok(programs.clone()), |dir| Programs::find(Some(dir)))?;
     let timeline = scenario.timeline(args.seed);
-    let folder = folder::RunFolder::new()?;
+    let folder = run_folder::RunFolder::new()?;
     let run = (scenario, &timeline[..]);
     let history = RunWorld::new(run, args.seed, (programs, next), folder.path())
         .and_then(|world| run::run(&world, run, "load"));
@@ -298,8 +290,8 @@ fn report(
             Place::Live => " --on live",
         };
         let command = format!("chaos run {} --seed {}{on}", args.scenario, args.seed);
-        let facts = page::PageFacts { name, about, known, command: &command };
-        report::keep(file, &page::render(&facts, history, &judged))?;
+        let facts = html::PageFacts { name, about, known, command: &command };
+        report::keep(file, &html::render(&facts, history, &judged))?;
     }
     report::print(name, scenario, (history, &judged), args.output)
 }

@@ -8,7 +8,7 @@
 //!
 //! A restart of the machine undoes everything: nothing of this outlives `/run`.
 
-mod deed;
+mod faults;
 mod permission;
 mod record;
 
@@ -19,9 +19,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use chaos_scenario::history::RunTime;
 
-use crate::beat::now;
 use crate::report;
-pub(crate) use deed::{HeldKind, HeldProgram, Way};
+use crate::workload::heartbeat_job::now;
+pub(crate) use faults::{HeldKind, HeldProgram, Way};
 use record::Record;
 
 const LOOK: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
     if args.milliseconds > LONGEST_MILLIS {
         bail!("a fault lasts for at most an hour");
     }
-    let undo = deed::prepare(args)?;
+    let undo = faults::prepare(args)?;
     if args.check {
         report::line(MADE)?;
         return Ok(ExitCode::SUCCESS);
@@ -81,7 +81,7 @@ pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
             return Err(why);
         }
     }
-    if let Err(why) = deed::make(args, &record.undo) {
+    if let Err(why) = faults::make(args, &record.undo) {
         undo_now(&args.id)?;
         return Err(why);
     }
@@ -101,7 +101,7 @@ pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
 /// A process that outlives this one and its connection.
 fn start_keeper(id: &str, nth: u32) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("this program does not find itself")?;
-    let mut keeper = if deed::has_systemd() {
+    let mut keeper = if faults::has_systemd() {
         let mut unit = Command::new("systemd-run");
         unit.args(["--quiet", "--collect", &format!("--unit=spillway-chaos-{id}-{nth}")]);
         unit.arg(program);
@@ -112,7 +112,7 @@ fn start_keeper(id: &str, nth: u32) -> anyhow::Result<()> {
     keeper.args(["keep", id]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     std::os::unix::process::CommandExt::process_group(&mut keeper, 0);
     let mut started = keeper.spawn().context("nobody would undo the fault")?;
-    if deed::has_systemd() && !started.wait()?.success() {
+    if faults::has_systemd() && !started.wait()?.success() {
         bail!("systemd does not start the process that would undo the fault");
     }
     Ok(())
@@ -136,7 +136,7 @@ pub(crate) fn keep(id: &str) -> anyhow::Result<ExitCode> {
 fn undo_now(id: &str) -> anyhow::Result<()> {
     let _lock = record::lock()?;
     let Some(record) = Record::read(id)? else { return Ok(()) };
-    deed::undo(&record.undo)?;
+    faults::undo(&record.undo)?;
     record::remove(id);
     Ok(())
 }

@@ -8,8 +8,8 @@ use anyhow::{Context, bail};
 use chaos_scenario::history::RunTime;
 use serde::{Deserialize, Serialize};
 
-use super::deed::Undo;
-use crate::beat::now;
+use super::faults::Undo;
+use crate::workload::heartbeat_job::now;
 
 const FOLDER: &str = "/run/spillway-chaos";
 const EXTENSION: &str = "json";

@@ -5,10 +5,10 @@
 //!                                                            └─ watch ─▶ halt
 //! ```
 
-mod choice;
-mod reach;
+mod halt_triggers;
+mod remote_commands;
 mod sites;
-mod watch;
+mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, IsTerminal};
@@ -25,15 +25,16 @@ use chaos_scenario::history::{History, Injected};
 use chaos_scenario::scenario::Scenario;
 use clap::ValueEnum;
 
-use crate::beat::now;
-use crate::client::{RunClient, Sites};
-use crate::folder::RunFolder;
+use crate::hold;
 use crate::process::lock;
 use crate::programs::Programs;
-use crate::{hold, report};
-use choice::{Blow, LiveSite, Victim, choose, exceeded, refusal};
-use reach::{Holder, Reach, Trail};
+use crate::report;
+use crate::run_folder::RunFolder;
+use crate::workload::client::{RunClient, Sites};
+use crate::workload::heartbeat_job::now;
+use remote_commands::{Holder, Reach, Trail};
 use sites::LiveSites;
+use targets::{Blow, LiveSite, Victim, choose, exceeded, refusal};
 
 /// Stands for a job of a run that has not begun.
 const PLANNED: &str = "planned";
@@ -372,7 +373,7 @@ impl LiveRun<'_> {
             report::progress(&format!("`{fault}`: {}", victim.machine));
             // The run may have been stopped while the fault was on its way.
             if self.client.is_stopped() || self.trail.is_halted() {
-                reach::halt_all(&BTreeSet::from([self.reach.line(victim, &halt)]));
+                remote_commands::halt_all(&BTreeSet::from([self.reach.line(victim, &halt)]));
             }
             match holder.next(Duration::from_millis(fault.lasts.0.0)) {
                 Ok(said) if said == hold::HALTED => {
@@ -412,7 +413,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
     if args.here {
         return hold::halt();
     }
-    let (runs, mut is_done) = reach::halt_runs()?;
+    let (runs, mut is_done) = remote_commands::halt_runs()?;
     report::line(&format!("runs from here that were halted, with all their faults: {runs}"))?;
     if !args.context.is_empty() {
         let reach = Reach::new(&args.via)?;
@@ -426,7 +427,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
         let halt = ["halt".to_owned(), "--here".to_owned()];
         let mut lines = BTreeSet::new();
         for context in &args.context {
-            let machines = choice::machines(context, &sites);
+            let machines = targets::machines(context, &sites);
             if machines.is_empty() {
                 bail!(
                     "{context} does not tell its machines: run `chaos halt` on those that were hit"
@@ -435,7 +436,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
             lines.extend(machines.iter().map(|it| reach.line(it, &halt)));
         }
         report::progress(&format!("asking {} machines", lines.len()));
-        is_done &= reach::halt_all(&lines);
+        is_done &= remote_commands::halt_all(&lines);
     }
     let here = hold::halt()?;
     Ok(if is_done { here } else { ExitCode::from(report::BROKEN) })

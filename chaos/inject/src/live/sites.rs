@@ -9,10 +9,10 @@ use chaos_scenario::history::AttemptTrace;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
-use crate::beat::{self, now};
-use crate::client::{RunClient, Sites};
-use crate::load::LABEL;
 use crate::process::lock;
+use crate::workload::client::{RunClient, Sites};
+use crate::workload::heartbeat_job::{self, now};
+use crate::workload::load::LABEL;
 
 /// A task on any machine with a shell. Ten lines a second show when it ran.
 const BEAT: &str = r#"
@@ -142,7 +142,7 @@ impl Sites for LiveSites {
                     let rank = rank.to_string();
                     let args = ["job", "logs", &submission.job, "--epoch", &epoch, "--rank", &rank];
                     let text = self.ask(&submission.site, &args).unwrap_or_default();
-                    traces.extend(beat::parse(&text, start));
+                    traces.extend(heartbeat_job::parse(&text, start));
                 }
             }
         }
@@ -187,7 +187,7 @@ mod tests {
             .env("SPILLWAY_EPOCH", "2");
         command.env("SPILLWAY_SITE", "berlin").env("SPILLWAY_NODE", "n1");
         let said = command.env("CUDA_VISIBLE_DEVICES", "0,1").output().unwrap();
-        let trace = beat::parse(&String::from_utf8(said.stdout).unwrap(), 0).unwrap();
+        let trace = heartbeat_job::parse(&String::from_utf8(said.stdout).unwrap(), 0).unwrap();
         assert_eq!((trace.job.as_str(), trace.epoch, trace.gpus.len()), ("j", 2, 2));
         assert!(trace.has_ended && trace.last() >= trace.first() + 250);
     }

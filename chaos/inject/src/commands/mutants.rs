@@ -157,7 +157,7 @@ mod tests {
         assert!(!mutants.is_empty());
         for it in &mutants {
             assert!(folder.join(format!("{}.patch", it.name)).is_file(), "{}", it.name);
-            assert!(crate::shipped::find(&it.scenario).is_ok(), "{}", it.scenario);
+            assert!(crate::builtin_scenarios::find(&it.scenario).is_ok(), "{}", it.scenario);
         }
     }
 }

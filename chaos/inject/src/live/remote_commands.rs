@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Serialize};
 
-use super::choice::Victim;
+use super::targets::Victim;
 use crate::process::lock;
 use crate::report;
 

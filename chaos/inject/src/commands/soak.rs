@@ -9,13 +9,15 @@ use chaos_scenario::history::RunTime;
 use chaos_scenario::judge::{Verdict, judge};
 use chaos_scenario::scenario::Scenario;
 
-use crate::beat::now;
-use crate::folder::RunFolder;
-use crate::machine::Machine;
-use crate::page::{self, PageFacts};
+use crate::builtin_scenarios;
+use crate::local::machine::Machine;
+use crate::local::run;
+use crate::local::sites::RunWorld;
 use crate::programs::Programs;
-use crate::world::RunWorld;
-use crate::{report, run, shipped};
+use crate::report;
+use crate::report::html::{self, PageFacts};
+use crate::run_folder::RunFolder;
+use crate::workload::heartbeat_job::now;
 
 /// Sites must have what any of so many draws may need.
 const SEEDS_LOOKED_AT: u64 = 50;
@@ -103,7 +105,7 @@ fn all_needs(scenario: &Scenario, seed: u64) -> Vec<Fault> {
 
 /// Runs until the time is over, or something breaks.
 pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
-    let (name, scenario) = shipped::find(&args.scenario)?;
+    let (name, scenario) = builtin_scenarios::find(&args.scenario)?;
     let programs = Programs::find(args.bin.clone())?;
     let folder = RunFolder::new()?;
     let needs = all_needs(&scenario, args.seed);
@@ -146,7 +148,7 @@ pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
             let command = format!("chaos run {} --seed {seed}", args.scenario);
             let facts =
                 PageFacts { name: &name, about: &scenario.about, known: None, command: &command };
-            report::keep(&args.out.join("broken.html"), &page::render(&facts, &history, &judged))?;
+            report::keep(&args.out.join("broken.html"), &html::render(&facts, &history, &judged))?;
             report::keep(&args.out.join("broken.json"), &serde_json::to_string_pretty(&history)?)?;
             folder.keep_logs(&args.out)?;
             report::line(&format!(

@@ -7,9 +7,9 @@ use chaos_scenario::history::{RunTime, Submission};
 use chaos_scenario::scenario::Load;
 use serde_json::{Value, json};
 
-use crate::client::RunClient;
+use crate::local::sites::ACCOUNT;
 use crate::process::lock;
-use crate::world::ACCOUNT;
+use crate::workload::client::RunClient;
 
 /// Jobs of a run have it, with the run's name.
 pub(crate) const LABEL: &str = "chaos";

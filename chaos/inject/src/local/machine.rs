@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::process::Signal;
 
-use crate::beat::now;
-use crate::disk::Disk;
-use crate::network::Network;
+use crate::local::disk::Disk;
+use crate::local::network::Network;
 use crate::process::{lock, send};
+use crate::workload::heartbeat_job::now;
 
 const LOOK: Duration = Duration::from_millis(20);
 /// As systemd waits before it ends a service that does not stop.
@@ -226,7 +226,7 @@ impl Drop for Machine {
 pub(crate) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     let [from, to] = [from, to].map(|path| path.display().to_string());
-    crate::network::call(&format!("cp -a {from}/. {to}"))
+    crate::local::network::call(&format!("cp -a {from}/. {to}"))
 }
 
 /// Empties a folder, which may be a mount.

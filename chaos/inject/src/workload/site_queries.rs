@@ -8,8 +8,8 @@ use std::time::Duration;
 use chaos_scenario::history::{GrantRead, JobEnd, JobStanding, NodeEnd, SiteRead, is_over};
 use serde_json::Value;
 
-use crate::client::RunClient;
 use crate::process::lock;
+use crate::workload::client::RunClient;
 
 const READ_EVERY: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(300);

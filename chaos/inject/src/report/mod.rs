@@ -1,5 +1,7 @@
 //! What people and programs read of a run.
 
+pub(crate) mod html;
+
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;

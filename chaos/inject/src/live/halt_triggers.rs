@@ -10,9 +10,9 @@ use anyhow::bail;
 use chaos_scenario::history::RunTime;
 
 use super::LiveRun;
-use crate::client::Sites;
 use crate::process::lock;
 use crate::report;
+use crate::workload::client::Sites;
 
 const LOOK: Duration = Duration::from_millis(500);
 const NODES_EVERY: RunTime = 5_000;

@@ -11,12 +11,12 @@ use chaos_scenario::fault::{Deed, Fault};
 use chaos_scenario::history::{Crash, History, RunRules};
 use chaos_scenario::scenario::Scenario;
 
-use crate::beat::now;
-use crate::client::RunClient;
-use crate::machine::Launch;
+use crate::local::machine::Launch;
+use crate::local::sites::RunWorld;
 use crate::process::lock;
 use crate::report;
-use crate::world::RunWorld;
+use crate::workload::client::RunClient;
+use crate::workload::heartbeat_job::now;
 
 const KEEP_EVERY: Duration = Duration::from_millis(500);
 

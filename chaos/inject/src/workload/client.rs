@@ -12,9 +12,9 @@ use chaos_scenario::history::{AttemptTrace, History, RunTime};
 use chaos_scenario::scenario::{Scenario, calm_at};
 use serde_json::Value;
 
-use crate::beat::now;
+use crate::local::run::rules;
 use crate::process::lock;
-use crate::run::rules;
+use crate::workload::heartbeat_job::now;
 
 /// Threads look so often whether the run was stopped.
 const LOOK_MILLIS: RunTime = 200;

@@ -13,7 +13,7 @@ use chaos_scenario::history::RunTime;
 use rustix::io::Errno;
 
 use super::journal::{Change, Journal};
-use crate::beat::now;
+use crate::workload::heartbeat_job::now;
 
 /// A program that ended because of its disk is found so late.
 const AFTERMATH_MILLIS: RunTime = 2_000;

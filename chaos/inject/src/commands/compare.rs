@@ -9,13 +9,15 @@ use anyhow::Context;
 use chaos_scenario::judge::{Judgement, Verdict, judge};
 use clap::Subcommand;
 
-use crate::folder::RunFolder;
-use crate::network::Network;
+use crate::builtin_scenarios;
+use crate::local::network::Network;
+use crate::local::run;
+use crate::local::sites::RunWorld;
 use crate::programs::Programs;
-use crate::world::RunWorld;
-use crate::{report, run, shipped};
+use crate::report;
+use crate::run_folder::RunFolder;
 
-const SLURM: &str = include_str!("../../compare/slurm.sh");
+const SLURM: &str = include_str!("../../../compare/slurm.sh");
 /// The machine that has all of Slurm.
 const SLURM_MACHINE: &str = "slurm";
 
@@ -28,7 +30,7 @@ struct ComparedFault {
 
 macro_rules! scenario {
     ($name:literal) => {
-        Some(include_str!(concat!("../../compare/", $name, ".yaml")))
+        Some(include_str!(concat!("../../../compare/", $name, ".yaml")))
     };
 }
 
@@ -150,7 +152,7 @@ fn spillway(fault: &ComparedFault, programs: &Programs) -> anyhow::Result<Outcom
     let Some(text) = fault.scenario else {
         return Ok(Outcome { word: "-", detail: "it has no such part".into() });
     };
-    let scenario = shipped::read(text, fault.name)?;
+    let scenario = builtin_scenarios::read(text, fault.name)?;
     let timeline = scenario.timeline(0);
     let folder = RunFolder::new()?;
     let run = (&scenario, &timeline[..]);
@@ -189,7 +191,7 @@ mod tests {
     #[test]
     fn every_scenario_of_the_comparison_is_right() {
         for fault in &FAULTS {
-            fault.scenario.map(|text| shipped::read(text, fault.name).unwrap());
+            fault.scenario.map(|text| builtin_scenarios::read(text, fault.name).unwrap());
         }
     }
 }

@@ -14,13 +14,13 @@ use chaos_scenario::fault::{
 use chaos_scenario::history::{AttemptTrace, BadGpu, BlamedGpu, Injected, NodeEnd, RunTime};
 use rustix::process::Signal;
 
-use crate::client::Sites;
-use crate::machine::{Machine, Role, copy, empty};
-use crate::network::LinkRule;
+use crate::local::machine::{Machine, Role, copy, empty};
+use crate::local::network::LinkRule;
+use crate::local::run::Run;
+use crate::local::sites::{PORT, desk};
 use crate::process::lock;
 use crate::report;
-use crate::run::Run;
-use crate::world::{PORT, desk};
+use crate::workload::client::Sites;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// A copy runs alone for so long before the original is started again.

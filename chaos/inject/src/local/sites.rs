@@ -16,13 +16,13 @@ use chaos_scenario::scenario::{Scenario, SiteShape};
 use serde_json::Value;
 use specs::unit::Millis;
 
-use crate::beat::{self, now};
-use crate::client::{RunClient, Sites, write};
-use crate::disk::Disk;
-use crate::machine::{Launch, Machine, Role};
-use crate::network::Network;
+use crate::local::disk::Disk;
+use crate::local::machine::{Launch, Machine, Role};
+use crate::local::network::Network;
 use crate::process::lock;
 use crate::programs::{Programs, faketime};
+use crate::workload::client::{RunClient, Sites, write};
+use crate::workload::heartbeat_job::{self, now};
 
 /// Jobs of sites with a quota count for this account.
 pub(crate) const ACCOUNT: &str = "chaos";
@@ -355,7 +355,7 @@ impl Sites for RunWorld {
     }
 
     fn traces(&self, run: &RunClient<'_>) -> anyhow::Result<Vec<AttemptTrace>> {
-        beat::read(&self.beats(), run.start)
+        heartbeat_job::read(&self.beats(), run.start)
     }
 
     fn controller(&self, address: &str) -> String {

@@ -1,0 +1,9 @@
+//! Runs on sites that this program starts itself, in a sandbox on the local machine.
+
+pub(crate) mod disk;
+pub(crate) mod faults;
+pub(crate) mod machine;
+pub(crate) mod network;
+pub(crate) mod run;
+pub(crate) mod sandbox;
+pub(crate) mod sites;
