@@ -1,13 +1,13 @@
 //! The verdict on a run, read off the jobs' own notes and the answers that clients got.
 
-mod answers;
 mod attempts;
 mod bounds;
-mod ends;
+mod counterexample;
 mod escrow;
+mod final_state;
+mod idle_capacity;
+mod linearizability;
 mod recovery;
-mod room;
-mod story;
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,8 +16,8 @@ use alloc::vec::Vec;
 use serde::Serialize;
 
 use crate::history::{History, Injected, RunTime};
+pub use counterexample::story;
 pub use recovery::Recovery;
-pub use story::story;
 
 /// The result of a run in one word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -71,25 +71,25 @@ pub fn judge(history: &History) -> Judgement {
     let mut checks = Vec::from([
         attempts::one_at_a_time(history),
         attempts::attempts_begin_once(history),
-        ends::all_jobs_end(history),
-        ends::ends_are_true(history),
-        ends::results_are_kept(history),
+        final_state::all_jobs_end(history),
+        final_state::ends_are_true(history),
+        final_state::results_are_kept(history),
         attempts::one_owner_for_each_gpu(history),
-        answers::answers_never_go_back(history),
-        ends::requests_count_once(history),
-        ends::sites_take_jobs_again(history),
-        ends::programs_run_on(history),
+        linearizability::answers_never_go_back(history),
+        final_state::requests_count_once(history),
+        final_state::sites_take_jobs_again(history),
+        final_state::programs_run_on(history),
     ]);
-    checks.extend(ends::goes_to_its_end(history));
+    checks.extend(final_state::goes_to_its_end(history));
     checks.extend(attempts::quotas_hold(history));
     checks.extend(attempts::jobs_stay_where_they_may_run(history));
     checks.extend(escrow::grants_are_kept(history));
-    checks.extend(room::own_jobs_have_empty_gpus(history));
-    checks.extend(room::jobs_leave_a_lost_site(history));
+    checks.extend(idle_capacity::own_jobs_have_empty_gpus(history));
+    checks.extend(idle_capacity::jobs_leave_a_lost_site(history));
     checks.extend(attempts::bad_gpus_stay_empty(history));
     checks.extend(attempts::sound_gpus_stay(history));
-    checks.extend(ends::cancels_take_effect(history));
-    checks.extend(ends::nodes_are_back(history));
+    checks.extend(final_state::cancels_take_effect(history));
+    checks.extend(final_state::nodes_are_back(history));
     checks.extend(bounds::all(history));
     let mut missed: Vec<String> =
         history.faults.iter().filter_map(|it| why_missed(history, it)).collect();
@@ -226,19 +226,19 @@ mod tests {
     fn jobs_that_are_lost_or_end_untruly_are_found() {
         let mut forgotten = good();
         forgotten.ends.clear();
-        assert_eq!(broken(&forgotten), [ends::ALL_END, ends::KEPT]);
+        assert_eq!(broken(&forgotten), [final_state::ALL_END, final_state::KEPT]);
         let mut still = good();
         still.attempts.iter_mut().for_each(|it| it.has_ended = false);
         still.ends[0].state = "running".into();
         still.ends[0].exit_code = None;
-        assert_eq!(broken(&still), [ends::ALL_END]);
+        assert_eq!(broken(&still), [final_state::ALL_END]);
         let mut untrue = good();
         untrue.attempts.iter_mut().for_each(|it| it.has_ended = false);
-        assert_eq!(broken(&untrue), [ends::TRUE]);
+        assert_eq!(broken(&untrue), [final_state::TRUE]);
         let mut dropped = good();
         dropped.ends[0].state = "lost".into();
         dropped.ends[0].exit_code = None;
-        assert_eq!(broken(&dropped), [ends::ALL_END, ends::KEPT]);
+        assert_eq!(broken(&dropped), [final_state::ALL_END, final_state::KEPT]);
         let mut late = good();
         late.attempts[1].has_ended = false;
         assert_eq!(judge(&late).verdict, Verdict::Held);
@@ -264,25 +264,25 @@ mod tests {
         deaf.rules.node_lease = 10;
         deaf.submissions[0].cancelled_at = Some(60);
         deaf.attempts[1].stretches[0].1 = 90_000;
-        assert_eq!(broken(&deaf), [ends::CANCEL]);
+        assert_eq!(broken(&deaf), [final_state::CANCEL]);
         let mut crashed = good();
         let machine = "c1".to_string();
         let said = "panicked".to_string();
         crashed.crashes.push(Crash { machine, said, at: 5, has_reason: true });
         assert_eq!(judge(&crashed).verdict, Verdict::Held);
         crashed.crashes[0].has_reason = false;
-        assert_eq!(broken(&crashed), [ends::CRASH]);
+        assert_eq!(broken(&crashed), [final_state::CRASH]);
         let mut twice = good();
         twice.strays.push("j7".into());
-        assert_eq!(broken(&twice), [ends::ONCE]);
+        assert_eq!(broken(&twice), [final_state::ONCE]);
         let mut deaf_site = good();
         deaf_site.refusals.push("berlin does not take j9".into());
-        assert_eq!(broken(&deaf_site), [ends::TAKES]);
+        assert_eq!(broken(&deaf_site), [final_state::TAKES]);
         let mut gone = good();
         let site = "berlin".into();
         let node = "n1".into();
         gone.nodes.push(NodeEnd { site, node, state: "silent".into() });
-        assert_eq!(broken(&gone), [ends::NODES]);
+        assert_eq!(broken(&gone), [final_state::NODES]);
     }
 
     #[test]
@@ -352,7 +352,7 @@ mod tests {
     #[test]
     fn a_job_that_stays_at_a_lost_site_is_found() {
         let mut history = lost();
-        assert_eq!(broken(&history), [room::LEAVES]);
+        assert_eq!(broken(&history), [idle_capacity::LEAVES]);
         history.attempts[1].stretches[0].0 = 40_000;
         assert_eq!(judge(&history).verdict, Verdict::Held);
         // There was no room before.
@@ -368,7 +368,7 @@ mod tests {
         let mut history = lost();
         history.faults.clear();
         history.attempts.remove(0);
-        assert_eq!(broken(&history), [room::EMPTY]);
+        assert_eq!(broken(&history), [idle_capacity::EMPTY]);
         // One that came before it may keep the GPUs.
         let first =
             Submission { job: "j0".into(), acknowledged_at: 20, ..history.submissions[0].clone() };
@@ -376,7 +376,7 @@ mod tests {
         history.attempts.push(ran("j0", 1, "n2", (59_000, 59_500)));
         history.ends.push(JobEnd { job: "j0".into(), epoch: 1, ..history.ends[0].clone() });
         let judged = judge(&history);
-        let found = judged.checks.iter().find(|it| it.what == room::EMPTY).unwrap();
+        let found = judged.checks.iter().find(|it| it.what == idle_capacity::EMPTY).unwrap();
         assert_eq!((found.broken.len(), found.broken[0].job.as_str()), (1, "j0"));
     }
 
@@ -393,9 +393,9 @@ mod tests {
         history.reads = vec![read((20, 60), 1, "running"), read((70, 80), 2, "finished")];
         assert_eq!(judge(&history).verdict, Verdict::Held);
         history.reads.push(read((90, 95), 1, "running"));
-        assert_eq!(broken(&history), [answers::NEVER_BACK]);
+        assert_eq!(broken(&history), [linearizability::NEVER_BACK]);
         history.reads[2].jobs.clear();
-        assert_eq!(broken(&history), [answers::NEVER_BACK]);
+        assert_eq!(broken(&history), [linearizability::NEVER_BACK]);
         // Asked before the acknowledgement: either answer is right.
         history.reads = vec![SiteRead { jobs: [].into(), ..read((40, 60), 1, "") }];
         assert_eq!(judge(&history).verdict, Verdict::Held);
