@@ -2,7 +2,7 @@
 
 pub(crate) mod clock;
 mod controller;
-mod health;
+mod gpu_health;
 mod leader;
 pub(crate) mod log;
 mod member;

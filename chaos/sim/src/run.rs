@@ -9,7 +9,7 @@ use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
 use crate::world::knobs::Knobs;
 use crate::world::network::Packet;
-use crate::world::script::Script;
+use crate::world::scenario_script::Script;
 use crate::world::{Duty, Event, Violation, World, setup};
 
 /// More events than any run needs: one that gets here goes round in circles.

@@ -3,14 +3,14 @@
 
 pub(crate) mod accounts;
 pub(crate) mod costs;
-pub(crate) mod drivers;
-mod fences;
-pub(crate) mod limits;
-pub(crate) mod needs;
+pub(crate) mod driver_gangs;
+mod manual_fencing;
+pub(crate) mod node_attributes;
+mod node_removal;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
 pub(crate) mod reservations;
-mod retire;
+pub(crate) mod time_limits;
 mod workflows;
 
 use std::collections::BTreeMap;
@@ -150,10 +150,10 @@ impl World {
             proofs::demand(&mut self.chance_demands, &mut spec);
         }
         if self.knobs.asks_of_nodes {
-            needs::draw(&mut self.chance_needs, &mut spec);
+            node_attributes::draw(&mut self.chance_needs, &mut spec);
         }
         if self.knobs.lends_beside {
-            needs::draw_beside(&mut self.chance_beside, &mut spec);
+            node_attributes::draw_beside(&mut self.chance_beside, &mut spec);
         }
         if self.knobs.accounts.is_some() {
             accounts::draw(&mut self.chance_queue, &mut spec, self.knobs.job_max);
@@ -165,10 +165,10 @@ impl World {
             costs::draw(&mut self.chance_costs, &mut spec);
         }
         if self.knobs.tells_causes {
-            limits::draw(&mut self.chance_limits, &mut spec, &self.knobs);
+            time_limits::draw(&mut self.chance_limits, &mut spec, &self.knobs);
         }
         if self.sites[site].log.latest().version >= ClusterVersion::FEATURES {
-            drivers::draw(&mut self.chance_drivers, &mut spec);
+            driver_gangs::draw(&mut self.chance_drivers, &mut spec);
         }
         if self.knobs.has_workflows {
             self.draw_workflow(site, &mut spec);
@@ -386,7 +386,7 @@ impl World {
             Operation::SwitchOff | Operation::SayOff { .. } => None,
             Operation::Limit => {
                 let state = self.sites[site].log.latest().clone();
-                let command = limits::change(&mut self.chance_limits, &state, &self.knobs)?;
+                let command = time_limits::change(&mut self.chance_limits, &state, &self.knobs)?;
                 if let Some(ctl) = self.sites[site].log.leader {
                     self.propose(CtlRef { site, ctl }, command);
                 }

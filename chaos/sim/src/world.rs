@@ -1,14 +1,14 @@
 //! The world: time, machines, what happens next. One thread, one seed; equal seeds give equal
 //! runs.
 
+mod address_changes;
 mod addresses;
 pub(crate) mod client;
 pub(crate) mod controller;
-mod cover;
 pub(crate) mod coverage;
 mod faults;
 pub(crate) mod knobs;
-mod moves;
+mod lease_deadlines;
 pub(crate) mod names;
 pub(crate) mod network;
 mod node;
@@ -16,7 +16,7 @@ pub(crate) mod oracle;
 pub(crate) mod process;
 pub(crate) mod proofs;
 pub(crate) mod rng;
-pub(crate) mod script;
+pub(crate) mod scenario_script;
 pub(crate) mod setup;
 
 use std::cmp::Ordering;
@@ -31,16 +31,16 @@ use specs::wire::agent::Outcome;
 use crate::machine::clock::{Clock, Time};
 use crate::machine::log::Log;
 use crate::workload::reboots::{RebootEvent, Reboots};
+use address_changes::Moves;
 use client::{Client, Operation};
 use controller::Controller;
 use coverage::{Coverage, Mark};
 use knobs::{FaultKind, Knobs};
-use moves::Moves;
 use network::{MachineId, Network, Packet};
 use node::Node;
 use oracle::Oracle;
 use rng::Rng;
-use script::{Script, Step};
+use scenario_script::{Script, Step};
 
 /// A property that does not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]

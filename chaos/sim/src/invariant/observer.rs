@@ -8,9 +8,9 @@ use specs::wire::agent::{AttemptReport, Ending, Outcome};
 use specs::wire::client::{JobSubmit, JobSubmitted};
 
 use super::{
-    agreed_state, burn_ins, enrolment, evictions, l3_cancel, limit_ends, needs_hold, only_grows,
-    preemption, reserved, s1_one_copy, s2_nothing_lost, s3_finished_kept, s4_one_owner, s5_escrow,
-    s6_quota, s7_residency, stops_are_wanted,
+    agreed_state, burn_ins, enrolment, evictions, l3_cancel, monotonic_counters,
+    no_unrequested_stop, node_constraints, preemption, reserved_nodes, s1_one_copy,
+    s2_nothing_lost, s3_finished_kept, s4_one_owner, s5_escrow, s6_quota, s7_residency, time_limit,
 };
 use crate::world::coverage::Mark;
 use crate::world::oracle::Executing;
@@ -31,7 +31,7 @@ impl World {
             s4_one_owner::on_start(self, &part, &process),
             s5_escrow::on_start(self, &part, &process),
             s7_residency::on_start(self, &part, &process),
-            needs_hold::on_start(self, &part, &process),
+            node_constraints::on_start(self, &part, &process),
         ];
         self.violate_all(found.concat());
         self.script_begins(at, lease, &known, &process.gpus);
@@ -160,16 +160,16 @@ impl World {
         self.check_reboots(site, &entry.command, &before, &after);
         s3_finished_kept::note_losses(self, site, &entry.command);
         let mut found = s1_one_copy::on_commit(self, site, &after);
-        found.extend(only_grows::on_commit(&before, &after));
+        found.extend(monotonic_counters::on_commit(&before, &after));
         found.extend(enrolment::on_commit(&before, &after));
         found.extend(s2_nothing_lost::on_commit(self, site, &after));
         found.extend(s3_finished_kept::on_commit(self, site, &entry.command, &before, &after));
         found.extend(s6_quota::on_commit(&entry.command, &before, &after));
-        found.extend(limit_ends::on_commit(&entry.command, &before, &after));
-        found.extend(reserved::on_commit(&entry.command, &before, &after));
+        found.extend(time_limit::on_commit(&entry.command, &before, &after));
+        found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
-        let beside = reserved::starts(&entry.command, &before, &after);
+        let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);
         found.extend(preemption::on_commit(self, &entry.command, &before, &after));
         if entry.reply == Reply::Done || matches!(entry.reply, Reply::Placed { .. }) {
@@ -241,7 +241,7 @@ impl World {
 
     /// An agent stops an attempt because its orders say so.
     pub(crate) fn check_stopped(&mut self, at: NodeRef, lease: LeaseId) {
-        let found = stops_are_wanted::on_stop(self, at, lease);
+        let found = no_unrequested_stop::on_stop(self, at, lease);
         self.violate_all(found);
     }
 

@@ -9,7 +9,7 @@ use specs::wire::peer::{PeerOrders, PeerWakeup};
 
 use super::log::Ticket;
 use super::node::MISSES_MAX;
-use crate::invariant::{index_follows, kept_nodes, preemption};
+use crate::invariant::{backfill, capacity_index, preemption};
 use crate::world::controller::Target;
 use crate::world::coverage::Mark;
 use crate::world::network::{self, MachineId, Packet};
@@ -42,13 +42,13 @@ impl World {
         let is_new = reign.checked != state.revision;
         let found = if is_new && state.revision.0.is_multiple_of(check_every) {
             reign.checked = state.revision;
-            index_follows::check(&mut reign.leader, &state)
+            capacity_index::check(&mut reign.leader, &state)
         } else {
             Vec::new()
         };
         let kept = reign.leader.kept().is_some();
         let stolen = preemption::on_poll(&claims, &preemption::claims(&reign.leader), &commands);
-        let (beside, delays) = kept_nodes::check(&reign.leader, &claims, &commands, (&state, wall));
+        let (beside, delays) = backfill::check(&reign.leader, &claims, &commands, (&state, wall));
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);

@@ -8,9 +8,9 @@ use specs::unit::Millis;
 use specs::wire::agent::{AttemptReport, NodeOrders};
 use specs::wire::method::Method;
 
-use super::health;
+use super::gpu_health;
 use crate::invariant::{launches, s8_proven};
-use crate::workload::drivers;
+use crate::workload::driver_gangs;
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
 use crate::world::process::Next;
@@ -106,7 +106,7 @@ impl World {
         let call = CallId(self.chance.wide());
         let has_old_agents = self.knobs.has_drivers && !self.healing;
         let node = self.node_mut(at);
-        node.lacks_features = has_old_agents && drivers::is_downgraded(life);
+        node.lacks_features = has_old_agents && driver_gangs::is_downgraded(life);
         node.misses += 1;
         if node.misses > MISSES_MAX {
             node.misses = 1;
@@ -120,7 +120,7 @@ impl World {
             report.features.clear();
         }
         if node.is_old {
-            health::forget_permits(&mut report);
+            gpu_health::forget_permits(&mut report);
         }
         let from = node.machine;
         let target = node.target;

@@ -8,11 +8,11 @@ use specs::site::{CLOCK_DRIFT_PERMILLE_MAX, KILL_BUDGET};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Launch, Outcome};
 
-use crate::invariant::cover_holds;
-use crate::workload::limits;
+use crate::invariant::no_early_fence;
+use crate::workload::time_limits;
 use crate::world::coverage::Mark;
 use crate::world::process::{Next, Process};
-use crate::world::script;
+use crate::world::scenario_script;
 use crate::world::{Event, NodeRef, Notice, World};
 
 /// Longer than any run.
@@ -39,7 +39,7 @@ impl World {
                 })
             }
         };
-        let scripted = self.script.as_ref().and_then(|_| script::runs_for(&launch.spec));
+        let scripted = self.script.as_ref().and_then(|_| scenario_script::runs_for(&launch.spec));
         let runs_for = if launch.has_tasks() { scripted.unwrap_or(runs_for) } else { FOR_EVER };
         let exit_code = if scripted.is_some() || self.chance.chance(700) {
             0
@@ -105,7 +105,7 @@ impl World {
             Next::Spawn if self.chance.chance(self.knobs.start_fails_permille) => {
                 let refused = Outcome::of(Ending::Refused, "does not start");
                 let is_told = self.knobs.tells_causes;
-                let cause = is_told.then(|| limits::refusal(&mut self.chance_limits));
+                let cause = is_told.then(|| time_limits::refusal(&mut self.chance_limits));
                 self.end_process(at, lease, cause.map_or(refused.clone(), |it| refused.by(it)));
             }
             Next::Spawn => self.spawn_process(at, lease),
@@ -233,7 +233,7 @@ impl World {
 
     /// Kills it because its deadline has passed.
     pub(crate) fn fence_process(&mut self, at: NodeRef, lease: LeaseId) {
-        let found = cover_holds::on_fence(self, at, lease);
+        let found = no_early_fence::on_fence(self, at, lease);
         self.violate_all(found);
         self.kill_process(at, lease, Ending::Fenced);
     }

@@ -6,9 +6,9 @@ use specs::site::Terms;
 use specs::unit::Millis;
 
 use super::rng::Rng;
-use super::script::Script;
+use super::scenario_script::Script;
 use crate::machine::clock::Time;
-use crate::workload::{accounts, costs, limits, proofs, reservations};
+use crate::workload::{accounts, costs, proofs, reservations, time_limits};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultKind {
@@ -206,9 +206,9 @@ impl Knobs {
             weighs_together: Rng::of(seed, "sites").chance(500),
             asks_of_nodes: Rng::of(seed, "needs").chance(300),
             lends_beside: Rng::of(seed, "beside").chance(350),
-            tells_causes: limits::is_on(seed),
-            has_drivers: limits::is_on(seed) && Rng::of(seed, "drivers").chance(400),
-            has_workflows: limits::is_on(seed) && Rng::of(seed, "workflows").chance(250),
+            tells_causes: time_limits::is_on(seed),
+            has_drivers: time_limits::is_on(seed) && Rng::of(seed, "drivers").chance(400),
+            has_workflows: time_limits::is_on(seed) && Rng::of(seed, "workflows").chance(250),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }

@@ -10,7 +10,7 @@ use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts};
 
-use super::cover::Cover;
+use super::lease_deadlines::Cover;
 use super::network::MachineId;
 use super::process::Process;
 use crate::machine::clock::Time;

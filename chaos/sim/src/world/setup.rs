@@ -24,7 +24,7 @@ use super::node::Node;
 use super::{CtlRef, Duty, Event, Machine, NodeRef, Site, World};
 use crate::machine::clock::Clock;
 use crate::machine::log::Log;
-use crate::workload::{accounts, costs, needs};
+use crate::workload::{accounts, costs, node_attributes};
 
 const CONTROLLERS: usize = 3;
 
@@ -169,9 +169,9 @@ fn add_node(
         memory_mib: 1_024,
     });
     let says = world.knobs.asks_of_nodes;
-    let facts = if says { needs::facts(at.node) } else { NodeFacts::default() };
+    let facts = if says { node_attributes::facts(at.node) } else { NodeFacts::default() };
     let has_beside = world.knobs.lends_beside;
-    let facts = if has_beside { needs::with_beside(facts) } else { facts };
+    let facts = if has_beside { node_attributes::with_beside(facts) } else { facts };
     Node::new(id, machine, gpus.collect(), facts)
 }
 

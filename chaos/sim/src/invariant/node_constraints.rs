@@ -7,7 +7,7 @@ use specs::id::{LeaseId, SiteId};
 use specs::job::{JobFeature, NodeRequirements};
 
 use super::BrokenProperties;
-use crate::workload::needs;
+use crate::workload::node_attributes;
 use crate::world::World;
 use crate::world::oracle::Executing;
 use crate::world::process::Process;
@@ -21,12 +21,12 @@ pub(crate) fn on_start(world: &World, part: &Executing, process: &Process) -> Br
     // Features are checked in `launches`.
     let mut asked = spec.needs.0.clone();
     asked.attributes.retain(|name, _| JobFeature::of_attribute(name).is_none());
-    if !needs::has(&asked, &world.node(part.at).facts) {
+    if !node_attributes::has(&asked, &world.node(part.at).facts) {
         let detail = format!("{} runs on {}", part.lease, world.node_name(part.at));
         found.push((RULE, detail));
     }
     let lease = site.log.latest().leases.get(&part.lease);
-    if let Some(lease) = lease.filter(|_| needs::is_bound(spec)) {
+    if let Some(lease) = lease.filter(|_| node_attributes::is_bound(spec)) {
         let nodes = site.nodes.iter().filter(|node| lease.part(&node.id).is_some());
         let racks: BTreeSet<&str> = nodes.map(|node| node.facts.rack.as_str()).collect();
         if racks.len() != 1 {

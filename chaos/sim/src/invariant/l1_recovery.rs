@@ -11,7 +11,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::{agreed_state, s2_nothing_lost, s6_quota, s7_residency};
-use crate::workload::needs;
+use crate::workload::node_attributes;
 use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
 
@@ -237,12 +237,12 @@ fn holds(state: &State, spec: &JobSpec, class: &GpuClass, is_home: bool) -> bool
     let fitting = state.nodes.values().filter(|node| {
         let gpus = node.gpus.iter().filter(|gpu| gpu.info.class == *class).count();
         gpus as u64 >= u64::from(spec.gpus_per_node.0)
-            && needs::has(&spec.needs, &node.facts)
-            && (is_home || needs::are_carried(spec, node))
+            && node_attributes::has(&spec.needs, &node.facts)
+            && (is_home || node_attributes::are_carried(spec, node))
     });
     let mut racks: BTreeMap<&str, u32> = BTreeMap::new();
     for node in fitting {
-        let rack = if needs::is_bound(spec) { node.facts.rack.as_str() } else { "" };
+        let rack = if node_attributes::is_bound(spec) { node.facts.rack.as_str() } else { "" };
         *racks.entry(rack).or_default() += 1;
     }
     will_do && racks.into_values().any(|nodes| nodes >= spec.nodes)
