@@ -1,5 +1,5 @@
-//! Whole federations in one thread, from one seed: two or three sites with their controllers,
-//! nodes and tenants, on virtual time, made of the three cores and nothing else.
+//! Simulates whole federations in one thread, from one seed, in virtual time: two or three sites
+//! with their controllers, nodes and tenants, built from the three cores only.
 //!
 //! ```text
 //!   tenants, operators ─▶ network ─▶ controllers ─▶ log ─▶ apply          federation-core
@@ -10,14 +10,14 @@
 //! ```
 //!
 //! # Invariants
-//! * One seed, one run: equal seeds give equal hashes. No clock, no unordered map, chance from
-//!   `rng::Rng` only.
-//! * Whatever crosses between machines crosses as bytes.
-//! * A machine knows its own clock and its own memory, nothing of the world.
+//! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and all
+//!   randomness is drawn from `rng::Rng`.
+//! * Every message between machines is serialized to bytes.
+//! * A machine reads only its own clock and its own memory.
 //! * A simulation counts only if it finds known bugs: `chaos/mutants` holds them.
 //!
-//! Deliberately absent: real sockets, disks, threads and Raft (`log` says what is taken for
-//! granted of it), tokens and certificates (the fabric's own tests have them).
+//! Deliberately absent: real sockets, disks, threads and Raft (`machine/log.rs` lists the
+//! assumptions about it), tokens and certificates (the fabric's own tests cover them).
 
 mod invariant;
 mod machine;

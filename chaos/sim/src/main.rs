@@ -1,4 +1,4 @@
-//! `sim`: runs seeds, prints what they showed.
+//! `sim`: runs seeds and prints the results.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -59,7 +59,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     (it.from < it.to).then_some(it)
 }
 
-/// What all seeds showed together.
+/// Totals over all seeds.
 #[derive(Default)]
 struct Summary {
     seeds: u64,
@@ -124,40 +124,42 @@ fn failure(run: &Run) -> String {
 }
 
 fn print(text: &str) {
-    // Whoever closed our output wants no more of it.
+    // A closed output is not an error: the reader needs no more.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 fn sweep(arguments: &Arguments) -> Summary {
     let summary = Mutex::new(Summary::default());
     let next = AtomicU64::new(arguments.from);
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= arguments.to {
-                return;
-            }
-            let run = run(seed, arguments.trace);
-            for line in &run.trace {
-                print(&format!("{line}\n"));
-            }
-            let failed = run.violation.is_some();
-            if failed {
-                print(&failure(&run));
-            }
-            summary.lock().unwrap_or_else(PoisonError::into_inner).add(run);
-            if failed && !arguments.keep_going {
-                next.store(arguments.to, Ordering::Relaxed);
-            }
-        }
-    };
     std::thread::scope(|scope| {
         for _ in 1..arguments.jobs {
-            scope.spawn(work);
+            scope.spawn(|| run_seeds(arguments, &next, &summary));
         }
-        work();
+        run_seeds(arguments, &next, &summary);
     });
     summary.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs seeds from the shared counter until none is left.
+fn run_seeds(arguments: &Arguments, next: &AtomicU64, summary: &Mutex<Summary>) {
+    loop {
+        let seed = next.fetch_add(1, Ordering::Relaxed);
+        if seed >= arguments.to {
+            return;
+        }
+        let run = run(seed, arguments.trace);
+        for line in &run.trace {
+            print(&format!("{line}\n"));
+        }
+        let failed = run.violation.is_some();
+        if failed {
+            print(&failure(&run));
+        }
+        summary.lock().unwrap_or_else(PoisonError::into_inner).add(run);
+        if failed && !arguments.keep_going {
+            next.store(arguments.to, Ordering::Relaxed);
+        }
+    }
 }
 
 fn main() -> ExitCode {

@@ -1,4 +1,4 @@
-//! One run: what happens next goes to whom it happens to, until all is healed.
+//! One run: the event loop dispatches events until the federation has recovered.
 
 use chaos_scenario::fault::Fault;
 use chaos_scenario::history::History;
@@ -12,21 +12,21 @@ use crate::world::network::Packet;
 use crate::world::scenario_script::Script;
 use crate::world::{Duty, Event, Violation, World, setup};
 
-/// More events than any run needs: one that gets here goes round in circles.
+/// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 
-/// What a run showed.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     pub seed: u64,
-    /// Over everything that happened.
+    /// A hash of all events.
     pub hash: u64,
     pub violation: Option<Violation>,
     pub coverage: Coverage,
     pub faults: u64,
     pub events: u64,
     pub simulated: Millis,
-    /// Empty unless asked for.
+    /// Empty unless requested.
     pub trace: Vec<String>,
 }
 
@@ -35,14 +35,14 @@ pub struct Run {
 pub fn run(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
     setup::populate(&mut world);
-    let events = go(&mut world);
+    let events = run_events(&mut world);
     finish(seed, world, events)
 }
 
-/// Runs a scenario in place of what a seed draws; the seed decides the rest. Its history, too.
+/// Runs a scenario, and also returns its history. The seed decides what the scenario leaves open.
 ///
 /// # Errors
-/// What of the scenario the simulator cannot do.
+/// The scenario uses a feature that the simulator does not support.
 pub fn run_scenario(
     scenario: &Scenario,
     timeline: &[Fault],
@@ -53,13 +53,13 @@ pub fn run_scenario(
     world.knobs = Knobs::of_script(seed, &script);
     world.script = Some(script);
     setup::populate_script(&mut world);
-    let events = go(&mut world);
+    let events = run_events(&mut world);
     let history = world.script_history();
     Ok((finish(seed, world, events), history))
 }
 
-/// Lets everything happen; how many events that were.
-fn go(world: &mut World) -> u64 {
+/// Runs the event loop and returns the number of events.
+fn run_events(world: &mut World) -> u64 {
     let mut events = 0;
     while let Some(next) = world.take_next() {
         events += 1;
@@ -91,7 +91,7 @@ fn finish(seed: u64, world: World, events: u64) -> Run {
 }
 
 impl World {
-    /// Until when the event has to wait because who must handle it does not execute.
+    /// The time until which an event is deferred because its handler is suspended or paused.
     fn held_until(&self, event: &Event) -> Option<Time> {
         let (machine, agent) = match event {
             Event::Arrive(packet) => match self.machines[packet.to.0].duty {

@@ -1,4 +1,4 @@
-//! What tenants and operators do. A tenant repeats a request until it is answered; an operator
+//! The actions of tenants and operators. A tenant repeats a request until it is answered; an operator
 //! repeats a command until it has taken effect.
 
 pub(crate) mod accounts;
@@ -13,11 +13,10 @@ pub(crate) mod reservations;
 pub(crate) mod time_limits;
 mod workflows;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use federation_core::{AddPeer, Command, PeerRecord, RecallGrant};
-use specs::codec::{Blob, Message, OrDefault};
+use specs::codec::{Blob, Message};
 use specs::id::{CallId, JobId, JobName, RequestId, SiteId};
 use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
 use specs::unit::{GpuCount, Millis};
@@ -30,7 +29,7 @@ use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
 use crate::world::{CtlRef, Event, World, names};
 
-/// How long a tenant waits before it asks again.
+/// How long a tenant waits before it retries.
 const REPEAT_AFTER: Millis = Millis(700);
 
 impl World {
@@ -134,14 +133,10 @@ impl World {
             gpu_classes,
             array,
             command: vec!["work".into()],
-            env: BTreeMap::new(),
             grace: Millis(rng.skewed(0, 2_000)),
             retries: if rng.chance(200) { rng.small(0, 2) } else { 1_000 },
             on_partition: if rng.chance(200) { OnPartition::Wait } else { OnPartition::Restart },
             placement,
-            time_limit: Millis::ZERO,
-            labels: BTreeMap::new(),
-            needs: OrDefault::default(),
             ..JobSpec::named(
                 &JobName::new("job").expect("a constant that keeps the rules of names"),
             )
@@ -191,7 +186,7 @@ impl World {
         self.wish(site, SubmitWish::Submit(submit));
     }
 
-    /// Lets tenants repeat what nobody answered.
+    /// Starts the tenants' retry timers.
     pub(crate) fn begin_clients(&mut self) {
         for site in 0..self.sites.len() {
             self.schedule_in(REPEAT_AFTER.0, Event::Client { site });
@@ -201,8 +196,8 @@ impl World {
     pub(crate) fn client_cancels(&mut self, site: usize) {
         let client = &self.sites[site].client;
         let state = self.sites[site].log.latest();
-        let is_open = |id: &&JobId| state.jobs.get(*id).is_some_and(|job| !job.has_ended());
-        let open: Vec<JobId> = client.jobs.iter().filter(is_open).copied().collect();
+        let mut open = client.jobs.clone();
+        open.retain(|id| state.jobs.get(id).is_some_and(|job| !job.has_ended()));
         if !open.is_empty() {
             let job = open[self.chance_work.index(open.len())];
             self.cancel_job(site, job);
@@ -260,7 +255,7 @@ impl World {
         let body = match network::open(&packet.bytes) {
             Ok(Frames::Answer(body)) => body,
             Ok(Frames::Fault(fault)) => {
-                // Other requests are repeated: a job that cannot be found may not have come through yet.
+                // Other requests are retried: a job that is not found may not be applied yet.
                 if let Some(SubmitWish::Submit(submit)) = client.wishes.get(&number)
                     && workflows::is_final_refusal(&submit.spec, &fault)
                 {
@@ -291,7 +286,7 @@ impl World {
         }
     }
 
-    /// An answer to a request that was answered before says the same.
+    /// A repeated response to a submission must name the same jobs.
     fn check_again(&mut self, site: usize, body: &[u8]) {
         let Ok(again) = JobSubmitted::decode(body) else { return };
         let known = self.sites[site].client.jobs.clone();
@@ -322,12 +317,10 @@ impl World {
         }
         let Some(command) = self.command_of(site, operation) else { return };
         self.schedule_in(1_000, Event::Operate { site, operation });
-        if let Some(ctl) = self.sites[site].log.leader {
-            self.propose(CtlRef { site, ctl }, command);
-        }
+        self.propose_at_leader(site, command);
     }
 
-    /// What is still to be done.
+    /// The command that the operation still needs. One-shot operations are proposed here instead.
     fn command_of(&mut self, site: usize, operation: Operation) -> Option<Command> {
         let state = self.sites[site].log.latest();
         match operation {
@@ -354,11 +347,8 @@ impl World {
                 let open: Vec<_> =
                     state.grants.values().filter(|it| !it.recalled).map(|it| it.id).collect();
                 let grant = *open.get(self.chance_work.index(open.len()))?;
-                // Once is enough: what recall starts has to come to its end by itself.
-                if let Some(ctl) = self.sites[site].log.leader {
-                    let command = Command::RecallGrant(RecallGrant { grant });
-                    self.propose(CtlRef { site, ctl }, command);
-                }
+                // Not retried: a recall must run to completion by itself.
+                self.propose_at_leader(site, Command::RecallGrant(RecallGrant { grant }));
                 None
             }
             Operation::Costs => {
@@ -387,18 +377,14 @@ impl World {
             Operation::Limit => {
                 let state = self.sites[site].log.latest().clone();
                 let command = time_limits::change(&mut self.chance_limits, &state, &self.knobs)?;
-                if let Some(ctl) = self.sites[site].log.leader {
-                    self.propose(CtlRef { site, ctl }, command);
-                }
+                self.propose_at_leader(site, command);
                 None
             }
             Operation::Quota => {
-                // Once is enough here, too.
+                // Not retried either.
                 let state = self.sites[site].log.latest().clone();
                 let command = accounts::change(&mut self.chance_queue, &state);
-                if let Some(ctl) = self.sites[site].log.leader {
-                    self.propose(CtlRef { site, ctl }, command);
-                }
+                self.propose_at_leader(site, command);
                 None
             }
         }

@@ -1,5 +1,5 @@
-//! The world: time, machines, what happens next. One thread, one seed; equal seeds give equal
-//! runs.
+//! The simulated world: time, machines and the event queue. It runs in one thread, and equal seeds
+//! produce equal runs.
 
 mod address_changes;
 mod addresses;
@@ -64,7 +64,7 @@ pub(crate) struct NodeRef {
     pub(crate) node: usize,
 }
 
-/// What a machine is for.
+/// The role of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Duty {
     Controller(CtlRef),
@@ -77,7 +77,7 @@ pub(crate) struct Machine {
     pub(crate) who: Identity,
     pub(crate) duty: Duty,
     pub(crate) clock: Clock,
-    /// Nothing of it executes before; its clock goes on.
+    /// The machine executes nothing until then. Its clock continues to run.
     pub(crate) suspended_until: Option<Time>,
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct Site {
     pub(crate) client: Client,
 }
 
-/// What a supervisor tells its agent.
+/// A supervisor's notification to its agent.
 #[derive(Debug, Clone)]
 pub(crate) enum Notice {
     Started(Timestamp),
@@ -101,15 +101,15 @@ pub(crate) enum Notice {
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
     Arrive(Packet),
-    /// A supervisor looks at its deadlines.
+    /// A supervisor checks its deadlines.
     Supervise(NodeRef),
-    /// The next thing in a process's life, unless it took another turn.
+    /// A process's next transition. Ignored if `turn` is outdated.
     Process {
         at: NodeRef,
         lease: LeaseId,
         turn: u32,
     },
-    /// An agent asks.
+    /// An agent sends a report.
     Ask {
         at: NodeRef,
         life: u64,
@@ -121,19 +121,19 @@ pub(crate) enum Event {
         lease: LeaseId,
         notice: Notice,
     },
-    /// A burn-in came to its end.
+    /// A burn-in has ended.
     Burnt {
         at: NodeRef,
         life: u64,
         burn_in: BurnIn,
         run: u64,
     },
-    /// An agent's orders may have run out.
+    /// An agent's orders may have expired.
     Tend {
         at: NodeRef,
         life: u64,
     },
-    /// An operator wants a burn-in, or holds a GPU back for a while.
+    /// An operator requests a burn-in, or cordons a GPU for a while.
     Want,
     LetGo {
         at: NodeRef,
@@ -142,11 +142,11 @@ pub(crate) enum Event {
     Reboot(RebootEvent),
     /// A site gets another address.
     Move,
-    /// It tells its controllers, if they have not agreed yet.
+    /// A controller proposes its new address, unless that is already committed.
     TellAddress {
         site: usize,
     },
-    /// A GPU falls sick.
+    /// A GPU fails.
     Sicken,
     SicknessShows {
         at: NodeRef,
@@ -157,15 +157,15 @@ pub(crate) enum Event {
         at: NodeRef,
         gpu: GpuIndex,
     },
-    /// An agent begins a new life.
+    /// An agent starts.
     Rise(NodeRef),
-    /// A leader's confirmation came to its end.
+    /// A round of leadership confirmation has completed.
     Confirmed {
         at: CtlRef,
         life: u64,
         request: u64,
     },
-    /// A leader comes back to a question.
+    /// A leader resumes a delayed request.
     Wake {
         at: CtlRef,
         life: u64,
@@ -180,7 +180,7 @@ pub(crate) enum Event {
         at: CtlRef,
         life: u64,
     },
-    /// Asks one peer, because something changed.
+    /// A leader reports to one peer after a change.
     AskPeer {
         at: CtlRef,
         life: u64,
@@ -197,12 +197,12 @@ pub(crate) enum Event {
     Elect {
         site: usize,
     },
-    /// A deposed leader learns that it is.
+    /// A deposed leader learns that it is deposed.
     Aware {
         at: CtlRef,
         life: u64,
     },
-    /// A crashed controller comes back.
+    /// A crashed controller restarts.
     Return(CtlRef),
     Resume(MachineId),
     Fault(FaultKind),
@@ -226,11 +226,11 @@ pub(crate) enum Event {
         site: usize,
         job: specs::id::JobId,
     },
-    /// A scenario goes on.
+    /// The next step of a scenario.
     Script(Step),
     /// Faults stop.
     Heal,
-    /// Has everything healed?
+    /// Checks whether everything has recovered.
     Inspect,
 }
 
@@ -256,7 +256,7 @@ impl PartialOrd for Scheduled {
 }
 
 impl Ord for Scheduled {
-    /// The earliest is the greatest, for the heap gives the greatest first.
+    /// Reversed, because `BinaryHeap` is a max-heap and the earliest event is needed first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.order).cmp(&(self.at, self.order))
     }
@@ -278,41 +278,41 @@ pub(crate) struct World {
     pub(crate) faults: u64,
     pub(crate) healing: bool,
     pub(crate) done: bool,
-    /// Chance of what processes and machines do.
+    /// Draws the behaviour of processes and machines. Each purpose has its own generator.
     pub(crate) chance: Rng,
     pub(crate) chance_log: Rng,
     pub(crate) chance_faults: Rng,
     pub(crate) chance_work: Rng,
-    /// Chance of accounts and quotas.
+    /// Draws accounts and quotas.
     pub(crate) chance_queue: Rng,
     pub(crate) chance_needs: Rng,
-    /// Chance of CPU and memory.
+    /// Draws CPU and memory requests.
     pub(crate) chance_beside: Rng,
-    /// Chance of what jobs demand of proofs.
+    /// Draws the proof requirements of jobs.
     pub(crate) chance_demands: Rng,
     pub(crate) chance_health: Rng,
     pub(crate) chance_burn_ins: Rng,
     pub(crate) chance_shown: Rng,
     pub(crate) chance_retire: Rng,
-    /// Chance of who enrols with what.
+    /// Draws competing enrolments and the kind of token.
     pub(crate) chance_enrolment: Rng,
-    /// Nodes that come back use tokens for many.
+    /// Removed nodes enrol again with multi-node tokens.
     pub(crate) shares_tokens: bool,
     pub(crate) chance_limits: Rng,
     pub(crate) chance_drivers: Rng,
     pub(crate) chance_workflows: Rng,
     pub(crate) chance_fences: Rng,
-    /// Chance of what sites cost.
+    /// Draws site costs.
     pub(crate) chance_costs: Rng,
-    /// Chance of what is reserved.
+    /// Draws reservations.
     pub(crate) chance_reservations: Rng,
-    /// Chance of when drained nodes have to be left.
+    /// Draws the eviction deadlines of drained nodes.
     pub(crate) chance_evictions: Rng,
-    /// Chance of the newest version.
+    /// Draws which sites have version `ENDINGS`.
     pub(crate) chance_endings: Rng,
     pub(crate) hash: u64,
     pub(crate) trace: Option<Vec<String>>,
-    /// None for a run of which the seed decides everything.
+    /// The scenario. None if the seed decides everything.
     pub(crate) script: Option<Script>,
 }
 
@@ -362,7 +362,7 @@ impl World {
         }
     }
 
-    /// What happens next; its time is now.
+    /// Pops the next event and advances the time to it.
     pub(crate) fn take_next(&mut self) -> Option<Event> {
         let next = self.heap.pop()?;
         self.now = next.at;
@@ -379,7 +379,7 @@ impl World {
         self.schedule(self.now.after(Millis(millis)), event);
     }
 
-    /// Takes a number into the hash of the run.
+    /// Mixes a number into the hash of the run.
     pub(crate) fn mix(&mut self, value: u64) {
         self.hash = (self.hash ^ value).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(29);
     }
@@ -404,7 +404,7 @@ impl World {
         self.coverage.mark(mark);
     }
 
-    /// The first violation stands.
+    /// Records a violation. Only the first one is reported.
     pub(crate) fn violate(&mut self, property: &'static str, detail: String) {
         self.note(|_| format!("VIOLATION {property}: {detail}"));
         let at_millis = self.now.0;

@@ -1,6 +1,7 @@
-//! One morning of a whole site: power is short in one row, one user's program crashes wherever it runs, a GPU falls
-//! off its bus, every node's driver is upgraded, every fabric manager restarts. One leader and the agents' own
-//! decisions, no network. `NODES=1250 cargo test --release -p chaos-sim --test morning -- --nocapture` for 10,000 GPUs.
+//! One morning at a site: a row is power-throttled, one user's program crashes wherever it runs, a
+//! GPU falls off its bus, every driver is upgraded, and every fabric manager restarts. The test runs
+//! one leader and the agents' cores, without a network. For 10,000 GPUs:
+//! `NODES=1250 cargo test --release -p chaos-sim --test morning -- --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![allow(clippy::print_stderr, reason = "a test says what it measured")]
 
@@ -18,17 +19,17 @@ use gpu_agent_core::{Action, Runner};
 use specs::codec::{Blob, Message, OrDefault};
 use specs::gpu::{GpuInfo, GpuState, HealthProof, InventorySource, SignedProof};
 use specs::id::{GpuIndex, Incarnation, JobId, LeaseId, NodeId, TokenId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::{JobSpec, PlacementSpec};
 use specs::site::{SiteSpec, Terms, Trust};
-use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Inventory, Outcome};
 
-/// Nodes that each run has.
+/// The default number of nodes.
 const NODES: u64 = 24;
 const GPUS: u16 = 8;
 const BEGAN: Timestamp = Timestamp(1_700_000_000_000);
-/// Seconds between the questions of an agent, and between two readings of counters.
+/// Seconds between an agent's reports, and between two readings of counters.
 const ASK_EVERY: u64 = 5;
 const READ_EVERY: u64 = 10;
 const BURN_IN_SECONDS: u64 = 20;
@@ -66,7 +67,7 @@ struct Node {
     driver: Driver,
     throttle: u64,
     lost: Option<GpuIndex>,
-    /// Attempts of the program that is sound, which ended for whatever reason.
+    /// Attempts of the healthy program that were stopped although their GPUs were not lost.
     disturbed: Vec<String>,
 }
 
@@ -79,15 +80,15 @@ fn wall(second: u64) -> Timestamp {
 }
 
 fn inventory(n: u64) -> Inventory {
-    let info = |index| GpuInfo {
+    let gpus = (0..GPUS).map(|index| GpuInfo {
         index: GpuIndex(index),
         class: "b200".parse().unwrap(),
         uuid: format!("GPU-{n}-{index}"),
         memory_mib: 183_359,
-    };
+    });
     Inventory {
         source: InventorySource::Nvml,
-        gpus: (0..GPUS).map(info).collect(),
+        gpus: gpus.collect(),
         address: format!("dgx-{n:04}"),
         version: "0.1.0".into(),
         facts: OrDefault::default(),
@@ -128,7 +129,7 @@ impl Node {
                     self.counters[nth].handle_reading(&counters, Some(0))
                 }
             };
-            // One that did not come is asked for again at once, and so is what the driver says of the others.
+            // After a missing reading, that GPU and all others of the node are read again at once.
             let is_silent = told == [Evidence::Silent];
             if is_silent {
                 self.read_at.iter_mut().for_each(|at| *at = second.min(*at));
@@ -150,10 +151,11 @@ impl Node {
         }
     }
 
-    /// Programs that crash do, and burn-ins end.
+    /// Ends the crashing programs and the burn-in that are due.
     fn pass(&mut self, second: u64) {
-        let is_due = |it: &Process| it.crashes_at.is_some_and(|at| at <= second);
-        let crashed = self.processes.extract_if(.., |_, it| is_due(it)).collect::<Vec<_>>();
+        let crashed =
+            self.processes.extract_if(.., |_, it| it.crashes_at.is_some_and(|at| at <= second));
+        let crashed: Vec<_> = crashed.collect();
         for (lease, it) in crashed {
             it.gpus.iter().for_each(|gpu| self.event(second, *gpu, CRASH, it.submitter.clone()));
             self.runner.handle_ended(lease, Outcome::exited(1, 0), wall(second));
@@ -302,18 +304,11 @@ impl Site {
 
     fn submit(&mut self, name: &str, jobs: u32) {
         let spec = JobSpec {
-            class: JobClass::Training,
-            gpus_per_node: GpuCount(1),
             array: jobs,
             command: vec!["python3".into()],
-            env: BTreeMap::new(),
             grace: Millis(10_000),
             retries: 1_000,
-            on_partition: OnPartition::Restart,
             placement: PlacementSpec { sites: vec![], residency: vec![], spill: false },
-            time_limit: Millis(0),
-            labels: BTreeMap::new(),
-            needs: OrDefault::default(),
             ..JobSpec::named(&name.parse().unwrap())
         };
         let first = u128::from(self.second) << 64;
@@ -357,34 +352,36 @@ impl Site {
         (0..seconds).for_each(|_| self.pass_second());
     }
 
-    /// Programs that are sound, and run.
+    /// The number of running healthy programs.
     fn running(&self) -> usize {
         let all = self.nodes.iter().flat_map(|node| node.processes.values());
         all.filter(|it| it.crashes_at.is_none()).count()
     }
 
-    /// GPUs in a state, as their agents have it.
-    fn those(&self, is_so: impl Fn(GpuState) -> bool) -> Vec<(usize, GpuIndex)> {
-        let reports = |(nth, node): (usize, &Node)| {
-            let those = node.health.reports().into_iter().filter(|it| is_so(it.health.state));
-            those.map(|it| (nth, it.health.index)).collect::<Vec<_>>()
-        };
-        self.nodes.iter().enumerate().flat_map(reports).collect()
+    /// The GPUs whose state, according to their agents, matches the predicate.
+    fn gpus_in(&self, matches: impl Fn(GpuState) -> bool) -> Vec<(usize, GpuIndex)> {
+        let mut gpus = Vec::new();
+        for (nth, node) in self.nodes.iter().enumerate() {
+            let reports = node.health.reports().into_iter().filter(|it| matches(it.health.state));
+            gpus.extend(reports.map(|it| (nth, it.health.index)));
+        }
+        gpus
     }
 
     fn out(&self) -> Vec<(usize, GpuIndex)> {
-        self.those(|it| matches!(it, GpuState::Quarantined | GpuState::Resetting | GpuState::Rma))
+        self.gpus_in(|it| matches!(it, GpuState::Quarantined | GpuState::Resetting | GpuState::Rma))
     }
 
-    /// Those that neither are healthy nor run anything.
+    /// The GPUs that are not healthy and run nothing.
     fn idle(&self) -> Vec<(usize, GpuIndex)> {
-        let runs = |(nth, gpu): &(usize, GpuIndex)| {
-            self.nodes[*nth].processes.values().any(|it| it.gpus.contains(gpu))
-        };
-        self.those(|it| it != GpuState::Healthy).into_iter().filter(|it| !runs(it)).collect()
+        let mut gpus = self.gpus_in(|it| it != GpuState::Healthy);
+        gpus.retain(|(nth, gpu)| {
+            !self.nodes[*nth].processes.values().any(|it| it.gpus.contains(gpu))
+        });
+        gpus
     }
 
-    /// How many seconds it took until all GPUs but these are in service.
+    /// Runs until all GPUs except `but` are in service, and returns the elapsed seconds.
     fn await_service(&mut self, but: &[(usize, GpuIndex)]) -> u64 {
         let begun = self.second;
         while self.idle() != but {
@@ -396,7 +393,7 @@ impl Site {
 }
 
 #[test]
-fn of_a_morning_of_trouble_only_the_gpu_that_is_lost_is_taken_out_of_service() {
+fn only_the_lost_gpu_leaves_service_during_site_wide_trouble() {
     let nodes = std::env::var("NODES").ok().map_or(NODES, |it| it.parse().expect("a number"));
     let gpus = u32::try_from(nodes).unwrap() * u32::from(GPUS);
     let mut site = Site::new(nodes);
@@ -411,11 +408,12 @@ fn of_a_morning_of_trouble_only_the_gpu_that_is_lost_is_taken_out_of_service() {
     site.nodes[..row].iter_mut().for_each(|node| node.throttle = POWER_BRAKE);
     site.pass_seconds(120);
 
-    // One that runs something that is sound.
-    let is_sound = |it: &&Process| it.crashes_at.is_none();
-    let sick = site.nodes.iter().rposition(|node| node.processes.values().any(|it| is_sound(&it)));
-    let sick = sick.unwrap();
-    let gpu = site.nodes[sick].processes.values().find(is_sound).unwrap().gpus[0];
+    // Lose a GPU that runs the healthy program.
+    let mut nodes = site.nodes.iter().enumerate().rev();
+    let found = nodes.find_map(|(nth, node)| {
+        Some((nth, node.processes.values().find(|it| it.crashes_at.is_none())?.gpus[0]))
+    });
+    let (sick, gpu) = found.unwrap();
     site.nodes[sick].lost = Some(gpu);
     let lost_at = site.second;
     while site.out() != [(sick, gpu)] {

@@ -1,11 +1,11 @@
-//! A fixed set of seeds is clean, and a seed is a run. More seeds: `sim --seeds A..B`.
+//! A fixed set of seeds has no violation, and runs are deterministic. More seeds: `sim --seeds A..B`.
 
 use chaos_sim::{Coverage, Mark, run};
 
 const SEEDS: std::ops::Range<u64> = 0..60;
 
 #[test]
-fn no_property_is_violated_and_most_of_the_world_is_seen() {
+fn no_property_is_violated_and_most_coverage_marks_are_hit() {
     let mut coverage = Coverage::default();
     for seed in SEEDS {
         let run = run(seed, false);

@@ -1,4 +1,4 @@
-//! Agreed state is sound after every command, and reads back from its own snapshot.
+//! The replicated state is consistent after every command and survives a snapshot round trip.
 //! Source: `federation_core::check`; S4 and S5 of the design as far as the log is concerned.
 
 use federation_core::State;

@@ -1,5 +1,5 @@
-//! A job that starts on nodes that are kept for another is over before that one is forecast to
-//! start. Source: Lifka, *The ANL/IBM SP Scheduling System*, 1995: backfill delays no reservation.
+//! A job that starts on nodes held for another job ends before that job's forecast start.
+//! Source: Lifka, *The ANL/IBM SP Scheduling System*, 1995: backfill delays no reservation.
 
 use federation_core::{Assignment, AssignmentPlace, Command, Leader, State};
 use specs::unit::{Millis, Timestamp};
@@ -7,12 +7,13 @@ use specs::unit::{Millis, Timestamp};
 use super::BrokenProperties;
 use super::preemption::Claims;
 
-/// How many assignments stand on kept nodes, and those that should not.
+/// Returns the number of assignments on held nodes, and the violations among them.
 pub(crate) fn check(
     leader: &Leader,
     claims: &Claims,
     commands: &[Command],
-    (state, at): (&State, Timestamp),
+    state: &State,
+    at: Timestamp,
 ) -> (u64, BrokenProperties) {
     let mut beside = 0;
     let mut found = BrokenProperties::new();
@@ -26,7 +27,7 @@ pub(crate) fn check(
     }
     for it in assignments {
         let AssignmentPlace::Here(plan) = &it.place else { continue };
-        // Whoever has room made for him goes before those for whom nodes are kept.
+        // A job that preempted others takes precedence over the job for which nodes are held.
         let goes_first = claims.iter().any(|(job, _)| *job == it.job);
         if goes_first || !plan.parts.iter().any(|part| nodes.contains(&part.node)) {
             continue;

@@ -1,9 +1,8 @@
-//! What a site agrees on of burn-ins. Source: the design, promise S8 and section 9, and decision
-//! 0022. Nothing runs anew on a GPU between the wish that it be burnt in and the result of a burn-in
-//! that began after it; no burn-in goes on without its permit; permits and quarantines keep to the
-//! site's limits.
+//! Burn-in rules. No new attempt starts on a GPU between a burn-in request and the result of a
+//! burn-in that began after the request. No burn-in runs without a permit. Permits and quarantines
+//! stay within the site's limits. Source: the design, promise S8 and section 9; decision 0022.
 
-use federation_core::{Command, Gpu, Node, PermitKind, State};
+use federation_core::{Command, Gpu, PermitKind, State};
 use specs::gpu::{GpuState, HealthLimits, QUARANTINED_FEW, QUARANTINES_SPAN};
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::unit::Timestamp;
@@ -38,7 +37,7 @@ pub(crate) fn on_start(world: &World, at: NodeRef, it: &Burning) -> BrokenProper
     vec![(PERMIT, format!("{} begins with GPU {}", world.node_name(at), it.gpu))]
 }
 
-/// A burn-in came to its end, with a result or because its GPU is quarantined.
+/// A burn-in ended, with a result or because its GPU is quarantined.
 pub(crate) fn on_result(world: &mut World, at: NodeRef, it: &Burning) {
     let wished = &mut world.oracle.wished;
     if wished.get(&(at, it.gpu)).is_some_and(|wished| *wished <= it.since) {
@@ -60,7 +59,7 @@ pub(crate) fn on_commit(
         found.extend(budget_holds(&limits, before, after));
     }
     if let Command::RecordHealth(it) = command {
-        found.extend(breaker_holds(world, (site, it.at), &limits, before, after));
+        found.extend(breaker_holds(world, site, it.at, &limits, before, after));
     }
     if let Command::RequestBurnIns(it) = command {
         for index in &it.gpus {
@@ -71,8 +70,8 @@ pub(crate) fn on_commit(
     if let Command::CordonGpu(it) = command
         && it.why.is_none()
     {
-        let was_held = |gpu: &Gpu| gpu.withheld.is_some() || (is_bad(gpu) && !gpu.released);
-        let was_held = gpu(before, &it.node, it.index).is_some_and(was_held);
+        let was_held = gpu(before, &it.node, it.index)
+            .is_some_and(|gpu| gpu.withheld.is_some() || (is_bad(gpu) && !gpu.released));
         note_wish(world, site, &it.node, it.index, was_held);
     }
     found
@@ -87,11 +86,21 @@ fn note_wish(world: &mut World, site: usize, node: &NodeId, index: GpuIndex, is_
 }
 
 fn is_bad(gpu: &Gpu) -> bool {
-    let is_bad = |state| matches!(state, GpuState::Quarantined | GpuState::Rma);
-    gpu.condition.as_ref().is_some_and(|condition| is_bad(condition.state))
+    gpu.condition
+        .as_ref()
+        .is_some_and(|it| matches!(it.state, GpuState::Quarantined | GpuState::Rma))
 }
 
-/// Whatever is burnt in has its permit; an agent that does not execute cannot end anything.
+/// True if the GPU is bad and the circuit breaker has not spared it.
+fn is_out_of_service(gpu: &Gpu) -> bool {
+    is_bad(gpu) && gpu.condition.as_ref().is_some_and(|it| !it.spared)
+}
+
+fn all_gpus(state: &State) -> impl Iterator<Item = &Gpu> {
+    state.nodes.values().flat_map(|node| &node.gpus)
+}
+
+/// Every running burn-in has a permit. An agent that is not executing is exempt: it cannot stop one.
 fn permits_hold(world: &World, site: usize, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for ((at, _), it) in &world.oracle.burning {
@@ -113,14 +122,14 @@ fn permits_hold(world: &World, site: usize, after: &State) -> BrokenProperties {
 
 fn leases_wait(world: &World, site: usize, before: &State, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
-    let is_new = |id: &&specs::id::LeaseId| !before.leases.contains(*id);
-    for lease in after.leases.keys().filter(is_new).filter_map(|id| after.leases.get(id)) {
+    let new_ids = after.leases.keys().filter(|id| !before.leases.contains(*id));
+    for lease in new_ids.filter_map(|id| after.leases.get(id)) {
         for part in &lease.parts {
             let nth = world.sites[site].nodes.iter().position(|it| it.id == part.node);
             let Some(node) = nth else { continue };
             let at = NodeRef { site, node };
-            let is_wished = |gpu: &&GpuIndex| world.oracle.wished.contains_key(&(at, **gpu));
-            for gpu in part.gpus.iter().filter(is_wished) {
+            let requested = &world.oracle.wished;
+            for gpu in part.gpus.iter().filter(|gpu| requested.contains_key(&(at, **gpu))) {
                 let name = world.node_name(at);
                 found.push((RETEST, format!("{} takes GPU {gpu} of {name}", lease.id)));
             }
@@ -131,27 +140,18 @@ fn leases_wait(world: &World, site: usize, before: &State, after: &State) -> Bro
 
 fn budget_holds(limits: &HealthLimits, before: &State, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
-    let all = |state: &State| -> Vec<(NodeId, Gpu)> {
-        let of = |node: &Node| {
-            let id = node.id.clone();
-            node.gpus.clone().into_iter().map(move |gpu| (id.clone(), gpu))
-        };
-        state.nodes.values().flat_map(of).collect()
-    };
-    let after = all(after);
-    let total = u32::try_from(after.len()).unwrap_or(u32::MAX);
-    let count = |kind| {
-        let is_of = |gpu: &Gpu| gpu.permit.as_ref().is_some_and(|permit| permit.kind == kind);
-        after.iter().filter(|(_, gpu)| is_of(gpu)).count() as u64
-    };
+    let total = u32::try_from(all_gpus(after).count()).unwrap_or(u32::MAX);
     for (kind, bound) in
         [(PermitKind::Retest, &limits.retests), (PermitKind::Admission, &limits.admissions)]
     {
-        if count(kind) > u64::from(bound.of(total)) {
-            found.push((BUDGET, format!("{} of {kind}, of {total} GPUs", count(kind))));
+        let permits = all_gpus(after).filter_map(|gpu| gpu.permit.as_ref());
+        let count = permits.filter(|permit| permit.kind == kind).count() as u64;
+        if count > u64::from(bound.of(total)) {
+            found.push((BUDGET, format!("{count} of {kind}, of {total} GPUs")));
         }
     }
-    for (node, now) in &after {
+    let gpus = after.nodes.values().flat_map(|node| node.gpus.iter().map(|gpu| (&node.id, gpu)));
+    for (node, now) in gpus {
         let Some(permit) = &now.permit else { continue };
         let Some(was) = gpu(before, node, now.info.index).filter(|it| it.permit.is_none()) else {
             continue;
@@ -167,28 +167,29 @@ fn budget_holds(limits: &HealthLimits, before: &State, after: &State) -> BrokenP
 
 fn breaker_holds(
     world: &mut World,
-    (site, at): (usize, Timestamp),
+    site: usize,
+    at: Timestamp,
     limits: &HealthLimits,
     before: &State,
     after: &State,
 ) -> BrokenProperties {
     let mut found = BrokenProperties::new();
-    let is_out = |gpu: &Gpu| is_bad(gpu) && gpu.condition.as_ref().is_some_and(|it| !it.spared);
-    // Controllers' clocks are minutes apart; the site counts by that of who leads.
+    // Controllers' wall clocks differ by minutes. The site uses its leader's clock.
     let times = world.oracle.quarantines.entry(site).or_default();
     times.retain(|before| before.0.abs_diff(at.0) < QUARANTINES_SPAN.0);
     for node in after.nodes.values() {
-        for gpu in node.gpus.iter().filter(|gpu| is_out(gpu)) {
+        for gpu in node.gpus.iter().filter(|gpu| is_out_of_service(gpu)) {
             let was = self::gpu(before, &node.id, gpu.info.index);
             if was.is_some_and(is_bad) {
                 continue;
             }
             times.push(at);
             let class: &GpuClass = &gpu.info.class;
-            let of_class = |gpu: &&Gpu| gpu.info.class == *class;
-            let gpus = || after.nodes.values().flat_map(|node| &node.gpus).filter(of_class);
-            let all = u32::try_from(gpus().count()).unwrap_or(u32::MAX);
-            let out = u32::try_from(gpus().filter(|gpu| is_out(gpu)).count()).unwrap_or(u32::MAX);
+            let of_class: Vec<&Gpu> =
+                all_gpus(after).filter(|gpu| gpu.info.class == *class).collect();
+            let all = u32::try_from(of_class.len()).unwrap_or(u32::MAX);
+            let out = of_class.iter().filter(|gpu| is_out_of_service(gpu)).count();
+            let out = u32::try_from(out).unwrap_or(u32::MAX);
             let is_often = times.len() as u64 > u64::from(limits.quarantines);
             if is_often || out > limits.quarantined.of(all).max(QUARANTINED_FEW) {
                 let often = times.len();

@@ -1,4 +1,4 @@
-//! A leader's index of capacity is what it would be if it were made anew from the state.
+//! A leader's capacity index equals one that is rebuilt from the state.
 //! Source: `federation_core::Leader::check_capacity`; decision 0015.
 
 use federation_core::{Leader, State};

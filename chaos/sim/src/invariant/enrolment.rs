@@ -1,5 +1,5 @@
-//! A token that enrols many nodes gives no machine the name of another that is there, and enrols no more than it
-//! may. Source: decision 0041.
+//! A multi-node enrolment token never replaces a live node, and enrols at most its maximum number
+//! of nodes. Source: decision 0041.
 
 use federation_core::State;
 use specs::codec::Blob;
@@ -14,7 +14,7 @@ pub(crate) fn on_commit(before: &State, after: &State) -> BrokenProperties {
             let what = format!("one for {} enrolled {}", token.nodes_max, token.nodes);
             found.push(("tokens enrol as many as they may", what));
         }
-        // What is kept of a use has no key of its own.
+        // The record of a token's use has no key of its own.
         let is_use = token.key == Blob::default() && token.used_by != Blob::default();
         if !is_use || before.tokens.get(id).is_some_and(|was| was.used_by == token.used_by) {
             continue;

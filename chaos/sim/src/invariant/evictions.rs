@@ -1,10 +1,9 @@
-//! A job that has to leave a node by an operator's word leaves it when its time has come and not before,
-//! and loses no retry. Source: decision 0026; `kubectl drain`, Nomad's drain deadline.
+//! A job that an operator evicts from a node leaves at the deadline, not earlier, and loses no
+//! retry. Source: decision 0026; `kubectl drain`, Nomad's drain deadline.
 
-use federation_core::{Command, EvictJobs, Job, Lease, Node, State, StopReason};
-use specs::id::JobId;
+use federation_core::{Command, EvictJobs, Job, Node, State, StopReason};
 use specs::unit::Timestamp;
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Outcome};
 
 use super::BrokenProperties;
 
@@ -12,36 +11,39 @@ const RULE: &str = "an eviction has its time and costs no retry";
 
 pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> BrokenProperties {
     if let Command::EvictJobs(it) = command {
-        return has_to_go(it, before, after);
+        return check_deadline(it, before, after);
     }
     if !matches!(command, Command::RecordParts(_) | Command::RecordPeer(_)) {
         return BrokenProperties::new();
     }
-    let ended = |state: &State, id: &JobId| {
-        let job = state.jobs.get(id)?;
-        let attempt = job.attempts.iter().find(|it| it.epoch == job.epoch)?;
-        Some((attempt.outcome.as_ref()?.cause(), job.losses))
-    };
-    let is_charged = |job: &&Job| {
-        let is_new = !job.has_ended() && ended(before, &job.id).is_none();
-        is_new
-            && ended(after, &job.id)
-                .is_some_and(|(cause, losses)| cause == Some(Cause::Evicted) && losses > job.losses)
-    };
-    let charged = before.jobs.values().filter(is_charged);
+    let charged = before.jobs.values().filter(|job| has_lost_retry(job, after));
     charged.map(|job| (RULE, format!("{} has lost a try", job.id))).collect()
 }
 
-/// A job that the command stops has to leave its node by then.
-fn has_to_go(it: &EvictJobs, before: &State, after: &State) -> BrokenProperties {
-    let has_time = before.nodes.get(&it.node).is_some_and(|node| is_due(before, node, it.at));
-    let is_evicted = |lease: &&Lease| {
+/// True if the command ended the job's attempt as evicted and counted that as a loss.
+fn has_lost_retry(before: &Job, after: &State) -> bool {
+    if before.has_ended() || current_outcome(before).is_some() {
+        return false;
+    }
+    let Some(job) = after.jobs.get(&before.id) else { return false };
+    current_outcome(job).and_then(Outcome::cause) == Some(Cause::Evicted)
+        && job.losses > before.losses
+}
+
+fn current_outcome(job: &Job) -> Option<&Outcome> {
+    job.attempts.iter().find(|attempt| attempt.epoch == job.epoch)?.outcome.as_ref()
+}
+
+/// The command stops only jobs on its node, and only once the node's deadline has passed.
+fn check_deadline(evict: &EvictJobs, before: &State, after: &State) -> BrokenProperties {
+    let node = &evict.node;
+    let has_passed = before.nodes.get(node).is_some_and(|node| is_due(before, node, evict.at));
+    let evicted = after.leases.values().filter(|lease| {
         matches!(lease.stop, Some(StopReason::Drained | StopReason::Reserved))
             && before.leases.get(&lease.id).is_some_and(|lease| lease.stop.is_none())
-    };
-    let wrong = after.leases.values().filter(is_evicted);
-    let wrong = wrong.filter(|lease| !has_time || lease.part(&it.node).is_none());
-    wrong.map(|lease| (RULE, format!("{} has to leave {}", lease.id, it.node))).collect()
+    });
+    let wrong = evicted.filter(|lease| !has_passed || lease.part(node).is_none());
+    wrong.map(|lease| (RULE, format!("{} has to leave {node}", lease.id))).collect()
 }
 
 fn is_due(state: &State, node: &Node, at: Timestamp) -> bool {

@@ -1,6 +1,6 @@
 //! L1: when faults stop, every job ends and every grant is returned, within a bounded time.
-//! Source: the design, promise L1. Services are cancelled when faults stop; jobs that no site could
-//! ever take are cancelled a while later, for they may wait as long as they like, and reservations end.
+//! Source: the design, promise L1. Services are cancelled when faults stop. Jobs that no site could
+//! ever run may wait indefinitely, so they are cancelled a while later, and reservations are deleted.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::workload::node_attributes;
 use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
 
-/// How often it is looked whether all has healed.
+/// Interval between checks for full recovery.
 const LOOK_EVERY: Millis = Millis(500);
-/// Jobs that no site can take are cancelled this long after faults stopped.
+/// Jobs that no site can run are cancelled this long after faults stopped.
 const GIVE_UP_AFTER: Millis = Millis(20_000);
 /// Everything must have ended this long after faults stopped.
 const BOUND: Millis = Millis(600_000);
@@ -71,19 +71,16 @@ impl World {
         self.schedule_in(LOOK_EVERY.0, Event::Inspect);
     }
 
-    /// They end by the wall clock, which may have been set back by longer than this world lasts.
+    /// Reservations end by the wall clock, which may have been set back by more than the run lasts.
     fn end_reservations(&mut self) {
         for site in 0..self.sites.len() {
             let Some(ctl) = self.sites[site].log.leader else { continue };
             let all = self.sites[site].log.latest().reservations.clone();
             for (name, it) in all.iter() {
-                let name = name.clone();
-                let number = it.number;
-                let over_at = Timestamp(0);
                 let end = Command::DeleteReservation(DeleteReservation {
-                    name,
-                    number,
-                    over_at,
+                    name: name.clone(),
+                    number: it.number,
+                    over_at: Timestamp(0),
                     deleted_at: Timestamp(0),
                 });
                 self.propose(CtlRef { site, ctl }, end);
@@ -91,7 +88,7 @@ impl World {
         }
     }
 
-    /// What the leaders say of jobs that wait.
+    /// The leaders' explanations for queued jobs.
     fn why_queued(&mut self) -> Vec<String> {
         let mut all = Vec::new();
         for (site, id) in self.oracle.open.clone() {
@@ -110,7 +107,7 @@ impl World {
         all
     }
 
-    /// All has healed: the last look.
+    /// The final checks, after full recovery.
     fn conclude(&mut self) {
         for site in 0..self.sites.len() {
             let found = agreed_state::check(self.sites[site].log.latest());
@@ -130,7 +127,7 @@ impl World {
     }
 }
 
-/// What has not healed.
+/// Describes everything that has not recovered yet.
 fn left_over(world: &World) -> Vec<String> {
     let mut left = world.lost_addresses();
     for site in &world.sites {
@@ -165,7 +162,7 @@ fn left_over(world: &World) -> Vec<String> {
     left
 }
 
-/// GPUs that nothing runs on, and why.
+/// Describes the GPUs that are unfit for jobs, with the reasons.
 fn unfit(world: &World) -> Vec<String> {
     let mut all = Vec::new();
     for site in &world.sites {
@@ -194,12 +191,12 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
     (0..world.sites.len()).any(|at| {
         let site = &world.sites[at];
         let state = site.log.latest();
-        // What demands something of proofs stays at home.
+        // A job with proof requirements stays at home.
         let leaves = spec.placement.spill && spec.needs.proof.is_none();
         let reachable = at == home || (leaves && is_peer(world, home, at));
         reachable
             && s7_residency::allows(spec, &site.name, site.country)
-            && s7_residency::lets_data_go(world, (home, at), &spec.data)
+            && s7_residency::lets_data_go(world, home, at, &spec.data)
             && classes(state).into_iter().any(|class| {
                 holds(state, spec, &class, at == home)
                     && (at == home || carries(world, [home, at], spec))
@@ -210,9 +207,11 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
 }
 
 fn is_peer(world: &World, one: usize, other: usize) -> bool {
-    let knows =
-        |a: usize, b: usize| world.sites[a].log.latest().peers.contains(&world.sites[b].name);
-    knows(one, other) && knows(other, one)
+    has_peer(world, one, other) && has_peer(world, other, one)
+}
+
+fn has_peer(world: &World, site: usize, peer: usize) -> bool {
+    world.sites[site].log.latest().peers.contains(&world.sites[peer].name)
 }
 
 fn classes(state: &State) -> Vec<GpuClass> {
@@ -226,10 +225,10 @@ fn classes(state: &State) -> Vec<GpuClass> {
     classes
 }
 
-/// True if both sites' versions let a loan carry CPU and memory or whole nodes, if the job asks for it.
+/// False if the job requests CPU, memory or whole nodes and a site's version cannot lend them.
 fn carries(world: &World, sites: [usize; 2], spec: &JobSpec) -> bool {
-    let is_new = |at: usize| world.sites[at].log.latest().version >= ClusterVersion::DEMANDS;
-    !(spec.needs.ask_beside_gpus() || spec.needs.exclusive) || sites.into_iter().all(is_new)
+    !(spec.needs.ask_beside_gpus() || spec.needs.exclusive)
+        || sites.iter().all(|at| world.sites[*at].log.latest().version >= ClusterVersion::DEMANDS)
 }
 
 fn holds(state: &State, spec: &JobSpec, class: &GpuClass, is_home: bool) -> bool {

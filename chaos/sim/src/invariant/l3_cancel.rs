@@ -1,6 +1,6 @@
-//! L3: a cancelled job does not execute for longer than a loan and a lease after the cancel was
-//! agreed, whatever is cut, unless it was told to wait out partitions. Source: the design, promise
-//! L3.
+//! L3: a cancelled job executes for at most one loan term and one node lease after the cancellation
+//! is committed, under any partition, unless the job is set to wait out partitions.
+//! Source: the design, promise L3.
 
 use federation_core::State;
 use specs::id::JobId;
@@ -12,7 +12,7 @@ use super::BrokenProperties;
 use crate::world::World;
 use crate::world::oracle::with_room;
 
-/// When, after its cancel was agreed, a job must not execute any more.
+/// How long after its cancellation was committed a job may still execute.
 pub(crate) fn due(state: &State, job: JobId) -> Millis {
     let terms = state.longest_terms();
     let grace = state.jobs.get(&job).map(|job| job.spec().grace).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The promises, one property per file, each with its source. A property looks at what really
-//! happened and at what is agreed, and lists what does not hold.
+//! The promises, one property per file, each with its source. A property compares what really
+//! happened with the replicated state, and returns the violations.
 
 mod agreed_state;
 pub(crate) mod backfill;
@@ -30,5 +30,5 @@ mod s7_residency;
 pub(crate) mod s8_proven;
 mod time_limit;
 
-/// Properties that do not hold, and in what way.
+/// Violations: the name of each property, and the details.
 pub(crate) type BrokenProperties = Vec<(&'static str, String)>;

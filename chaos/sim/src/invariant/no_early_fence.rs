@@ -1,12 +1,12 @@
-//! Nobody dies while covered: an attempt runs on as long as an answer of its site says, whatever became of its agent
-//! since. Source: the design, §5; an agent that starts again disturbs no job.
+//! An attempt is not fenced before the deadline that its site's orders granted, even if its agent
+//! has restarted since. Source: the design, §5; an agent restart disturbs no job.
 
 use specs::id::LeaseId;
 
 use super::BrokenProperties;
 use crate::world::{NodeRef, World};
 
-/// An attempt is killed since its deadline is said to be over.
+/// An attempt is killed because its deadline is considered to have passed.
 pub(crate) fn on_fence(world: &World, at: NodeRef, lease: LeaseId) -> BrokenProperties {
     let node = world.node(at);
     let now = world.clock(node.machine);

@@ -1,6 +1,5 @@
-//! Nobody stops an attempt that nobody wants stopped: when an agent stops one, its site has agreed
-//! that it is to be stopped, or that it is over. Source: the design, §5, orders are obeyed in the
-//! order of their revisions.
+//! An agent stops an attempt only if its site has committed the stop or the attempt's end.
+//! Source: the design, §5; orders are applied in the order of their revisions.
 
 use specs::id::LeaseId;
 

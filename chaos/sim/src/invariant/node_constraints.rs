@@ -1,5 +1,5 @@
-//! A gang's nodes are what it asks for, here and at peers: each has its attributes, and they stand
-//! together if they must. Source: decisions 0015 and 0004. The rule is written down here a second time.
+//! A gang's nodes meet its requirements, at home and at peers: each has the requested attributes,
+//! and they share a rack if required. Source: decisions 0015 and 0004. The rule is reimplemented here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,8 +43,8 @@ fn sum<'a>(needs: impl Iterator<Item = &'a NodeRequirements>) -> (u64, u64) {
     })
 }
 
-/// What executes on a node asks for no more CPU and memory than it has, and guests for no more than
-/// their home's granted GPUs carry: each its part of the node's. Source: decision 0025.
+/// The processes on a node request at most its CPU and memory. Guests request at most the share
+/// that is proportional to the GPUs granted to their home. Source: decision 0025.
 fn beside(world: &World, part: &Executing, process: &Process) -> BrokenProperties {
     let node = world.node(part.at);
     let site = &world.sites[part.at.site];
@@ -53,14 +53,14 @@ fn beside(world: &World, part: &Executing, process: &Process) -> BrokenPropertie
         .filter_map(|(_, (lease, _))| Some((*lease, node.processes.get(lease)?)))
         .filter(|(lease, _)| *lease != part.lease)
         .collect();
-    let all = || others.values().copied().chain([process]);
+    let all: Vec<&Process> = others.values().copied().chain([process]).collect();
     let mut found = BrokenProperties::new();
-    let asked = sum(all().map(|it| &*it.spec.needs));
+    let asked = sum(all.iter().map(|it| &*it.spec.needs));
     if asked.0 > node.facts.cpu_milli.into() || asked.1 > node.facts.memory_mib.into() {
         let detail = format!("{} runs what asks for {asked:?}", world.node_name(part.at));
         found.push((RULE, detail));
     }
-    if all().any(|it| it.spec.needs.exclusive) && !others.is_empty() {
+    if all.iter().any(|it| it.spec.needs.exclusive) && !others.is_empty() {
         let detail = format!("{} is beside another", world.node_name(part.at));
         found.push(("needs hold: who is to be alone on a node is", detail));
     }
@@ -75,9 +75,10 @@ fn beside(world: &World, part: &Executing, process: &Process) -> BrokenPropertie
     });
     let granted = granted.count() as u64;
     let count = (record.gpus.len() as u64).max(1);
-    let carried = |all: u32| u64::from(all) / count * granted;
-    let asked = sum(all().filter(|it| it.known.home == *home).map(|it| &*it.spec.needs));
-    if asked.0 > carried(node.facts.cpu_milli) || asked.1 > carried(node.facts.memory_mib) {
+    let cpu_share = u64::from(node.facts.cpu_milli) / count * granted;
+    let memory_share = u64::from(node.facts.memory_mib) / count * granted;
+    let asked = sum(all.iter().filter(|it| it.known.home == *home).map(|it| &*it.spec.needs));
+    if asked.0 > cpu_share || asked.1 > memory_share {
         let what = format!("{}: guests of {home} ask for {asked:?}", world.node_name(part.at));
         found.push((RULE, format!("{what}, {granted} of {count} GPUs are theirs")));
     }

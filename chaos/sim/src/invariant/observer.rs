@@ -1,11 +1,11 @@
-//! Watches the world: notes what really happens, and checks the invariants each time.
+//! Records real events in the oracle and checks the invariants after each.
 
-use federation_core::{Command, Reply};
+use federation_core::{Command, JobPhase, Reply, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::{JobId, LeaseId};
 use specs::job::OnPartition;
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
-use specs::wire::client::{JobSubmit, JobSubmitted};
+use specs::wire::client::{JobState, JobSubmit, JobSubmitted};
 
 use super::{
     agreed_state, burn_ins, enrolment, evictions, l3_cancel, monotonic_counters,
@@ -18,7 +18,7 @@ use crate::world::process::{Next, Process};
 use crate::world::{Event, NodeRef, World};
 
 impl World {
-    /// Processes begin to execute, or go on after their machine slept.
+    /// Processes start executing, or resume after their machine was suspended.
     pub(crate) fn begin_executing(&mut self, at: NodeRef, lease: LeaseId, is_new: bool) {
         let Some(process) = self.node(at).processes.get(&lease).cloned() else { return };
         let known = process.known.clone();
@@ -58,21 +58,13 @@ impl World {
         let node = self.node(at).id.clone();
         let state = self.sites[at.site].log.latest();
         let suspected = state.nodes.get(&node).is_some_and(|node| node.suspicion.is_some());
+        let is_guest = known.home != self.sites[at.site].name;
         let marks = [
             (Mark::ProcessesStarted, true),
-            (Mark::GuestsStarted, known.home != self.sites[at.site].name),
-            (
-                Mark::NeedyGuestsStarted,
-                known.home != self.sites[at.site].name && !process.spec.needs.fit_a_loan(),
-            ),
-            (
-                Mark::BesideGuestsStarted,
-                known.home != self.sites[at.site].name && process.spec.needs.ask_beside_gpus(),
-            ),
-            (
-                Mark::LoneGuestsStarted,
-                known.home != self.sites[at.site].name && process.spec.needs.exclusive,
-            ),
+            (Mark::GuestsStarted, is_guest),
+            (Mark::NeedyGuestsStarted, is_guest && !process.spec.needs.fit_a_loan()),
+            (Mark::BesideGuestsStarted, is_guest && process.spec.needs.ask_beside_gpus()),
+            (Mark::LoneGuestsStarted, is_guest && process.spec.needs.exclusive),
             (Mark::DependentsStarted, !process.spec.after.all.is_empty()),
             (Mark::GangsStarted, process.spec.nodes > 1),
             (Mark::DriversStarted, process.spec.ends_with_first() && process.node_rank == 0),
@@ -150,7 +142,7 @@ impl World {
         let after = log.latest().clone();
         self.mix(after.revision.0 << 8 | site as u64);
         self.mark(Mark::Entries);
-        self.count_command(&entry.command, &entry.reply, (&before, &after));
+        self.count_command(&entry.command, &entry.reply, &before, &after);
         self.note(|world| {
             let name = &world.sites[site].name;
             format!("{name} {} {}: {:?}", after.revision, summary(&entry.command), entry.reply)
@@ -205,22 +197,17 @@ impl World {
         }
     }
 
-    /// Takes note of jobs that have ended.
-    fn note_ends(&mut self, site: usize, after: &federation_core::State) {
+    /// Records the jobs that have ended.
+    fn note_ends(&mut self, site: usize, after: &State) {
         let open = self.oracle.open.range((site, JobId(0))..=(site, JobId(u128::MAX)));
-        let ended: Vec<(JobId, specs::wire::client::JobState, Outcome)> = open
-            .filter_map(|(_, id)| match &after.jobs.get(id)?.phase {
-                federation_core::JobPhase::Ended(it) => Some((*id, it.state, it.outcome.clone())),
-                federation_core::JobPhase::Queued(_)
-                | federation_core::JobPhase::Leased(_)
-                | federation_core::JobPhase::Loaned(_) => None,
-            })
-            .collect();
-        for (id, state, outcome) in ended {
-            use specs::wire::client::JobState;
+        let open: Vec<JobId> = open.map(|(_, id)| *id).collect();
+        for id in open {
+            let Some(JobPhase::Ended(end)) = after.jobs.get(&id).map(|job| &job.phase) else {
+                continue;
+            };
             self.oracle.open.remove(&(site, id));
-            self.oracle.ends.insert(id, (site, outcome));
-            let mark = match state {
+            self.oracle.ends.insert(id, (site, end.outcome.clone()));
+            let mark = match end.state {
                 JobState::Finished => Mark::JobsFinished,
                 JobState::Cancelled => Mark::JobsCancelled,
                 JobState::Lost => Mark::JobsLost,
@@ -233,13 +220,13 @@ impl World {
         }
     }
 
-    /// An agent forgets an end that it had on disk.
+    /// An agent deletes a result from its disk.
     pub(crate) fn check_forgotten(&mut self, at: NodeRef, report: &AttemptReport) {
         let found = s3_finished_kept::on_forget(self, at, report);
         self.violate_all(found);
     }
 
-    /// An agent stops an attempt because its orders say so.
+    /// An agent stops an attempt on orders.
     pub(crate) fn check_stopped(&mut self, at: NodeRef, lease: LeaseId) {
         let found = no_unrequested_stop::on_stop(self, at, lease);
         self.violate_all(found);
@@ -250,23 +237,14 @@ impl World {
         self.violate_all(found);
     }
 
-    /// How many loans a plan has drawn. Notes whether quota holds jobs back after it.
-    fn loans_drawn(
-        &mut self,
-        before: &federation_core::State,
-        after: &federation_core::State,
-    ) -> u64 {
+    /// Returns the number of loans that a plan drew, and counts the jobs that quota still blocks.
+    fn loans_drawn(&mut self, before: &State, after: &State) -> u64 {
         self.coverage.add(Mark::QuotaBinds, s6_quota::bound(after));
         loans(after).saturating_sub(loans(before)) as u64
     }
 
     #[expect(clippy::too_many_lines, reason = "one line for each command")]
-    fn count_command(
-        &mut self,
-        command: &Command,
-        reply: &Reply,
-        (before, after): (&federation_core::State, &federation_core::State),
-    ) {
+    fn count_command(&mut self, command: &Command, reply: &Reply, before: &State, after: &State) {
         let dropped = dropped(reply);
         self.coverage.add(Mark::PlansDropped, dropped);
         if *reply != Reply::Done && dropped == 0 && !matches!(reply, Reply::Placed { .. }) {
@@ -348,23 +326,23 @@ impl World {
     }
 }
 
-/// How many GPUs are taken back.
+/// The number of reclaimed GPUs.
 fn reclaimed(it: &federation_core::ReclaimGpus) -> u64 {
     it.parts.iter().map(|part| part.gpus.len() as u64).sum()
 }
 
-/// New guests that got no lease.
-fn guests_refused(before: &federation_core::State, after: &federation_core::State) -> u64 {
+/// The number of new guests without a lease.
+fn guests_refused(before: &State, after: &State) -> u64 {
     let new = after.guests.len().saturating_sub(before.guests.len()) as u64;
     new.saturating_sub(after.leases.len().saturating_sub(before.leases.len()) as u64)
 }
 
-/// How many loans there are less.
-fn withdrawn(before: &federation_core::State, after: &federation_core::State) -> u64 {
+/// The decrease in the number of loans.
+fn withdrawn(before: &State, after: &State) -> u64 {
     loans(before).saturating_sub(loans(after)) as u64
 }
 
-/// How many assignments of a plan were not taken.
+/// The number of a plan's assignments that the log dropped.
 fn dropped(reply: &Reply) -> u64 {
     match reply {
         Reply::Placed { dropped, .. } => u64::from(*dropped),
@@ -376,33 +354,35 @@ fn dropped(reply: &Reply) -> u64 {
     }
 }
 
-/// How many more late results are kept.
-fn kept(before: &federation_core::State, after: &federation_core::State) -> u64 {
-    let kept = |state: &federation_core::State| {
-        state.jobs.values().filter(|job| job.kept.is_some()).count()
-    };
-    kept(after).saturating_sub(kept(before)) as u64
+/// The increase in the number of stored late results.
+fn kept(before: &State, after: &State) -> u64 {
+    late_results(after).saturating_sub(late_results(before)) as u64
 }
 
-/// How many more retests are permitted.
-fn permitted(before: &federation_core::State, after: &federation_core::State) -> u64 {
-    let retests = |state| federation_core::permitted(state).0;
-    u64::from(retests(after).saturating_sub(retests(before)))
+fn late_results(state: &State) -> usize {
+    state.jobs.values().filter(|job| job.kept.is_some()).count()
 }
 
-/// How many more GPUs are bad and have jobs that run on.
-fn spared(before: &federation_core::State, after: &federation_core::State) -> u64 {
-    let spared = |state| federation_core::limits_view(state).spared;
-    u64::from(spared(after).saturating_sub(spared(before)))
+/// The increase in the number of permitted retests.
+fn permitted(before: &State, after: &State) -> u64 {
+    let (retests_before, _) = federation_core::permitted(before);
+    let (retests, _) = federation_core::permitted(after);
+    u64::from(retests.saturating_sub(retests_before))
 }
 
-/// A command in a few words.
+/// The increase in the number of bad GPUs whose jobs continue to run.
+fn spared(before: &State, after: &State) -> u64 {
+    let spared_before = federation_core::limits_view(before).spared;
+    u64::from(federation_core::limits_view(after).spared.saturating_sub(spared_before))
+}
+
+/// The command's debug output, truncated.
 fn summary(command: &Command) -> String {
     let text = format!("{command:?}");
     text.chars().take(2_000).collect()
 }
 
 /// Jobs on loan at all peers.
-fn loans(state: &federation_core::State) -> usize {
+fn loans(state: &State) -> usize {
     state.peers.keys().map(|peer| state.loans_to(peer).count()).sum()
 }

@@ -1,6 +1,6 @@
-//! A home uses granted GPUs whose proofs it has verified, and no others; what it keeps of a proof makes
-//! that no younger than its host counts it. Source: the design's contract on proofs, decision 0027. The
-//! rules are written down here a second time.
+//! A home uses only granted GPUs whose proofs it has verified, and never records a proof as younger
+//! than its host reports. Source: the design's contract on proofs, decision 0027. The rules are
+//! reimplemented here.
 
 use std::collections::BTreeSet;
 
@@ -19,15 +19,16 @@ use crate::world::{self, CtlRef, NodeRef, World};
 const VERIFIED: &str = "a home uses only GPUs of a peer whose proofs it has verified";
 const NAMED: &str = "a guest runs on the GPUs that its home names";
 const AGE: &str = "a peer's proof is taken for no younger than it is";
-/// However wrong a clock runs.
+/// An upper bound on clock drift.
 const DRIFT_PERMILLE: u64 = 10;
 
-/// A home's leader takes in proofs that a report showed: each is of the very GPU, signed by its node's
-/// agent, and as old as the host says, and as the report was on its way for.
+/// A home's leader records proofs from a report. Each must name the right GPU, carry the signature
+/// of that node's agent, and be at least as old as the reported age plus the report's transit time.
 pub(crate) fn on_record(
     world: &mut World,
     at: CtlRef,
-    (report, record): (&PeerReport, &RecordProofs),
+    report: &PeerReport,
+    record: &RecordProofs,
     wall: Timestamp,
 ) -> BrokenProperties {
     let mut found = BrokenProperties::new();
@@ -103,5 +104,5 @@ pub(crate) fn on_start(
     found
 }
 
-/// How long a report may be on its way and still be remembered.
+/// How long the send time of a report is remembered.
 pub(crate) const REMEMBERED: Millis = Millis(120_000);

@@ -1,11 +1,11 @@
-//! A running job is stopped for another only if that one goes before it: it has the higher priority,
-//! or the same and its account is due what the other's has borrowed. Nobody is stopped for others
-//! more often than the bound, loses a retry by it, or is lost to it; a stop frees nothing by itself,
-//! and what it frees later is kept for whom it was freed. Source: decisions 0017 and 0020.
+//! A running job is preempted only by a job of higher priority, or by one of equal priority whose
+//! account is owed GPUs that the victim's account has borrowed. No job is preempted more often than
+//! the limit, loses a retry, or ends as lost by preemption. A stop frees nothing by itself, and the
+//! nodes that it frees later are held for the preemptor. Source: decisions 0017 and 0020.
 
 use federation_core::{
-    AssignmentPlace, Attempt, Command, Job, JobPhase, Leader, PREEMPTIONS_MAX, PreemptJobs,
-    SPARED_FOR, State,
+    AssignmentPlace, Command, Job, JobPhase, Leader, PREEMPTIONS_MAX, PreemptJobs, SPARED_FOR,
+    State,
 };
 use specs::id::{AccountId, GpuClass, JobId, NodeId};
 use specs::job::{JobClass, JobSpec};
@@ -23,14 +23,14 @@ const RULE: &str = "preemption: only for one that goes first";
 const BOUND: &str = "preemption: bounded, and costs no retry";
 const KEPT: &str = "preemption: what is freed is kept for whom it is freed";
 
-/// Nodes, by the job for which they are kept.
+/// Held nodes, by the job for which they are held.
 pub(crate) type Claims = Vec<(JobId, Vec<NodeId>)>;
 
 pub(crate) fn claims(leader: &Leader) -> Claims {
     leader.claims().map(|(job, nodes)| (job, nodes.to_vec())).collect()
 }
 
-/// A look of a leader with these claims before and after it.
+/// Checks one poll of a leader, given its claims before and after.
 pub(crate) fn on_poll(before: &Claims, after: &Claims, commands: &[Command]) -> BrokenProperties {
     let plans = commands.iter().filter_map(|it| {
         if let Command::CommitPlan(plan) = it { Some(&plan.assignments) } else { None }
@@ -63,9 +63,8 @@ pub(crate) fn on_commit(
             world.coverage.add(Mark::JobsPreempted, stopped.len() as u64);
             found.extend(is_allowed(world, it, before, &stopped));
         }
-        let named = |id: &JobId| it.victims.iter().any(|key| key.job == *id);
-        if (!stopped.is_empty() && stopped.len() != it.victims.len()) || !stopped.iter().all(named)
-        {
+        let are_named = stopped.iter().all(|id| it.victims.iter().any(|key| key.job == *id));
+        if (!stopped.is_empty() && stopped.len() != it.victims.len()) || !are_named {
             found.push((RULE, format!("{stopped:?} are stopped of {:?}", it.victims)));
         }
         if before.nodes != after.nodes {
@@ -80,13 +79,13 @@ fn is_stopping(state: &State, job: &Job) -> bool {
     state.leases.get(&leased.lease).is_some_and(|lease| lease.stop.is_some())
 }
 
-/// Jobs whose stop was decided in between.
+/// The jobs whose stop was decided between the two states.
 fn stopped(before: &State, after: &State) -> Vec<JobId> {
-    let is_new = |job: &&Job| {
+    let stopped = after.jobs.values().filter(|job| {
         is_stopping(after, job)
             && before.jobs.get(&job.id).is_some_and(|job| !is_stopping(before, job))
-    };
-    after.jobs.values().filter(is_new).map(|job| job.id).collect()
+    });
+    stopped.map(|job| job.id).collect()
 }
 
 fn is_preemptible(spec: &JobSpec) -> bool {
@@ -138,41 +137,44 @@ fn is_allowed(
     found
 }
 
-/// What accounts lose of the class by stops that were decided before. A site of an earlier version
-/// checks each command alone.
+/// The GPUs of the class that accounts lose through stops already in progress. A site of an earlier
+/// version checks each command in isolation.
 fn under_way(state: &State, class: &GpuClass) -> Vec<(AccountId, GpuCount)> {
     if state.version < ClusterVersion::SITES {
         return Vec::new();
     }
-    let of_class = |job: &&Job| match &job.phase {
-        JobPhase::Leased(leased) => leased.class.as_ref() == Some(class),
-        JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => false,
-    };
-    let stopping = state.jobs.values().filter(|job| is_stopping(state, job)).filter(of_class);
-    stopping.map(|job| (accounts::of(&job.spec()), job.spec().gpus())).collect()
+    let stopping = state.jobs.values().filter(|job| is_stopping(state, job));
+    let of_class = stopping.filter(
+        |job| matches!(&job.phase, JobPhase::Leased(leased) if leased.class.as_ref() == Some(class)),
+    );
+    of_class.map(|job| (accounts::of(&job.spec()), job.spec().gpus())).collect()
 }
 
-/// What is guaranteed to an account of that class, and what it or one below it holds.
-fn guaranteed(
+/// Whether `is_under(guaranteed, held)` holds for any guarantee of `owner` that covers the class.
+/// `held` is the usage of `account`, which is `owner` or below it. None without such a guarantee.
+fn is_under_guarantee(
     state: &State,
-    (guaranteed, account): (&AccountId, &AccountId),
+    owner: &AccountId,
+    account: &AccountId,
     class: &GpuClass,
-) -> Vec<(GpuCount, GpuCount)> {
+    is_under: impl Fn(GpuCount, GpuCount) -> bool,
+) -> Option<bool> {
     let held = s6_quota::count(state);
-    let Some(quota) = state.quotas.get(guaranteed) else { return Vec::new() };
-    let counts = |of: &Option<GpuClass>| of.is_none() || of.as_ref() == Some(class);
-    let limits = quota.limits.iter().filter(|it| it.guaranteed.0 > 0 && counts(&it.class));
-    let of = |class: &Option<GpuClass>| {
-        held.get(&(account.clone(), class.clone())).copied().unwrap_or_default()
-    };
-    limits.map(|it| (it.guaranteed, of(&it.class))).collect()
+    let limits = state.quotas.get(owner)?.limits.iter();
+    limits
+        .filter(|it| it.guaranteed.0 > 0 && it.class.as_ref().is_none_or(|of| of == class))
+        .map(|limit| {
+            let held = held.get(&(account.clone(), limit.class.clone()));
+            is_under(limit.guaranteed, held.copied().unwrap_or_default())
+        })
+        .reduce(|one, other| one || other)
 }
 
 fn is_above(account: &AccountId, spec: &JobSpec) -> bool {
     accounts::of(spec).line().any(|it| it == *account)
 }
 
-/// True if the account is due GPUs by its own guarantee, and by those of all accounts above it.
+/// True if the account is owed GPUs under its own guarantee and under those of all its ancestors.
 /// None if it has no guarantee.
 fn is_short(
     state: &State,
@@ -180,30 +182,33 @@ fn is_short(
     class: &GpuClass,
     is_under: impl Fn(GpuCount, GpuCount) -> bool,
 ) -> Option<bool> {
-    let by = |above: &AccountId| {
-        let limits = guaranteed(state, (above, account), class);
-        let is_any = limits.iter().any(|(guaranteed, held)| is_under(*guaranteed, *held));
-        (!limits.is_empty()).then_some(is_any)
-    };
-    let own = by(account)?;
-    let is_bound_above = state.version >= ClusterVersion::ENDINGS;
-    Some(own && (!is_bound_above || account.line().all(|above| by(&above).unwrap_or(true))))
+    let own = is_under_guarantee(state, account, account, class, &is_under)?;
+    if !own || state.version < ClusterVersion::ENDINGS {
+        return Some(own);
+    }
+    let mut line = account.line();
+    Some(
+        line.all(|owner| {
+            is_under_guarantee(state, &owner, account, class, &is_under).unwrap_or(true)
+        }),
+    )
 }
 
-/// The job's account, or one above it, would still be within what it is guaranteed. The largest that
-/// is guaranteed something decides, from the version on that knows it.
+/// True if the job's account, or an ancestor, would stay within its guarantee. From version
+/// `ENDINGS` on, the topmost account with a guarantee decides.
 fn is_due(state: &State, spec: &JobSpec, class: &GpuClass, theirs: &JobSpec) -> bool {
     let account = accounts::of(spec);
     let own = account.line().filter(|account| !is_above(account, theirs));
-    let is_within = |guaranteed, held: GpuCount| held.plus(spec.gpus()) <= guaranteed;
-    let mut due = own.filter_map(|account| is_short(state, &account, class, is_within));
+    let mut due = own.filter_map(|account| {
+        is_short(state, &account, class, |guaranteed, held| held.plus(spec.gpus()) <= guaranteed)
+    });
     if state.version < ClusterVersion::ENDINGS {
         return due.any(|is_due| is_due);
     }
     due.next().unwrap_or(false)
 }
 
-/// No account of theirs falls below what it is guaranteed by what it has lost so far.
+/// True if the GPUs lost so far take none of the victim's accounts below its guarantee.
 fn is_borrowed(
     state: &State,
     spec: &JobSpec,
@@ -216,21 +221,22 @@ fn is_borrowed(
     line.all(|account| {
         let below = lost.iter().filter(|(it, _)| it.line().any(|above| above == account));
         let lost = below.fold(GpuCount::ZERO, |sum, (_, gpus)| sum.plus(*gpus));
-        let lacks = |guaranteed: GpuCount, held| held < guaranteed.plus(lost);
-        !is_short(state, &account, class, lacks).unwrap_or(false)
+        !is_short(state, &account, class, |guaranteed, held| held < guaranteed.plus(lost))
+            .unwrap_or(false)
     })
 }
 
-/// A job that was stopped for another waits again, with as many tries as before, unless its tenant
-/// cancels it or it had finished.
+/// A preempted job is queued again with its retries intact, unless it is cancelled or had finished.
 fn keeps_retries(before: &State, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for job in before.jobs.values().filter(|job| job.preemptions > 0 && is_stopping(before, job)) {
         let attempt = job.attempts.last().and_then(|attempt| attempt.preempted.as_ref());
         let Some(now) = after.jobs.get(&job.id).filter(|_| attempt.is_some()) else { continue };
-        // A task that failed by itself before it was told to stop is the job's own affair.
-        let is_own = |it: &Attempt| it.outcome.as_ref().is_some_and(Outcome::is_own);
-        let has_failed = now.attempts.iter().any(|it| it.epoch == job.epoch && is_own(it));
+        // A task that failed before it received the stop counts against the job.
+        let has_failed = now
+            .attempts
+            .iter()
+            .any(|it| it.epoch == job.epoch && it.outcome.as_ref().is_some_and(Outcome::is_own));
         if now.losses != job.losses && !has_failed {
             found.push((BOUND, format!("{} has lost a try", job.id)));
         }

@@ -1,7 +1,7 @@
-//! What is reserved is its account's: no plan starts another's job on a reserved node unless its
-//! limit ends it before the reservation begins, no reserved node is lent, and no two reservations
-//! have a node at the same time. Source: decision 0026; Slurm's reservations. The rule is written
-//! down here a second time.
+//! Reserved nodes belong to their account. No plan starts another account's job on one, unless the
+//! job's time limit ends it before the reservation begins. No reserved node is lent, and no two
+//! reservations overlap on a node. Source: decision 0026; Slurm's reservations. The rule is
+//! reimplemented here.
 
 use federation_core::{Command, JobPhase, Reservation, State};
 use specs::id::{AccountId, LeaseId, NodeId};
@@ -20,7 +20,7 @@ fn serves(it: &Reservation, account: &AccountId) -> bool {
     account.line().any(|it_or_above| it_or_above == it.account)
 }
 
-/// Leases of this home's jobs that a plan has just given.
+/// The leases that a plan has just created for this site's own jobs.
 fn given<'a>(
     before: &'a State,
     after: &'a State,
@@ -70,7 +70,7 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
                 for it in of(before, node).filter(|it| !serves(it, &account)) {
                     let over_at = Timestamp(plan.at.0 + spec.time_limit.0 + spec.grace.0);
                     let is_over = spec.time_limit > Millis::ZERO && over_at <= it.start;
-                    // What stops others leaves them its nodes until an hour before.
+                    // An evicting reservation leaves its nodes to others until an hour before.
                     let is_far = it.evicts && plan.at.0 + 3_600_000 < it.start.0;
                     if plan.at < it.end && !is_over && !is_far {
                         let from = it.start;
@@ -107,11 +107,11 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     }
     if let Command::CreateReservation(it) = command {
         for node in &it.nodes {
-            let times = |it: &Reservation| {
-                let later = it.later.iter().map(|period| (period.start, period.end));
-                [(it.start, it.end)].into_iter().chain(later).collect::<Vec<_>>()
-            };
-            let windows: Vec<(Timestamp, Timestamp)> = of(after, node).flat_map(times).collect();
+            let mut windows = Vec::new();
+            for it in of(after, node) {
+                windows.push((it.start, it.end));
+                windows.extend(it.later.iter().map(|period| (period.start, period.end)));
+            }
             let meet = windows.iter().enumerate().any(|(nth, one)| {
                 windows[nth + 1..].iter().any(|other| one.0 < other.1 && other.0 < one.1)
             });
@@ -123,16 +123,14 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     found
 }
 
-/// Whether the plan starts something on a node that is reserved.
+/// The number of leases that the plan starts on reserved nodes.
 pub(crate) fn starts(command: &Command, before: &State, after: &State) -> u64 {
     let Command::CommitPlan(plan) = command else { return 0 };
     if before.reservations.is_empty() {
         return 0;
     }
-    let is_there = |id: &LeaseId| {
-        let lease = after.leases.get(id);
-        let mut parts = lease.into_iter().flat_map(|lease| &lease.parts);
-        parts.any(|part| of(before, &part.node).next().is_some())
-    };
-    given(before, after, plan).filter(is_there).count() as u64
+    given(before, after, plan)
+        .filter_map(|id| after.leases.get(&id))
+        .filter(|lease| lease.parts.iter().any(|part| of(before, &part.node).next().is_some()))
+        .count() as u64
 }

@@ -1,7 +1,7 @@
-//! S1: at no instant do two attempts of one job execute, anywhere; and a lease starts at most once
-//! on a node. Sharper, and seen earlier: what is agreed to have ended, or was given up, does not
-//! execute, so that whatever follows it may start at once. Source: the design, promise S1; the prototype's "job on two agents" and "lease
-//! started twice".
+//! S1: two attempts of one job never execute at the same time, anywhere, and a lease starts at most
+//! once on a node. A stricter rule detects violations earlier: an attempt that the log records as
+//! ended or reclaimed does not execute, so its successor may start at once. Source: the design,
+//! promise S1; the prototype's "job on two agents" and "lease started twice".
 
 use federation_core::State;
 use gpu_agent_core::KnownAttempt;
@@ -42,7 +42,7 @@ pub(crate) fn on_start(
     found
 }
 
-/// What the site agreed on last says of no part that executes that it has ended.
+/// The latest committed state records no executing part as ended.
 pub(crate) fn on_commit(world: &World, site: usize, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for (id, parts) in &world.oracle.executing {

@@ -1,5 +1,5 @@
-//! S2: an acknowledged submission is agreed, reaches an end, and the end is true: an exit status is
-//! one that a process really had, and what was fenced, stopped or lost is not called finished.
+//! S2: an acknowledged submission is committed and ends, and its recorded end is accurate. An exit
+//! status is one that a process really had. A fenced, stopped or lost job is not recorded as finished.
 //! Source: the design, promise S2; the prototype's "finished job that never did".
 
 use std::ops::Bound::Included;
@@ -18,44 +18,40 @@ const TRUE: &str = "S2: an end is true";
 pub(crate) fn on_commit(world: &World, site: usize, after: &State) -> BrokenProperties {
     let open = world.oracle.open.range((Included((site, JobId(0))), Included((site, LAST))));
     let ended = open.filter_map(|(_, id)| after.jobs.get(id)).filter(|job| job.has_ended());
-    ended.flat_map(|job| end_is_true(world, job)).collect()
+    ended.filter_map(|job| check_end(world, job)).collect()
 }
 
 const LAST: JobId = JobId(u128::MAX);
 
-fn end_is_true(world: &World, job: &Job) -> BrokenProperties {
-    let JobPhase::Ended(end) = &job.phase else { return BrokenProperties::new() };
+fn check_end(world: &World, job: &Job) -> Option<(&'static str, String)> {
+    let JobPhase::Ended(end) = &job.phase else { return None };
     let ending = end.outcome.ending;
-    let wrong = |why: &str| {
-        let detail = format!("{} ended as {} with {ending}: {why}", job.id, end.state);
-        vec![(TRUE, detail)]
-    };
-    match end.state {
-        JobState::Finished if ending != Ending::Exited => wrong("nothing exited"),
+    let why = match end.state {
+        JobState::Finished if ending != Ending::Exited => "nothing exited",
         JobState::Finished => {
             let code = end.outcome.exit_code;
-            let mut tries = world.oracle.truth.range((job.id, Epoch(0))..=(job.id, job.epoch));
-            if tries.any(|(_, truth)| truth.could_say(code)) {
-                BrokenProperties::new()
-            } else {
-                wrong(&format!("no process exited with {code}"))
+            let mut attempts = world.oracle.truth.range((job.id, Epoch(0))..=(job.id, job.epoch));
+            if attempts.any(|(_, truth)| truth.could_say(code)) {
+                return None;
             }
+            &format!("no process exited with {code}")
         }
         // Other properties check these causes.
         JobState::Cancelled
             if matches!(end.outcome.cause(), Some(Cause::Dependency | Cause::Reservation)) =>
         {
-            BrokenProperties::new()
+            return None;
         }
-        JobState::Cancelled if !job.cancel && !end.outcome.is_own() => wrong("nobody cancelled it"),
+        JobState::Cancelled if !job.cancel && !end.outcome.is_own() => "nobody cancelled it",
         JobState::Cancelled | JobState::Lost | JobState::Refused if ending == Ending::Exited => {
-            wrong("it exited")
+            "it exited"
         }
-        JobState::Cancelled | JobState::Lost | JobState::Refused => BrokenProperties::new(),
+        JobState::Cancelled | JobState::Lost | JobState::Refused => return None,
         JobState::Queued | JobState::Starting | JobState::Running | JobState::Stopping => {
-            wrong("which is no end")
+            "which is no end"
         }
-    }
+    };
+    Some((TRUE, format!("{} ended as {} with {ending}: {why}", job.id, end.state)))
 }
 
 /// After everything has healed.

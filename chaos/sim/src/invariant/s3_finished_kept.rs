@@ -1,6 +1,6 @@
-//! S3: a result is kept where it ran until its home has it, whoever could not hear whom meanwhile.
-//! So: an agent or a host forgets an exit only when whoever must know it does; a new life's
-//! registration loses no result; a report is recorded as it was; and no attempt follows one that is
+//! S3: a result is retained where it was produced until its home has it, under any partition.
+//! An agent or a host deletes an exit status only after it was recorded upstream. Registering a new
+//! incarnation loses no result. A report is recorded unchanged. No attempt follows one that is
 //! known to have exited. Source: the design, promise S3.
 
 use federation_core::{Command, Job, State};
@@ -44,22 +44,22 @@ pub(crate) fn on_commit(
             let known = KnownAttempt { home: key.home.clone(), job: key.job, epoch: key.epoch };
             !home_has_it(world, &known)
         });
-        let forgotten = |guest: &federation_core::Guest| {
-            let job = guest.key.job;
-            let epoch = guest.key.epoch;
-            (KEPT, format!("the host forgets how epoch {epoch} of {job} exited"))
-        };
-        return unknown.map(forgotten).collect();
+        return unknown
+            .map(|guest| {
+                let key = &guest.key;
+                (KEPT, format!("the host forgets how epoch {} of {} exited", key.epoch, key.job))
+            })
+            .collect();
     }
     BrokenProperties::new()
 }
 
-/// An error of a gang whose other node was gone, or that was being stopped to make room, finishes nothing.
+/// A gang that fails because it lost a node, or while it is being evicted, has not finished.
 fn is_loss(outcome: Option<&Outcome>) -> bool {
     outcome.is_some_and(|it| matches!(it.cause(), Some(Cause::Node | Cause::Evicted)))
 }
 
-/// Takes note of gangs that failed for want of a node.
+/// Records the gangs that failed because they lost a node or were evicted.
 pub(crate) fn note_losses(world: &mut World, site: usize, command: &Command) {
     let Command::RecordParts(it) = command else { return };
     for report in it.attempts.iter().filter(|report| is_loss(report.outcome.as_ref())) {
@@ -74,7 +74,7 @@ fn is_exit(outcome: Option<&Outcome>) -> bool {
     outcome.is_some_and(|it| it.ending == Ending::Exited)
 }
 
-/// Whatever exited on the node in an earlier life is recorded before its new life is.
+/// Every exit under an earlier incarnation is recorded before the next incarnation registers.
 fn registration_loses_nothing(
     world: &World,
     at: NodeRef,
@@ -99,8 +99,8 @@ fn registration_loses_nothing(
     found
 }
 
-/// No attempt follows one that is known to have exited, and one that exited may only have been
-/// given up, never recorded as something else.
+/// No attempt follows one that is known to have exited. An attempt that exited may have been
+/// recorded as lost, but never with another outcome.
 fn nothing_was_finished(world: &World, job: &Job) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for attempt in job.attempts.iter().filter(|it| it.epoch < job.epoch) {
@@ -129,7 +129,7 @@ fn home_has_it(world: &World, known: &KnownAttempt) -> bool {
         || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()))
 }
 
-/// The host holds it for the home.
+/// True if the host stores the result for the home.
 fn host_has_it(world: &World, at: NodeRef, lease: LeaseId, known: &KnownAttempt) -> bool {
     let state = world.sites[at.site].log.latest();
     let record = state.leases.get(&lease).or_else(|| state.lapsed.get(&lease));
@@ -143,7 +143,7 @@ fn host_has_it(world: &World, at: NodeRef, lease: LeaseId, known: &KnownAttempt)
         })
 }
 
-/// An agent forgets how an attempt ended.
+/// An agent deletes the result of an attempt.
 pub(crate) fn on_forget(world: &World, at: NodeRef, report: &AttemptReport) -> BrokenProperties {
     let Some(known) = world.oracle.leases.get(&(at.site, report.lease)) else {
         return BrokenProperties::new();
@@ -151,9 +151,11 @@ pub(crate) fn on_forget(world: &World, at: NodeRef, report: &AttemptReport) -> B
     let truth = world.oracle.truth.get(&(known.job, known.epoch));
     // A gang is finished only as a whole.
     let finished = has_exited(report) && truth.is_some_and(|it| it.has_exited() && !it.is_lost);
-    // What a node had to tell was given up when it was taken out; of a gang, all of it has to be known.
-    let is_retired = |node: &NodeRef| world.oracle.retired.contains(node);
-    if is_retired(&at) || truth.is_some_and(|it| it.exits.keys().any(is_retired)) {
+    // A removed node's results are discarded with it, and a gang's result needs those of all nodes.
+    let removed = &world.oracle.retired;
+    if removed.contains(&at)
+        || truth.is_some_and(|it| it.exits.keys().any(|at| removed.contains(at)))
+    {
         return BrokenProperties::new();
     }
     if !finished || home_has_it(world, known) || host_has_it(world, at, report.lease, known) {

@@ -1,5 +1,5 @@
-//! S4: a GPU executes at most one attempt at a time. Source: the design, promise S4. That it has
-//! one lease is checked on agreed state.
+//! S4: a GPU executes at most one attempt at a time. Source: the design, promise S4.
+//! `agreed_state` checks that a GPU has at most one lease.
 
 use super::BrokenProperties;
 use crate::world::World;

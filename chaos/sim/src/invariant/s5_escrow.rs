@@ -1,5 +1,5 @@
-//! S5: what a home executes at a host stays within what the host granted it, GPU by GPU.
-//! Source: the design, promise S5. That grants and leases add up is checked on agreed state.
+//! S5: a home's jobs execute at a host only on the GPUs that the host granted to it.
+//! Source: the design, promise S5. `agreed_state` checks that grants and leases add up.
 
 use super::BrokenProperties;
 use crate::world::World;

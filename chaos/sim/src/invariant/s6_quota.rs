@@ -1,7 +1,7 @@
-//! S6: quota holds federation-wide, also while sites cannot talk. So: no plan takes an account, or
-//! one above it, past what it may hold, counted anew from the jobs; and no more of an account's
-//! GPUs execute, anywhere, than its home counts. Source: the design, promise S6; Kueue's phantom
-//! quota, where a manager and its workers each count for themselves.
+//! S6: quota holds federation-wide, also during partitions. No plan takes an account or its
+//! ancestors past their limits, with usage recounted from the jobs. An account never executes on more
+//! GPUs, at all sites together, than its home counts. Source: the design, promise S6; Kueue's phantom
+//! quota, where a manager and its workers count separately.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const QUOTA: &str = "S6: quota holds federation-wide";
 
 pub(crate) type HeldGpus = BTreeMap<(AccountId, Option<GpuClass>), GpuCount>;
 
-/// The class of what a running job holds, and how much of it.
+/// The class and the number of GPUs that a running job holds.
 fn holds(state: &State, job: &Job) -> Option<(Option<GpuClass>, GpuCount)> {
     match &job.phase {
         JobPhase::Leased(leased) => {
@@ -35,7 +35,7 @@ fn holds(state: &State, job: &Job) -> Option<(Option<GpuClass>, GpuCount)> {
     }
 }
 
-/// What every account holds, counted from the jobs.
+/// The GPUs that each account holds, counted from the jobs.
 pub(crate) fn count(state: &State) -> HeldGpus {
     let mut held = HeldGpus::new();
     for job in state.jobs.values() {
@@ -61,10 +61,9 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     for (account, quota) in after.quotas.iter() {
         for limit in &quota.limits {
             let key = (account.clone(), limit.class.clone());
-            let of = |held: &HeldGpus| held.get(&key).copied().unwrap_or_default();
-            if limit.max.is_some_and(|max| of(&now) > max) && of(&now) > of(&before) {
-                let now = of(&now);
-                let max = limit.max.unwrap_or_default();
+            let held_before = before.get(&key).copied().unwrap_or_default();
+            let now = now.get(&key).copied().unwrap_or_default();
+            if let Some(max) = limit.max.filter(|max| now > *max && now > held_before) {
                 let detail = format!("{account} holds {now} of {:?}, may hold {max}", limit.class);
                 found.push((QUOTA, detail));
             }
@@ -84,12 +83,14 @@ pub(crate) fn on_start(world: &World, known: &KnownAttempt) -> BrokenProperties 
     let counted = count(state);
     let mut found = BrokenProperties::new();
     for account in accounts::of(&job.spec()).line() {
-        let is_of = |other: &KnownAttempt| {
-            let spec = state.jobs.get(&other.job).map(Job::spec);
-            let spec = spec.filter(|_| other.home == known.home);
-            spec.is_some_and(|spec| accounts::of(&spec).line().any(|it| it == account))
-        };
-        let executing = world.oracle.gpus.values().filter(|(_, known)| is_of(known)).count();
+        let executing = world
+            .oracle
+            .gpus
+            .values()
+            .filter(|(_, other)| other.home == known.home)
+            .filter_map(|(_, other)| state.jobs.get(&other.job))
+            .filter(|job| accounts::of(&job.spec()).line().any(|it| it == account))
+            .count();
         let counted = counted.get(&(account.clone(), None)).copied().unwrap_or_default();
         if executing as u64 > u64::from(counted.0) {
             let detail = format!("{executing} GPUs execute for {account}, {counted} are counted");
@@ -99,26 +100,28 @@ pub(crate) fn on_start(world: &World, known: &KnownAttempt) -> BrokenProperties 
     found
 }
 
-/// True if the job could ever hold what it asks for, of that class.
+/// True if the quota limits could ever admit the job on that class.
 pub(crate) fn allows(home: &State, spec: &JobSpec, class: &GpuClass) -> bool {
     let line = accounts::of(spec).line().filter_map(|it| home.quotas.get(&it)).collect::<Vec<_>>();
     let mut limits = line.iter().flat_map(|quota| quota.limits_of(home.version, Some(class)));
     limits.all(|limit| limit.max.is_none_or(|max| spec.gpus() <= max))
 }
 
-/// How many waiting jobs quota alone holds back, whichever class they get.
+/// The number of queued jobs that quota alone blocks, on every class.
 pub(crate) fn bound(state: &State) -> u64 {
+    if state.quotas.is_empty() {
+        return 0;
+    }
     let held = count(state);
-    let is_bound = |job: &&Job| {
-        let spec = job.spec();
-        let quotas = accounts::of(&spec).line().collect::<Vec<_>>();
-        quotas.into_iter().any(|account| {
-            let limits = state.quotas.get(&account).map(|it| it.limits.clone()).unwrap_or_default();
-            limits.iter().filter(|it| it.class.is_none()).any(|limit| {
-                let now = held.get(&(account.clone(), None)).copied().unwrap_or_default();
-                limit.max.is_some_and(|max| now.plus(spec.gpus()) > max && spec.gpus() <= max)
-            })
-        })
-    };
-    if state.quotas.is_empty() { 0 } else { state.queued().filter(is_bound).count() as u64 }
+    state.queued().filter(|job| is_blocked(state, &held, &job.spec())).count() as u64
+}
+
+fn is_blocked(state: &State, held: &HeldGpus, spec: &JobSpec) -> bool {
+    accounts::of(spec).line().any(|account| {
+        let Some(quota) = state.quotas.get(&account) else { return false };
+        let now = held.get(&(account, None)).copied().unwrap_or_default();
+        let mut maxima =
+            quota.limits.iter().filter(|it| it.class.is_none()).filter_map(|it| it.max);
+        maxima.any(|max| now.plus(spec.gpus()) > max && spec.gpus() <= max)
+    })
 }

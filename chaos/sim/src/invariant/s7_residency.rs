@@ -1,5 +1,5 @@
 //! S7: no process of a job runs at a site that its policy forbids. Source: the design, promise S7.
-//! The rule is written down here a second time.
+//! The rule is reimplemented here.
 
 use specs::id::{Country, SiteId};
 use specs::job::{DataNeed, JobSpec};
@@ -10,29 +10,30 @@ use crate::world::World;
 use crate::world::oracle::Executing;
 use crate::world::process::Process;
 
-/// The Union's members among the countries in these worlds.
+/// The simulated countries that are members of the EU.
 const UNION: [&str; 3] = ["DE", "FI", "FR"];
 
 /// True if a job may run at a site.
 pub(crate) fn allows(spec: &JobSpec, site: &SiteId, country: Country) -> bool {
     let placement = &spec.placement;
-    let of_union = UNION.contains(&country.as_str());
-    let mut countries = placement.residency.iter();
     (placement.sites.is_empty() || placement.sites.contains(site))
-        && (placement.residency.is_empty()
-            || countries.any(|it| *it == country || (it.as_str() == "EU" && of_union)))
+        && includes(&placement.residency, country)
 }
 
-/// True if a data set may be used at a site, by what another, or itself, knows of it.
+/// True if this record of a data set allows its use at the site.
 fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
-    let of_union = UNION.contains(&country.as_str());
-    let names = |it: &Country| *it == country || (it.as_str() == "EU" && of_union);
-    (set.sites.is_empty() || set.sites.contains(site))
-        && (set.countries.is_empty() || set.countries.iter().any(names))
+    (set.sites.is_empty() || set.sites.contains(site)) && includes(&set.countries, country)
 }
 
-/// True if a home's job may use its data at a site, by what both know of it.
-pub(crate) fn lets_data_go(world: &World, (home, at): (usize, usize), data: &[DataNeed]) -> bool {
+/// An empty list allows every country.
+fn includes(allowed: &[Country], country: Country) -> bool {
+    let is_in_union = UNION.contains(&country.as_str());
+    allowed.is_empty()
+        || allowed.iter().any(|it| *it == country || (it.as_str() == "EU" && is_in_union))
+}
+
+/// True if the records of both the home and the site `at` allow the data to be used there.
+pub(crate) fn lets_data_go(world: &World, home: usize, at: usize, data: &[DataNeed]) -> bool {
     let site = &world.sites[at];
     [home, at].into_iter().all(|knows| {
         let sets = &world.sites[knows].log.latest().data_sets;
@@ -41,7 +42,7 @@ pub(crate) fn lets_data_go(world: &World, (home, at): (usize, usize), data: &[Da
     })
 }
 
-/// What the job reads, as its home has it: a host of an earlier version does not keep that.
+/// The job's data sets according to its home: a host of an earlier version does not store them.
 fn read_by(world: &World, process: &Process) -> Vec<DataNeed> {
     let home = world.sites.iter().find(|site| site.name == process.known.home);
     let job = home.and_then(|home| home.log.latest().jobs.get(&process.known.job));
@@ -74,11 +75,9 @@ pub(crate) fn on_start(world: &World, part: &Executing, process: &Process) -> Br
     found
 }
 
-/// True if a process reads data sets of which anybody knows where they may be used.
+/// True if the process reads a data set that some site has a record of.
 pub(crate) fn reads_data(world: &World, process: &Process) -> bool {
-    let data = read_by(world, process);
-    let known = |need: &DataNeed| {
-        world.sites.iter().any(|site| site.log.latest().data_sets.contains(&need.name))
-    };
-    data.iter().any(known)
+    read_by(world, process)
+        .iter()
+        .any(|need| world.sites.iter().any(|site| site.log.latest().data_sets.contains(&need.name)))
 }

@@ -1,4 +1,4 @@
-//! Time: the world's own, which nobody in it can read, and each machine's clock.
+//! The true time of the simulation, which no machine can read, and each machine's clock.
 
 use core::fmt;
 
@@ -7,12 +7,12 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::world::rng::Rng;
 
-/// What every clock's rate is given in.
+/// Clock rates are in parts per million.
 const PPM: u64 = 1_000_000;
 /// Wall clocks begin here, in 2026.
 const EPOCH_MILLIS: u64 = 1_780_000_000_000;
 
-/// Milliseconds of the world.
+/// Milliseconds of true time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Time(pub(crate) u64);
 
@@ -36,7 +36,7 @@ impl fmt::Display for Time {
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
     offset: u64,
-    /// Ticks in a million of the world's.
+    /// Ticks per million ticks of true time.
     rate: u64,
     wall_skew: u64,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Clock {
 impl Clock {
     pub(crate) fn draw(rng: &mut Rng) -> Self {
         let drift = CLOCK_DRIFT_PERMILLE_MAX * PPM / 1_000;
-        // The ends are where margins break.
+        // Safety margins fail at the extremes.
         let rate = match rng.below(4) {
             0 => PPM - drift,
             1 => PPM + drift,
@@ -53,13 +53,13 @@ impl Clock {
         Self { offset: rng.range(0, 1 << 40), rate, wall_skew: rng.range(0, 600_000) }
     }
 
-    /// As fast or as slow as a clock may be.
+    /// The same clock at the fastest or the slowest allowed rate.
     pub(crate) fn at_end(self, is_fast: bool) -> Self {
         let drift = CLOCK_DRIFT_PERMILLE_MAX * PPM / 1_000;
         Self { rate: if is_fast { PPM + drift } else { PPM - drift }, ..self }
     }
 
-    /// A clock that counts from a machine's start begins anew.
+    /// A reboot resets the monotonic clock to an unrelated value.
     pub(crate) fn restart(&mut self, rng: &mut Rng) {
         self.offset = rng.range(0, 1 << 40);
     }

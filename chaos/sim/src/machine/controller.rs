@@ -1,12 +1,12 @@
-//! A controller as its shell must be. A question comes in; the leader confirms that it leads; the
-//! report is handled, what follows is proposed in the order given, committed and applied here;
-//! the orders are computed from a state read after that; the answer goes out.
+//! A model of the controller's shell. On a request, the leader confirms its leadership and handles
+//! the report. The resulting commands are proposed in order, committed, and applied locally. The
+//! response is then computed from a fresh read of the state.
 //!
-//! A deposed leader that does not know it goes on handling questions; its proposals go nowhere, and
-//! its confirmations come to nothing.
+//! A deposed leader continues to handle requests until it learns of the change. Its proposals are
+//! dropped and its leadership confirmations fail.
 
 use federation_core::{Command, PackedSpec, Reply, State};
-use specs::codec::Message;
+use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{CallId, JobId};
 use specs::version::ClusterVersion;
@@ -19,6 +19,14 @@ use crate::world::controller::{Ask, Controller, Request, Stage};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, MachineId, Packet};
 use crate::world::{CtlRef, Event, World};
+
+/// Why a request cannot be handled.
+enum RequestError {
+    /// The request is invalid, and the caller receives this fault.
+    Refused(Fault),
+    /// The codec cannot read its own output, which is a violation.
+    Undecodable(DecodeError),
+}
 
 impl World {
     pub(crate) fn controller(&self, at: CtlRef) -> &Controller {
@@ -42,7 +50,7 @@ impl World {
         }
     }
 
-    /// True if it leads, whatever it believes.
+    /// True if the controller really is the leader, regardless of its own view.
     pub(crate) fn is_true_leader(&self, at: CtlRef) -> bool {
         let log = &self.sites[at.site].log;
         let reign = self.controller(at).reign.as_ref();
@@ -88,10 +96,12 @@ impl World {
         match self.parse(at, method, body) {
             Ok(Some(ask)) => self.take_question(at, packet, ask),
             Ok(None) => self.nudged(at, packet.from),
-            Err(Ok(fault)) => {
+            Err(RequestError::Refused(fault)) => {
                 self.reply(at, packet.from, packet.call, network::fault(&fault));
             }
-            Err(Err(error)) => self.violate("bytes read back", error),
+            Err(RequestError::Undecodable(error)) => {
+                self.violate("bytes read back", format!("{method}: {error}"));
+            }
         }
     }
 
@@ -102,47 +112,48 @@ impl World {
         }
     }
 
-    /// The question; none if it only asks to be asked. The inner error is a broken codec.
+    /// Decodes a request. Returns `None` for a wakeup, which only prompts a report.
     fn parse(
         &mut self,
         at: CtlRef,
         method: Method,
         body: &[u8],
-    ) -> Result<Option<Ask>, Result<Fault, String>> {
-        let broken = |error: specs::codec::DecodeError| Err(format!("{method}: {error}"));
+    ) -> Result<Option<Ask>, RequestError> {
         if method == Method::NodeReport {
-            let report = NodeReport::decode(body).map_err(broken)?;
+            let report = NodeReport::decode(body).map_err(RequestError::Undecodable)?;
             return Ok(Some(Ask::Node(Box::new(report))));
         }
         if method == Method::PeerReport {
-            let report = PeerReport::decode(body).map_err(broken)?;
+            let report = PeerReport::decode(body).map_err(RequestError::Undecodable)?;
             return Ok(Some(Ask::Peer(Box::new(report))));
         }
         if method == Method::JobSubmit {
-            let submit = JobSubmit::decode(body).map_err(broken)?;
-            let wrong = |error: specs::job::JobSpecError| {
-                Ok(Fault::new(FaultCode::InvalidArgument, error.to_string()))
-            };
-            submit.spec.check().map_err(wrong)?;
+            let submit = JobSubmit::decode(body).map_err(RequestError::Undecodable)?;
+            submit.spec.check().map_err(|error| {
+                RequestError::Refused(Fault::new(FaultCode::InvalidArgument, error.to_string()))
+            })?;
             return Ok(Some(Ask::Submit(Box::new(submit))));
         }
         if method == Method::JobCancel {
-            let selector = JobSelector::decode(body).map_err(broken)?;
+            let selector = JobSelector::decode(body).map_err(RequestError::Undecodable)?;
             let state = self.state_at(at);
             let archive = &self.sites[at.site].log.archive;
-            let has_left = |job: JobId| !state.jobs.contains(&job) && archive.contains_key(&job);
-            if selector.text.parse().is_ok_and(has_left) {
+            if let Ok(job) = selector.text.parse::<JobId>()
+                && !state.jobs.contains(&job)
+                && archive.contains_key(&job)
+            {
                 return Ok(Some(Ask::Cancel(Vec::new())));
             }
             let wall = self.wall(self.machine_of(at));
-            let jobs = federation_core::resolve_jobs(&state, &selector.text, wall).map_err(Ok)?;
+            let jobs = federation_core::resolve_jobs(&state, &selector.text, wall)
+                .map_err(RequestError::Refused)?;
             return Ok(Some(Ask::Cancel(jobs)));
         }
         Ok(None)
     }
 
     fn take_question(&mut self, at: CtlRef, packet: &Packet, ask: Ask) {
-        // Who is deposed does not know what is committed since.
+        // A deposed leader does not see later commits.
         let applied = self.controller(at).applied;
         let committed = self.sites[at.site].log.committed();
         let read = if self.is_true_leader(at) { committed } else { applied };
@@ -165,7 +176,7 @@ impl World {
         self.schedule_in(takes, Event::Confirmed { at, life, request });
     }
 
-    /// The others have answered whether it leads.
+    /// The round of leadership confirmation has completed.
     pub(crate) fn confirmed(&mut self, at: CtlRef, life: u64, request: u64) {
         if self.controller(at).life != life {
             return;
@@ -183,7 +194,7 @@ impl World {
         self.progress(at, request);
     }
 
-    /// Takes a question as far as it can go.
+    /// Advances a request through its stages until it has to wait.
     pub(crate) fn progress(&mut self, at: CtlRef, request: u64) {
         let applied = self.controller(at).applied;
         let Some(it) = self.controller_mut(at).requests.get_mut(&request) else { return };
@@ -233,13 +244,13 @@ impl World {
             Ask::Node(_) | Ask::Peer(_) | Ask::Cancel(_) => 0,
         };
         if let Ask::Peer(report) = ask {
-            self.note_addresses(&state, (&report.host, report.revision, &report.addresses));
+            self.note_addresses(&state, &report.host, report.revision, &report.addresses);
         }
         let ids: Vec<JobId> = (0..ids).map(|_| JobId(self.chance_work.wide())).collect();
         let Some(reign) = &mut self.controller_mut(at).reign else { return Ok(Vec::new()) };
         match ask {
             Ask::Node(report) => reign.leader.handle_node_report(now, wall, &state, report),
-            Ask::Peer(report) => self.hear_peer(at, report, (now, wall)),
+            Ask::Peer(report) => self.hear_peer(at, report, now, wall),
             Ask::Submit(submit) => {
                 let admit = federation_core::AdmitJobs {
                     request: submit.request.clone(),
@@ -255,13 +266,13 @@ impl World {
                 Ok(vec![Command::CancelJobs(cancel)])
             }
             Ask::Cancel(jobs) => {
-                let cancel = |job: &JobId| federation_core::CancelJob { job: *job, at: wall };
-                Ok(jobs.iter().map(cancel).map(Command::CancelJob).collect())
+                let cancels = jobs.iter().map(|&job| federation_core::CancelJob { job, at: wall });
+                Ok(cancels.map(Command::CancelJob).collect())
             }
         }
     }
 
-    /// Answers from the state as it is by now.
+    /// Responds to a request from the current state.
     pub(crate) fn wake(&mut self, at: CtlRef, life: u64, request: u64) {
         if self.controller(at).life != life {
             return;
@@ -270,17 +281,16 @@ impl World {
         let now = self.clock(self.machine_of(at));
         let state = self.state_at(at);
         let Some(reign) = &mut self.controller_mut(at).reign else { return };
-        let unknown = || Fault::new(FaultCode::NotFound, "not known here");
         let bytes = match &it.ask {
             Ask::Node(report) => reign
                 .leader
                 .node_orders(now, &state, report)
-                .ok_or_else(unknown)
+                .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::NodeReport, &orders)),
             Ask::Peer(report) => reign
                 .leader
                 .peer_orders(&state, report)
-                .ok_or_else(unknown)
+                .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::PeerReport, &orders)),
             Ask::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
@@ -290,12 +300,11 @@ impl World {
                     network::answer(Method::JobSubmit, &submitted)
                 }
                 Some(Reply::Refused(fault)) => Err(fault),
-                _ => Err(unknown()),
+                _ => Err(not_found()),
             },
             Ask::Cancel(_) => {
-                let jobs = Vec::new();
-                let states = Vec::new();
-                let cancelled = JobCancelled { jobs, ended_before: 0, states };
+                let cancelled =
+                    JobCancelled { jobs: Vec::new(), ended_before: 0, states: Vec::new() };
                 network::answer(Method::JobCancel, &cancelled)
             }
         };
@@ -306,4 +315,8 @@ impl World {
         let from = self.machine_of(at);
         self.send(&Packet { from, to, call, bytes });
     }
+}
+
+fn not_found() -> Fault {
+    Fault::new(FaultCode::NotFound, "not known here")
 }

@@ -1,13 +1,13 @@
-//! GPUs fall sick, are found out, repaired, let go by an operator and burnt in again. The states are
-//! those of the real agent; what a burn-in finds is what is true.
+//! GPUs fail, are detected, repaired, uncordoned by an operator, and burnt in again. The state
+//! machine is the real agent's. A burn-in detects the true condition of its GPU.
 
 use std::collections::BTreeSet;
 
-use federation_core::{Command, CordonGpu, Node, RequestBurnIns};
+use federation_core::{Command, CordonGpu, RequestBurnIns};
 use gpu_agent_core::burn_in::measured::Compared;
 use gpu_agent_core::health::{BurnIn, Evidence, Health, PROOF_SPAN};
 use specs::codec::{Blob, Message};
-use specs::gpu::{BurnInTier, GpuState, HealthProof, SignedProof};
+use specs::gpu::{BurnInTier, GpuReport, GpuState, HealthProof, SignedProof};
 use specs::id::GpuIndex;
 use specs::measure::{ComparisonGroup, Digests, MEMORY};
 use specs::unit::Millis;
@@ -17,16 +17,16 @@ use crate::invariant::burn_ins;
 use crate::workload::proofs::OLD;
 use crate::world::coverage::Mark;
 use crate::world::oracle::Burning;
-use crate::world::{self, CtlRef, Event, NodeRef, World};
+use crate::world::{self, Event, NodeRef, World};
 
-/// How long who executes again may take until all that fell due is done.
+/// How long a resumed agent may need to catch up on overdue work.
 const AWAKE: Millis = Millis(5_000);
-/// Mean span between two wishes of an operator, in milliseconds.
+/// Mean interval between an operator's burn-in requests, in milliseconds.
 const WANT_EVERY: u64 = 6_000;
-/// Mean span between two GPUs that fall sick, in milliseconds.
+/// Mean interval between GPU failures, in milliseconds.
 const SICK_EVERY: u64 = 9_000;
 
-/// What an agent of an earlier release would say.
+/// Reduces a report to what an agent of a release without permits would send.
 pub(crate) fn forget_permits(report: &mut NodeReport) {
     report.heeds_permits = false;
     for gpu in &mut report.health {
@@ -38,8 +38,12 @@ fn is_left(state: GpuState) -> bool {
     matches!(state, GpuState::Quarantined | GpuState::Rma)
 }
 
+fn reports_bad(reports: &[GpuReport], gpu: GpuIndex) -> bool {
+    reports.iter().any(|it| it.health.index == gpu && is_left(it.health.state))
+}
+
 impl World {
-    /// A new life of an agent may have lost what the last one knew; one that goes on has it on its disk.
+    /// A new incarnation may have lost the stored health records. A resumed one always has them.
     pub(crate) fn health_rises(&mut self, at: NodeRef, goes_on: bool) {
         let machine = self.node(at).machine;
         let now = self.clock(machine);
@@ -50,7 +54,7 @@ impl World {
             self.knobs.limits.is_some() && self.chance_burn_ins.chance(500) && !goes_on;
         let node = self.node_mut(at);
         let mut kept = node.health.kept(now);
-        // A machine's clock begins anew with it, and says nothing of what was before: wall clocks do.
+        // The monotonic clock restarts with the machine, so a proof's age comes from the wall clock.
         for kept in &mut kept {
             let said = kept.proof.as_ref().and_then(|it| HealthProof::decode(&it.body.0).ok());
             kept.valid_for =
@@ -61,12 +65,14 @@ impl World {
             kept.valid_for = OLD;
             kept.proof.iter_mut().for_each(|proof| world::proofs::make_older(proof, older));
         }
-        let of = |index: GpuIndex| kept.iter().find(|it| it.health.index == index).cloned();
-        let gpus = node.gpus.iter().map(|gpu| (gpu.index, of(gpu.index).filter(|_| keeps)));
+        let gpus = node.gpus.iter().map(|gpu| {
+            let record = kept.iter().find(|it| keeps && it.health.index == gpu.index);
+            (gpu.index, record.cloned())
+        });
         node.health = Health::new(now, gpus.collect::<Vec<_>>());
     }
 
-    /// Goes on with what is due, before the agent asks.
+    /// Runs the health work that is due, before the agent reports.
     pub(crate) fn tend_health(&mut self, at: NodeRef) {
         if !self.knobs.asks_for_proofs {
             return;
@@ -105,7 +111,7 @@ impl World {
             let run = self.coverage.count(Mark::BurnIns);
             self.schedule_in(span, Event::Burnt { at, life, burn_in, run });
             let burning = Burning { run, gpu: burn_in.gpu, number, since: self.now };
-            // Idle moments need no permit: they end at once when their GPU is wanted.
+            // Idle-time tests need no permit: they stop as soon as their GPU is needed.
             if burn_in.tier != BurnInTier::T4 {
                 let found = burn_ins::on_start(self, at, &burning);
                 self.violate_all(found);
@@ -114,7 +120,7 @@ impl World {
         }
     }
 
-    /// An agent wakes when its orders have run out.
+    /// Schedules the agent's wakeup for the expiry of its orders.
     pub(crate) fn tend_when_over(&mut self, at: NodeRef, lease_term: Millis) {
         let life = self.node(at).life;
         let span = lease_term.0 * 1_006 / 1_000 + 5;
@@ -128,9 +134,9 @@ impl World {
     }
 
     pub(crate) fn burnt(&mut self, at: NodeRef, life: u64, burn_in: BurnIn, run: u64) {
-        let is_it = |it: &Burning| it.run == run;
         let key = (at, burn_in.gpu);
-        if self.node(at).life != life || !self.oracle.burning.get(&key).is_some_and(is_it) {
+        let is_current = self.oracle.burning.get(&key).is_some_and(|it| it.run == run);
+        if self.node(at).life != life || !is_current {
             return;
         }
         let Some(burning) = self.oracle.burning.remove(&key) else { return };
@@ -146,15 +152,12 @@ impl World {
         };
         self.health_learns(at, burn_in.gpu, evidence);
         self.measures(at, burn_in.gpu);
-        let reports = self.node(at).health.reports();
-        let is_bad =
-            |gpu| reports.iter().any(|it| it.health.index == gpu && is_left(it.health.state));
-        if !is_unknown || is_bad(burn_in.gpu) {
+        if !is_unknown || reports_bad(&self.node(at).health.reports(), burn_in.gpu) {
             burn_ins::on_result(self, at, &burning);
         }
     }
 
-    /// A number and a digest, such as agents tell. All GPUs are alike: none is held back for it.
+    /// Records a measurement and a digest. All GPUs perform alike, so none becomes an outlier.
     fn measures(&mut self, at: NodeRef, gpu: GpuIndex) {
         let digests = Some(Digests { recipe: 1, by_kernel: [("golden".into(), 7)].into() });
         let mut it =
@@ -182,7 +185,7 @@ impl World {
         SignedProof { body: Blob(proof.encode()), signature, certificate: Blob::default() }
     }
 
-    /// An operator wants a burn-in, or holds a GPU back and lets it go after a while.
+    /// An operator requests a burn-in, or cordons a GPU and uncordons it after a while.
     pub(crate) fn want_burn_in(&mut self) {
         if self.healing {
             return;
@@ -207,38 +210,34 @@ impl World {
         } else {
             Command::RequestBurnIns(RequestBurnIns { node: id, gpus: vec![gpu], tier })
         };
-        if let Some(ctl) = self.sites[at.site].log.leader {
-            self.propose(CtlRef { site: at.site, ctl }, command);
-        }
+        self.propose_at_leader(at.site, command);
     }
 
-    /// The operator lets a GPU go until nobody holds it back.
+    /// The operator uncordons a GPU, and retries until that has taken effect.
     pub(crate) fn let_go(&mut self, at: NodeRef, gpu: GpuIndex) {
         let id = self.node(at).id.clone();
         let state = self.sites[at.site].log.latest();
-        let all = |node: &Node| node.gpus.iter().chain(&node.absent).cloned().collect::<Vec<_>>();
-        let gpus = state.nodes.get(&id).map(all).unwrap_or_default();
-        if gpus.iter().all(|it| it.info.index != gpu || it.withheld.is_none()) {
+        let mut gpus =
+            state.nodes.get(&id).into_iter().flat_map(|node| node.gpus.iter().chain(&node.absent));
+        if !gpus.any(|it| it.info.index == gpu && it.withheld.is_some()) {
             return;
         }
         self.schedule_in(1_000, Event::LetGo { at, gpu });
         let command = CordonGpu { node: id, index: gpu, why: None };
-        if let Some(ctl) = self.sites[at.site].log.leader {
-            self.propose(CtlRef { site: at.site, ctl }, Command::CordonGpu(command));
-        }
+        self.propose_at_leader(at.site, Command::CordonGpu(command));
     }
 
-    /// Nothing of the node's agent executes at present.
+    /// True if the node's agent is paused or suspended, or has only just resumed.
     pub(crate) fn is_still(&self, at: NodeRef) -> bool {
         let node = self.node(at);
         let suspended = self.machines[node.machine.0].suspended_until;
-        // Whoever executes again does what fell due in a moment; so does everybody who was woken.
+        // A resumed agent needs a moment for overdue work. The end of faults resumes every agent.
         let woken = self.healing.then_some(self.knobs.heal_at);
         let still_until = node.paused_until.max(suspended).max(woken);
         still_until.is_some_and(|until| until.after(AWAKE) >= self.now)
     }
 
-    /// A sign of sickness shows, in the counters or in the kernel's log.
+    /// A symptom of the failure appears in the counters or in the kernel log.
     pub(crate) fn sickness_shows(&mut self, at: NodeRef, life: u64, gpu: GpuIndex) {
         if self.node(at).life == life && self.node(at).sick.contains(&gpu) {
             self.health_learns(at, gpu, Evidence::event(48));
@@ -250,7 +249,7 @@ impl World {
         let node = self.node_mut(at);
         node.health.handle_evidence(now, gpu, evidence);
         let reports = node.health.reports();
-        let is_bad = reports.iter().any(|it| it.health.index == gpu && is_left(it.health.state));
+        let is_bad = reports_bad(&reports, gpu);
         if let Some(runner) = &mut node.runner {
             runner.set_health(reports);
         }
@@ -260,7 +259,7 @@ impl World {
         }
     }
 
-    /// One more GPU falls sick, and the next one after a while.
+    /// Fails one GPU and schedules the next failure.
     pub(crate) fn sicken(&mut self) {
         if self.healing || !self.knobs.asks_for_proofs {
             return;
@@ -280,12 +279,11 @@ impl World {
         self.schedule_in(ends, Event::Repair { at, gpu });
     }
 
-    /// The operator repairs a GPU, and lets it go until it is no longer left out.
+    /// The operator repairs a GPU, and uncordons it repeatedly until it is out of quarantine.
     pub(crate) fn repair(&mut self, at: NodeRef, gpu: GpuIndex) {
         self.node_mut(at).sick.remove(&gpu);
         let id = self.node(at).id.clone();
-        let found = self.node(at).health.reports();
-        let knows = found.iter().any(|it| it.health.index == gpu && is_left(it.health.state));
+        let knows = reports_bad(&self.node(at).health.reports(), gpu);
         let state = self.sites[at.site].log.latest();
         let gpus = state.nodes.get(&id).map(|node| node.gpus.as_slice()).unwrap_or_default();
         let told = gpus.iter().any(|it| {
@@ -297,12 +295,10 @@ impl World {
         }
         self.schedule_in(1_000, Event::Repair { at, gpu });
         let command = CordonGpu { node: id, index: gpu, why: None };
-        if let Some(ctl) = self.sites[at.site].log.leader {
-            self.propose(CtlRef { site: at.site, ctl }, Command::CordonGpu(command));
-        }
+        self.propose_at_leader(at.site, Command::CordonGpu(command));
     }
 
-    /// Faults stop: every GPU is sound, and those that are left out are let go.
+    /// Faults stop: repairs and uncordons every GPU.
     pub(crate) fn end_sickness(&mut self) {
         for site in 0..self.sites.len() {
             for node in 0..self.sites[site].nodes.len() {

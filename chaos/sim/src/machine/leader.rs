@@ -1,5 +1,5 @@
-//! What a leader does by itself: looks around, asks its peers, and acts at once on what changed.
-//! Acting at once may be left undone: agents and peers ask again by themselves.
+//! A leader's own activity: it polls its core, reports to peers, and reacts to changes at once.
+//! The immediate reaction is optional, because agents and peers also report periodically.
 
 use federation_core::Effect;
 use specs::id::{CallId, SiteId};
@@ -16,7 +16,7 @@ use crate::world::network::{self, MachineId, Packet};
 use crate::world::{CtlRef, Event, World};
 
 impl World {
-    /// A leader's look around.
+    /// Polls the leader's core and proposes its commands.
     pub(crate) fn poll_leader(&mut self, at: CtlRef, life: u64, periodic: bool) {
         if self.controller(at).life != life {
             return;
@@ -35,10 +35,10 @@ impl World {
         if is_patient && !reign.proposed.is_empty() {
             return;
         }
-        // What the plan goes by is what the last one left; who is in vain is dropped before it.
+        // The plan starts from the previous plan's claims, after dropping those that are obsolete.
         let claims = preemption::claims(&reign.leader);
         let (commands, alarms) = reign.leader.poll_commands(now, wall, &state);
-        // A wrong entry stays wrong: what was looked at once need not be looked at with each poll.
+        // A wrong index entry stays wrong, so one check per revision is enough.
         let is_new = reign.checked != state.revision;
         let found = if is_new && state.revision.0.is_multiple_of(check_every) {
             reign.checked = state.revision;
@@ -48,7 +48,7 @@ impl World {
         };
         let kept = reign.leader.kept().is_some();
         let stolen = preemption::on_poll(&claims, &preemption::claims(&reign.leader), &commands);
-        let (beside, delays) = backfill::check(&reign.leader, &claims, &commands, (&state, wall));
+        let (beside, delays) = backfill::check(&reign.leader, &claims, &commands, &state, wall);
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);
@@ -136,7 +136,7 @@ impl World {
             let loans = loans.join(", ");
             format!("{asker} is answered {question} by {home} at {revision}{hold}: {loans}")
         });
-        self.note_addresses(&state, (&orders.home, orders.revision, &orders.addresses));
+        self.note_addresses(&state, &orders.home, orders.revision, &orders.addresses);
         let controller = self.controller_mut(at);
         controller.targets.entry(orders.home.clone()).or_default().misses = 0;
         let Some(reign) = &mut controller.reign else { return };
@@ -165,7 +165,7 @@ impl World {
         self.schedule_in(soon, Event::AskPeer { at, life, peer: name });
     }
 
-    /// The controller of a peer that this one would ask.
+    /// The peer's controller that this controller would contact.
     pub(crate) fn target_at(&self, at: CtlRef, peer: &SiteId) -> Option<MachineId> {
         let site = self.site_index(peer)?;
         let target = self.controller(at).targets.get(peer).copied().unwrap_or_default();

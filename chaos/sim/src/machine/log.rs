@@ -1,15 +1,15 @@
-//! A model of Raft: one site's log, who leads, what is in flight.
+//! A model of Raft: one site's log, its leader, and the proposals in flight.
 //!
-//! What it takes for granted of openraft:
+//! Assumptions about openraft:
 //! * A committed entry is never lost, and every member applies the same entries in the same order.
 //! * One leader's entries commit in the order in which it proposed them. At a change of leaders
-//!   some beginning of what is in flight survives, and the rest vanishes.
+//!   a prefix of the entries in flight survives, and the rest is lost.
 //! * A linearizable read succeeds only for a leader that still led after the read began, and only
 //!   after it applied everything that was committed when the read began.
 //! * Terms only grow, and a term has one leader.
 //!
-//! What it does not promise: that a proposer learns what became of its proposal, that a deposed
-//! leader knows that it is deposed, that a new leader has applied what is committed.
+//! Not guaranteed: that a proposer learns the outcome of its proposal, that a deposed leader knows
+//! that it is deposed, or that a new leader has applied all committed entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use specs::id::JobId;
 
 use super::clock::Time;
 
-/// Names a proposal for the one who made it.
+/// Identifies a proposal to its proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
@@ -41,14 +41,14 @@ pub(crate) struct InFlight {
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     pub(crate) entries: Vec<Entry>,
-    /// The state after so many entries. Invariant: one longer than `entries`.
+    /// The state after each prefix of the log. Invariant: one longer than `entries`.
     states: Vec<State>,
     in_flight: VecDeque<InFlight>,
     pub(crate) term: u64,
-    /// The member that leads in this term; none while nobody does.
+    /// The leader of this term, if there is one.
     pub(crate) leader: Option<usize>,
     last_ticket: u64,
-    /// What has left the state.
+    /// Jobs that were archived out of the state.
     pub(crate) archive: BTreeMap<JobId, Job>,
 }
 
@@ -74,12 +74,12 @@ impl Log {
         &self.states[self.entries.len()]
     }
 
-    /// A job, wherever it is by now.
+    /// Looks up a job in the state or in the archive.
     pub(crate) fn job(&self, id: &JobId) -> Option<&Job> {
         self.latest().jobs.get(id).or_else(|| self.archive.get(id))
     }
 
-    /// The state after so many entries.
+    /// The state after the first `applied` entries.
     pub(crate) fn state(&self, applied: usize) -> &State {
         &self.states[applied]
     }
@@ -89,7 +89,7 @@ impl Log {
         Ticket(self.last_ticket)
     }
 
-    /// Takes a proposal of the true leader. Returns when it commits, if nothing comes between.
+    /// Accepts a proposal of the true leader. Returns its commit time, barring a change of leaders.
     pub(crate) fn propose(&mut self, command: Command, ticket: Ticket, commit_at: Time) -> Time {
         let last = self.in_flight.back().map_or(commit_at, |it| it.commit_at);
         let commit_at = commit_at.max(last);
@@ -106,7 +106,7 @@ impl Log {
         self.in_flight.pop_front_if(|it| it.commit_at <= now)
     }
 
-    /// At a change of leaders: the first `survivors` in flight commit, the rest vanishes.
+    /// At a change of leaders: returns the first `survivors` proposals in flight and drops the rest.
     pub(crate) fn cut(&mut self, survivors: usize) -> Vec<InFlight> {
         let kept = self.in_flight.drain(..survivors.min(self.in_flight.len())).collect();
         self.in_flight.clear();

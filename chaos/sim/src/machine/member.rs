@@ -1,5 +1,5 @@
-//! A controller as a member of its site's log: proposes, commits, applies, leads and ceases to, crashes
-//! and comes back.
+//! A controller as a Raft member: proposing, committing, applying, changes of role, crashes and
+//! restarts.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::world::coverage::Mark;
 use crate::world::{CtlRef, Event, World};
 
 impl World {
-    /// How long the members may take at most to agree.
+    /// Draws the upper bound for one consensus round trip.
     pub(crate) fn round_trip(&mut self, slow: u64, usual: u64) -> u64 {
         if self.knobs.is_tight {
             1
@@ -23,7 +23,14 @@ impl World {
         }
     }
 
-    /// Puts a command to the log. Only the true leader's gets in.
+    /// Proposes a command at the site's leader. Does nothing while the site has none.
+    pub(crate) fn propose_at_leader(&mut self, site: usize, command: Command) {
+        if let Some(ctl) = self.sites[site].log.leader {
+            self.propose(CtlRef { site, ctl }, command);
+        }
+    }
+
+    /// Proposes a command. Only the true leader's proposals enter the log.
     pub(crate) fn propose(&mut self, at: CtlRef, command: Command) -> Ticket {
         let ticket = self.sites[at.site].log.ticket();
         if !self.is_true_leader(at) {
@@ -73,7 +80,7 @@ impl World {
         self.controller_mut(at).applies = false;
         let leader = self.sites[at.site].log.leader;
         if self.controller(at).leads() && leader.is_some_and(|leader| leader != at.ctl) {
-            // Whoever does not hear the present leader learns of nothing that it commits.
+            // A member that has no contact with the current leader does not receive its commits.
             return;
         }
         let committed = self.sites[at.site].log.committed();
@@ -104,7 +111,7 @@ impl World {
         }
     }
 
-    /// Applies entries up to there, and compares with what the log says of them.
+    /// Applies entries up to `upto`, and compares the results with the log's.
     pub(crate) fn catch_up(&mut self, at: CtlRef, upto: usize) {
         let site = &mut self.sites[at.site];
         let controller = &mut site.controllers[at.ctl];
@@ -130,7 +137,7 @@ impl World {
         }
     }
 
-    /// A member leads in this term: its reign begins once it has applied all that was agreed on before.
+    /// Makes a member the leader of this term, after it has applied all committed entries.
     pub(crate) fn become_leader(&mut self, at: CtlRef, term: u64) {
         self.catch_up(at, self.sites[at.site].log.committed());
         let now = self.clock(self.machine_of(at));
@@ -138,7 +145,7 @@ impl World {
         let patience = self.knobs.patience;
         let room = self.knobs.answer_room;
         let applied = self.controller(at).applied;
-        // Every other leader has prepared itself, with what the state was a while ago.
+        // In even terms the leader starts from a standby that has followed an older state.
         let mut standby = Standby::default();
         if term.is_multiple_of(2) {
             standby.follow(self.sites[at.site].log.state(applied / 2));
@@ -166,7 +173,7 @@ impl World {
         self.schedule_in(2, Event::AskPeers { at, life });
     }
 
-    /// It learns that it does not lead.
+    /// The controller learns that it is no longer the leader.
     pub(crate) fn become_follower(&mut self, at: CtlRef, life: u64) {
         if self.controller(at).life != life {
             return;
@@ -185,7 +192,7 @@ impl World {
         self.note(|world| format!("{} crashes", world.controller_name(at)));
     }
 
-    /// It starts from a snapshot and applies what followed.
+    /// Restarts the controller from a snapshot and applies the later entries.
     pub(crate) fn controller_returns(&mut self, at: CtlRef) {
         if self.controller(at).is_up {
             return;

@@ -1,5 +1,5 @@
-//! A node's agent: asks, obeys, crashes and begins anew. What its supervisor does with processes
-//! is in [`crate::machine::supervisor`].
+//! A node's agent: it reports, follows orders, crashes and restarts. Processes are handled by
+//! [`crate::machine::supervisor`].
 
 use gpu_agent_core::{Action, AdoptedAttempt, Runner};
 use specs::codec::Message;
@@ -16,13 +16,14 @@ use crate::world::network::{self, Frames, Packet};
 use crate::world::process::Next;
 use crate::world::{Event, NodeRef, Notice, World, oracle};
 
-/// Unanswered questions after which an agent or a leader turns to another controller.
+/// Unanswered requests after which an agent or a leader tries another controller.
 pub(crate) const MISSES_MAX: u32 = 2;
-/// One of so many crashes ends the attempts, too.
+/// One in this many agent crashes also ends the attempts.
 const KEEP_NOTHING_EVERY: u64 = 4;
 
 impl World {
-    /// The same life if its attempts run on; else a new one. Every result on disk is handed over.
+    /// Starts the agent with the results on its disk. It resumes its incarnation if attempts still
+    /// run, and begins a new one otherwise.
     pub(crate) fn agent_rises(&mut self, at: NodeRef) {
         if self.node(at).runner.is_some() {
             return;
@@ -58,7 +59,7 @@ impl World {
         self.schedule_in(1, Event::Ask { at, life, periodic: true });
     }
 
-    /// Another process of the same life takes over what runs.
+    /// A new agent process of the same incarnation adopts the running attempts.
     fn agent_goes_on(&mut self, at: NodeRef) {
         let now = self.clock(self.node(at).machine);
         let node = self.node_mut(at);
@@ -139,7 +140,7 @@ impl World {
         self.drain_actions(at);
     }
 
-    /// Asks soon, because something happened.
+    /// Schedules an extra report after a change.
     fn ask_soon(&mut self, at: NodeRef, millis: u64) {
         let life = self.node(at).life;
         self.schedule_in(millis, Event::Ask { at, life, periodic: false });
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// The supervisor keeps that for the agent's next process.
+    /// The supervisor stores the attempt's limit for the next agent process.
     fn limit_loan(&mut self, at: NodeRef, lease: LeaseId) {
         let node = self.node_mut(at);
         let limit = node.runner.as_ref().and_then(|runner| runner.limit(lease));
@@ -269,8 +270,8 @@ impl World {
         }
     }
 
-    /// The agent dies; results on disk stay. Its processes run on, except now and then, as if its supervisors were of a
-    /// release whose attempts end with their agent.
+    /// Crashes the agent. Results on disk survive. Its processes usually do too; the exception models
+    /// supervisors of a release whose attempts end with their agent.
     pub(crate) fn crash_agent(&mut self, at: NodeRef, down: Millis) {
         self.note(|world| format!("{} loses its agent", world.node_name(at)));
         let node = self.node_mut(at);

@@ -1,5 +1,5 @@
-//! Proofs that hosts show to homes: signed by agents, spoilt now and then, checked by homes. A
-//! signature here is the name of who signed.
+//! Proofs that hosts send to homes: signed by agents, sometimes corrupted, verified by homes.
+//! A simulated signature is the signer's name.
 
 use federation_core::Command;
 use specs::codec::{Blob, Message};
@@ -7,14 +7,14 @@ use specs::fault::Fault;
 use specs::gpu::{HealthProof, SignedProof};
 use specs::id::GpuIndex;
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::wire::peer::{PeerReport, ShownProof};
+use specs::wire::peer::PeerReport;
 
 use crate::invariant::peer_proofs;
 use crate::world::coverage::Mark;
 use crate::world::proofs::{make_older, signature};
 use crate::world::{CtlRef, World};
 
-/// So much older is an old proof that is shown for a young one.
+/// The age added to a proof that is stale but reported as recent.
 const STALE: Millis = Millis(8 * 86_400_000);
 
 fn with_index(proof: &mut SignedProof, index: GpuIndex) {
@@ -25,7 +25,7 @@ fn with_index(proof: &mut SignedProof, index: GpuIndex) {
 }
 
 impl World {
-    /// A host shows what it should not: another node's signature, another GPU's proof, an old one.
+    /// Corrupts some proofs: a wrong signature, another GPU's proof, or a stale one.
     pub(crate) fn spoil(&mut self, report: &mut PeerReport) {
         if self.healing || self.knobs.spoilt_permille == 0 {
             return;
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// When a report was sent.
+    /// Records when a report was sent.
     pub(crate) fn remember_question(&mut self, report: &PeerReport) {
         if report.proofs.is_empty() {
             return;
@@ -53,26 +53,29 @@ impl World {
         asked.insert((report.host.clone(), report.question), now);
     }
 
-    /// What a home's leader makes of a host's report.
+    /// A home's leader handles a host's report.
     pub(crate) fn hear_peer(
         &mut self,
         at: CtlRef,
         report: &PeerReport,
-        (now, wall): (Instant, Timestamp),
+        now: Instant,
+        wall: Timestamp,
     ) -> Result<Vec<Command>, Fault> {
         let state = self.state_at(at);
         let Some(reign) = &mut self.controller_mut(at).reign else { return Ok(Vec::new()) };
         let shown = reign.leader.proofs_to_check(&state, report);
-        let check = |it: ShownProof| {
-            let is_right = it.proof.signature == signature(&report.host, &it.key.node);
-            (it, if is_right { Ok(()) } else { Err("another signed it".to_owned()) })
-        };
-        let checked = shown.into_iter().map(check).collect();
+        let checked = shown
+            .into_iter()
+            .map(|it| {
+                let is_right = it.proof.signature == signature(&report.host, &it.key.node);
+                (it, if is_right { Ok(()) } else { Err("another signed it".to_owned()) })
+            })
+            .collect();
         let mut commands = reign.leader.handle_peer_report(now, wall, &state, report)?;
         let (proofs, refused) = reign.leader.handle_proofs(now, wall, report, checked);
         self.coverage.add(Mark::ProofsRefused, refused.len() as u64);
         if let Some(Command::RecordProofs(it)) = &proofs {
-            let found = peer_proofs::on_record(self, at, (report, it), wall);
+            let found = peer_proofs::on_record(self, at, report, it, wall);
             self.violate_all(found);
         }
         commands.extend(proofs);

@@ -1,5 +1,5 @@
-//! A node's supervisor: starts processes, kills them at their deadlines without the agent, writes
-//! how they ended to disk. On a machine that wakes up it acts before any process executes on.
+//! A node's supervisor. It starts processes, kills them at their deadlines without the agent, and
+//! writes their results to disk. After a suspend it runs before any process resumes.
 
 use gpu_agent_core::KnownAttempt;
 use specs::id::LeaseId;
@@ -78,7 +78,7 @@ impl World {
         self.turn_process(at, lease, Next::Spawn, Millis(delay));
     }
 
-    /// Gives a process another future.
+    /// Schedules the process's next transition, which replaces the pending one.
     fn turn_process(&mut self, at: NodeRef, lease: LeaseId, next: Next, after: Millis) {
         let next_at = self.now.after(after);
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
@@ -97,7 +97,7 @@ impl World {
         }
         let next = process.next;
         let exit_code = process.exit_code;
-        let is_over = process.deadline.is_some_and(|deadline| deadline <= now);
+        let is_over = process.is_expired(now);
         match next {
             Next::Spawn if is_over => {
                 self.end_process(at, lease, Outcome::of(Ending::Fenced, "too late to start"));
@@ -136,7 +136,7 @@ impl World {
         self.schedule_in(soon, Event::Notice { at, life, lease, notice });
     }
 
-    /// It exits by itself, or reaches its time limit.
+    /// Schedules the process's exit, or its time limit if that is earlier.
     fn turn_to_end(&mut self, at: NodeRef, lease: LeaseId) {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let ran = self.now.since(process.spawned_at);
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// Its job may run for another time than was said.
+    /// Changes the time limit of a process.
     pub(crate) fn limit_process(&mut self, at: NodeRef, lease: LeaseId, time_limit: Millis) {
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
         process.time_limit = time_limit;
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// Looks again when the next deadline comes.
+    /// Schedules a check at the next deadline.
     fn watch_deadline(&mut self, at: NodeRef) {
         let node = self.node(at);
         let alive = node.processes.values().filter(|it| it.is_alive() && !it.is_dying());
@@ -170,10 +170,9 @@ impl World {
     pub(crate) fn supervise(&mut self, at: NodeRef) {
         let node = self.node(at);
         let now = self.clock(node.machine);
-        let is_over = |deadline: Option<Instant>| deadline.is_some_and(|it| it <= now);
         let alive = node.processes.iter().filter(|(_, it)| it.is_alive() && !it.is_dying());
         let over: Vec<LeaseId> =
-            alive.filter(|(_, it)| is_over(it.deadline)).map(|(lease, _)| *lease).collect();
+            alive.filter(|(_, it)| it.is_expired(now)).map(|(lease, _)| *lease).collect();
         let is_paused = node.paused_until.is_some_and(|until| until > self.now);
         for lease in over {
             if is_paused {
@@ -181,7 +180,7 @@ impl World {
             }
             self.fence_process(at, lease);
         }
-        // Others last longer.
+        // Other processes have later deadlines.
         self.watch_deadline(at);
     }
 
@@ -196,7 +195,7 @@ impl World {
         self.watch_deadline(at);
     }
 
-    /// Asks it to end, and kills it after its grace.
+    /// Signals the process to stop, and kills it after its grace period.
     pub(crate) fn stop_process(&mut self, at: NodeRef, lease: LeaseId) {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         if process.next == Next::Spawn {
@@ -215,14 +214,14 @@ impl World {
         } else {
             self.chance.range(0, grace)
         };
-        // Whoever ends by itself before that has exited, stop or no stop.
+        // A process that ends by itself before then has exited, despite the stop.
         if exit_at > self.now.after(Millis(takes)) {
             self.turn_process(at, lease, Next::Gone(Ending::Stopped), Millis(takes));
         }
     }
 
     fn kill_time(&mut self) -> Millis {
-        // The budget on the fastest clock there may be.
+        // The kill budget as measured by the fastest allowed clock.
         let most = KILL_BUDGET.0 * 1_000 / (1_000 + CLOCK_DRIFT_PERMILLE_MAX) - 1;
         Millis(if self.knobs.is_tight || self.chance.chance(150) {
             most
@@ -231,7 +230,7 @@ impl World {
         })
     }
 
-    /// Kills it because its deadline has passed.
+    /// Kills a process whose deadline has passed.
     pub(crate) fn fence_process(&mut self, at: NodeRef, lease: LeaseId) {
         let found = no_early_fence::on_fence(self, at, lease);
         self.violate_all(found);
@@ -259,13 +258,13 @@ impl World {
         self.turn_process(at, lease, Next::Gone(ending), takes);
     }
 
-    /// Its agent is dead, so it must die.
+    /// Kills a process that cannot outlive its agent.
     pub(crate) fn orphan_process(&mut self, at: NodeRef, lease: LeaseId) {
         self.mark(Mark::OrphansEnded);
         self.kill_process(at, lease, Ending::Lost);
     }
 
-    /// All of it is gone.
+    /// Removes a process that has ended and stores its result.
     fn end_process(&mut self, at: NodeRef, lease: LeaseId, outcome: Outcome) {
         let wall = self.wall(self.node(at).machine);
         let Some(process) = self.node(at).processes.get(&lease).cloned() else { return };
@@ -297,7 +296,7 @@ impl World {
         self.schedule_in(soon, Event::Notice { at, life, lease, notice });
     }
 
-    /// The machine stops executing; nothing of it knows.
+    /// Suspends the machine's processes without notifying them.
     pub(crate) fn freeze_processes(&mut self, at: NodeRef) {
         let now = self.now;
         let alive: Vec<LeaseId> = self.node(at).processes.keys().copied().collect();
@@ -311,7 +310,7 @@ impl World {
         }
     }
 
-    /// The machine executes again: the supervisor first, then what is left.
+    /// Resumes the machine: the supervisor first, then the processes that it has not killed.
     pub(crate) fn thaw_processes(&mut self, at: NodeRef) {
         let now = self.clock(self.node(at).machine);
         let leases: Vec<LeaseId> = self.node(at).processes.keys().copied().collect();
@@ -320,7 +319,7 @@ impl World {
             let Some(left) = process.frozen.take() else { continue };
             let next = process.next;
             let dying = process.is_dying();
-            let is_over = process.deadline.is_some_and(|deadline| deadline <= now);
+            let is_over = process.is_expired(now);
             if is_over || dying {
                 let ending = match next {
                     Next::Gone(ending) => ending,

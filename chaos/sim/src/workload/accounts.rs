@@ -11,21 +11,21 @@ use crate::world::rng::Rng;
 
 /// The submitter.
 pub(crate) const TENANT: &str = "tenant";
-/// Accounts below the first two share what these may hold.
+/// The first two are top-level accounts, whose limits the others share.
 const ACCOUNTS: [&str; 6] =
     ["acme", "beta", "acme/vision", "acme/vision/ada", "acme/speech/bob", "beta/eve"];
 
-/// What operators do with quota.
+/// How operators change quotas.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuotaHabits {
-    /// How often one changes what an account may hold.
+    /// The number of quota changes in a run.
     pub(crate) changes: u64,
-    /// And whenever somebody submits.
+    /// A quota also changes after every submission.
     pub(crate) is_nervous: bool,
 }
 
 impl QuotaHabits {
-    /// In half of the worlds there are no accounts, so that quota hides nothing else.
+    /// Half of the runs have no accounts, so that quota does not mask other behaviour.
     pub(crate) fn draw(seed: u64) -> Option<Self> {
         let mut rng = Rng::of(seed, "accounts");
         let habits = Self { changes: rng.below(5), is_nervous: rng.chance(400) };
@@ -37,7 +37,7 @@ fn account(name: &str) -> AccountId {
     AccountId::new(name).expect("a constant that keeps the rules of names")
 }
 
-/// One of those that jobs may name.
+/// Draws one of the accounts that jobs use.
 pub(crate) fn some(rng: &mut Rng) -> AccountId {
     let nth = rng.index(ACCOUNTS.len() + 1);
     account(ACCOUNTS.get(nth).copied().unwrap_or(TENANT))
@@ -48,13 +48,13 @@ pub(crate) fn of(spec: &JobSpec) -> AccountId {
     spec.account.clone().unwrap_or_else(|| account(TENANT))
 }
 
-/// What a site begins with: the largest accounts exist, so that jobs may name those below them.
+/// A site's initial commands: they create the top-level accounts, so that jobs can use subaccounts.
 pub(crate) fn found(rng: &mut Rng) -> Vec<Command> {
     ACCOUNTS[..2].iter().map(|name| set(rng, account(name))).collect()
 }
 
-/// An operator changes what some account may hold; often to what it holds, so that nothing that is
-/// under way may still be taken.
+/// Draws a quota change. It often sets the limit to the current usage, so that plans in flight must
+/// be rejected.
 pub(crate) fn change(rng: &mut Rng, state: &State) -> Command {
     if rng.chance(500) {
         let account = account(ACCOUNTS[rng.index(2)]);
@@ -83,7 +83,7 @@ fn set(rng: &mut Rng, account: AccountId) -> Command {
     Command::SetQuota(SetQuota { account, limit, weight })
 }
 
-/// Gives a job an account, and what else only a site with accounts keeps.
+/// Draws a job's account, and the other fields that only a site with accounts stores.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec, job_max: Millis) {
     spec.account = match rng.below(10) {
         0..3 => None,
@@ -94,7 +94,7 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec, job_max: Millis) {
         spec.array_running_max = rng.small(1, 2);
     }
     if rng.chance(500) {
-        // No process here takes longer than the least of these.
+        // No process runs longer than the smallest of these limits.
         spec.time_limit = Millis(job_max.0 * rng.range(1, 5));
     }
 }

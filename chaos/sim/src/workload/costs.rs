@@ -1,4 +1,4 @@
-//! What sites say of themselves, where data may go, and by when jobs should have ended.
+//! Site costs, residency rules of data sets, and job deadlines.
 
 use federation_core::{Command, SetCosts, SetDataSet, SetLink, SetWeights};
 use specs::id::{DataName, SiteId};
@@ -12,15 +12,15 @@ use crate::world::rng::Rng;
 
 const DATA: [&str; 3] = ["acme/corpus", "acme/secret", "beta/corpus"];
 
-/// What operators do about costs.
+/// How operators change costs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CostHabits {
-    /// How often one says what a site costs, or how fast a link is.
+    /// The number of updates to site costs or link speeds in a run.
     pub(crate) says: u64,
 }
 
 impl CostHabits {
-    /// In most worlds sites are of the version before, so that what they cost hides nothing else.
+    /// Most runs use the version before costs, so that costs do not mask other behaviour.
     pub(crate) fn draw(seed: u64) -> Option<Self> {
         let mut rng = Rng::of(seed, "costs");
         let habits = Self { says: rng.below(8) };
@@ -32,8 +32,8 @@ fn name(nth: usize) -> DataName {
     DataName::new(DATA[nth]).expect("a constant that keeps the rules of names")
 }
 
-/// What a site begins with. Rules about data are its own, and stay: what one site forbids, another
-/// may not have heard of.
+/// A site's initial commands. Its data rules are local and never change, so one site may forbid
+/// what another has no record of.
 pub(crate) fn found(rng: &mut Rng) -> Vec<Command> {
     let mut commands = vec![weights(rng)];
     for nth in 0..DATA.len() {
@@ -45,7 +45,7 @@ pub(crate) fn found(rng: &mut Rng) -> Vec<Command> {
     commands
 }
 
-/// Nobody waits at home for longer than a run has time for.
+/// Draws weights under which no job waits at home for longer than a run allows.
 fn weights(rng: &mut Rng) -> Command {
     let weights = Weights {
         wait: MicroEuro(rng.range(0, 2_000_000)),
@@ -77,7 +77,7 @@ fn data_set(rng: &mut Rng) -> DataSet {
     set
 }
 
-/// An operator says some of what a site costs, forgets it all, or says how fast a link is.
+/// Draws an update that sets or clears a site's costs, or sets a link's speed.
 pub(crate) fn say(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) -> Command {
     if let Some(peer) = peer.filter(|_| rng.chance(300)) {
         let link = rng.chance(700).then(|| Link { mbit_per_second: rng.small(1, 10_000) });
@@ -95,16 +95,17 @@ pub(crate) fn say(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) -> Command
     Command::SetCosts(SetCosts { said, at })
 }
 
-/// Gives a job what only a site of the version keeps.
+/// Draws a job's data sets and deadline, which only a site of version `SITES` or later stores.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
     if rng.chance(500) {
         let first = rng.index(DATA.len());
         let count = 1 + rng.index(2);
-        let need = |nth: usize| DataNeed {
-            name: name((first + nth) % DATA.len()),
-            bytes: 1_000_000 * nth as u64,
-        };
-        spec.data = (0..count).map(need).collect();
+        spec.data = (0..count)
+            .map(|nth| DataNeed {
+                name: name((first + nth) % DATA.len()),
+                bytes: 1_000_000 * nth as u64,
+            })
+            .collect();
     }
     if rng.chance(300) {
         let within = Millis(rng.range(1, 90_000));

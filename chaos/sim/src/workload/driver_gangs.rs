@@ -4,7 +4,7 @@ use specs::job::JobSpec;
 
 use crate::world::rng::Rng;
 
-/// One of so many agent processes is of a release without job features.
+/// One in this many agent processes is of a release without job features.
 const OLD_AGENT_EVERY: u64 = 3;
 
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {

@@ -1,4 +1,4 @@
-//! Operators switch silent machines off, and say so when they get round to it: the machine may be back by then.
+//! Operators power off silent machines and declare them fenced later, when they may be up again.
 
 use federation_core::{Command, FenceNode};
 use specs::id::Revision;
@@ -8,7 +8,7 @@ use crate::world::client::Operation;
 use crate::world::coverage::Mark;
 use crate::world::{CtlRef, Event, NodeRef, World};
 
-/// The share of worlds, in thousandths, of those that know such commands.
+/// The share of runs with manual fencing, in thousandths of the runs whose version supports it.
 const WORLDS: u64 = 400;
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Some node that the site does not hear loses its power.
+    /// Powers off a random suspected node.
     pub(crate) fn switch_off(&mut self, site: usize) {
         let state = self.sites[site].log.latest();
         let nodes = self.sites[site].nodes.iter().enumerate();

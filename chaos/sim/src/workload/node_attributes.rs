@@ -1,4 +1,4 @@
-//! What nodes say of themselves, and what jobs ask of them beyond GPUs, in worlds that have it.
+//! Node attributes, and job requirements other than GPUs, in the runs that enable them.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const NAME: &str = "image";
 const VALUES: [&str; 2] = ["old", "new"];
 const PER_RACK: usize = 2;
 
-/// CPU of each node that says how much it has, however many GPUs there are.
+/// The CPU of each node that reports it, regardless of its number of GPUs.
 const CPU: u32 = 16_000;
 const MEMORY: u32 = 64_000;
 
@@ -38,12 +38,12 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
     }
 }
 
-/// With how much CPU and memory a node has, too.
+/// Adds the node's CPU and memory.
 pub(crate) fn with_beside(facts: NodeFacts) -> NodeFacts {
     NodeFacts { cpu_milli: CPU, memory_mib: MEMORY, ..facts }
 }
 
-/// CPU and memory, more often little than much; now and then nodes for itself.
+/// Draws CPU and memory requests, mostly small ones, and sometimes exclusive nodes.
 pub(crate) fn draw_beside(rng: &mut Rng, spec: &mut JobSpec) {
     if rng.chance(600) {
         spec.needs.0.cpu_milli = [500, 2_000, 4_000, 8_000, 15_000][rng.index(5)];
@@ -54,24 +54,23 @@ pub(crate) fn draw_beside(rng: &mut Rng, spec: &mut JobSpec) {
     spec.needs.0.exclusive = rng.chance(120);
 }
 
-/// True if so many GPUs of the node carry what is asked for beside them when they are granted, and who
-/// is to be alone has all of them.
+/// True if a grant of the job's GPUs on this node includes enough CPU and memory. An exclusive job
+/// must use all of the node's GPUs.
 pub(crate) fn are_carried(spec: &JobSpec, node: &Node) -> bool {
     let count = u32::try_from(node.gpus.len()).unwrap_or(u32::MAX).max(1);
-    let has = |all: u32, asked| all / count * spec.gpus_per_node.0 >= asked;
-    has(node.facts.cpu_milli, spec.needs.cpu_milli)
-        && has(node.facts.memory_mib, spec.needs.memory_mib)
+    node.facts.cpu_milli / count * spec.gpus_per_node.0 >= spec.needs.cpu_milli
+        && node.facts.memory_mib / count * spec.gpus_per_node.0 >= spec.needs.memory_mib
         && (!spec.needs.exclusive || spec.gpus_per_node.0 == count)
 }
 
-/// True if a node alone has what is asked for.
+/// True if the node, when empty, meets the requirements.
 pub(crate) fn has(needs: &NodeRequirements, facts: &NodeFacts) -> bool {
     facts.cpu_milli >= needs.cpu_milli
         && facts.memory_mib >= needs.memory_mib
         && needs.attributes.iter().all(|(name, value)| facts.attributes.get(name) == Some(value))
 }
 
-/// True if the nodes must stand in one rack.
+/// True if the nodes must share a rack.
 pub(crate) fn is_bound(spec: &JobSpec) -> bool {
     spec.needs.together.as_ref().is_some_and(|it| it.required) && spec.nodes > 1
 }

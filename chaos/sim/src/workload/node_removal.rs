@@ -1,5 +1,5 @@
-//! Nodes that are taken out of their site, with an agent that goes on asking, and enrolled again later: with a token
-//! of their own, or with one for many, which other machines of the same name have, too.
+//! Nodes that are removed from their site while their agent still reports, and enrolled again later.
+//! They use a single-node token, or a multi-node token that other machines of the same name also hold.
 
 use federation_core::{
     AcceptNode, Command, DrainNode, DrainNote, EnrolNode, IssueNodesToken, IssueToken, RemoveNode,
@@ -18,13 +18,13 @@ use crate::world::{CtlRef, Event, NodeRef, World};
 const WORLDS: u64 = 250;
 /// The share of these, in thousandths, with tokens for many nodes.
 const SHARED: u64 = 500;
-/// The share of enrolments, in thousandths, after which another machine asks for the same name.
+/// The share of enrolments, in thousandths, after which another machine requests the same name.
 const INTRUDERS: u64 = 500;
-/// The share of these, in thousandths, upon which the token is taken back.
+/// The share of these, in thousandths, in which the token is revoked instead.
 const REMOVED: u64 = 200;
-/// How many nodes such a token enrols: fewer than come back in some worlds.
+/// How many nodes a multi-node token enrols. In some runs more nodes than this return.
 const SHARED_BY: u32 = 2;
-/// The key material of the machine that was there first, and of another.
+/// The key material of the original machine and of the other one.
 const FIRST: u8 = 2;
 const OTHER: u8 = 3;
 
@@ -54,7 +54,7 @@ impl World {
         self.shares_tokens = self.chance_enrolment.chance(SHARED);
     }
 
-    /// Another machine asks once to be that node. Now and then its token is taken back instead.
+    /// Another machine tries once to enrol as the node. Sometimes its token is revoked instead.
     pub(crate) fn intrude(&mut self, site: usize, node: usize) -> Option<Command> {
         let state = self.sites[site].log.latest();
         let ctl =
@@ -75,7 +75,7 @@ impl World {
         Command::DrainNode(DrainNode { node, drain, note })
     }
 
-    /// When what runs on a node has to leave it that is drained now, if an operator says so.
+    /// Draws the optional eviction deadline for a node that is being drained.
     fn deadline(&mut self, site: usize) -> Option<DrainNote> {
         let ctl = self.sites[site].log.leader?;
         let at = self.wall(self.machine_of(CtlRef { site, ctl }));
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// What is still to be done until the node is out, or in.
+    /// The next command needed to remove the node (`out`) or to enrol it again.
     pub(crate) fn retire(&mut self, site: usize, node: usize, out: bool) -> Option<Command> {
         let state = self.sites[site].log.latest();
         let nth = node;
@@ -112,8 +112,10 @@ impl World {
         if self.shares_tokens {
             return Some(shared(state, &node, nth, FIRST));
         }
-        let is_open = |bound: &str, used: &Blob| bound == node.as_str() && used.0.is_empty();
-        let open = state.tokens.iter().find(|(_, it)| is_open(&it.bound, &it.used_by));
+        let open = state
+            .tokens
+            .iter()
+            .find(|(_, token)| token.bound == node.as_str() && token.used_by.0.is_empty());
         Some(match open {
             Some((&token, _)) => {
                 let digest = Blob(vec![FIRST]);
@@ -136,23 +138,23 @@ impl World {
     }
 }
 
-/// What a machine with this key does to become the node: it uses a token that has room for it, or has one made.
+/// Enrols the node with a multi-node token that is not used up, or issues such a token.
 fn shared(state: &State, node: &NodeId, nth: usize, key: u8) -> Command {
-    let member = |token: TokenId| TokenId((token.0 << 32) + nth as u128 + 1);
-    let is_good = |(id, token): &(&TokenId, &federation_core::Token)| {
-        token.nodes < token.nodes_max || token.nodes_max > 0 && state.tokens.contains(&member(**id))
-    };
-    match state.tokens.iter().find(is_good) {
+    let usable = state.tokens.iter().find(|(id, token)| {
+        token.nodes < token.nodes_max
+            || token.nodes_max > 0 && state.tokens.contains(&member_token(**id, nth))
+    });
+    match usable {
         Some((&token, _)) => Command::EnrolNode(EnrolNode {
             token,
-            member: member(token),
+            member: member_token(token, nth),
             node: node.clone(),
             digest: Blob(vec![key]),
             at: Timestamp(1),
             before: Incarnation(0),
         }),
         None => Command::IssueNodesToken(IssueNodesToken {
-            // Below those of their members.
+            // Smaller than the ids of member tokens.
             token: unused_token(state, 1_000 + state.tokens.len() as u128),
             key: Blob(vec![1]),
             names: "*".into(),
@@ -160,6 +162,10 @@ fn shared(state: &State, node: &NodeId, nth: usize, key: u8) -> Command {
             expires_at: Timestamp(u64::MAX),
         }),
     }
+}
+
+fn member_token(token: TokenId, nth: usize) -> TokenId {
+    TokenId((token.0 << 32) + nth as u128 + 1)
 }
 
 fn unused_token(state: &State, from: u128) -> TokenId {

@@ -1,4 +1,4 @@
-//! What sites and jobs demand of proofs.
+//! The proof requirements of sites and jobs.
 
 use specs::gpu::{BoundUnit, BurnInTier, GpuBound, HealthLimits, ProofNeed};
 use specs::job::JobSpec;
@@ -6,25 +6,23 @@ use specs::unit::Millis;
 
 use crate::world::rng::Rng;
 
-/// Less than what an agent may have kept a proof for.
+/// Less than the age that a proof stored by an agent can have.
 const DAY: Millis = Millis(86_400_000);
-/// How long a proof holds that is to be renewed.
+/// The remaining validity of a proof that is due for renewal.
 pub(crate) const OLD: Millis = Millis(3_600_000);
 
 pub(crate) fn asks_for_proofs(seed: u64) -> bool {
     Rng::of(seed, "proofs").chance(400)
 }
 
-/// Tight ones.
+/// Draws tight health limits.
 pub(crate) fn draw_limits(seed: u64) -> Option<HealthLimits> {
     let rng = &mut Rng::of(seed, "limits");
-    let mut number =
-        |range: std::ops::Range<u64>| u32::try_from(rng.range(range.start, range.end)).unwrap_or(1);
     let limits = HealthLimits {
-        retests: GpuBound { unit: BoundUnit::Gpus, value: number(1..3) },
-        admissions: GpuBound { unit: BoundUnit::Gpus, value: number(1..6) },
-        quarantined: GpuBound { unit: BoundUnit::Percent, value: number(10..60) },
-        quarantines: number(1..12),
+        retests: GpuBound { unit: BoundUnit::Gpus, value: rng.small(1, 3) },
+        admissions: GpuBound { unit: BoundUnit::Gpus, value: rng.small(1, 6) },
+        quarantined: GpuBound { unit: BoundUnit::Percent, value: rng.small(10, 60) },
+        quarantines: rng.small(1, 12),
         withholds_outliers: false,
     };
     (asks_for_proofs(seed) && rng.chance(700)).then_some(limits)
@@ -34,7 +32,7 @@ pub(crate) fn jobs_demand(seed: u64) -> bool {
     draw_limits(seed).is_some() && Rng::of(seed, "demands").chance(500)
 }
 
-/// Such that some proofs will not do: those of a tier below, or those that an agent kept for long.
+/// Draws a requirement that some proofs fail, because of their tier or their age.
 pub(crate) fn demand(rng: &mut Rng, spec: &mut JobSpec) {
     if rng.chance(300) {
         let tier = if rng.chance(250) { BurnInTier::T3 } else { BurnInTier::T2 };
@@ -47,7 +45,7 @@ pub(crate) fn is_on(seed: u64) -> bool {
     asks_for_proofs(seed) && Rng::of(seed, "shown").chance(600)
 }
 
-/// In half of the worlds some hosts are not honest, or broken.
+/// In half of the runs with peer proofs, hosts are dishonest or broken.
 pub(crate) fn spoilt_permille(seed: u64) -> u64 {
     let mut rng = Rng::of(seed, "spoilt");
     if is_on(seed) && rng.chance(500) { rng.range(50, 500) } else { 0 }

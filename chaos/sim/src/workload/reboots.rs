@@ -101,9 +101,8 @@ impl World {
             RebootEvent::Request { site } => self.request_reboots(site),
             RebootEvent::Deliver { site, request } => self.deliver_reboots(site, request),
             RebootEvent::Resume(at) => {
-                let Some(ctl) = self.sites[at.site].log.leader else { return };
                 let resume = DrainNode { node: self.node(at).id.clone(), drain: false, note: None };
-                self.propose(CtlRef { site: at.site, ctl }, Command::DrainNode(resume));
+                self.propose_at_leader(at.site, Command::DrainNode(resume));
             }
             RebootEvent::GoDown { at, boot } => self.go_down(at, boot),
         }

@@ -1,4 +1,4 @@
-//! What operators reserve, for whom, and when they think better of it.
+//! Operators create and delete reservations.
 
 use federation_core::{
     Command, CreateReservation, DeleteReservation, ReserveAsk, State, Window, choose,
@@ -12,15 +12,15 @@ use specs::wire::client::Period;
 use super::accounts;
 use crate::world::rng::Rng;
 
-/// What operators do with reservations.
+/// How operators change reservations.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReservationHabits {
-    /// How often one reserves something, or ends what is reserved.
+    /// The number of reservations created or deleted in a run.
     pub(crate) changes: u64,
 }
 
 impl ReservationHabits {
-    /// In most worlds there are none, so that they hide nothing else.
+    /// Most runs have no reservations, so that they do not mask other behaviour.
     pub(crate) fn draw(seed: u64) -> Option<Self> {
         let mut rng = Rng::of(seed, "reservations");
         let habits = Self { changes: rng.range(2, 12) };
@@ -28,18 +28,17 @@ impl ReservationHabits {
     }
 }
 
-/// An operator reserves something that may be reserved, for now or soon; or ends something. He goes
-/// by a state that may be older than the log.
+/// Draws a command that creates a reservation, starting now or soon, or deletes one. `state` may lag
+/// behind the log.
 pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Command> {
     let all: Vec<&ReservationName> = state.reservations.keys().collect();
     if rng.chance(200) && !all.is_empty() {
         let name = all[rng.index(all.len())].clone();
         let number = state.reservations.get(&name)?.number;
-        let over_at = Timestamp(0);
         return Some(Command::DeleteReservation(DeleteReservation {
             name,
             number,
-            over_at,
+            over_at: Timestamp(0),
             deleted_at: Timestamp(0),
         }));
     }
@@ -48,25 +47,25 @@ pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Comm
     let start = Timestamp(at.0 + if rng.chance(300) { 0 } else { rng.range(500, 12_000) });
     let end = Timestamp(start.0 + rng.range(1_000, 12_000));
     let beside_jobs = rng.chance(600);
-    // Drawn beside the others, so that worlds without these are as they were.
+    // A copy of the generator, so that these draws do not shift the others.
     let mut apart = rng.clone();
     let knows = state.version >= ClusterVersion::ENDINGS;
     let evicts = knows && apart.chance(300);
     let repeats = if knows && apart.chance(300) { apart.range(1, 4) } else { 0 };
     let every = end.0 - start.0 + apart.range(0, 6_000);
-    let next = |nth: u64| Period {
-        start: Timestamp(start.0 + nth * every),
-        end: Timestamp(end.0 + nth * every),
-    };
-    let later: Vec<Period> = (1..=repeats).map(next).collect();
-    let free = beside_jobs || evicts;
+    let later: Vec<Period> = (1..=repeats)
+        .map(|nth| Period {
+            start: Timestamp(start.0 + nth * every),
+            end: Timestamp(end.0 + nth * every),
+        })
+        .collect();
     let window = Window {
         account: &account,
         class: None,
         start,
         end,
         later: &later,
-        beside_jobs: free,
+        beside_jobs: beside_jobs || evicts,
         evicts,
         at,
     };
@@ -78,26 +77,23 @@ pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Comm
         let gpus = GpuCount(rng.small(1, 6));
         (gpus, choose(state, ReserveAsk::Gpus(gpus), &window).ok()?)
     };
-    let by = "ops".to_owned();
-    let class = None;
     Some(Command::CreateReservation(CreateReservation {
         name,
         account,
-        class,
+        class: None,
         gpus,
         nodes,
         start,
         end,
         beside_jobs,
-        by,
+        by: "ops".to_owned(),
         at,
         evicts,
         later,
     }))
 }
 
-/// Where something is reserved, more jobs say how long they run: no process takes longer than the
-/// least of these.
+/// In runs with reservations more jobs have a time limit. No process runs longer than the smallest.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec, job_max: Millis) {
     if rng.chance(500) {
         spec.time_limit = Millis(job_max.0 * rng.range(1, 3));

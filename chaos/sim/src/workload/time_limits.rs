@@ -1,4 +1,4 @@
-//! Time limits that bind, and jobs whose limits change while they run.
+//! Time limits that jobs reach, and limits that change while jobs run.
 
 use federation_core::{Command, SetSite, SetTimeLimit, State};
 use specs::job::{JobSpec, OnPartition};
@@ -9,15 +9,15 @@ use specs::wire::agent::Cause;
 use crate::world::knobs::Knobs;
 use crate::world::rng::Rng;
 
-/// True if the sites of a seed have the version that knows why attempts ended.
+/// True if the seed's sites have the version that records why attempts ended.
 pub(crate) fn is_on(seed: u64) -> bool {
     Rng::of(seed, "limits").chance(400)
 }
 
-/// Some processes take longer than their job allows, and some jobs begin again sooner than others.
+/// Draws a shorter restart delay for some jobs, and for some a time limit that they may reach.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec, knobs: &Knobs) {
     if rng.chance(250) && spec.on_partition == OnPartition::Restart {
-        // Agents ask at least twice in that time.
+        // Agents report at least twice in that time.
         let lease = knobs.terms.node_lease.0;
         spec.restart_after = Some(Millis(rng.range(lease * 4 / 5, lease)));
     }
@@ -31,20 +31,23 @@ pub(crate) fn refusal(rng: &mut Rng) -> Cause {
     [Cause::Disk, Cause::Start, Cause::Directory][rng.index(3)]
 }
 
-/// Leases and loans that last for a half to three halves of what they did at first. No lease is shorter than one
-/// that outlasts an answer which is lost: a site refuses such terms, too.
+/// Draws lease and loan terms of 50 to 150 % of the initial ones. A lease must outlast one lost
+/// response: a real site also refuses shorter ones.
 fn change_terms(rng: &mut Rng, first: &Terms, ask_every: Millis) -> Command {
-    let mut change = |span: Millis| Some(Millis(span.0 * rng.range(50, 150) / 100));
     let shortest = Millis(ask_every.0 * 5 / 2);
     let terms = TermsChange {
-        node_lease: change(first.node_lease).max(Some(shortest)),
-        loan_term: change(first.loan_term),
+        node_lease: Some(vary(rng, first.node_lease).max(shortest)),
+        loan_term: Some(vary(rng, first.loan_term)),
         ..TermsChange::default()
     };
     Command::SetSite(SetSite { terms, lend: None })
 }
 
-/// Other terms, or another limit for some job that has not ended.
+fn vary(rng: &mut Rng, term: Millis) -> Millis {
+    Millis(term.0 * rng.range(50, 150) / 100)
+}
+
+/// Draws new terms, or a new time limit for a job that has not ended.
 pub(crate) fn change(rng: &mut Rng, state: &State, knobs: &Knobs) -> Option<Command> {
     if rng.chance(250) {
         return Some(change_terms(rng, &knobs.terms, knobs.ask_every));

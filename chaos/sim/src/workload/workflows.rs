@@ -50,7 +50,7 @@ impl World {
         jobs.filter(|other| site.log.job(other).map(|job| job.order) == admission).collect()
     }
 
-    /// The command of a controller with that state. It finds ended jobs that its state lacks in the archive.
+    /// Builds the admission command from a controller's state, and from the archive for ended jobs.
     pub(crate) fn admission(
         &self,
         site: usize,

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use super::rng::Rng;
 use crate::machine::clock::Time;
 
-/// Where sites are.
+/// The addresses of sites and the connections between them.
 #[derive(Debug, Clone)]
 pub(crate) struct Moves {
     pub(crate) rng: Rng,
-    /// Mean span between two moves; none if sites stay where they are.
+    /// Mean interval between address changes. None if addresses never change.
     pub(crate) every: Option<u64>,
-    /// A site behind a gateway that lets nobody in.
+    /// A site behind a gateway that blocks incoming connections.
     pub(crate) hidden: Option<usize>,
     /// How often each site has moved.
     pub(crate) moved: BTreeMap<usize, u32>,
-    /// When something came last over a connection of two sites.
+    /// When each connection between two sites last received a packet.
     pub(crate) linked: BTreeMap<(usize, usize), Time>,
 }
 

@@ -1,18 +1,18 @@
-//! Sites whose addresses change, and sites that nobody can dial. A question between two sites needs a
-//! connection; whoever makes one must know where the other is, and both may use it afterwards.
+//! Sites whose addresses change, and sites that cannot be dialed. A request between sites needs a
+//! connection. The dialing site must know the other's address, and afterwards both may use it.
 
-use federation_core::{Command, MoveController, Peer, State};
+use federation_core::{Command, MoveController, State};
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 
 use super::coverage::Mark;
 use super::network::{MachineId, Packet};
-use super::{CtlRef, Duty, Event, World};
+use super::{Duty, Event, World};
 
-/// A connection on which nothing came for so long is gone.
+/// A connection closes after it has received nothing for this long.
 const IDLE: Millis = Millis(10_000);
-/// A controller tells its site again after this long.
+/// Interval at which a controller proposes its new address again, in milliseconds.
 const TELL_EVERY: u64 = 500;
 
 fn pair(one: usize, other: usize) -> (usize, usize) {
@@ -20,7 +20,7 @@ fn pair(one: usize, other: usize) -> (usize, usize) {
 }
 
 impl World {
-    /// Where a site is reached at present.
+    /// The site's current address.
     pub(crate) fn address_of(&self, site: usize) -> String {
         let moved = self.moves.moved.get(&site).copied().unwrap_or(0);
         format!("{}:{}", self.sites[site].name, moved + 1)
@@ -33,21 +33,18 @@ impl World {
         }
     }
 
-    /// One site gets another address, if all know where the others are: of two sites that move at the
-    /// same time neither could find the other.
+    /// Changes one site's address, provided that all sites know each other's. Two sites that move at
+    /// the same time could not find each other.
     pub(crate) fn some_site_moves(&mut self) {
         let Some(every) = self.moves.every.filter(|_| !self.healing) else { return };
         let next = self.moves.rng.range(every / 2, every * 2);
         self.schedule_in(next, Event::Move);
         let site = self.moves.rng.index(self.sites.len());
-        let is_new = |it: &crate::world::Site| {
-            let state = it.log.latest();
+        let are_all_ready = self.sites.iter().all(|site| {
+            let state = site.log.latest();
             state.version >= ClusterVersion::ENDINGS && state.peers.len() + 1 == self.sites.len()
-        };
-        if self.moves.hidden.is_some()
-            || !self.sites.iter().all(is_new)
-            || !self.lost_addresses().is_empty()
-        {
+        });
+        if self.moves.hidden.is_some() || !are_all_ready || !self.lost_addresses().is_empty() {
             return;
         }
         *self.moves.moved.entry(site).or_default() += 1;
@@ -59,7 +56,7 @@ impl World {
         self.tell_address(site);
     }
 
-    /// The controller tells its site until that has agreed.
+    /// Proposes the site's new address, and retries until it is committed.
     pub(crate) fn tell_address(&mut self, site: usize) {
         let id = ControllerId(1);
         let address = self.address_of(site);
@@ -68,10 +65,7 @@ impl World {
             return;
         }
         self.schedule_in(TELL_EVERY, Event::TellAddress { site });
-        if let Some(ctl) = self.sites[site].log.leader {
-            let command = Command::MoveController(MoveController { id, address });
-            self.propose(CtlRef { site, ctl }, command);
-        }
+        self.propose_at_leader(site, Command::MoveController(MoveController { id, address }));
     }
 
     fn site_of(&self, machine: MachineId) -> Option<usize> {
@@ -81,7 +75,7 @@ impl World {
         }
     }
 
-    /// Puts a question to another site on the network, if there is a connection or one can be made.
+    /// Sends a request to another site, if a connection exists or can be opened.
     pub(crate) fn send_to_peer(&mut self, packet: &Packet) {
         let from = self.site_of(packet.from);
         let to = self.site_of(packet.to);
@@ -100,7 +94,7 @@ impl World {
         }
     }
 
-    /// Something arrived: if it came from another site, that has a connection.
+    /// A packet from another site keeps the connection with that site open.
     pub(crate) fn note_link(&mut self, packet: &Packet) {
         if let (Some(from), Some(to)) = (self.site_of(packet.from), self.site_of(packet.to))
             && from != to
@@ -109,17 +103,21 @@ impl World {
         }
     }
 
-    /// What a peer says of its addresses may come after something that it said later.
-    pub(crate) fn note_addresses(&mut self, state: &State, said: (&SiteId, Revision, &[String])) {
-        let (site, revision, addresses) = said;
-        let peer = state.peers.get(site);
-        let is_old = |peer: &Peer| revision < peer.moved && addresses != peer.addresses;
-        if peer.is_some_and(is_old) {
+    /// Counts a peer's outdated addresses that arrive after newer ones.
+    pub(crate) fn note_addresses(
+        &mut self,
+        state: &State,
+        site: &SiteId,
+        revision: Revision,
+        addresses: &[String],
+    ) {
+        let Some(peer) = state.peers.get(site) else { return };
+        if revision < peer.moved && addresses != peer.addresses {
             self.mark(Mark::OldAddressesHeard);
         }
     }
 
-    /// Sites that do not know where a peer is.
+    /// Describes each site that has an outdated address for a peer.
     pub(crate) fn lost_addresses(&self) -> Vec<String> {
         let mut lost = Vec::new();
         for site in &self.sites {

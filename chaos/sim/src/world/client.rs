@@ -16,12 +16,12 @@ pub(crate) enum Operation {
         node: usize,
         drain: bool,
     },
-    /// Takes the node out of the site, or back in.
+    /// Removes the node from the site, or enrols it again.
     Retire {
         node: usize,
         out: bool,
     },
-    /// Another machine wants to be the node.
+    /// Another machine tries to enrol as the node.
     Intrude {
         node: usize,
     },
@@ -47,7 +47,7 @@ pub(crate) enum SubmitWish {
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) machine: MachineId,
-    /// What was asked and not answered.
+    /// Unanswered requests.
     pub(crate) wishes: BTreeMap<u64, SubmitWish>,
     pub(crate) calls: BTreeMap<CallId, u64>,
     pub(crate) last_wish: u64,
@@ -58,9 +58,14 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(machine: MachineId) -> Self {
-        let wishes = BTreeMap::new();
-        let calls = BTreeMap::new();
-        Self { machine, wishes, calls, last_wish: 0, target: 0, jobs: Vec::new() }
+        Self {
+            machine,
+            wishes: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            last_wish: 0,
+            target: 0,
+            jobs: Vec::new(),
+        }
     }
 
     pub(crate) fn is_served(&self) -> bool {

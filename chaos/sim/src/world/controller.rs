@@ -1,4 +1,4 @@
-//! What a controller has in memory.
+//! A controller's in-memory state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use specs::wire::peer::PeerReport;
 use super::network::MachineId;
 use crate::machine::log::Ticket;
 
-/// What is asked of a controller.
+/// The content of a request to a controller.
 #[derive(Debug, Clone)]
 pub(crate) enum Ask {
     Node(Box<NodeReport>),
@@ -22,11 +22,11 @@ pub(crate) enum Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Asks the others whether it still leads.
+    /// Confirms its leadership with the other members.
     Confirming,
-    /// Waits until it has applied what was committed when the question came.
+    /// Waits until it has applied the entries that were committed when the request arrived.
     CatchingUp,
-    /// Waits until what it proposed is applied.
+    /// Waits until its proposals are applied.
     Agreeing,
     /// Busy with something else.
     Distracted,
@@ -38,13 +38,13 @@ pub(crate) struct Request {
     pub(crate) call: CallId,
     pub(crate) ask: Ask,
     pub(crate) stage: Stage,
-    /// What was committed when the question came.
+    /// The commit index when the request arrived.
     pub(crate) read: usize,
     pub(crate) tickets: Vec<Ticket>,
     pub(crate) reply: Option<Reply>,
 }
 
-/// The controller of another site that this leader asks.
+/// The controller of another site that this leader contacts.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Target {
     pub(crate) ctl: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Target {
 pub(crate) struct LeaderTerm {
     pub(crate) term: u64,
     pub(crate) leader: Leader,
-    /// What the last look around proposed and is not applied yet.
+    /// The proposals of the last poll that are not applied yet.
     pub(crate) proposed: Vec<Ticket>,
     /// The revision at which its indexes were checked last.
     pub(crate) checked: Revision,
@@ -65,7 +65,7 @@ pub(crate) struct LeaderTerm {
 pub(crate) struct Controller {
     pub(crate) machine: MachineId,
     pub(crate) is_up: bool,
-    /// Grows with every change of roles; events of an earlier one are void.
+    /// Increases with every change of role. Events of an earlier generation are ignored.
     pub(crate) life: u64,
     /// Entries applied here.
     pub(crate) applied: usize,

@@ -1,4 +1,4 @@
-//! What a run came across. A mark that stays at zero over many seeds is a blind spot of the world.
+//! Coverage counters. A mark that stays at zero over many seeds is a blind spot of the simulation.
 
 macro_rules! marks {
     ($( $(#[$meta:meta])* $name:ident = $text:literal, )*) => {
@@ -121,7 +121,7 @@ marks! {
     ProofsRefused = "proofs_of_peers_refused",
 }
 
-/// How often each mark was met.
+/// How often each mark was hit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,

@@ -1,4 +1,4 @@
-//! What goes wrong, and when. Each seed draws which kinds are on and how often; a quarter is calm.
+//! Fault injection. Each seed draws which kinds occur and how often. A quarter of the seeds has none.
 
 use specs::unit::Millis;
 
@@ -8,7 +8,7 @@ use super::network::{Cut, MachineId};
 use super::{CtlRef, Duty, Event, NodeRef, World};
 
 impl World {
-    /// One fault of a kind that is on, and the next one after a while.
+    /// Injects one fault and schedules the next of its kind.
     pub(crate) fn strike(&mut self, kind: FaultKind) {
         if self.healing {
             return;
@@ -46,7 +46,7 @@ impl World {
                 self.mark(Mark::AgentsPaused);
                 self.note(|world| format!("the agent of {} stands still", world.node_name(at)));
                 let until = self.now.after(Millis(span));
-                // What it puts off waits for the longest.
+                // Overlapping pauses defer events until the later end.
                 let node = self.node_mut(at);
                 node.paused_until = node.paused_until.max(Some(until));
             }
@@ -68,7 +68,7 @@ impl World {
     fn some_controller(&mut self) -> CtlRef {
         let site = self.some_site();
         let ctl = self.chance_faults.index(self.sites[site].controllers.len());
-        // Leaders are where it hurts.
+        // Prefer leaders: their faults have the most effect.
         let leader = self.sites[site].log.leader.filter(|_| self.chance_faults.chance(500));
         CtlRef { site, ctl: leader.unwrap_or(ctl) }
     }
@@ -77,7 +77,7 @@ impl World {
         let site = self.some_site();
         let node = self.chance_faults.index(self.sites[site].nodes.len());
         let at = NodeRef { site, node };
-        // Likewise nodes on which something runs.
+        // Prefer nodes that run processes.
         let busy: Vec<NodeRef> = self.busy_nodes();
         if busy.is_empty() || self.chance_faults.chance(300) {
             return at;
@@ -138,7 +138,7 @@ impl World {
             }
         }
         let lease = self.knobs.terms.node_lease.0;
-        // Whether leases are waited out by enough is told by those that run out.
+        // Only a lease that expires tests whether the leader waits long enough.
         let runs_out = self.knobs.is_tight && self.chance_faults.chance(700);
         let span = if runs_out {
             self.chance_faults.range(lease + lease / 4, lease * 2)
@@ -166,15 +166,7 @@ impl World {
         } else {
             self.span_up_to(term * 3)
         };
-        let hands_off = |home: usize, host: usize| {
-            let home = self.sites[home].log.latest();
-            let host = &self.sites[host];
-            let guests = host.log.latest();
-            home.loans_to(&host.name).any(|(job, _)| {
-                !guests.leases.values().any(|it| it.job == job.id && it.epoch == job.epoch)
-            })
-        };
-        if hands_off(one, other) || hands_off(other, one) {
+        if self.is_handing_off(one, other) || self.is_handing_off(other, one) {
             self.mark(Mark::CutWhileHandingOff);
         }
         self.note(|world| {
@@ -184,7 +176,15 @@ impl World {
         self.cut(self.controllers_of(one), self.controllers_of(other), span);
     }
 
-    /// Nobody leads until somebody is elected; the deposed one may be the last to know.
+    /// True if the home has a loan for which the host has no lease.
+    fn is_handing_off(&self, home: usize, host: usize) -> bool {
+        let host = &self.sites[host];
+        let leases = &host.log.latest().leases;
+        let mut loans = self.sites[home].log.latest().loans_to(&host.name);
+        loans.any(|(job, _)| !leases.values().any(|it| it.job == job.id && it.epoch == job.epoch))
+    }
+
+    /// Leaves the site without a leader until the next election. The old one may learn of it later.
     pub(crate) fn depose(&mut self, site: usize) {
         let Some(leader) = self.sites[site].log.leader.take() else { return };
         let at = CtlRef { site, ctl: leader };
@@ -222,7 +222,7 @@ impl World {
             self.sites[site].log.commit(it);
             self.check_commit(site);
         }
-        // Members are behind by what they had not heard of yet.
+        // The elected member lags by the commits that it had not received yet.
         let committed = self.sites[site].log.committed();
         let behind = if self.chance_log.chance(200) { 40 } else { 4 };
         let behind = self.chance_log.index(behind);
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    /// The machine executes nothing for a while; its clock goes on.
+    /// Suspends the machine for a while. Its clock continues to run.
     pub(crate) fn suspend(&mut self, machine: MachineId, span: u64) {
         if self.is_suspended(machine) {
             return;
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// Nothing that ran there runs on.
+    /// Ends the machine's processes and its agent.
     pub(crate) fn lose_power(&mut self, at: NodeRef, down: Millis) {
         self.reboots.count_boot(at);
         let machine = self.node(at).machine;
@@ -318,15 +318,15 @@ impl World {
         self.schedule_in(span, Event::EndBurst);
     }
 
-    /// The network as it is without bursts.
+    /// Restores the network's fault rates outside of bursts.
     pub(crate) fn calm_network(&mut self) {
-        let usual = |permille: u64| if self.healing { 0 } else { permille };
-        self.network.loss_permille = usual(self.knobs.loss_permille);
-        self.network.copy_permille = usual(self.knobs.copy_permille);
-        self.network.slow_permille = usual(self.knobs.slow_permille);
+        let knobs = &self.knobs;
+        self.network.loss_permille = if self.healing { 0 } else { knobs.loss_permille };
+        self.network.copy_permille = if self.healing { 0 } else { knobs.copy_permille };
+        self.network.slow_permille = if self.healing { 0 } else { knobs.slow_permille };
     }
 
-    /// Faults stop: every machine runs, nothing is cut, everybody is back.
+    /// Faults stop: resumes every machine, ends every partition, and restarts every program.
     pub(crate) fn end_faults(&mut self) {
         self.healing = true;
         self.network.cuts.clear();
@@ -344,7 +344,7 @@ impl World {
                 let at = NodeRef { site, node };
                 self.node_mut(at).paused_until = None;
                 self.schedule_in(50, Event::Rise(at));
-                // What fell due while it stood still is put off until it would have gone on.
+                // Events deferred by a pause still wait for the pause's original end.
                 let life = self.node(at).life;
                 self.schedule_in(60, Event::Tend { at, life });
             }

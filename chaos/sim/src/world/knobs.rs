@@ -1,4 +1,4 @@
-//! How a run behaves, drawn from its seed.
+//! The parameters of a run, drawn from its seed.
 
 use federation_core::Retention;
 use specs::gpu::HealthLimits;
@@ -22,12 +22,12 @@ pub(crate) enum FaultKind {
     CrashSite,
     SuspendController,
     SuspendNode,
-    /// The agent alone stands still; its processes run on.
+    /// Only the agent is paused. Its processes continue to run.
     PauseAgent,
     CrashAgent,
     /// The machine loses power.
     Reboot,
-    /// Much is lost, copied and late for a while.
+    /// Many packets are lost, duplicated and delayed for a while.
     Burst,
 }
 
@@ -47,7 +47,7 @@ impl FaultKind {
     ];
 }
 
-/// How a run behaves, from its seed.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Knobs {
     pub(crate) sites: usize,
@@ -57,34 +57,34 @@ pub(crate) struct Knobs {
     pub(crate) poll_every: Millis,
     /// Agents and leaders act on changes at once, not only at their next turn.
     pub(crate) prompt: bool,
-    /// A leader looks around again only when what it proposed is applied.
+    /// A leader polls again only after its proposals are applied.
     pub(crate) patient: bool,
     pub(crate) loss_permille: u64,
     pub(crate) copy_permille: u64,
     pub(crate) slow_permille: u64,
-    /// How late a late message is at most.
+    /// The maximum delay of a slow message.
     pub(crate) slow_max: Millis,
     pub(crate) slow_commits_permille: u64,
-    /// How often a leader does something else between agreeing and answering.
+    /// How often a leader is delayed between applying and responding.
     pub(crate) distracted_permille: u64,
     pub(crate) start_fails_permille: u64,
-    /// Suspects far too soon: gangs may never find all their nodes trusted at once.
+    /// Leaders suspect far too early, so a gang may never find all its nodes unsuspected at once.
     pub(crate) is_hasty: bool,
-    /// Everything comes at the last moment that is allowed, and is seen at once: clocks are as
-    /// wrong as they may be, kills take as long as they may.
+    /// Timing is at its limits: events happen at the last allowed moment and are observed at once,
+    /// clocks have the maximum drift, and kills take their whole budget.
     pub(crate) is_tight: bool,
     pub(crate) job_max: Millis,
-    /// Each member applies for itself; else they share what was applied once.
+    /// Each member applies the log to its own state. Otherwise they share one.
     pub(crate) own_states: bool,
-    /// Agreed state is checked after each so many commits.
+    /// The replicated state is checked once per this many commits.
     pub(crate) check_every: usize,
     pub(crate) heal_at: Time,
     pub(crate) submits: u64,
-    /// The first site is small, and most of what is submitted there may run elsewhere.
+    /// The first site is small, and most of its jobs may run elsewhere.
     pub(crate) is_spilling: bool,
-    /// How many of the submissions all go to the first site.
+    /// The share of submissions that are directed to the first site.
     pub(crate) busy_permille: u64,
-    /// With how many bytes an answer tells what new jobs ask for; none: with all that it takes.
+    /// The bytes that a response may use for the specs of new jobs. None: the default limit.
     pub(crate) answer_room: Option<usize>,
     /// Most sites have the version whose arrays share their specs.
     pub(crate) shares_specs: bool,
@@ -94,40 +94,40 @@ pub(crate) struct Knobs {
     pub(crate) accounts: Option<accounts::QuotaHabits>,
     /// None if the sites have the version before there were reservations.
     pub(crate) reservations: Option<reservations::ReservationHabits>,
-    /// None if the sites have the version before they said what they cost.
+    /// None if the sites have the version before there were costs.
     pub(crate) costs: Option<costs::CostHabits>,
-    /// The sites run nothing on GPUs without a proof, and GPUs fall sick.
+    /// The sites run jobs only on proven GPUs, and GPUs fail.
     pub(crate) asks_for_proofs: bool,
-    /// How much such sites test at once; none if they have a version that knows nothing of it.
+    /// The limits on concurrent burn-ins. None if the sites' version has no such limits.
     pub(crate) limits: Option<HealthLimits>,
-    /// Jobs demand something of proofs.
+    /// Jobs have proof requirements.
     pub(crate) demands: bool,
-    /// Most sites show proofs of what they grant, and verify what they are shown.
+    /// Most sites send proofs for the GPUs that they grant, and verify those that they receive.
     pub(crate) shows_proofs: bool,
-    /// How many of the proofs that a host shows are spoilt, of thousand.
+    /// The share of a host's proofs that are corrupted.
     pub(crate) spoilt_permille: u64,
-    /// The sites have the version that stops jobs for others.
+    /// The sites have the version with preemption.
     pub(crate) preempts: bool,
-    /// And the one that weighs what several leaders have decided together.
+    /// The sites have the version that also accounts for preemptions already in progress.
     pub(crate) weighs_together: bool,
-    /// Jobs ask for more than GPUs, and loans may carry it.
+    /// Jobs require node attributes or a common rack, and loans may carry that.
     pub(crate) asks_of_nodes: bool,
-    /// Nodes have CPU and memory, jobs ask for it, and loans may carry it.
+    /// Nodes have CPU and memory, jobs request them, and loans may carry them.
     pub(crate) lends_beside: bool,
-    /// The sites know why attempts ended, and some jobs reach their time limits.
+    /// The sites record why attempts ended, and some jobs reach their time limits.
     pub(crate) tells_causes: bool,
     /// Most sites support job features, and some gangs have a driver.
     pub(crate) has_drivers: bool,
     /// Jobs depend on earlier jobs and name reservations.
     pub(crate) has_workflows: bool,
-    /// How long leaders let a job be passed over.
+    /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
     pub(crate) faults: Vec<u64>,
 }
 
-/// Mostly none stays for long; but each until what was sent while it ran has arrived. In half of
-/// the worlds all stay, so that what the archive brings with it hides nothing else.
+/// Ended jobs are usually archived early, but never before the messages sent during their run have
+/// arrived. Half of the runs archive nothing, so that archiving does not mask other behaviour.
 fn draw_retention(seed: u64) -> Option<Retention> {
     let mut rng = Rng::of(seed, "retention");
     let jobs = if rng.chance(800) { 0 } else { rng.index(20) };
@@ -143,7 +143,7 @@ impl Knobs {
         let loan_term = rng.range(node_lease + 3_000, 15_000);
         let ask_every = rng.range(node_lease / 5, node_lease * 2 / 5);
         let ask_peer = rng.range(loan_term / 12, loan_term / 5);
-        // From far too soon, so that who is well is suspected half of the time, to sane.
+        // Ranges from realistic to so early that a healthy node is suspected half of the time.
         let is_hasty = rng.chance(120);
         let asks = if is_hasty { 12..20 } else { 21..50 };
         let is_tight = rng.chance(150);
@@ -161,9 +161,7 @@ impl Knobs {
             spill_after: Millis(if rng.chance(700) { 0 } else { rng.range(100, 4_000) }),
         };
         let is_calm = !is_tight && rng.chance(250);
-        let noise = |rng: &mut Rng, most: u64| {
-            if is_calm || is_tight || rng.chance(400) { 0 } else { rng.range(1, most) }
-        };
+        let is_quiet = is_calm || is_tight;
         let is_spilling = is_tight || rng.chance(400);
         let faults = draw_faults(rng, is_calm, is_tight, is_spilling);
         Self {
@@ -174,13 +172,16 @@ impl Knobs {
             poll_every: Millis(if is_tight { 4 } else { rng.range(200, 800) }),
             prompt: rng.chance(700),
             patient: is_tight || rng.chance(700),
-            loss_permille: noise(rng, 60),
-            copy_permille: noise(rng, 100),
-            slow_permille: draw_slow(rng, is_tight, noise),
+            loss_permille: draw_noise(rng, is_quiet, 60),
+            copy_permille: draw_noise(rng, is_quiet, 100),
+            slow_permille: draw_slow(rng, is_tight, is_quiet),
             slow_max: draw_slow_max(rng, is_tight),
-            slow_commits_permille: noise(rng, 250),
-            distracted_permille: if rng.chance(700) { noise(rng, 30) } else { noise(rng, 300) },
-            start_fails_permille: noise(rng, 60),
+            slow_commits_permille: draw_noise(rng, is_quiet, 250),
+            distracted_permille: {
+                let most = if rng.chance(700) { 30 } else { 300 };
+                draw_noise(rng, is_quiet, most)
+            },
+            start_fails_permille: draw_noise(rng, is_quiet, 60),
             is_hasty: is_hasty || is_tight,
             is_tight,
             job_max: Millis(if is_tight { 40_000 } else { rng.range(2_000, 25_000) }),
@@ -190,7 +191,7 @@ impl Knobs {
             submits: if is_spilling { rng.range(15, 40) } else { rng.range(8, 30) },
             busy_permille: if is_spilling { 850 } else { 0 },
             is_spilling,
-            // One at a time.
+            // One spec per response.
             answer_room: Rng::of(seed, "room").chance(300).then_some(1),
             shares_specs: Rng::of(seed, "endings").chance(400),
             retention: draw_retention(seed),
@@ -214,7 +215,7 @@ impl Knobs {
         }
     }
 
-    /// Nothing by chance but the machines and the network's usual delays.
+    /// The knobs for a scenario: only machine behaviour and normal network delays are random.
     pub(crate) fn of_script(seed: u64, script: &Script) -> Self {
         let said = script.scenario.terms;
         let lease = said.node_lease.0;
@@ -222,7 +223,7 @@ impl Knobs {
         let terms = Terms {
             node_lease: lease,
             loan_term: loan,
-            // In the proportions that a site has by itself.
+            // The same proportions as a site's defaults.
             suspect_node_after: Millis(lease.0 / 3),
             suspect_peer_after: Millis(loan.0 / 6),
             grant_idle: Millis(5_000),
@@ -282,12 +283,12 @@ impl Knobs {
     }
 }
 
-/// Clocks that drift tell only in long terms.
+/// Clock drift only has an effect over long terms.
 fn stretched(is_tight: bool, node_lease: u64, loan_term: u64) -> (u64, u64) {
     if is_tight { (node_lease * 5, loan_term + 20_000) } else { (node_lease, loan_term) }
 }
 
-/// Versions come one after the other.
+/// Versions are cumulative: the version with health limits includes preemption.
 fn draw_preempts(seed: u64) -> bool {
     proofs::draw_limits(seed).is_some() || Rng::of(seed, "preemption").chance(500)
 }
@@ -304,12 +305,17 @@ fn place_of(kind: FaultKind) -> usize {
     FaultKind::ALL.iter().position(|it| *it == kind).unwrap_or(0)
 }
 
-/// How many messages are slow, of thousand.
-fn draw_slow(rng: &mut Rng, is_tight: bool, noise: impl Fn(&mut Rng, u64) -> u64) -> u64 {
+/// Draws a background fault rate of at most `most` thousandths, often zero.
+fn draw_noise(rng: &mut Rng, is_quiet: bool, most: u64) -> u64 {
+    if is_quiet || rng.chance(400) { 0 } else { rng.range(1, most) }
+}
+
+/// Draws the share of slow messages, in thousandths.
+fn draw_slow(rng: &mut Rng, is_tight: bool, is_quiet: bool) -> u64 {
     match rng.below(10) {
         _ if is_tight => 150,
-        0..7 => noise(rng, 200),
-        _ => noise(rng, 600),
+        0..7 => draw_noise(rng, is_quiet, 200),
+        _ => draw_noise(rng, is_quiet, 600),
     }
 }
 
@@ -317,10 +323,10 @@ fn draw_slow(rng: &mut Rng, is_tight: bool, noise: impl Fn(&mut Rng, u64) -> u64
 fn draw_faults(rng: &mut Rng, is_calm: bool, is_tight: bool, is_spilling: bool) -> Vec<u64> {
     let is_focused = rng.chance(500);
     let (on, seldom) = if is_focused { (200, 8_000) } else { (450, 12_000) };
-    let mean = |_: &FaultKind| {
-        if is_calm || is_tight || !rng.chance(on) { 0 } else { rng.skewed(1_500, seldom) }
-    };
-    let mut faults: Vec<u64> = FaultKind::ALL.iter().map(mean).collect();
+    let mut faults: Vec<u64> = FaultKind::ALL
+        .iter()
+        .map(|_| if is_calm || is_tight || !rng.chance(on) { 0 } else { rng.skewed(1_500, seldom) })
+        .collect();
     if is_spilling && !is_calm {
         faults[place_of(FaultKind::CutSites)] = rng.range(10_000, 20_000);
     }

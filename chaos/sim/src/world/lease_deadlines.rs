@@ -1,4 +1,4 @@
-//! Until when the site of a node lets its attempts run, as the node was told.
+//! The deadlines that a site's orders have granted to the attempts on a node.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use specs::id::{HeartbeatSeq, LeaseId, Revision};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{DesiredState, NodeOrders, ValidityKind};
 
-/// Agents remember at least as many of their questions.
+/// Agents remember the send times of at least this many reports.
 const ASKED_MAX: usize = 8;
 
-/// What a node was told, by its machine's clock.
+/// The deadlines that a node has received, on its machine's clock.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cover {
     asked: BTreeMap<HeartbeatSeq, Instant>,
@@ -18,7 +18,7 @@ pub(crate) struct Cover {
 }
 
 impl Cover {
-    /// Another process of the agent knows no question of the last one; what runs on is still covered.
+    /// A new agent process does not know its predecessor's reports. Granted deadlines stay valid.
     pub(crate) fn forget_questions(&mut self) {
         self.asked.clear();
     }
@@ -30,7 +30,7 @@ impl Cover {
         }
     }
 
-    /// Orders that were obeyed. Whatever they do not date is covered as before.
+    /// Records orders that the agent has applied. A lease without a new term retains its deadline.
     pub(crate) fn hear(&mut self, orders: &NodeOrders) {
         if orders.hold || orders.revision < self.obeyed {
             return;

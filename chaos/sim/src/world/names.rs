@@ -10,7 +10,7 @@ pub(crate) fn class(name: &str) -> GpuClass {
     GpuClass::new(name).expect("a constant that keeps the rules of names")
 }
 
-/// The classes of GPUs there are.
+/// The simulated GPU classes.
 pub(crate) fn classes() -> [GpuClass; 2] {
     [class("b200"), class("rtx-pro-6000")]
 }
@@ -19,7 +19,7 @@ pub(crate) fn country(name: &str) -> Country {
     name.parse().expect("a constant of two capital letters")
 }
 
-/// The countries there are, and one that stands for many.
+/// The simulated countries, and `EU`.
 pub(crate) fn countries() -> Vec<Country> {
     COUNTRIES.iter().chain(&["EU"]).map(|name| country(name)).collect()
 }

@@ -1,5 +1,5 @@
-//! The network: delay, loss, copies, cuts. Everything that crosses it crosses as bytes, in the
-//! fabric's frames, and is let in by the fabric's table of who may ask what.
+//! The network: delay, loss, duplication, partitions. Messages travel as bytes in the fabric's
+//! frames, and are authorized by the fabric's access table.
 
 use fabric_core::access;
 use fabric_core::frame::{
@@ -15,7 +15,7 @@ use specs::wire::method::{Method, RESPONSE_MAX};
 
 use super::rng::Rng;
 
-/// A machine, or a client, by its place in the world's list.
+/// A machine or a client, by its index in the world's list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MachineId(pub(crate) usize);
 
@@ -26,7 +26,7 @@ impl MachineId {
     }
 }
 
-/// Bytes on their way. `call` stands for the stream that they travel on.
+/// Bytes in transit. `call` stands for their stream.
 #[derive(Debug, Clone)]
 pub(crate) struct Packet {
     pub(crate) from: MachineId,
@@ -35,7 +35,7 @@ pub(crate) struct Packet {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Nothing passes from any of these to any of those.
+/// Drops all packets from the machines in the bit set `from` to those in `to`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cut {
     pub(crate) number: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Cut {
     pub(crate) to: u64,
 }
 
-/// Packets from any of these to any of those are lost, copied and late.
+/// Loses, duplicates and delays packets from the machines in the bit set `from` to those in `to`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BadLink {
     pub(crate) number: u64,
@@ -89,22 +89,21 @@ impl Network {
         self.cuts.iter().any(|cut| cut.from & from.bit() != 0 && cut.to & to.bit() != 0)
     }
 
-    /// After which delays copies of a message arrive; none if it is lost.
+    /// Draws the delay of each copy of a message. Empty if the message is lost.
     pub(crate) fn delays(&mut self, from: MachineId, to: MachineId) -> Vec<Millis> {
         if self.is_cut(from, to) || self.rng.chance(self.loss_permille) {
             return Vec::new();
         }
-        let is_about = |it: &BadLink| it.from & from.bit() != 0 && it.to & to.bit() != 0;
-        let bad = self.bad.iter().copied().find(is_about);
+        let bad =
+            self.bad.iter().copied().find(|it| it.from & from.bit() != 0 && it.to & to.bit() != 0);
         if bad.is_some_and(|it| self.rng.chance(it.loss_permille)) {
             return Vec::new();
         }
         let is_copied = self.rng.chance(self.copy_permille)
             || bad.is_some_and(|it| self.rng.chance(it.copy_permille));
-        let more = |it: BadLink, rng: &mut Rng| it.delay.0 + rng.below(it.jitter.0 + 1);
         (0..if is_copied { 2 } else { 1 })
             .map(|_| {
-                let late = bad.map_or(0, |it| more(it, &mut self.rng));
+                let late = bad.map_or(0, |it| it.delay.0 + self.rng.below(it.jitter.0 + 1));
                 Millis(self.delay().0 + late)
             })
             .collect()
@@ -123,7 +122,7 @@ impl Network {
     }
 }
 
-/// The frames of a question.
+/// The frames of a request.
 pub(crate) fn request(method: Method, call: CallId, body: &impl Message) -> Vec<u8> {
     let header = RequestHeader {
         method: method.number(),
@@ -148,7 +147,7 @@ pub(crate) fn fault(fault: &Fault) -> Vec<u8> {
     encode_frame(FrameKind::Fault, fault)
 }
 
-/// What came.
+/// A received message.
 pub(crate) enum Frames<'a> {
     Request(Method, &'a [u8]),
     Answer(&'a [u8]),
@@ -160,7 +159,7 @@ fn head(bytes: &[u8]) -> Result<(FrameHead, &[u8]), String> {
     Ok((FrameHead::parse(*head).map_err(|error| error.to_string())?, rest))
 }
 
-/// Takes the frames apart, as a listener does: each length is checked before it is believed.
+/// Parses the frames as a listener does: each length is validated before it is used.
 pub(crate) fn open(bytes: &[u8]) -> Result<Frames<'_>, String> {
     let (first, rest) = head(bytes)?;
     match first.kind {
@@ -185,7 +184,7 @@ pub(crate) fn open(bytes: &[u8]) -> Result<Frames<'_>, String> {
     }
 }
 
-/// Whether the caller may ask this of a process of that role.
+/// Checks that the caller may call the method on a process of that role.
 pub(crate) fn let_in(
     method: Method,
     caller: &Identity,

@@ -22,31 +22,32 @@ pub(crate) struct Node {
     pub(crate) facts: NodeFacts,
     /// Every GPU that it was built with.
     pub(crate) all_gpus: Vec<GpuInfo>,
-    /// The GPUs that this life of the agent found.
+    /// The GPUs that this incarnation of the agent found.
     pub(crate) gpus: Vec<GpuInfo>,
     pub(crate) incarnation: Incarnation,
-    /// Counts lives; events of an earlier one are void.
+    /// Increases at each start and crash of the agent. Events of an earlier generation are ignored.
     pub(crate) life: u64,
-    /// None between two lives.
+    /// None while the agent is down.
     pub(crate) runner: Option<Runner>,
-    /// The controller that it asks.
+    /// The controller that it reports to.
     pub(crate) target: usize,
     pub(crate) misses: u32,
-    /// The agent alone does not execute before; its supervisor and its processes do.
+    /// The agent is paused until then. Its supervisor and its processes continue to run.
     pub(crate) paused_until: Option<Time>,
     pub(crate) processes: BTreeMap<LeaseId, Process>,
-    /// Until when its site lets them run.
+    /// The deadlines that the site has granted to the processes.
     pub(crate) cover: Cover,
-    /// They run on without their agent.
+    /// The processes outlive the crashed agent.
     pub(crate) are_kept: bool,
-    /// Ends on disk, until the agent forgets them.
+    /// Results on disk, until the agent deletes them.
     pub(crate) durable: BTreeMap<LeaseId, AttemptReport>,
-    /// What the agent knows of its GPUs, and which are truly bad.
+    /// The agent's view of its GPUs.
     pub(crate) health: Health,
+    /// The GPUs that are really faulty.
     pub(crate) sick: BTreeSet<GpuIndex>,
-    /// Its agent is of a release that knows no permits.
+    /// Its agent is of a release without permits.
     pub(crate) is_old: bool,
-    /// Its agent is of a release that knows no job features.
+    /// Its agent is of a release without job features.
     pub(crate) lacks_features: bool,
 }
 

@@ -1,5 +1,5 @@
-//! What really happened: which processes executed where and how they ended. No core sees this;
-//! the properties compare it with what the cores say.
+//! The ground truth: which processes executed where, and how they ended. No core sees it. The
+//! properties compare it with the cores' state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub(crate) struct Truth {
     pub(crate) first_node: Option<NodeRef>,
     /// Exit codes of the parts that exited.
     pub(crate) exits: BTreeMap<NodeRef, i32>,
-    /// One of them failed because another's node was gone, as its site has agreed: it finished nothing.
+    /// The site has committed that a part failed because of a lost node, so the attempt did not finish.
     pub(crate) is_lost: bool,
 }
 
@@ -38,7 +38,7 @@ impl Truth {
         self.exits.len() as u64 == u64::from(self.nodes)
     }
 
-    /// What may be said of its end.
+    /// True if `code` is a correct exit code for the attempt.
     pub(crate) fn could_say(&self, code: i32) -> bool {
         if self.has_driver {
             return self.first_node.and_then(|first| self.exits.get(&first)) == Some(&code);
@@ -56,28 +56,28 @@ pub(crate) struct Oracle {
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
     pub(crate) gpus: BTreeMap<(NodeRef, GpuIndex), (LeaseId, KnownAttempt)>,
     pub(crate) started: BTreeSet<(NodeRef, LeaseId)>,
-    /// Whose attempt a lease of a site is.
+    /// The attempt of each lease, by site.
     pub(crate) leases: BTreeMap<(usize, LeaseId), KnownAttempt>,
     pub(crate) truth: BTreeMap<(JobId, Epoch), Truth>,
     /// Jobs whose submission was acknowledged, and where.
     pub(crate) acknowledged: BTreeMap<JobId, usize>,
     /// Admitted jobs that have not ended, and where.
     pub(crate) open: BTreeSet<(usize, JobId)>,
-    /// Ends as they were first agreed.
+    /// The outcomes of jobs as first committed.
     pub(crate) ends: BTreeMap<JobId, (usize, Outcome)>,
     pub(crate) cancelled: BTreeSet<JobId>,
-    /// Burn-ins that go on.
+    /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
-    /// GPUs that are to be burnt in, and since when.
+    /// The GPUs with a pending burn-in request, and the time of the request.
     pub(crate) wished: BTreeMap<(NodeRef, GpuIndex), Time>,
-    /// Nodes that were taken out of their site at some time: what their agents had to tell, and what was
-    /// wished of them, was given up with them.
+    /// Nodes that were removed from their site at some time. Their unreported results and their
+    /// burn-in requests were discarded with them.
     pub(crate) retired: BTreeSet<NodeRef>,
-    /// When hosts asked, of late.
+    /// The send times of recent peer reports.
     pub(crate) asked: BTreeMap<(SiteId, HeartbeatSeq), Time>,
     /// GPUs of hosts of which homes have verified a proof.
     pub(crate) verified: BTreeSet<(usize, (SiteId, NodeId, GpuIndex))>,
-    /// When a site quarantined by itself.
+    /// The times of each site's automatic quarantines.
     pub(crate) quarantines: BTreeMap<usize, Vec<Timestamp>>,
 }
 
@@ -85,17 +85,17 @@ pub(crate) fn has_exited(report: &AttemptReport) -> bool {
     report.outcome.as_ref().is_some_and(|it| it.ending == Ending::Exited)
 }
 
-/// A span with some room for delivery and for clocks.
+/// Adds a margin for message delay and clock drift.
 pub(crate) fn with_room(span: Millis) -> Millis {
     Millis(span.0 * 103 / 100 + 3_000)
 }
 
-/// A burn-in that really goes on.
+/// A burn-in that is really running.
 #[derive(Debug, Clone)]
 pub(crate) struct Burning {
     pub(crate) run: u64,
     pub(crate) gpu: GpuIndex,
-    /// None for an agent that does not heed permits.
+    /// The permit's number. None for an agent without support for permits.
     pub(crate) number: Option<Revision>,
     pub(crate) since: Time,
 }

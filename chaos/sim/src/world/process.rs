@@ -10,7 +10,7 @@ use specs::wire::agent::Ending;
 
 use crate::machine::clock::Time;
 
-/// What happens to a process next, if nothing comes between.
+/// A process's next transition, unless it is interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     Spawn,
@@ -32,13 +32,13 @@ pub(crate) struct Process {
     pub(crate) limit: Option<Instant>,
     pub(crate) next: Next,
     pub(crate) next_at: Time,
-    /// Events of an earlier turn are void.
+    /// Events of an earlier turn are ignored.
     pub(crate) turn: u32,
     /// What was left until `next_at` when the machine was suspended.
     pub(crate) frozen: Option<Millis>,
     pub(crate) exit_code: i32,
     pub(crate) runs_for: Millis,
-    /// Zero for none that binds.
+    /// Zero if no limit is enforced.
     pub(crate) time_limit: Millis,
     pub(crate) spawned_at: Time,
     pub(crate) started_at: Timestamp,
@@ -48,6 +48,10 @@ impl Process {
     /// True if it was spawned and is not gone.
     pub(crate) fn is_alive(&self) -> bool {
         self.next != Next::Spawn
+    }
+
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
     pub(crate) fn is_dying(&self) -> bool {

@@ -9,7 +9,7 @@ pub(crate) fn signature(site: &SiteId, node: &NodeId) -> Blob {
     Blob(format!("{site}/{node}").into_bytes())
 }
 
-/// As its agent would have signed it so much earlier.
+/// Backdates a proof, as if its agent had signed it that much earlier.
 pub(crate) fn make_older(proof: &mut SignedProof, by: Millis) {
     if let Ok(mut said) = HealthProof::decode(&proof.body.0) {
         said.passed_at = Timestamp(said.passed_at.0.saturating_sub(by.0));

@@ -1,5 +1,5 @@
-//! Chance, all of it from one seed, split by purpose so that drawing more for one thing does not
-//! change another.
+//! Random numbers from one seed. Each purpose has its own stream, so that extra draws for one
+//! purpose do not change another.
 
 /// SplitMix64 (Steele, Lea, Flood 2014).
 #[derive(Debug, Clone)]
@@ -45,7 +45,7 @@ impl Rng {
         usize::try_from(self.below(len as u64)).unwrap_or(0)
     }
 
-    /// True so often in a thousand.
+    /// True with a probability of `permille` thousandths.
     pub(crate) fn chance(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }

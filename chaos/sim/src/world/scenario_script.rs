@@ -1,4 +1,4 @@
-//! A scenario's run: sites, jobs and faults as a file says, in place of those that a seed draws.
+//! Runs a scenario: sites, jobs and faults are read from its file instead of drawn from the seed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,8 @@ use chaos_scenario::fault::{Deed, Fault, LinkFault, MachineFault, Side, Target, 
 use chaos_scenario::history::{AttemptTrace, History, Injected, JobEnd, RunTime, Submission};
 use chaos_scenario::scenario::{Load, Scenario, SiteShape, calm_at};
 use gpu_agent_core::KnownAttempt;
-use specs::codec::OrDefault;
 use specs::id::{GpuIndex, JobId, JobName, LeaseId, RequestId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::{JobSpec, PlacementSpec};
 use specs::site::LendRule;
 use specs::unit::{GpuCount, Millis};
 use specs::wire::agent::Ending;
@@ -38,7 +37,7 @@ pub(crate) enum Step {
     Fault(usize),
 }
 
-/// A scenario, and the notes of its run.
+/// A scenario, and the record of its run.
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) scenario: Scenario,
@@ -47,11 +46,11 @@ pub(crate) struct Script {
     asked: BTreeMap<String, RunTime>,
     /// Jobs by the request that made them.
     made: BTreeMap<String, JobId>,
-    /// Places in the history of attempts that execute.
+    /// The index in the history of each attempt that has started.
     executing: BTreeMap<(NodeRef, LeaseId), usize>,
 }
 
-/// A fault that the simulator knows nothing of, by its key.
+/// The key of a fault that the simulator does not support.
 fn unknown(fault: &Fault) -> Option<&'static str> {
     let deed = fault.deed()?;
     let is_known = match deed {
@@ -71,10 +70,9 @@ fn unknown(fault: &Fault) -> Option<&'static str> {
 
 impl Script {
     /// # Errors
-    /// What of the scenario the simulator cannot do.
+    /// The scenario uses a feature that the simulator does not support.
     pub(crate) fn new(scenario: &Scenario, timeline: &[Fault]) -> Result<Self, String> {
-        // Chance draws of everything: the rest of it still shows something.
-        let is_known = |fault: &&Fault| unknown(fault).is_none();
+        // Unsupported faults from a random mix are skipped: the remaining ones are still useful.
         if let Some(key) = timeline.iter().filter(|it| !it.by_chance).find_map(unknown) {
             return Err(format!("the simulator has no `{key}`: run it on processes"));
         }
@@ -90,7 +88,7 @@ impl Script {
         }
         Ok(Self {
             scenario: scenario.clone(),
-            timeline: timeline.iter().filter(is_known).cloned().collect(),
+            timeline: timeline.iter().filter(|fault| unknown(fault).is_none()).cloned().collect(),
             history: History::default(),
             asked: BTreeMap::new(),
             made: BTreeMap::new(),
@@ -114,8 +112,9 @@ impl Script {
     }
 
     fn last_submission(&self) -> u64 {
-        let last = |load: &Load| load.from.0.0 + load.every.0.0 * u64::from(load.jobs);
-        self.scenario.load.iter().map(last).max().unwrap_or_default()
+        let loads = self.scenario.load.iter();
+        let ends = loads.map(|load| load.from.0.0 + load.every.0.0 * u64::from(load.jobs));
+        ends.max().unwrap_or_default()
     }
 
     /// When no fault and no submission is left.
@@ -126,18 +125,13 @@ impl Script {
     fn spec(&self, load: &Load) -> JobSpec {
         let only = load.only.iter().map(|site| site_name(self.site(site)));
         JobSpec {
-            class: JobClass::Training,
             nodes: load.nodes,
             gpus_per_node: GpuCount(load.gpus),
             command: vec!["work".into()],
-            env: BTreeMap::new(),
             grace: GRACE,
             retries: load.retries.unwrap_or(RETRIES),
-            on_partition: OnPartition::Restart,
             placement: PlacementSpec { sites: only.collect(), residency: Vec::new(), spill: true },
-            time_limit: Millis::ZERO,
             labels: BTreeMap::from([(RUNS.to_owned(), load.runs.0.0.to_string())]),
-            needs: OrDefault::default(),
             ..JobSpec::named(
                 &JobName::new("job").expect("a constant that keeps the rules of names"),
             )
@@ -151,7 +145,7 @@ pub(crate) fn runs_for(spec: &JobSpec) -> Option<Millis> {
 }
 
 impl World {
-    /// Schedules everything that the scenario says.
+    /// Schedules the scenario's submissions and faults.
     pub(crate) fn plan_script(&mut self) {
         let Some(script) = &self.script else { return };
         let mut steps = Vec::new();
@@ -173,7 +167,7 @@ impl World {
         shape.map_or("", |(name, _)| name.as_str())
     }
 
-    /// Names as a run on processes has them.
+    /// The controller's name as in a run on real processes.
     fn script_controller(&self, at: CtlRef) -> String {
         format!("{}-c{}", self.script_site(at.site), at.ctl + 1)
     }
@@ -205,7 +199,7 @@ impl World {
             }
             Step::Cancel(request) => {
                 let Some(job) = script.made.get(request).copied() else {
-                    // Nobody has acknowledged it yet.
+                    // The submission is not acknowledged yet.
                     return self.schedule_in(AGAIN_MILLIS, Event::Script(step.clone()));
                 };
                 let id = job.to_string();
@@ -230,7 +224,7 @@ impl World {
         let lasts = fault.lasts.0;
         let hit = match fault.deed() {
             Some(Deed::Machine(kind, target)) => self.hit(kind, target, lasts),
-            Some(Deed::Cut(cut)) => self.cut_sides((&cut.from, &cut.to), cut.one_way, lasts),
+            Some(Deed::Cut(cut)) => self.cut_sides(&cut.from, &cut.to, cut.one_way, lasts),
             Some(Deed::Link(link)) => self.degrade(link, lasts),
             _ => Vec::new(),
         };
@@ -315,13 +309,9 @@ impl World {
         })
     }
 
-    fn cut_sides(
-        &mut self,
-        (from, to): (&Side, &Side),
-        one_way: bool,
-        lasts: Millis,
-    ) -> Vec<String> {
-        let ((from, mut names), (to, others)) = (self.side(from), self.side(to));
+    fn cut_sides(&mut self, from: &Side, to: &Side, one_way: bool, lasts: Millis) -> Vec<String> {
+        let (from, mut names) = self.side(from);
+        let (to, others) = self.side(to);
         let number = self.faults;
         self.network.cuts.push(Cut { number, from, to });
         if !one_way {
@@ -333,7 +323,8 @@ impl World {
     }
 
     fn degrade(&mut self, link: &LinkFault, lasts: Millis) -> Vec<String> {
-        let ((from, mut names), (to, others)) = (self.side(&link.from), self.side(&link.to));
+        let (from, mut names) = self.side(&link.from);
+        let (to, others) = self.side(&link.to);
         let bad = BadLink {
             number: self.faults,
             from,

@@ -1,4 +1,4 @@
-//! What a seed draws before anything happens: terms, habits, faults, sites.
+//! Builds the sites of a run and schedules its first events.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ pub(crate) fn populate(world: &mut World) {
     world.schedule(heal_at, Event::Heal);
 }
 
-/// Builds the sites of a scenario, and schedules what it says.
+/// Builds the sites of a scenario and schedules its steps.
 pub(crate) fn populate_script(world: &mut World) {
     let count = world.knobs.sites;
     for index in 0..count {
@@ -87,7 +87,7 @@ pub(crate) fn populate_script(world: &mut World) {
             add_node(world, NodeRef { site: index, node }, gpus, |_| classes()[0].clone())
         });
         let nodes = nodes.collect();
-        finish_site(world, index, home, (controllers, nodes));
+        finish_site(world, index, home, controllers, nodes);
     }
     for index in 0..count {
         found_site(world, index);
@@ -112,7 +112,7 @@ pub(crate) fn populate_script(world: &mut World) {
 fn add_machine(world: &mut World, who: Identity, duty: Duty) -> MachineId {
     let mut clock = Clock::draw(&mut world.chance);
     if world.knobs.is_tight {
-        // Margins break where the one who waits is fast and the one who holds is slow.
+        // The worst case: the controller that waits is fast, and the lease holder is slow.
         clock = clock.at_end(matches!(duty, Duty::Controller(_)));
     }
     world.machines.push(Machine { who, duty, clock, suspended_until: None });
@@ -143,12 +143,13 @@ fn add_site(world: &mut World, index: usize) {
     let mixed = world.chance.chance(300);
     let most = if world.knobs.is_spilling && index == 0 { 2 } else { 5 };
     let count = usize::try_from(world.chance.range(2, most)).unwrap_or(2);
-    let class =
-        |world: &mut World| classes()[usize::from(mixed && world.chance.chance(400))].clone();
-    let nodes =
-        (0..count).map(|node| add_node(world, NodeRef { site: index, node }, per_node, class));
+    let nodes = (0..count).map(|node| {
+        add_node(world, NodeRef { site: index, node }, per_node, |world| {
+            classes()[usize::from(mixed && world.chance.chance(400))].clone()
+        })
+    });
     let nodes = nodes.collect();
-    finish_site(world, index, home, (controllers, nodes));
+    finish_site(world, index, home, controllers, nodes);
 }
 
 fn add_node(
@@ -168,10 +169,13 @@ fn add_node(
         uuid: String::new(),
         memory_mib: 1_024,
     });
-    let says = world.knobs.asks_of_nodes;
-    let facts = if says { node_attributes::facts(at.node) } else { NodeFacts::default() };
-    let has_beside = world.knobs.lends_beside;
-    let facts = if has_beside { node_attributes::with_beside(facts) } else { facts };
+    let mut facts = NodeFacts::default();
+    if world.knobs.asks_of_nodes {
+        facts = node_attributes::facts(at.node);
+    }
+    if world.knobs.lends_beside {
+        facts = node_attributes::with_beside(facts);
+    }
     Node::new(id, machine, gpus.collect(), facts)
 }
 
@@ -179,7 +183,8 @@ fn finish_site(
     world: &mut World,
     index: usize,
     country: Country,
-    (controllers, nodes): (Vec<Controller>, Vec<Node>),
+    controllers: Vec<Controller>,
+    nodes: Vec<Node>,
 ) {
     let name = site_name(index);
     let user = UserId::new("tenant").expect("a constant that keeps the rules of names");
@@ -193,20 +198,23 @@ fn lend_rules(world: &mut World, index: usize) -> Vec<LendRule> {
     if let Some(script) = &world.script {
         return script.lend(index);
     }
-    let rule = |world: &mut World, to: Option<SiteId>| LendRule {
-        to,
-        class: None,
-        gpus_max: GpuCount(world.chance.small(if world.knobs.is_spilling { 8 } else { 2 }, 24)),
-        keep_free: GpuCount(if world.chance.chance(700) { 0 } else { world.chance.small(1, 4) }),
-    };
     match world.chance.below(10) {
         // One rule for each peer, and perhaps none for some.
         0..3 => {
             let peers = (0..world.knobs.sites).filter(|peer| *peer != index).collect::<Vec<_>>();
             let some: Vec<usize> = peers.into_iter().filter(|_| world.chance.chance(800)).collect();
-            some.into_iter().map(|peer| rule(world, Some(site_name(peer)))).collect()
+            some.into_iter().map(|peer| draw_lend_rule(world, Some(site_name(peer)))).collect()
         }
-        _ => vec![rule(world, None)],
+        _ => vec![draw_lend_rule(world, None)],
+    }
+}
+
+fn draw_lend_rule(world: &mut World, to: Option<SiteId>) -> LendRule {
+    LendRule {
+        to,
+        class: None,
+        gpus_max: GpuCount(world.chance.small(if world.knobs.is_spilling { 8 } else { 2 }, 24)),
+        keep_free: GpuCount(if world.chance.chance(700) { 0 } else { world.chance.small(1, 4) }),
     }
 }
 
@@ -253,7 +261,7 @@ fn found_site(world: &mut World, index: usize) {
     if world.knobs.weighs_together || world.knobs.asks_of_nodes {
         raise_to(world, index, ClusterVersion::SITES);
     }
-    // Now and then a peer is of the version before.
+    // Sometimes a peer has the previous version.
     if world.knobs.costs.is_some() && (index == 0 || world.chance_costs.chance(800)) {
         raise_to(world, index, ClusterVersion::SITES);
         for said in costs::found(&mut world.chance_costs) {
@@ -264,12 +272,12 @@ fn found_site(world: &mut World, index: usize) {
         raise_to(world, index, ClusterVersion::DEMANDS);
     }
     if world.knobs.lends_beside {
-        // As long as one side is of the version before, a loan carries GPUs alone.
+        // While either side has the previous version, a loan carries only GPUs.
         let is_new = world.chance_beside.chance(900);
         let version = if is_new { ClusterVersion::DEMANDS } else { ClusterVersion::SITES };
         raise_to(world, index, version);
     }
-    // Now and then a peer is of the version before.
+    // Sometimes a peer has the previous version.
     if world.knobs.shows_proofs && world.chance_shown.chance(850) {
         raise_to(world, index, ClusterVersion::PEER_PROOFS);
     }
@@ -299,9 +307,7 @@ fn enrol(world: &mut World, index: usize, token: TokenId, node: NodeId) {
         expires_at: Timestamp(u64::MAX),
     };
     world.append_directly(index, Command::IssueToken(open));
-    let digest = Blob(vec![2]);
-    let at = Timestamp(1);
-    let before = Incarnation(0);
-    let accept = AcceptNode { token, node, digest, at, before };
+    let accept =
+        AcceptNode { token, node, digest: Blob(vec![2]), at: Timestamp(1), before: Incarnation(0) };
     world.append_directly(index, Command::AcceptNode(accept));
 }
