@@ -1,4 +1,4 @@
-//! The scenarios that come with this program, and those in files.
+//! Loads scenarios: the built-in ones by name, and others from files.
 
 use std::fs;
 use std::path::Path;
@@ -87,21 +87,20 @@ const RESTRICTIONS: &[Restriction] = &[
     },
 ];
 
-/// Reads a scenario, and says whether it is right.
+/// Parses and validates a scenario.
 pub(crate) fn read(text: &str, file_name: &str) -> anyhow::Result<Scenario> {
     refuse_blank(text, Format::of(file_name), file_name, RESTRICTIONS)?;
-    let checked = |scenario: Scenario| match scenario.check() {
-        Ok(()) => Ok(scenario),
-        Err(why) => Err(placed(&why)),
-    };
-    let read = read_settings_as(text, Format::of(file_name), file_name, checked);
+    let read = read_settings_as(text, Format::of(file_name), file_name, |scenario: Scenario| {
+        scenario.check().map_err(|why| located_error(&why))?;
+        Ok(scenario)
+    });
     read.map_err(|error| anyhow!("{error}"))
 }
 
-/// An error that begins with its place, such as `faults[0]: `.
-fn placed(why: &str) -> JobFileError {
-    let is_place = |place: &&str| !place.contains([' ', '`']);
-    let Some((place, reason)) = why.split_once(": ").filter(|(place, _)| is_place(place)) else {
+/// Converts a message that begins with its location, such as `faults[0]: `.
+fn located_error(why: &str) -> JobFileError {
+    let located = why.split_once(": ").filter(|(place, _)| !place.contains([' ', '`']));
+    let Some((place, reason)) = located else {
         return JobFileError::new(jobfile::Path::default(), why);
     };
     let path = match place.trim_end_matches(']').split_once('[') {
@@ -111,12 +110,12 @@ fn placed(why: &str) -> JobFileError {
     JobFileError::new(path, reason)
 }
 
-/// All of them, by name.
+/// All built-in scenarios, with their names.
 pub(crate) fn all() -> anyhow::Result<Vec<(&'static str, Scenario)>> {
     SHIPPED.iter().map(|(name, text)| Ok((*name, read(text, name)?))).collect()
 }
 
-/// A scenario by its name, or from a file; and its name.
+/// Loads a built-in scenario or a file, and returns it with its name.
 pub(crate) fn find(named: &str) -> anyhow::Result<(String, Scenario)> {
     if let Some((name, text)) = SHIPPED.iter().find(|(name, _)| *name == named) {
         return Ok(((*name).to_owned(), read(text, name)?));
@@ -132,7 +131,7 @@ pub(crate) fn find(named: &str) -> anyhow::Result<(String, Scenario)> {
     Ok((name, read(&text, named)?))
 }
 
-/// The text of a scenario, to begin one's own with.
+/// The text of a built-in scenario, as a template.
 pub(crate) fn text(named: &str) -> anyhow::Result<&'static str> {
     let found = SHIPPED.iter().find(|(name, _)| *name == named);
     found
@@ -145,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shipped_scenarios_are_right_and_all_are_listed() {
+    fn builtin_scenarios_are_valid_and_all_listed() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
         let mut files: Vec<String> = fs::read_dir(folder)
             .unwrap()
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manuals_example_is_right() {
+    fn the_manuals_example_is_valid() {
         let manual = include_str!("../../../specs/manual/operate/chaos.md");
         let (_, rest) = manual.split_once("```yaml\n").unwrap();
         read(rest.split_once("```").unwrap().0, "chaos.md").unwrap();

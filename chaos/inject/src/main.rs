@@ -1,13 +1,11 @@
-//! `chaos`: breaks sites on purpose, and says what held.
+//! `chaos`: injects faults into sites, and reports which promises held.
 //!
 //! ```text
-//!   scenario ─▶ run ─┬─ network   a namespace for each machine; every packet passes through here
-//!                    ├─ world     controllers and agents, real processes
-//!                    ├─ load      jobs that write down when they run
-//!                    ├─ observe   questions to the sites
-//!                    └─ fault     made and undone, one thread each
-//!                         │
-//!                      history ─▶ judge (chaos-scenario) ─▶ report
+//!   scenario ─┬─ local      starts sites in a sandbox, with an emulated network and disks
+//!             ├─ live       uses existing sites; `hold` injects each fault on its machine
+//!             └─ chaos-sim  simulates sites
+//!                  │        `workload` submits jobs and queries local and live sites
+//!               history ─▶ judge (chaos-scenario) ─▶ report
 //! ```
 
 mod builtin_scenarios;
@@ -32,7 +30,7 @@ use chaos_scenario::judge::{Breach, Checked, Verdict, judge};
 use chaos_scenario::scenario::{SCHEMA, Scenario};
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 use commands::{compare, mutants, soak};
-use local::sites::RunWorld;
+use local::sites::{RunWorld, WorldSetup};
 use local::{run, sandbox};
 use programs::Programs;
 use report::html;
@@ -157,13 +155,13 @@ enum ReportFormat {
     Json,
 }
 
-/// As the other programs have it for a wrong file or flag.
+/// The exit code for a wrong file or flag, as in the other programs.
 pub(crate) const WRONG_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     match dispatch(ChaosArgs::parse().command) {
         Ok(code) => code,
-        // Whoever reads has seen enough.
+        // The reader has closed the pipe and needs no more output.
         Err(error) if report::is_unread(&error) => ExitCode::SUCCESS,
         Err(error) => {
             report::complain(&error);
@@ -182,20 +180,20 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             if args.on == Place::Sim {
                 args.live.check_unused()?;
                 let (history, violation) = simulate(&scenario, args.seed)?;
-                return report(&name, &scenario, &args, (&history, violation));
+                return report(&name, &scenario, &args, &history, violation);
             }
             if args.on == Place::Live {
                 let bin = args.bin.clone();
                 let history = live::run(&scenario, args.seed, bin, &args.live)?;
                 let Some(history) = history else { return Ok(ExitCode::SUCCESS) };
-                return report(&name, &scenario, &args, (&history, None));
+                return report(&name, &scenario, &args, &history, None);
             }
             args.live.check_unused()?;
             if !args.caged {
                 return sandbox::enter("--caged");
             }
             let history = once(&name, &scenario, &args)?;
-            report(&name, &scenario, &args, (&history, None))
+            report(&name, &scenario, &args, &history, None)
         }
         ChaosCommand::Mutants(args) => mutants::check(&args),
         ChaosCommand::Soak(args) if !args.caged => sandbox::enter("--caged"),
@@ -236,7 +234,7 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Founds sites, and breaks them once.
+/// Founds local sites and runs the scenario on them once.
 fn once(name: &str, scenario: &Scenario, args: &RunArgs) -> anyhow::Result<History> {
     report::progress(&format!("{name}: {}", scenario.about));
     let programs = Programs::find(args.bin.clone())?;
@@ -244,16 +242,24 @@ fn once(name: &str, scenario: &Scenario, args: &RunArgs) -> anyhow::Result<Histo
     let next = next.map_or_else(|| Ok(programs.clone()), |dir| Programs::find(Some(dir)))?;
     let timeline = scenario.timeline(args.seed);
     let folder = run_folder::RunFolder::new()?;
-    let run = (scenario, &timeline[..]);
-    let history = RunWorld::new(run, args.seed, (programs, next), folder.path())
-        .and_then(|world| run::run(&world, run, "load"));
+    let setup = WorldSetup {
+        scenario,
+        timeline: &timeline,
+        seed: args.seed,
+        programs,
+        next,
+        dir: folder.path(),
+        settings: "",
+    };
+    let history =
+        RunWorld::new(setup).and_then(|world| run::run(&world, scenario, &timeline, "load"));
     if let Some(logs) = &args.logs {
         folder.keep_logs(logs)?;
     }
     history
 }
 
-/// The same in the simulator, and what that found by itself.
+/// Runs the scenario in the simulator. Also returns a violation of the simulator's own properties.
 fn simulate(scenario: &Scenario, seed: u64) -> anyhow::Result<(History, Option<Checked>)> {
     let timeline = scenario.timeline(seed);
     let (run, mut history) =
@@ -266,12 +272,13 @@ fn simulate(scenario: &Scenario, seed: u64) -> anyhow::Result<(History, Option<C
     Ok((history, found))
 }
 
-/// Writes and prints everything that was asked for.
+/// Judges the history, and writes and prints the requested reports.
 fn report(
     name: &str,
     scenario: &Scenario,
     args: &RunArgs,
-    (history, found): (&History, Option<Checked>),
+    history: &History,
+    found: Option<Checked>,
 ) -> anyhow::Result<ExitCode> {
     let mut judged = judge(history);
     if let Some(found) = found {
@@ -293,5 +300,5 @@ fn report(
         let facts = html::PageFacts { name, about, known, command: &command };
         report::keep(file, &html::render(&facts, history, &judged))?;
     }
-    report::print(name, scenario, (history, &judged), args.output)
+    report::print(name, scenario, history, &judged, args.output)
 }

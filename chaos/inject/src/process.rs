@@ -1,4 +1,4 @@
-//! Small things that all processes need.
+//! Helpers for mutexes and signals.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// Where distributions put it, below a folder for each architecture.
+/// The library's path within a library folder. Distributions have one folder per architecture.
 const FAKETIME: &str = "faketime/libfaketimeMT.so.1";
 const LIBRARIES: &str = "/usr/lib";
 
@@ -16,21 +16,25 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// From a folder; beside this program without one.
+    /// Finds the programs in `dir`, or beside this program.
     pub(crate) fn find(dir: Option<PathBuf>) -> anyhow::Result<Self> {
-        let beside = || Some(std::env::current_exe().ok()?.parent()?.to_owned());
-        let dir = dir.or_else(beside).unwrap_or_default();
+        let dir = dir.or_else(own_folder).unwrap_or_default();
         let dir =
             dir.canonicalize().with_context(|| format!("there is no folder {}", dir.display()))?;
-        let find = |name: &str| {
-            let path = dir.join(name);
-            if path.is_file() {
-                return Ok(path);
-            }
-            bail!("{} is not there: --bin DIR says where the programs are", path.display())
-        };
-        Ok(Self { federation: find("federation")?, agent: find("gpu-agent")? })
+        Ok(Self { federation: program(&dir, "federation")?, agent: program(&dir, "gpu-agent")? })
     }
+}
+
+fn own_folder() -> Option<PathBuf> {
+    Some(std::env::current_exe().ok()?.parent()?.to_owned())
+}
+
+fn program(dir: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let path = dir.join(name);
+    if !path.is_file() {
+        bail!("{} is not there: --bin DIR says where the programs are", path.display());
+    }
+    Ok(path)
 }
 
 /// The library that sets a program's clock.

@@ -1,4 +1,4 @@
-//! The files of a run. Those that a killed run left behind go with the next.
+//! The temporary folder of a run. The next run removes the folders that killed runs left behind.
 
 use std::env;
 use std::fs::{self, File};
@@ -44,9 +44,8 @@ impl RunFolder {
 fn remove_abandoned() {
     for entry in fs::read_dir(env::temp_dir()).into_iter().flatten().flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
-        let is_free = || File::open(entry.path().join(LOCK)).is_ok_and(|it| it.try_lock().is_ok());
-        if is_ours && is_free() {
-            // Another user's is that user's matter.
+        if is_ours && File::open(entry.path().join(LOCK)).is_ok_and(|it| it.try_lock().is_ok()) {
+            // This fails for another user's folder, which is left alone.
             let _ = fs::remove_dir_all(entry.path());
         }
     }

@@ -1,5 +1,5 @@
-//! Faults on a site that `chaos` did not start. Needs root, for namespaces in which all of it ends; leaves itself out
-//! without.
+//! Faults on a site that `chaos` did not start. The test needs root for the namespaces that contain
+//! it, and skips itself otherwise.
 
 use std::path::Path;
 use std::process::Command;
@@ -55,9 +55,8 @@ fn a_live_site_is_hit_only_if_it_allows_that_and_is_free_afterwards() {
     run.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
     run.args(["--propagation", "private", "/bin/sh", "-c", SITE, "sh"]).arg(programs);
     let said = run.arg(dir.path()).output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let out = text(&said.stdout);
-    let err = text(&said.stderr);
+    let out = String::from_utf8_lossy(&said.stdout);
+    let err = String::from_utf8_lossy(&said.stderr);
     assert_eq!(said.status.code(), Some(0), "{out}\n{err}");
     assert!(err.contains("write `allow = true` into /etc/spillway/chaos.toml"), "{err}");
     assert!(out.contains("pause berlin/node") && out.contains("day: HELD"), "{out}");

@@ -1,11 +1,11 @@
-//! Chance from a seed: equal seeds give equal runs.
+//! Random numbers from a seed: equal seeds produce equal runs.
 
 /// A stream of numbers, SplitMix64.
 #[derive(Debug, Clone)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// The stream of a seed that has this number, so that one more draw in another changes nothing here.
+    /// The numbered stream of a seed. Streams are independent: draws from one do not affect another.
     #[must_use]
     pub fn of(seed: u64, stream: u64) -> Self {
         let mut it = Self(seed ^ stream.wrapping_mul(0xd134_2543_de82_ef95));
@@ -20,22 +20,22 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below this one; 0 for 0.
+    /// A number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         self.draw().checked_rem(end).unwrap_or_default()
     }
 
-    /// A number from the first up to and with the last.
+    /// A number from `first` to `last`, both included.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last.saturating_sub(first).saturating_add(1))
     }
 
-    /// True for so many of a hundred.
+    /// True with a probability of `of_hundred` percent.
     pub fn percent(&mut self, of_hundred: u32) -> bool {
         self.below(100) < of_hundred.into()
     }
 
-    /// One of them; none of none.
+    /// A random item, or `None` if there is none.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         let nth = self.below(items.len() as u64);
         items.get(usize::try_from(nth).unwrap_or_default())
@@ -48,12 +48,13 @@ mod tests {
 
     use super::*;
 
+    fn draw(seed: u64, stream: u64) -> Vec<u64> {
+        let mut chance = Chance::of(seed, stream);
+        (0..20).map(|_| chance.below(1_000)).collect()
+    }
+
     #[test]
     fn streams_repeat_and_differ() {
-        let draw = |seed, stream| {
-            let mut chance = Chance::of(seed, stream);
-            (0..20).map(|_| chance.below(1_000)).collect::<Vec<_>>()
-        };
         assert_eq!(draw(1, 2), draw(1, 2));
         assert_ne!(draw(1, 2), draw(1, 3));
         assert_ne!(draw(1, 2), draw(2, 2));

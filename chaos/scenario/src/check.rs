@@ -1,4 +1,4 @@
-//! Checks of a scenario that its types alone cannot make.
+//! Validation of a scenario beyond what its types enforce.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,22 +10,22 @@ use specs::unit::Millis;
 use crate::fault::{Deed, Fault, MachineFault, Target, Which};
 use crate::scenario::{Load, Scenario, SiteShape};
 
-/// The most that a machine of two processors carries without being the fault itself.
+/// The most that a two-processor machine can run without causing faults by overload.
 const CONTROLLERS_MAX: u32 = 5;
 const NODES_MAX: u32 = 24;
 const NEW_NODES_MAX: u32 = 1_000;
 const GPUS_MAX: u32 = 72;
 const JOBS_MAX: u32 = 10_000;
-/// Agents ask once a second.
+/// Agents report once a second.
 const LEASE_MIN: Millis = Millis(2_000);
-/// The most faults of one entry, and of a mix.
+/// The maximum number of faults in one entry or in a mix.
 pub(crate) const FAULTS_MAX: u32 = 10_000;
 
 impl Scenario {
-    /// Says whether it can run.
+    /// Checks that the scenario can run.
     ///
     /// # Errors
-    /// What is wrong, where, and what to write instead.
+    /// The mistake, its location, and a suggested correction.
     pub fn check(&self) -> Result<(), String> {
         let lease = self.terms.node_lease.0;
         let loan = self.terms.loan.0;
@@ -70,9 +70,9 @@ impl Scenario {
     }
 
     fn site(&self, place: &str, name: &str) -> Result<&SiteShape, String> {
-        let known = || self.sites.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         self.sites.get(name).ok_or_else(|| {
-            format!("{place}: there is no site `{name}`; the sites are: {}", known())
+            let known = self.sites.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            format!("{place}: there is no site `{name}`; the sites are: {known}")
         })
     }
 
@@ -86,13 +86,12 @@ impl Scenario {
         if let Some(only) = &load.only {
             self.site(place, only)?;
         }
-        // One site runs all of a job.
-        let may = |(name, site): &(&String, &SiteShape)| {
+        // A job runs entirely at one site.
+        let mut allowed = self.sites.iter().filter(|(name, site)| {
             load.only.as_ref().is_none_or(|it| it == *name) && (site.lends || load.site == **name)
-        };
-        let allowed = self.sites.iter().filter(may);
-        let fits = |site: &SiteShape| site.gpus >= load.gpus && site.nodes >= load.nodes;
-        if load.nodes == 0 || !allowed.into_iter().any(|(_, site)| fits(site)) {
+        });
+        let fits = allowed.any(|(_, site)| site.gpus >= load.gpus && site.nodes >= load.nodes);
+        if load.nodes == 0 || !fits {
             return Err(format!(
                 "{place}: no site that may run it has {} nodes with {} GPUs: other sites need `lends: true`",
                 load.nodes, load.gpus
@@ -138,7 +137,7 @@ impl Scenario {
             ));
         };
         match deed {
-            Deed::Machine(deed, target) => self.check_machines(place, deed, target),
+            Deed::Machine(kind, target) => self.check_machines(place, kind, target),
             Deed::Cut(cut) => self.check_sides(place, &cut.from.0, &cut.to.0),
             Deed::Link(link) => {
                 if [link.loss, link.duplicate, link.reorder].iter().any(|share| *share > 100) {
@@ -172,16 +171,16 @@ impl Scenario {
     fn check_machines(
         &self,
         place: &str,
-        deed: MachineFault,
+        kind: MachineFault,
         target: &Target,
     ) -> Result<(), String> {
         self.check_target(place, target)?;
         let site = &target.site;
-        let is_for_nodes = matches!(deed, MachineFault::Reinstall | MachineFault::Twin);
+        let is_for_nodes = matches!(kind, MachineFault::Reinstall | MachineFault::Twin);
         if is_for_nodes && !matches!(target.which, Which::Node | Which::Nodes) {
             return Err(format!("{place}: only nodes are enrolled: write `{site}/node`"));
         }
-        if deed == MachineFault::Copy && !matches!(target.which, Which::Node | Which::Follower) {
+        if kind == MachineFault::Copy && !matches!(target.which, Which::Node | Which::Follower) {
             return Err(format!(
                 "{place}: one machine is copied: write `{site}/node` or `{site}/follower`"
             ));

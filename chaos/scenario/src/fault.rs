@@ -83,7 +83,7 @@ fn once() -> u32 {
     1
 }
 
-/// A fault that hits machines as such.
+/// A fault whose only parameter is the machines that it targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachineFault {
     Kill,
@@ -136,12 +136,11 @@ macro_rules! named {
 pub(crate) use named;
 
 impl Fault {
-    /// Sites that others lose to it: one that stands still, or the two sides of a cut.
+    /// The sites that the fault makes unreachable: a site that is down, or both sides of a cut.
     #[must_use]
     pub fn lost_sites(&self) -> Vec<String> {
-        let is_whole = |target: &Target| target.which == Which::All;
         match self.deed() {
-            Some(Deed::Machine(kind, target)) if is_whole(target) => match kind {
+            Some(Deed::Machine(kind, target)) if target.which == Which::All => match kind {
                 MachineFault::Kill
                 | MachineFault::Stop
                 | MachineFault::Pause
@@ -154,7 +153,7 @@ impl Fault {
                 | MachineFault::Upgrade => Vec::new(),
             },
             Some(Deed::Cut(Cut { from: Side(from), to: Side(to), .. }))
-                if from.site != to.site && is_whole(from) && is_whole(to) =>
+                if from.site != to.site && from.which == Which::All && to.which == Which::All =>
             {
                 Vec::from([from.site.clone(), to.site.clone()])
             }
@@ -163,7 +162,7 @@ impl Fault {
     }
 }
 
-/// A fault's one deed.
+/// The single action of a fault.
 #[derive(Debug, Clone, Copy)]
 pub enum Deed<'a> {
     Machine(MachineFault, &'a Target),
@@ -195,7 +194,7 @@ impl MachineFault {
 }
 
 impl Deed<'_> {
-    /// The key that a scenario has for it.
+    /// The action's key in a scenario file.
     #[must_use]
     pub const fn key(&self) -> &'static str {
         match self {
@@ -211,7 +210,7 @@ impl Deed<'_> {
 }
 
 impl Fault {
-    /// A fault of a mix, without a deed yet.
+    /// A fault of a mix, without an action yet.
     #[must_use]
     pub(crate) fn nothing(at: Millis, lasts: Millis) -> Self {
         Self {
@@ -239,7 +238,7 @@ impl Fault {
         }
     }
 
-    /// None if it has none, or several.
+    /// The fault's action. None if it has none, or several.
     #[must_use]
     pub fn deed(&self) -> Option<Deed<'_>> {
         let mut deeds = self.deeds();
@@ -271,7 +270,7 @@ impl Fault {
             .chain(self.new_nodes.as_ref().map(Deed::NewNodes))
     }
 
-    /// All machines that it names.
+    /// All targets that the fault names.
     #[must_use]
     pub fn targets(&self) -> Vec<&Target> {
         let Some(deed) = self.deed() else { return Vec::new() };
@@ -286,7 +285,7 @@ impl Fault {
         }
     }
 
-    /// After the first submission, too.
+    /// The end of the fault, counted from the first submission.
     #[must_use]
     pub fn ends(&self) -> Millis {
         self.at.0.plus(self.lasts.0)
@@ -417,7 +416,7 @@ named! {
 }
 
 impl GpuTrouble {
-    /// True for what says nothing of the GPU: it is not to be taken out of service.
+    /// True if the GPU itself is not at fault and must stay in service.
     #[must_use]
     pub const fn is_harmless(self) -> bool {
         match self {
@@ -455,10 +454,10 @@ const TARGET: &str = "^[a-z0-9-]+/(leader|follower|controllers|node|nodes|all)$"
 pub enum Which {
     /// The controller that leads when the fault begins.
     Leader,
-    /// A controller that does not.
+    /// A controller that does not lead.
     Follower,
     Controllers,
-    /// One that runs a job when the fault begins.
+    /// A node that runs a job when the fault begins.
     Node,
     Nodes,
     All,
@@ -527,7 +526,7 @@ pub struct Span(pub Millis);
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // A number without a unit is told the unit.
+        // A bare number is read as text, so that the error can suggest a unit.
         let text = number_or_text(deserializer)?.unwrap_or_default();
         Self::try_from(text).map_err(D::Error::custom)
     }

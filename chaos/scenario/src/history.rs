@@ -12,38 +12,39 @@ use crate::scenario::SiteShape;
 /// A time of the run in milliseconds.
 pub type RunTime = u64;
 
-/// All that is judged.
+/// The record of a run: the judge's input.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct History {
     pub rules: RunRules,
     /// Jobs that a site acknowledged.
     pub submissions: Vec<Submission>,
-    /// Attempts, by their own word.
+    /// Attempts, as recorded by their own processes.
     pub attempts: Vec<AttemptTrace>,
-    /// The last answer of each job's home.
+    /// Each job's final state according to its home.
     pub ends: Vec<JobEnd>,
     pub faults: Vec<Injected>,
-    /// Answers of the sites during the run, each site's in order.
+    /// Responses of the sites during the run, in order for each site.
     #[serde(default)]
     pub reads: Vec<SiteRead>,
     #[serde(default)]
     pub grants: Vec<GrantRead>,
-    /// Jobs that a site has beside those that it acknowledged, though each request was sent until it was.
+    /// Jobs that a site has but never acknowledged, though each request was retried until it was.
     #[serde(default)]
     pub strays: Vec<String>,
-    /// Submissions that no site took although all should have been well, and why.
+    /// Submissions that failed although the site should have recovered, with the reasons.
     #[serde(default)]
     pub refusals: Vec<String>,
     #[serde(default)]
     pub bad_gpus: Vec<BadGpu>,
-    /// Looks at GPUs that had trouble and were not to blame, and those that were taken out of service for it.
+    /// The number of checks of healthy GPUs during harmless trouble.
     #[serde(default)]
     pub sound_gpus: u32,
+    /// The healthy GPUs that those checks found out of service.
     #[serde(default)]
     pub blamed_gpus: Vec<BlamedGpu>,
     #[serde(default)]
     pub crashes: Vec<Crash>,
-    /// Nodes that should be there at the end.
+    /// The nodes that should be present at the end.
     #[serde(default)]
     pub nodes: Vec<NodeEnd>,
     /// Why the run was ended early, if it was.
@@ -61,10 +62,10 @@ pub struct RunRules {
     pub submission_within: Option<RunTime>,
     pub restart_within: Option<RunTime>,
     pub undisturbed: bool,
-    /// The clocks of two machines may differ by so much.
+    /// The maximum difference between the clocks of two machines.
     #[serde(default)]
     pub clocks_differ: RunTime,
-    /// By name; none where their machines are not known.
+    /// The sites by name. Empty if their machines are not known.
     #[serde(default)]
     pub sites: BTreeMap<String, SiteShape>,
 }
@@ -85,24 +86,24 @@ pub struct Submission {
     #[serde(default)]
     pub nodes: u32,
     pub starts_within: Option<RunTime>,
-    /// Whether a fault takes it away by itself: its loss proves nothing.
+    /// True if a fault is expected to destroy the job, so that its loss is no breach.
     #[serde(default)]
     pub may_be_lost: bool,
 }
 
-/// The notes of one task of an attempt, written while it ran.
+/// The record that one task of an attempt wrote while it ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptTrace {
     pub job: String,
     pub epoch: u64,
     pub site: String,
     pub node: String,
-    /// The machine that it really ran on: two may go by one node's name.
+    /// The machine that it really ran on: two machines may share a node name.
     pub machine: String,
     pub gpus: Vec<String>,
     /// First and last time of each stretch in which it executed.
     pub stretches: Vec<(RunTime, RunTime)>,
-    /// Whether it came to its own end.
+    /// True if it ran to completion.
     pub has_ended: bool,
 }
 
@@ -126,25 +127,25 @@ pub struct JobEnd {
     pub epoch: u64,
 }
 
-/// True for the state of a job that has come to an end, whichever.
+/// True for any terminal job state.
 #[must_use]
 pub fn is_over(state: &str) -> bool {
     JobState::ALL.iter().any(|it| it.is_terminal() && it.as_str() == state)
 }
 
-/// A fault that was made.
+/// A fault that was injected.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Injected {
     pub fault: String,
     pub from: RunTime,
     pub until: RunTime,
-    /// The machines that it was done to.
+    /// The affected machines.
     pub hit: Vec<String>,
-    /// Why it may have hit nothing that matters; empty if it did.
+    /// Why the fault may have had no relevant effect. Empty if it had one.
     pub missed: String,
-    /// Whether it lasts for so long that a lease must run out.
+    /// True if it lasts so long that a lease must expire.
     pub outlasts_leases: bool,
-    /// Sites that others lost to it: one that stood still, or the two sides of a cut.
+    /// The sites that it made unreachable: a site that was down, or both sides of a cut.
     #[serde(default)]
     pub lost_sites: Vec<String>,
 }
@@ -158,7 +159,7 @@ pub struct BadGpu {
     pub until: RunTime,
 }
 
-/// A sound GPU that was quarantined.
+/// A healthy GPU that was quarantined.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BlamedGpu {
     pub machine: String,
@@ -174,11 +175,11 @@ pub struct Crash {
     pub at: RunTime,
     /// The end of its log.
     pub said: String,
-    /// Whether a fault gave it a reason, such as a disk that fails.
+    /// True if a fault, such as a failing disk, explains the exit.
     pub has_reason: bool,
 }
 
-/// One answer of a site to the question for its jobs.
+/// One response of a site to a query for its jobs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SiteRead {
     pub site: String,
@@ -188,7 +189,7 @@ pub struct SiteRead {
     pub jobs: BTreeMap<String, JobStanding>,
 }
 
-/// One answer of a site to the question for its GPUs.
+/// One response of a site to a query for its GPUs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct GrantRead {
     pub site: String,
@@ -198,7 +199,7 @@ pub struct GrantRead {
     pub granted: BTreeMap<String, String>,
 }
 
-/// A job as its home tells of it.
+/// A job's status as reported by its home.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobStanding {
     pub epoch: u64,
@@ -209,6 +210,6 @@ pub struct JobStanding {
 pub struct NodeEnd {
     pub site: String,
     pub node: String,
-    /// As the site tells it; `absent` if it does not.
+    /// The state that the site reports, or `absent` if it does not list the node.
     pub state: String,
 }

@@ -1,4 +1,4 @@
-//! The verdict on a run, read off the jobs' own notes and the answers that clients got.
+//! The verdict on a run, derived from the jobs' own records and the responses to clients.
 
 mod attempts;
 mod bounds;
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use serde::Serialize;
 
 use crate::history::{History, Injected, RunTime};
-pub use counterexample::story;
+pub use counterexample::counterexample;
 pub use recovery::Recovery;
 
 /// The result of a run in one word.
@@ -25,7 +25,7 @@ pub use recovery::Recovery;
 pub enum Verdict {
     Held,
     Broken,
-    /// Nothing broke, and a fault hit nothing: the run shows less than it says.
+    /// No promise was broken, but a fault had no effect, so the run is inconclusive.
     Unknown,
 }
 
@@ -35,21 +35,21 @@ pub struct Checked {
     /// As in the manual's list of promises; `bound` for a scenario's own.
     pub promise: &'static str,
     pub what: &'static str,
-    /// How much was looked at.
+    /// How much evidence was examined.
     pub seen: String,
     pub broken: Vec<Breach>,
 }
 
-/// A contradiction to a promise.
+/// A violation of a promise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Breach {
     pub what: String,
-    /// The job that it happened to; empty if it was none.
+    /// The affected job. Empty if there is none.
     pub job: String,
     pub at: RunTime,
 }
 
-/// All that is said of a run.
+/// The complete result of a run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Judgement {
     pub verdict: Verdict,
@@ -58,11 +58,11 @@ pub struct Judgement {
     pub missed: Vec<String>,
     /// The longest time that a submission waited to be acknowledged, in milliseconds.
     pub longest_submission: RunTime,
-    /// How quickly all went on after each fault.
+    /// The recovery times after each fault.
     pub recoveries: Vec<Recovery>,
 }
 
-/// Longer than a task is silent between two lines.
+/// Longer than the interval between two lines of a task's record.
 const MOMENT_MILLIS: RunTime = 1_000;
 
 /// Judges a run.
@@ -127,7 +127,6 @@ fn why_missed(history: &History, fault: &Injected) -> Option<String> {
         .then(|| format!("{}: it outlasts a lease, and no lease ran out", fault.fault))
 }
 
-/// A check of which nothing is broken yet.
 fn check(promise: &'static str, what: &'static str, seen: String, broken: Vec<Breach>) -> Checked {
     Checked { promise, what, seen, broken }
 }
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_run_holds_and_says_how_long_submissions_took() {
+    fn a_good_run_holds_and_reports_the_longest_submission() {
         let judged = judge(&good());
         assert_eq!((judged.verdict, judged.longest_submission), (Verdict::Held, 40));
     }
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_are_lost_or_end_untruly_are_found() {
+    fn lost_jobs_and_false_ends_are_found() {
         let mut forgotten = good();
         forgotten.ends.clear();
         assert_eq!(broken(&forgotten), [final_state::ALL_END, final_state::KEPT]);
@@ -255,10 +254,9 @@ mod tests {
         elsewhere.submissions[0].only = Some("giga".into());
         assert_eq!(broken(&elsewhere), [attempts::PLACE]);
         let mut sick = good();
-        let machine = "n2".into();
-        let gpu = "0".into();
         sick.attempts[1].stretches[0] = (9_000, 9_900);
-        sick.bad_gpus.push(BadGpu { machine, gpu, from: 250, until: 20_000 });
+        let bad = BadGpu { machine: "n2".into(), gpu: "0".into(), from: 250, until: 20_000 };
+        sick.bad_gpus.push(bad);
         assert_eq!(broken(&sick), [attempts::SOUND]);
         let mut deaf = good();
         deaf.rules.node_lease = 10;
@@ -333,9 +331,9 @@ mod tests {
             history.nodes.push(NodeEnd { site, node, state: "ready".into() });
         }
         (history.submissions[0].gpus, history.submissions[0].nodes) = (1, 1);
-        let away = |trace: AttemptTrace| AttemptTrace { site: "giga".into(), ..trace };
+        let away = ran("j1", 1, "n2", (100, 5_000));
         history.attempts = vec![
-            AttemptTrace { has_ended: false, ..away(ran("j1", 1, "n2", (100, 5_000))) },
+            AttemptTrace { site: "giga".into(), has_ended: false, ..away },
             ran("j1", 2, "n1", (60_000, 61_000)),
         ];
         history.faults.push(Injected {
@@ -355,7 +353,7 @@ mod tests {
         assert_eq!(broken(&history), [idle_capacity::LEAVES]);
         history.attempts[1].stretches[0].0 = 40_000;
         assert_eq!(judge(&history).verdict, Verdict::Held);
-        // There was no room before.
+        // No GPU was free earlier.
         history = lost();
         let busy =
             AttemptTrace { gpus: vec!["0".into(), "1".into()], ..ran("j2", 1, "n1", (10, 59_000)) };
@@ -369,7 +367,7 @@ mod tests {
         history.faults.clear();
         history.attempts.remove(0);
         assert_eq!(broken(&history), [idle_capacity::EMPTY]);
-        // One that came before it may keep the GPUs.
+        // The GPUs may be held for an earlier job.
         let first =
             Submission { job: "j0".into(), acknowledged_at: 20, ..history.submissions[0].clone() };
         history.submissions.push(first);
@@ -380,24 +378,27 @@ mod tests {
         assert_eq!((found.broken.len(), found.broken[0].job.as_str()), (1, "j0"));
     }
 
-    #[test]
-    fn an_answer_that_forgets_is_found() {
-        let read = |(asked_at, answered_at), epoch: u64, state: &str| SiteRead {
+    fn read(asked_at: RunTime, answered_at: RunTime, epoch: u64, state: &str) -> SiteRead {
+        SiteRead {
             site: "berlin".into(),
             asked_at,
             answered_at,
             leader: None,
             jobs: [("j1".into(), JobStanding { epoch, state: state.into() })].into(),
-        };
+        }
+    }
+
+    #[test]
+    fn a_stale_read_is_found() {
         let mut history = good();
-        history.reads = vec![read((20, 60), 1, "running"), read((70, 80), 2, "finished")];
+        history.reads = vec![read(20, 60, 1, "running"), read(70, 80, 2, "finished")];
         assert_eq!(judge(&history).verdict, Verdict::Held);
-        history.reads.push(read((90, 95), 1, "running"));
+        history.reads.push(read(90, 95, 1, "running"));
         assert_eq!(broken(&history), [linearizability::NEVER_BACK]);
         history.reads[2].jobs.clear();
         assert_eq!(broken(&history), [linearizability::NEVER_BACK]);
-        // Asked before the acknowledgement: either answer is right.
-        history.reads = vec![SiteRead { jobs: [].into(), ..read((40, 60), 1, "") }];
+        // A read that began before the acknowledgement may miss the job.
+        history.reads = vec![SiteRead { jobs: [].into(), ..read(40, 60, 1, "") }];
         assert_eq!(judge(&history).verdict, Verdict::Held);
     }
 
@@ -437,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn the_story_of_a_breach_has_its_job_and_faults_alone() {
+    fn a_counterexample_has_only_its_job_and_nearby_faults() {
         let mut history = good();
         history.attempts[1].stretches[0].0 = 150;
         history.attempts.push(ran("j2", 1, "n7", (120, 180)));
@@ -452,10 +453,10 @@ mod tests {
         history.faults = vec![near, far];
         let judged = judge(&history);
         let broken = judged.checks.iter().flat_map(|it| &it.broken).next().unwrap();
-        let told = story(&history, broken);
-        let told: Vec<&str> = told.iter().map(|(_, what)| what.as_str()).collect();
-        assert!(told.iter().any(|it| it.contains("kill berlin/node")), "{told:?}");
-        assert!(!told.iter().any(|it| it.contains("cut") || it.contains("n7")), "{told:?}");
-        assert!(told[0].contains("submitted"), "{told:?}");
+        let events = counterexample(&history, broken);
+        let events: Vec<&str> = events.iter().map(|(_, what)| what.as_str()).collect();
+        assert!(events.iter().any(|it| it.contains("kill berlin/node")), "{events:?}");
+        assert!(!events.iter().any(|it| it.contains("cut") || it.contains("n7")), "{events:?}");
+        assert!(events[0].contains("submitted"), "{events:?}");
     }
 }

@@ -1,11 +1,11 @@
-//! Scenarios of faults, the history that a run leaves behind, and what must hold of it.
+//! Fault scenarios, the history that a run records, and the checks on that history.
 //!
 //! ```text
 //!   file ──▶ Scenario ──▶ timeline(seed) ──▶ a run, elsewhere ──▶ History ──▶ judge ──▶ Judgement
 //! ```
 //!
-//! Deliberately absent: running anything. A runner writes the history down, and it is judged here by the notes that
-//! the jobs themselves made.
+//! Deliberately absent: running anything. A runner records the history, and this crate judges it
+//! from the records that the jobs themselves wrote.
 #![no_std]
 
 extern crate alloc;

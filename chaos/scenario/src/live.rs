@@ -1,4 +1,4 @@
-//! Limits of a run on sites that others use, too.
+//! Limits of a run on live sites, which have other users.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

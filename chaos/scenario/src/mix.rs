@@ -1,4 +1,4 @@
-//! Faults by chance.
+//! Randomly drawn faults.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -19,7 +19,7 @@ use crate::fault::{
 };
 use crate::scenario::SiteShape;
 
-/// Streams of chance for a mix begin here, after those of written faults.
+/// The number of a mix's first random stream. Lower numbers belong to the faults in the file.
 const FIRST_STREAM: u64 = 1 << 32;
 const LONGEST: Millis = Millis(8_000);
 const SHORTEST_MILLIS: u64 = 200;
@@ -75,29 +75,30 @@ impl FaultMix {
         Ok(())
     }
 
-    /// Each fault has a stream of its own: one that is left out changes no other.
+    /// Each fault has its own random stream, so omitting one does not change the others.
     pub(crate) fn draw(&self, seed: u64, sites: &BTreeMap<String, SiteShape>) -> Vec<Fault> {
         let sites: Vec<(&String, &SiteShape)> = sites.iter().collect();
+        (0..self.faults).filter_map(|nth| self.draw_one(seed, nth, &sites)).collect()
+    }
+
+    fn draw_one(&self, seed: u64, nth: u32, sites: &[(&String, &SiteShape)]) -> Option<Fault> {
+        let mut chance = Chance::of(seed, FIRST_STREAM + u64::from(nth));
         let every = self.every.0.0;
-        let one = |nth: u32| {
-            let mut chance = Chance::of(seed, FIRST_STREAM + u64::from(nth));
-            let at = every.saturating_mul(u64::from(nth) + 1) + chance.below(every / 2 + 1);
-            let longest = self.longest.0.0;
-            // Half of them are short: many bugs live in the first second.
-            let most = if chance.percent(50) { longest / 4 } else { longest };
-            let lasts = chance.between(SHORTEST_MILLIS, most.max(SHORTEST_MILLIS));
-            let mut fault = Fault::nothing(Millis(at), Millis(lasts));
-            let kind = chance.pick(&self.kinds).copied()?;
-            let (site, shape) = *chance.pick(&sites)?;
-            let other = sites.iter().map(|(name, _)| *name).find(|name| *name != site);
-            fill(&mut fault, kind, &mut chance, (site, shape), other);
-            Some(fault)
-        };
-        (0..self.faults).filter_map(one).collect()
+        let at = every.saturating_mul(u64::from(nth) + 1) + chance.below(every / 2 + 1);
+        let longest = self.longest.0.0;
+        // Half of the faults are short: many bugs appear in the first second.
+        let most = if chance.percent(50) { longest / 4 } else { longest };
+        let lasts = chance.between(SHORTEST_MILLIS, most.max(SHORTEST_MILLIS));
+        let mut fault = Fault::nothing(Millis(at), Millis(lasts));
+        let kind = chance.pick(&self.kinds).copied()?;
+        let (site, shape) = *chance.pick(sites)?;
+        let other = sites.iter().map(|(name, _)| *name).find(|name| *name != site);
+        fill(&mut fault, kind, &mut chance, site, shape, other);
+        Some(fault)
     }
 }
 
-/// Machines of a site, those that hurt the most before others.
+/// Draws machines of a site, with a bias towards the leader and busy nodes.
 fn some_machines(chance: &mut Chance, site: &str, shape: &SiteShape) -> Target {
     let mut which = Vec::from([Which::Leader, Which::Leader, Which::Controllers]);
     if shape.controllers > 1 {
@@ -112,31 +113,36 @@ fn some_machines(chance: &mut Chance, site: &str, shape: &SiteShape) -> Target {
 
 fn some_sides(
     chance: &mut Chance,
-    (site, shape): (&str, &SiteShape),
+    site: &str,
+    shape: &SiteShape,
     other: Option<&String>,
 ) -> (Side, Side) {
-    let of_site = |which| Side(Target { site: site.to_string(), which });
     match other {
         Some(other) if shape.nodes == 0 || chance.percent(50) => {
-            (of_site(Which::All), Side(Target { site: other.clone(), which: Which::All }))
+            (side(site, Which::All), side(other, Which::All))
         }
         _ if shape.nodes > 0 && chance.percent(50) => {
-            (of_site(Which::Node), of_site(Which::Controllers))
+            (side(site, Which::Node), side(site, Which::Controllers))
         }
-        _ => (of_site(Which::Leader), of_site(Which::All)),
+        _ => (side(site, Which::Leader), side(site, Which::All)),
     }
+}
+
+fn side(site: &str, which: Which) -> Side {
+    Side(Target { site: site.to_string(), which })
 }
 
 fn fill(
     fault: &mut Fault,
     kind: MixKind,
     chance: &mut Chance,
-    (site, shape): (&String, &SiteShape),
+    site: &str,
+    shape: &SiteShape,
     other: Option<&String>,
 ) {
     let target = some_machines(chance, site, shape);
-    // A sick disk of all controllers at once is another matter than that of one.
-    let one = Target { site: site.clone(), which: Which::Leader };
+    // Disk faults hit only the leader: failing all controllers' disks at once is a different test.
+    let one = Target { site: site.to_string(), which: Which::Leader };
     match kind {
         MixKind::Kill => fault.kill = Some(target),
         MixKind::Stop => fault.stop = Some(target),
@@ -144,11 +150,11 @@ fn fill(
         MixKind::Freeze => fault.freeze = Some(target),
         MixKind::PowerOff => fault.power_off = Some(target),
         MixKind::Cut => {
-            let (from, to) = some_sides(chance, (site, shape), other);
+            let (from, to) = some_sides(chance, site, shape, other);
             fault.cut = Some(Cut { from, to, one_way: chance.percent(40) });
         }
         MixKind::Link => {
-            let (from, to) = some_sides(chance, (site, shape), other);
+            let (from, to) = some_sides(chance, site, shape, other);
             fault.link = Some(LinkFault {
                 from,
                 to,
@@ -179,22 +185,24 @@ mod tests {
 
     use super::*;
 
+    fn describe(faults: &[Fault]) -> Vec<String> {
+        faults.iter().map(ToString::to_string).collect()
+    }
+
     #[test]
-    fn a_mix_repeats_itself_and_each_fault_does_something() {
+    fn a_mix_is_deterministic_and_each_fault_has_an_action() {
         let mix: FaultMix = serde_json::from_str(r#"{"faults": 200, "every": "2s"}"#).unwrap();
         mix.check().unwrap();
         let site = r#"{"controllers": 3, "nodes": 2, "gpus": 2}"#;
         let site: SiteShape = serde_json::from_str(site).unwrap();
         let sites = BTreeMap::from([("a".to_string(), site), ("b".to_string(), site)]);
-        let said =
-            |seed| mix.draw(seed, &sites).iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(said(1), said(1));
-        assert_ne!(said(1), said(2));
         let all = mix.draw(1, &sites);
+        assert_eq!(describe(&all), describe(&mix.draw(1, &sites)));
+        assert_ne!(describe(&all), describe(&mix.draw(2, &sites)));
         assert!(all.iter().all(|fault| fault.deed().is_some()));
         assert!(all.windows(2).all(|pair| pair[0].at < pair[1].at));
         for kind in ["kill", "powerOff", "cut", "link", "disk", "clock", "freeze"] {
-            assert!(said(1).iter().any(|it| it.starts_with(kind)), "{kind}");
+            assert!(describe(&all).iter().any(|it| it.starts_with(kind)), "{kind}");
         }
     }
 }

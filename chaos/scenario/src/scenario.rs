@@ -18,7 +18,7 @@ use crate::mix::FaultMix;
 /// The JSON Schema of a scenario file.
 pub const SCHEMA: &str = include_str!("../../../specs/schemas/chaos-scenario.json");
 
-/// How long a lease of a node and a loan last unless a scenario says otherwise, so that they run out in a short run.
+/// The default node lease and loan term: short enough to expire within a short run.
 const NODE_LEASE: Millis = Millis(6_000);
 const LOAN_TERM: Millis = Millis(20_000);
 const HEAL_SPAN: Millis = Millis(60_000);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_does_one_thing_to_something_that_is_there() {
+    fn a_fault_needs_one_action_and_an_existing_target() {
         let read = scenario(r#"{"at": "1s", "for": "2s", "pause": "b/node"}"#).unwrap();
         assert_eq!(read.faults[0].to_string(), "pause b/node");
         assert_eq!(calm_at(&read.timeline(0)), Millis(3_000));
@@ -243,18 +243,21 @@ mod tests {
         assert!(scenario("").unwrap_err().contains("it shows nothing"));
     }
 
-    #[test]
-    fn a_seed_moves_faults_and_repeats_itself() {
-        let fault = r#"{"at": "1s", "for": "1s", "times": 3, "every": "5s", "kill": "a/all"}"#;
-        let read = scenario(fault).unwrap();
-        let times = |seed| read.timeline(seed).iter().map(|it| it.at.0.0).collect::<Vec<_>>();
-        assert_eq!(times(0), [1_000, 6_000, 11_000]);
-        assert_eq!(times(7), times(7));
-        assert_ne!(times(7), times(8));
+    fn times(scenario: &Scenario, seed: u64) -> Vec<u64> {
+        scenario.timeline(seed).iter().map(|fault| fault.at.0.0).collect()
     }
 
     #[test]
-    fn what_could_never_run_is_refused_before_anything_starts() {
+    fn a_seed_shifts_faults_deterministically() {
+        let fault = r#"{"at": "1s", "for": "1s", "times": 3, "every": "5s", "kill": "a/all"}"#;
+        let read = scenario(fault).unwrap();
+        assert_eq!(times(&read, 0), [1_000, 6_000, 11_000]);
+        assert_eq!(times(&read, 7), times(&read, 7));
+        assert_ne!(times(&read, 7), times(&read, 8));
+    }
+
+    #[test]
+    fn a_scenario_that_cannot_run_is_refused() {
         let fault = r#"{"at": "1s", "for": "2s", "kill": "a/all"}"#;
         let mut large = scenario(fault).unwrap();
         large.load[0].gpus = 2;

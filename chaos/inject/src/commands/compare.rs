@@ -1,9 +1,9 @@
-//! The same faults on a real Slurm federation and on Spillway, side by side.
+//! `chaos compare`: injects the same faults into a real Slurm federation and into Spillway.
 
 use std::env;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Output};
 
 use anyhow::Context;
 use chaos_scenario::judge::{Judgement, Verdict, judge};
@@ -12,16 +12,16 @@ use clap::Subcommand;
 use crate::builtin_scenarios;
 use crate::local::network::Network;
 use crate::local::run;
-use crate::local::sites::RunWorld;
+use crate::local::sites::{RunWorld, WorldSetup};
 use crate::programs::Programs;
 use crate::report;
 use crate::run_folder::RunFolder;
 
 const SLURM: &str = include_str!("../../../compare/slurm.sh");
-/// The machine that has all of Slurm.
+/// The machine that runs all of Slurm.
 const SLURM_MACHINE: &str = "slurm";
 
-/// A fault of the list, and the scenario that makes it; none where Spillway has no such part.
+/// A compared fault and its scenario. The scenario is `None` if Spillway has no such component.
 struct ComparedFault {
     name: &'static str,
     about: &'static str,
@@ -86,7 +86,7 @@ impl CompareArgs {
     }
 }
 
-/// How one of both took a fault.
+/// How one system handled a fault.
 struct Outcome {
     word: &'static str,
     detail: String,
@@ -95,11 +95,11 @@ struct Outcome {
 pub(crate) fn compare(args: &CompareArgs) -> anyhow::Result<ExitCode> {
     let Competitor::Slurm(args) = &args.with;
     let programs = Programs::find(args.bin.clone())?;
-    let is_wanted = |fault: &&ComparedFault| {
+    let faults = FAULTS.iter().filter(|fault| {
         args.faults.is_empty()
             || args.faults.iter().any(|name| name.eq_ignore_ascii_case(fault.name))
-    };
-    let faults: Vec<&ComparedFault> = FAULTS.iter().filter(is_wanted).collect();
+    });
+    let faults: Vec<&ComparedFault> = faults.collect();
     let theirs = slurm(&faults)?;
     let mut has_broken = false;
     for (fault, slurm) in faults.iter().zip(theirs) {
@@ -120,32 +120,34 @@ fn slurm(faults: &[&ComparedFault]) -> anyhow::Result<Vec<Outcome>> {
     let network = Network::new(0)?;
     network.add(SLURM_MACHINE)?;
     report::progress("Slurm: two clusters, an accounting database, and their faults; some minutes");
-    // Its nodes look for control groups, which a machine of a run does not show.
+    // Slurm's nodes need control groups, which `Network::command` would hide from them.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{SLURM_MACHINE}")).arg("bash").arg(&script);
     command.arg(folder.path().join("lab")).args(faults.iter().map(|it| it.name));
     let path = env::var("PATH").unwrap_or_default();
     let said = command.env("PATH", format!("{path}:/usr/sbin:/sbin")).output()?;
-    let text = String::from_utf8_lossy(&said.stdout).into_owned();
-    let outcome = |fault: &&ComparedFault| {
-        let line = text.lines().find_map(|line| line.strip_prefix(fault.name)?.strip_prefix('\t'));
-        let (word, detail) = line.and_then(|line| line.split_once('\t')).with_context(|| {
-            let why = String::from_utf8_lossy(&said.stderr);
-            let why = why.lines().next_back().unwrap_or_default();
-            format!(
-                "Slurm told nothing of {}: {why} (chaos/compare/slurm.sh names its packages)",
-                fault.name
-            )
-        })?;
-        let word = if word == "held" { "held" } else { "broken" };
-        Ok(Outcome { word, detail: detail.to_owned() })
-    };
-    let found = faults.iter().map(outcome).collect();
-    // Its daemons would stay until the whole comparison is over.
+    let found = faults.iter().map(|fault| slurm_outcome(&said, fault)).collect();
+    // Slurm's daemons would otherwise run until the whole comparison ends.
     for pid in Network::processes(SLURM_MACHINE) {
         crate::process::send(pid, rustix::process::Signal::KILL);
     }
     found
+}
+
+/// Reads a fault's result from the output of the Slurm script.
+fn slurm_outcome(output: &Output, fault: &ComparedFault) -> anyhow::Result<Outcome> {
+    let text = String::from_utf8_lossy(&output.stdout);
+    let line = text.lines().find_map(|line| line.strip_prefix(fault.name)?.strip_prefix('\t'));
+    let (word, detail) = line.and_then(|line| line.split_once('\t')).with_context(|| {
+        let why = String::from_utf8_lossy(&output.stderr);
+        let why = why.lines().next_back().unwrap_or_default();
+        format!(
+            "Slurm told nothing of {}: {why} (chaos/compare/slurm.sh names its packages)",
+            fault.name
+        )
+    })?;
+    let word = if word == "held" { "held" } else { "broken" };
+    Ok(Outcome { word, detail: detail.to_owned() })
 }
 
 fn spillway(fault: &ComparedFault, programs: &Programs) -> anyhow::Result<Outcome> {
@@ -155,9 +157,16 @@ fn spillway(fault: &ComparedFault, programs: &Programs) -> anyhow::Result<Outcom
     let scenario = builtin_scenarios::read(text, fault.name)?;
     let timeline = scenario.timeline(0);
     let folder = RunFolder::new()?;
-    let run = (&scenario, &timeline[..]);
-    let world = RunWorld::new(run, 0, (programs.clone(), programs.clone()), folder.path())?;
-    let judged = judge(&run::run(&world, run, "load")?);
+    let world = RunWorld::new(WorldSetup {
+        scenario: &scenario,
+        timeline: &timeline,
+        seed: 0,
+        programs: programs.clone(),
+        next: programs.clone(),
+        dir: folder.path(),
+        settings: "",
+    })?;
+    let judged = judge(&run::run(&world, &scenario, &timeline, "load")?);
     Ok(Outcome { word: word(&judged), detail: detail(&judged) })
 }
 
@@ -189,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_of_the_comparison_is_right() {
+    fn every_scenario_of_the_comparison_is_valid() {
         for fault in &FAULTS {
             fault.scenario.map(|text| builtin_scenarios::read(text, fault.name).unwrap());
         }

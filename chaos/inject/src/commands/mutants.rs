@@ -1,4 +1,4 @@
-//! Known bugs, put into real programs one at a time: a check counts only if it finds them.
+//! `chaos mutants`: builds the real programs with one known bug at a time, which a scenario must find.
 
 use std::env;
 use std::fs;
@@ -9,10 +9,10 @@ use anyhow::{Context, bail};
 
 use crate::report;
 
-/// Where the list lies, from the root of the source.
+/// The folder of the list, relative to the source root.
 const FOLDER: &str = "chaos/mutants";
 const LIST: &str = "processes.txt";
-/// With a test among what is built, cargo takes the features that tests need, and builds little anew after them.
+/// Building a test as well makes cargo select the tests' features, so it can reuse a test build.
 const BUILD: [&str; 11] = [
     "build",
     "--quiet",
@@ -26,7 +26,7 @@ const BUILD: [&str; 11] = [
     "--test",
     "names",
 ];
-/// Another seed may find what the first did not.
+/// A later seed may find a bug that the first one misses.
 const SEEDS: [&str; 3] = ["0", "1", "2"];
 
 #[derive(Debug, clap::Args)]
@@ -67,8 +67,8 @@ fn run(command: &mut Command, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds in a mount namespace, where changes to the source and to what was built lie on a layer of their own: little
-/// is built again, and nothing of a bug is left, however this ends.
+/// Builds in a mount namespace, with overlays on the source and the build output. Little is rebuilt,
+/// and no trace of the bug remains, however the build ends.
 const BUILD_ON_LAYERS: &str = r#"
 set -e
 layer() { # folder, name
@@ -86,7 +86,7 @@ cargo "$@"
 cp "$CARGO_TARGET_DIR"/debug/federation "$CARGO_TARGET_DIR"/debug/gpu-agent "$PROGRAMS"
 "#;
 
-/// Builds each, and runs its scenario. Ends with 1 if one is not found.
+/// Builds each mutant and runs its scenario. Exits with 1 if a bug is not found.
 pub(crate) fn check(args: &MutantArgs) -> anyhow::Result<ExitCode> {
     let source = args.source.canonicalize()?;
     let folder = source.join(FOLDER);
@@ -105,12 +105,13 @@ pub(crate) fn check(args: &MutantArgs) -> anyhow::Result<ExitCode> {
     }
     let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from);
     let target = source.join(target);
-    let missed = mutants.iter().try_fold(0, |missed, mutant| -> anyhow::Result<usize> {
-        let is_found = try_one(mutant, &folder, (&source, &target))?;
-        let said = if is_found { "found" } else { "NOT FOUND" };
-        report::line(&format!("{:<40} {:<24} {said}", mutant.name, mutant.scenario))?;
-        Ok(missed + usize::from(!is_found))
-    })?;
+    let mut missed = 0;
+    for mutant in &mutants {
+        let is_found = try_one(mutant, &folder, &source, &target)?;
+        let result = if is_found { "found" } else { "NOT FOUND" };
+        report::line(&format!("{:<40} {:<24} {result}", mutant.name, mutant.scenario))?;
+        missed += usize::from(!is_found);
+    }
     report::line(&format!(
         "{} of {} known bugs were found",
         mutants.len() - missed,
@@ -119,11 +120,7 @@ pub(crate) fn check(args: &MutantArgs) -> anyhow::Result<ExitCode> {
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn try_one(
-    mutant: &Mutant,
-    folder: &Path,
-    (source, target): (&Path, &Path),
-) -> anyhow::Result<bool> {
+fn try_one(mutant: &Mutant, folder: &Path, source: &Path, target: &Path) -> anyhow::Result<bool> {
     report::progress(&format!("{}: building", mutant.name));
     let programs = tempfile::tempdir()?;
     let layers = tempfile::tempdir()?;

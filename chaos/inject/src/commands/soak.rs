@@ -1,4 +1,4 @@
-//! Faults by chance on the same sites for hours, and what their programs keep meanwhile.
+//! `chaos soak`: injects random faults into the same sites for hours, and tracks resource growth.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,16 +12,16 @@ use chaos_scenario::scenario::Scenario;
 use crate::builtin_scenarios;
 use crate::local::machine::Machine;
 use crate::local::run;
-use crate::local::sites::RunWorld;
+use crate::local::sites::{RunWorld, WorldSetup};
 use crate::programs::Programs;
 use crate::report;
 use crate::report::html::{self, PageFacts};
 use crate::run_folder::RunFolder;
 use crate::workload::heartbeat_job::now;
 
-/// Sites must have what any of so many draws may need.
+/// The sites are prepared for the faults of this many seeds.
 const SEEDS_LOOKED_AT: u64 = 50;
-/// So few that their number soon stays the same.
+/// Retains so few ended jobs that their number soon reaches a steady state.
 const ENDED_JOBS: &str = "\n[ended_jobs]\nkeep = 300\nmin_age_seconds = 15\n";
 /// Nothing may grow by more than this many percent from the second quarter to the last.
 const GROWTH_MAX_PERCENT: u64 = 5;
@@ -46,7 +46,7 @@ pub(crate) struct SoakArgs {
     pub(crate) caged: bool,
 }
 
-/// What the programs of all machines keep, the largest of each kind.
+/// The resources that a program uses, or the maximum of each over several programs.
 #[derive(Debug, Clone, Copy, Default)]
 struct Footprint {
     memory_mib: u64,
@@ -84,7 +84,7 @@ impl Footprint {
     }
 }
 
-/// Output of ended attempts is left out: an agent keeps that of the last thousand.
+/// Not counted: an agent retains the output of its last thousand attempts.
 const ATTEMPTS: &str = "attempts";
 
 fn count_files(folder: &Path) -> u64 {
@@ -98,7 +98,7 @@ fn count_files(folder: &Path) -> u64 {
         .sum()
 }
 
-/// Everything that could be needed: chance decides later.
+/// The faults of many seeds, so that the sites are prepared for any that is drawn later.
 fn all_needs(scenario: &Scenario, seed: u64) -> Vec<Fault> {
     (seed..seed + SEEDS_LOOKED_AT).flat_map(|seed| scenario.timeline(seed)).collect()
 }
@@ -109,13 +109,15 @@ pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
     let programs = Programs::find(args.bin.clone())?;
     let folder = RunFolder::new()?;
     let needs = all_needs(&scenario, args.seed);
-    let sites = (&scenario, &needs[..]);
-    let world = RunWorld::with_settings(
-        sites,
-        args.seed,
-        (programs.clone(), programs),
-        (folder.path(), ENDED_JOBS),
-    )?;
+    let world = RunWorld::new(WorldSetup {
+        scenario: &scenario,
+        timeline: &needs,
+        seed: args.seed,
+        programs: programs.clone(),
+        next: programs,
+        dir: folder.path(),
+        settings: ENDED_JOBS,
+    })?;
     let begun = now();
     let until = begun + hours(args.hours);
     let mut faults = 0;
@@ -127,7 +129,7 @@ pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
             break;
         }
         let timeline = scenario.timeline(seed);
-        let history = run::run(&world, (&scenario, &timeline), &format!("r{seed}"))?;
+        let history = run::run(&world, &scenario, &timeline, &format!("r{seed}"))?;
         let judged = judge(&history);
         faults += history.faults.iter().filter(|it| !it.hit.is_empty()).count();
         jobs += history.submissions.len();
@@ -168,6 +170,10 @@ fn hours(hours: f64) -> RunTime {
     std::time::Duration::from_secs_f64(hours.clamp(0.0, 10_000.0) * 3_600.0).as_secs() * 1_000
 }
 
+fn peak(footprints: &[Footprint]) -> Footprint {
+    footprints.iter().copied().fold(Footprint::default(), Footprint::max)
+}
+
 /// Compares the last quarter with the second.
 fn conclude(seen: &[Footprint]) -> anyhow::Result<ExitCode> {
     let quarter = seen.len() / 4;
@@ -175,18 +181,15 @@ fn conclude(seen: &[Footprint]) -> anyhow::Result<ExitCode> {
         report::line("too short to say whether anything grows")?;
         return Ok(ExitCode::SUCCESS);
     }
-    let most = |part: &[Footprint]| {
-        part.iter().copied().fold(Footprint::default(), Footprint::max).parts()
-    };
-    let second = most(&seen[quarter..quarter * 2]);
-    let last = most(&seen[seen.len() - quarter..]);
+    let second = peak(&seen[quarter..quarter * 2]).parts();
+    let last = peak(&seen[seen.len() - quarter..]).parts();
     let mut has_grown = false;
     for ((what, before), (_, after)) in second.into_iter().zip(last) {
         let grows = after * 100 > before * (100 + GROWTH_MAX_PERCENT);
         has_grown |= grows;
-        let said = if grows { "GROWS" } else { "stays" };
+        let trend = if grows { "GROWS" } else { "stays" };
         report::line(&format!(
-            "{what}: {before} in the second quarter, {after} in the last: {said}"
+            "{what}: {before} in the second quarter, {after} in the last: {trend}"
         ))?;
     }
     Ok(if has_grown { ExitCode::from(report::BROKEN) } else { ExitCode::SUCCESS })

@@ -1,4 +1,4 @@
-//! Each fault of a live machine: what it does, and how it is undone.
+//! How each fault is injected on a live machine, and how it is undone.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::HoldArgs;
 use crate::process::send;
 
-/// The kernel forgets a cut by itself so long after its end, should all keepers be gone.
+/// The kernel expires a cut this long after its end, in case all keepers have died.
 const SPARE_SECONDS: u64 = 5;
 
 /// A fault that a live machine may have.
@@ -34,7 +34,7 @@ pub(crate) enum HeldProgram {
 }
 
 impl HeldProgram {
-    /// Name and subcommand, as they stand in a list of processes.
+    /// The program's name and subcommand, as they appear in the process list.
     const fn command(self) -> (&'static str, &'static str) {
         match self {
             Self::Controller => ("federation", "serve"),
@@ -43,7 +43,7 @@ impl HeldProgram {
     }
 }
 
-/// Directions of packets that are lost, as this machine sees them.
+/// The directions in which packets are lost, from this machine's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Way {
     Both,
@@ -51,11 +51,11 @@ pub(crate) enum Way {
     In,
 }
 
-/// All that undoing needs.
+/// The data needed to undo a fault.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Undo {
-    /// Lets a process go on, if it is still the one that was paused.
+    /// Resumes a process, if the pid still belongs to the one that was paused.
     Resume {
         pid: i32,
         started: String,
@@ -73,7 +73,7 @@ pub(super) fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Finds out what a fault would hit, and changes nothing.
+/// Determines what a fault would affect, without changing anything.
 pub(super) fn prepare(args: &HoldArgs) -> anyhow::Result<Undo> {
     match args.kind {
         HeldKind::Pause => {
@@ -103,7 +103,7 @@ pub(super) fn make(args: &HoldArgs, undo: &Undo) -> anyhow::Result<()> {
             if args.kind == HeldKind::Kill {
                 systemctl(&["kill", "--kill-who=main", "--signal=KILL", unit])?;
             }
-            // Else it would be back at once.
+            // Otherwise systemd would restart it at once.
             systemctl(&["stop", unit])?;
         }
         Undo::RemoveTable { name } => nft(&rules(name, &resolve(&args.far)?, args), &[])?,
@@ -114,7 +114,7 @@ pub(super) fn make(args: &HoldArgs, undo: &Undo) -> anyhow::Result<()> {
 pub(super) fn undo(undo: &Undo) -> anyhow::Result<()> {
     match undo {
         Undo::Resume { pid, started: then } => {
-            // Else it has ended, and another may have its number.
+            // A different start time means that the process has ended and its pid was reused.
             if started(*pid).as_ref() == Some(then) {
                 send(*pid, Signal::CONT);
             }
@@ -123,31 +123,22 @@ pub(super) fn undo(undo: &Undo) -> anyhow::Result<()> {
         Undo::Start { unit } => {
             // Systemd gives up on a unit that ended too often.
             let _ = systemctl(&["reset-failed", unit]);
-            // It is ready when its site answers, which may take long.
+            // The unit is ready only once its site responds, which may take long.
             systemctl(&["start", "--no-block", unit])
         }
-        // Both lines, so that one that is gone already is no error.
+        // Declaring the table first makes deleting a missing one succeed.
         Undo::RemoveTable { name } => {
             nft(&format!("table inet {name}\ndelete table inet {name}\n"), &[])
         }
     }
 }
 
-/// The one process of a program on this machine; containers beside it have networks of their own.
+/// Finds the program's only process on this machine. Other network namespaces are ignored.
 fn find(program: HeldProgram) -> anyhow::Result<i32> {
     let (name, subcommand) = program.command();
-    let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    let is_it = |pid: &str| {
-        let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let mut words = line.split('\0');
-        let is_named = words.next().is_some_and(|path| Path::new(path).ends_with(name));
-        // Unreadable in a container, which has no others beside it.
-        let is_here = || network(pid).is_none_or(|it| Some(it) == network("self"));
-        is_named && words.any(|word| word == subcommand) && is_here()
-    };
     let entries = fs::read_dir("/proc")?.flatten().map(|it| it.file_name().display().to_string());
     let numbers = entries.filter_map(|name| name.parse::<i32>().ok());
-    let found: Vec<i32> = numbers.filter(|pid| is_it(&pid.to_string())).collect();
+    let found: Vec<i32> = numbers.filter(|pid| runs_here(*pid, name, subcommand)).collect();
     match found[..] {
         [pid] => Ok(pid),
         [] => bail!("no `{name} {subcommand}` runs on this machine"),
@@ -157,11 +148,23 @@ fn find(program: HeldProgram) -> anyhow::Result<i32> {
     }
 }
 
-/// When a process began, as the kernel counts.
+fn runs_here(pid: i32, name: &str, subcommand: &str) -> bool {
+    let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let mut words = line.split('\0');
+    let is_named = words.next().is_some_and(|path| Path::new(path).ends_with(name));
+    if !is_named || !words.any(|word| word == subcommand) {
+        return false;
+    }
+    // The link is unreadable inside a container, where no other namespace is visible.
+    let Ok(network) = fs::read_link(format!("/proc/{pid}/ns/net")) else { return true };
+    fs::read_link("/proc/self/ns/net").is_ok_and(|own| own == network)
+}
+
+/// A process's start time, as the kernel reports it.
 fn started(pid: i32) -> Option<String> {
     const FIELD: usize = 19;
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name before may hold spaces.
+    // The process name before the fields may contain spaces.
     text.rsplit_once(')')?.1.split_whitespace().nth(FIELD).map(str::to_owned)
 }
 
@@ -215,7 +218,7 @@ fn resolve(hosts: &[String]) -> anyhow::Result<BTreeSet<IpAddr>> {
     Ok(all)
 }
 
-/// Only what the programs send each other: whoever is logged in stays so.
+/// Rules that drop only UDP, which the programs use, so that login sessions survive.
 fn rules(table: &str, far: &BTreeSet<IpAddr>, args: &HoldArgs) -> String {
     let seconds = args.milliseconds.div_ceil(1_000) + SPARE_SECONDS;
     let mut text = format!("table inet {table} {{\n");
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn only_packets_of_the_programs_are_lost_and_only_for_a_time() {
+    fn a_cut_drops_only_udp_and_expires() {
         let args = HoldArgs {
             kind: HeldKind::Cut,
             id: "x".into(),
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_began_once() {
+    fn the_start_time_of_a_process_is_stable() {
         let me = i32::try_from(std::process::id()).unwrap();
         assert!(started(me).is_some_and(|it| it.parse::<u64>().is_ok()));
         assert_eq!(started(me), started(me));

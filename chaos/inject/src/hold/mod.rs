@@ -1,12 +1,12 @@
-//! Faults on the machine that they hit, where the site is not this program's own.
+//! The part of a live run that executes on the target machine: it injects a fault and undoes it.
 //!
 //! ```text
-//!   desk ── ssh ──▶ chaos hold ─┬─ record in /run: all that undoing needs
-//!                               ├─ two keepers: each undoes the fault when its time is over, whoever else lives
-//!                               └─ the fault, only now
+//!   operator ── ssh ──▶ chaos hold ─┬─ 1. a record in /run with the data needed to undo the fault
+//!                                   ├─ 2. two keepers: each undoes it on time, even if all else dies
+//!                                   └─ 3. the fault
 //! ```
 //!
-//! A restart of the machine undoes everything: nothing of this outlives `/run`.
+//! Rebooting the machine undoes everything: no state outlives `/run`.
 
 mod faults;
 mod permission;
@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const LONGEST_MILLIS: RunTime = 3_600_000;
 const KEEPERS: u32 = 2;
 
-/// What the desk reads of a holder.
+/// The status lines that `chaos hold` prints for the run that started it.
 pub(crate) const MADE: &str = "made";
 pub(crate) const OVER: &str = "over";
 pub(crate) const HALTED: &str = "halted";
@@ -60,7 +60,7 @@ pub(crate) struct HoldArgs {
     pub(crate) check: bool,
 }
 
-/// Makes a fault here, and stays until it is undone.
+/// Injects a fault on this machine, and waits until it is undone.
 pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
     let begun = now();
     permission::check()?;
@@ -86,19 +86,19 @@ pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
         return Err(why);
     }
     report::line(MADE)?;
-    // It takes a moment to get here.
+    // A halt may have been requested since this command began.
     if record::is_halted_since(begun) {
         undo_now(&args.id)?;
     }
     while record::exists(&args.id) {
         thread::sleep(LOOK);
     }
-    // It is undone at its time, and before only if somebody wanted that.
+    // A fault is undone early only on request.
     report::line(if now() < until { HALTED } else { OVER })?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A process that outlives this one and its connection.
+/// Starts a keeper: a process that outlives this one and its connection.
 fn start_keeper(id: &str, nth: u32) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("this program does not find itself")?;
     let mut keeper = if faults::has_systemd() {
@@ -124,7 +124,7 @@ pub(crate) fn keep(id: &str) -> anyhow::Result<ExitCode> {
         if now() < record.until {
             thread::sleep(LOOK);
         } else if let Err(why) = undo_now(id) {
-            // Whatever stands in the way may go.
+            // The obstacle may be temporary, so retry.
             report::complain(&why);
             thread::sleep(LOOK * 10);
         }
@@ -132,7 +132,7 @@ pub(crate) fn keep(id: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Undoes a fault. One that is undone stays so.
+/// Undoes a fault. Idempotent.
 fn undo_now(id: &str) -> anyhow::Result<()> {
     let _lock = record::lock()?;
     let Some(record) = Record::read(id)? else { return Ok(()) };

@@ -13,7 +13,7 @@ const FILE: &str = "/etc/spillway/chaos.toml";
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ChaosSettings {
-    /// Whether faults may be made here.
+    /// Whether faults may be injected on this machine.
     allow: bool,
 }
 
@@ -43,16 +43,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_machine_that_says_so_allows_faults() {
+    fn faults_need_explicit_permission() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("chaos.toml");
-        let said = || check_file(&file).map_err(|why| format!("{why:#}"));
-        assert!(said().unwrap_err().contains("write `allow = true`"));
+        assert!(refusal(&file).contains("write `allow = true`"));
         fs::write(&file, "allow = false\n").unwrap();
-        assert!(said().unwrap_err().contains("allows no faults"));
+        assert!(refusal(&file).contains("allows no faults"));
         fs::write(&file, "alow = true\n").unwrap();
-        assert!(said().unwrap_err().contains("alow"));
+        assert!(refusal(&file).contains("alow"));
         fs::write(&file, "allow = true\n").unwrap();
-        assert_eq!(said(), Ok(()));
+        check_file(&file).unwrap();
+    }
+
+    fn refusal(file: &Path) -> String {
+        format!("{:#}", check_file(file).unwrap_err())
     }
 }

@@ -1,4 +1,4 @@
-//! The faults that a machine has now, each with all that undoing it needs.
+//! Records of this machine's active faults, each with the data needed to undo it.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -27,7 +27,7 @@ fn path(id: &str) -> PathBuf {
     Path::new(FOLDER).join(id).with_extension(EXTENSION)
 }
 
-/// Taken while a fault is undone, and free again when dropped.
+/// The lock that is held while a fault is undone. Dropping it releases it.
 pub(super) fn lock() -> anyhow::Result<File> {
     let lock = File::create(Path::new(FOLDER).join("lock"))?;
     lock.lock()?;
@@ -35,7 +35,7 @@ pub(super) fn lock() -> anyhow::Result<File> {
 }
 
 impl Record {
-    /// Writes it in one step: keepers read it at any time.
+    /// Writes the record atomically: keepers may read it at any time.
     pub(super) fn write(&self) -> anyhow::Result<()> {
         if !self.id.chars().all(|it| it.is_ascii_alphanumeric() || it == '-') {
             bail!("`{}` names no fault: letters, digits and `-` may", self.id);
@@ -69,19 +69,19 @@ pub(super) fn remove(id: &str) {
     let _ = fs::remove_file(path(id));
 }
 
-/// Faults that are being made now are undone, too.
+/// Records the time of a halt, so that faults that are being injected are undone too.
 pub(super) fn mark_halt() -> anyhow::Result<()> {
     fs::create_dir_all(FOLDER).with_context(|| format!("cannot make {FOLDER}: use sudo"))?;
     Ok(fs::write(Path::new(FOLDER).join(HALTED), now().to_string())?)
 }
 
-/// True if all faults of this machine were undone since then.
+/// True if a halt was requested on this machine at or after `begun`.
 pub(super) fn is_halted_since(begun: RunTime) -> bool {
     let text = fs::read_to_string(Path::new(FOLDER).join(HALTED)).unwrap_or_default();
     text.parse::<RunTime>().is_ok_and(|halted| halted >= begun)
 }
 
-/// All faults that this machine has now.
+/// The ids of this machine's active faults.
 pub(super) fn all() -> anyhow::Result<Vec<String>> {
     let entries = match fs::read_dir(FOLDER) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! What ends a run on live sites early.
+//! The conditions that abort a run on live sites.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -16,20 +16,20 @@ use crate::workload::client::Sites;
 
 const LOOK: Duration = Duration::from_millis(500);
 const NODES_EVERY: RunTime = 5_000;
-/// A new leader does not know all nodes at once.
+/// How long a node must be missing to count as lost: a new leader needs time to see all nodes.
 const LOST_AFTER: RunTime = 15_000;
 
-/// The memory of one that watches.
+/// The state of one watcher between its checks.
 #[derive(Default)]
 pub(super) struct Watched {
-    /// When it looked last.
+    /// The time of the last check.
     at: RunTime,
     /// Nodes, and since when they are lost.
     lost: BTreeMap<String, RunTime>,
 }
 
 impl LiveRun<'_> {
-    /// Looks after a run, and undoes everything as soon as a condition is met.
+    /// Polls one abort condition, and undoes all faults as soon as it is met.
     pub(super) fn watch(
         &self,
         is_over: &AtomicBool,
@@ -46,7 +46,7 @@ impl LiveRun<'_> {
         }
     }
 
-    /// All that is known at once.
+    /// The conditions that need no query: an interrupt, `chaos halt`, or a silent site.
     pub(super) fn trouble(&self, _: &mut Watched) -> Option<String> {
         if self.interrupted.load(Ordering::Relaxed) {
             return Some("it was interrupted".to_owned());
@@ -56,12 +56,11 @@ impl LiveRun<'_> {
         }
         let now = self.client.elapsed();
         let history = lock(&self.client.history);
-        let last = |site: &String| {
-            let answers = history.reads.iter().filter(|it| it.site == *site);
-            answers.map(|it| it.answered_at).max().unwrap_or_default()
-        };
         let silence = self.client.scenario.live.abort.silence.0.0;
-        let silent = self.client.scenario.sites.keys().find(|site| now > last(site) + silence)?;
+        let silent = self.client.scenario.sites.keys().find(|site| {
+            let reads = history.reads.iter().filter(|read| read.site == **site);
+            now > reads.map(|read| read.answered_at).max().unwrap_or_default() + silence
+        })?;
         Some(format!("{silent} answered nobody for {silence} ms"))
     }
 
@@ -75,7 +74,7 @@ impl LiveRun<'_> {
         watched.at = now;
         for site in self.client.scenario.sites.keys() {
             let nodes = self.sites.live_nodes(site);
-            // Nobody may have answered.
+            // The site may not have responded.
             if nodes.is_empty() {
                 continue;
             }
@@ -97,7 +96,7 @@ impl LiveRun<'_> {
             .then(|| format!("nodes without a fault were lost: {}", names.join(", ")))
     }
 
-    /// Asks the command of the file's own.
+    /// Runs the scenario's probe command when it is due.
     pub(super) fn probe(&self, watched: &mut Watched) -> Option<String> {
         let now = self.client.elapsed();
         let abort = &self.client.scenario.live.abort;
@@ -108,7 +107,7 @@ impl LiveRun<'_> {
         probe(&abort.probe, abort.probe_every.0.0)
     }
 
-    /// A probe that says no already, or never anything else, protects nobody.
+    /// Runs the probe before the first fault: one that already fails protects nothing.
     pub(super) fn check_probe(&self) -> anyhow::Result<()> {
         let abort = &self.client.scenario.live.abort;
         match probe(&abort.probe, abort.probe_every.0.0) {
@@ -118,7 +117,7 @@ impl LiveRun<'_> {
     }
 }
 
-/// None if all is well. One that takes too long says no.
+/// Runs a probe and returns why it failed, if it did. A timeout counts as a failure.
 fn probe(words: &[String], milliseconds: RunTime) -> Option<String> {
     let (program, args) = words.split_first()?;
     let name = words.join(" ");
@@ -146,16 +145,17 @@ fn probe(words: &[String], milliseconds: RunTime) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn failure(words: &[&str]) -> String {
+        let words: Vec<String> = words.iter().map(|it| (*it).to_owned()).collect();
+        probe(&words, 60_000).unwrap_or_default()
+    }
+
     #[test]
-    fn a_probe_that_fails_hangs_or_is_not_there_says_no() {
-        let said = |words: &[&str]| {
-            let words: Vec<String> = words.iter().map(|it| (*it).to_owned()).collect();
-            probe(&words, 60_000).unwrap_or_default()
-        };
-        assert_eq!(said(&[]), "");
-        assert_eq!(said(&["true"]), "");
-        assert!(said(&["false"]).contains("ended with"));
+    fn a_failing_hanging_or_missing_probe_aborts() {
+        assert_eq!(failure(&[]), "");
+        assert_eq!(failure(&["true"]), "");
+        assert!(failure(&["false"]).contains("ended with"));
         assert!(probe(&["sleep".into(), "60".into()], 300).unwrap().contains("took longer"));
-        assert!(said(&["/not/there"]).contains("cannot run"));
+        assert!(failure(&["/not/there"]).contains("cannot run"));
     }
 }

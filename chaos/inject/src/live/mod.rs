@@ -1,4 +1,4 @@
-//! A game day: faults on sites that others use, too.
+//! A game day: faults on live sites, which have other users.
 //!
 //! ```text
 //!   survey ─▶ plan (shown, checked on each machine) ─▶ yes? ─┬─ load and faults ─▶ chaos hold, on each machine
@@ -36,7 +36,7 @@ use remote_commands::{Holder, Reach, Trail};
 use sites::LiveSites;
 use targets::{Blow, LiveSite, Victim, choose, exceeded, refusal};
 
-/// Stands for a job of a run that has not begun.
+/// A placeholder for a job of a run that has not started yet.
 const PLANNED: &str = "planned";
 const VIA: &str = "ssh root@{machine}";
 
@@ -58,7 +58,7 @@ pub(crate) struct LiveArgs {
 }
 
 impl LiveArgs {
-    /// A context means a live site, and none is to be taken for another.
+    /// Refuses the flags for live sites elsewhere, so that a local run is not mistaken for a live one.
     pub(crate) fn check_unused(&self) -> anyhow::Result<()> {
         if self.context.is_empty() && !self.dry_run && !self.yes {
             return Ok(());
@@ -88,9 +88,9 @@ struct LiveRun<'a> {
     sites: &'a LiveSites,
     reach: Reach,
     trail: Trail,
-    /// Faults that last now.
+    /// The active faults.
     held: Mutex<BTreeMap<u32, Blow>>,
-    /// Machines that had one.
+    /// The machines that have had a fault.
     hit: Mutex<BTreeSet<String>>,
     count: AtomicU32,
     interrupted: Arc<AtomicBool>,
@@ -119,7 +119,7 @@ fn contexts(scenario: &Scenario, named: &[String]) -> anyhow::Result<BTreeMap<St
     Ok(contexts)
 }
 
-/// Breaks sites that others use. None if it was only to be shown.
+/// Runs a scenario on live sites. Returns `None` for a dry run.
 pub(crate) fn run(
     scenario: &Scenario,
     seed: u64,
@@ -131,12 +131,9 @@ pub(crate) fn run(
         bail!("{why}");
     }
     let contexts = contexts(scenario, &args.context)?;
-    let ready = BTreeMap::new();
-    let controllers = BTreeMap::new();
-    let mut sites =
-        LiveSites { federation: Programs::find(bin)?.federation, contexts, ready, controllers };
+    let mut sites = LiveSites::new(Programs::find(bin)?.federation, contexts);
     for site in scenario.sites.keys() {
-        // An error says more than an empty list.
+        // Fail with the command's own error instead of continuing with an empty list.
         sites.ask(site, &["node", "ls", "-o", "name"]).with_context(|| format!("site {site}"))?;
         let ready = sites.live_nodes(site).into_iter().filter(|it| it.is_ready);
         let ready = ready.map(|it| it.name).collect();
@@ -146,7 +143,7 @@ pub(crate) fn run(
     }
     let name = format!("chaos-{:x}", now());
     let folder = RunFolder::new()?;
-    let client = RunClient::new(&sites, (scenario, &timeline), &name, folder.path());
+    let client = RunClient::new(&sites, scenario, &timeline, &name, folder.path());
     let mut run = LiveRun {
         client,
         sites: &sites,
@@ -166,7 +163,7 @@ pub(crate) fn run(
         bail!("nothing was done: it takes a `yes`");
     }
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-        // The second one ends this program; machines undo their faults by themselves.
+        // A second signal ends this program. The machines then undo their faults by themselves.
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&run.interrupted))?;
         signal_hook::flag::register(signal, Arc::clone(&run.interrupted))?;
     }
@@ -175,7 +172,7 @@ pub(crate) fn run(
     {
         let rules = &mut lock(&run.client.history).rules;
         rules.clocks_differ = scenario.live.clocks_differ.0.0;
-        // Their machines are as they are, and others use them, too.
+        // The scenario does not describe the real machines, and they also run other users' jobs.
         rules.sites.clear();
     }
     run.go(&timeline)?;
@@ -192,42 +189,50 @@ fn is_wanted() -> anyhow::Result<bool> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
+/// The arguments of the `chaos hold` command that injects a fault on one machine.
+fn hold_args(blow: &Blow, victim: &Victim, id: &str, fault: &Fault) -> Vec<String> {
+    let mut args = vec![
+        "hold".to_owned(),
+        flag_value(&blow.kind),
+        format!("--id={id}"),
+        format!("--milliseconds={}", fault.lasts.0.0),
+        format!("--program={}", flag_value(&victim.program)),
+    ];
+    if !blow.far.is_empty() {
+        args.push(format!("--far={}", blow.far.join(",")));
+        args.push(format!("--loss={}", blow.loss));
+        args.push(format!("--way={}", flag_value(&blow.way)));
+    }
+    args
+}
+
+fn flag_value(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+}
+
+/// The arguments of the `chaos` command that undoes all faults of one machine.
+fn halt_args() -> [String; 2] {
+    ["halt".to_owned(), "--here".to_owned()]
+}
+
+fn site_in<'a>(sites: &'a BTreeMap<String, LiveSite>, name: &str) -> &'a LiveSite {
+    static UNKNOWN: LiveSite = LiveSite { controllers: Vec::new(), nodes: Vec::new() };
+    sites.get(name).unwrap_or(&UNKNOWN)
+}
+
 impl LiveRun<'_> {
     fn survey(&self) -> BTreeMap<String, LiveSite> {
-        let site = |site: &String| {
-            let controllers = self.sites.controllers(site);
-            let nodes = self.sites.live_nodes(site);
-            (site.clone(), LiveSite { controllers, nodes })
-        };
-        self.client.scenario.sites.keys().map(site).collect()
+        let names = self.client.scenario.sites.keys();
+        names.map(|site| (site.clone(), LiveSite::query(self.sites, site))).collect()
     }
 
     fn own_jobs(&self) -> BTreeSet<String> {
         lock(&self.client.history).submissions.iter().map(|it| it.job.clone()).collect()
     }
 
-    fn hold_args(&self, (blow, victim): (&Blow, &Victim), id: &str, fault: &Fault) -> Vec<String> {
-        let word = |value: &dyn Fn() -> Option<clap::builder::PossibleValue>| {
-            value().map(|it| it.get_name().to_owned()).unwrap_or_default()
-        };
-        let mut args = vec![
-            "hold".to_owned(),
-            word(&|| blow.kind.to_possible_value()),
-            format!("--id={id}"),
-            format!("--milliseconds={}", fault.lasts.0.0),
-            format!("--program={}", word(&|| victim.program.to_possible_value())),
-        ];
-        if !blow.far.is_empty() {
-            args.push(format!("--far={}", blow.far.join(",")));
-            args.push(format!("--loss={}", blow.loss));
-            args.push(format!("--way={}", word(&|| blow.way.to_possible_value())));
-        }
-        args
-    }
-
-    /// Prints what would be hit now, and asks each machine whether it allows that.
+    /// Prints the machines that each fault would hit now, and checks that each machine allows it.
     fn show(&self, timeline: &[Fault]) -> anyhow::Result<()> {
-        // Jobs of this run do not run yet, and could run on any node.
+        // This run's jobs have not started yet, and could be placed on any node.
         let mut sites = self.survey();
         let own = BTreeSet::from([PLANNED.to_owned()]);
         for node in sites.values_mut().flat_map(|it| &mut it.nodes) {
@@ -240,15 +245,14 @@ impl LiveRun<'_> {
                 "--via leads to one machine, whichever is meant: write `{{machine}}` or `{{address}}` in it"
             );
         }
-        let unknown = LiveSite::default();
-        let site = |name: &str| sites.get(name).unwrap_or(&unknown);
+        let limits = &self.client.scenario.live;
         let width = timeline.iter().map(|it| it.to_string().chars().count()).max();
         let width = width.unwrap_or_default();
         report::line(&format!("AT       FOR      {:<width$}  MACHINES", "FAULT"))?;
         let mut refused = Vec::new();
         let mut asked = BTreeSet::new();
         for fault in timeline {
-            let Some(blow) = choose(fault, &own, site) else { continue };
+            let Some(blow) = choose(fault, &own, |name| site_in(&sites, name)) else { continue };
             let names: BTreeSet<&str> = blow.victims.iter().map(|it| it.machine.as_str()).collect();
             let names: Vec<&str> = names.into_iter().collect();
             let depends = fault.targets().iter().any(|it| it.which == Which::Node);
@@ -258,12 +262,12 @@ impl LiveRun<'_> {
             let [at, lasts] = [fault.at, fault.lasts].map(|it| format!("{} s", it.0.0 / 1_000));
             report::line(&format!("{at:<8} {lasts:<8} {:<width$}  {names}", fault.to_string()))?;
             if let Some(why) =
-                exceeded(&self.client.scenario.live, std::slice::from_ref(&blow), &own, site)
+                exceeded(limits, std::slice::from_ref(&blow), &own, |name| site_in(&sites, name))
             {
                 refused.push(format!("`{fault}`: {why}"));
             }
             for victim in &blow.victims {
-                let mut args = self.hold_args((&blow, victim), "check", fault);
+                let mut args = hold_args(&blow, victim, "check", fault);
                 args.push("--check".to_owned());
                 let line = self.reach.line(victim, &args);
                 if !asked.insert(line.clone()) {
@@ -314,18 +318,18 @@ impl LiveRun<'_> {
         })
     }
 
-    /// Takes the place for a fault, or says why it may not have it.
+    /// Chooses the fault's machines and counts them against the limits, or returns why it cannot.
     fn reserve(&self, nth: u32, fault: &Fault) -> Result<Blow, String> {
         let sites = self.survey();
         let own = self.own_jobs();
-        let unknown = LiveSite::default();
-        let site = |name: &str| sites.get(name).unwrap_or(&unknown);
-        let blow = choose(fault, &own, site).filter(|it| !it.victims.is_empty());
+        let blow = choose(fault, &own, |name| site_in(&sites, name));
+        let blow = blow.filter(|it| !it.victims.is_empty());
         let blow = blow.ok_or("no machine was there to be hit, or no job of this run")?;
         let mut held = lock(&self.held);
         let mut all: Vec<Blow> = held.values().cloned().collect();
         all.push(blow.clone());
-        if let Some(why) = exceeded(&self.client.scenario.live, &all, &own, site) {
+        let limits = &self.client.scenario.live;
+        if let Some(why) = exceeded(limits, &all, &own, |name| site_in(&sites, name)) {
             return Err(why);
         }
         held.insert(nth, blow.clone());
@@ -351,7 +355,7 @@ impl LiveRun<'_> {
         Ok(())
     }
 
-    /// The machines that were hit, and why others were not.
+    /// Injects a fault on its machines in parallel. Returns those that were hit, and the last error.
     fn strike(
         &self,
         nth: u32,
@@ -360,43 +364,24 @@ impl LiveRun<'_> {
     ) -> anyhow::Result<(Vec<String>, String)> {
         let machines = blow.victims.iter().map(|it| it.machine.clone());
         lock(&self.hit).extend(machines);
-        let halt = ["halt".to_owned(), "--here".to_owned()];
-        self.trail.add(blow.victims.iter().map(|it| self.reach.line(it, &halt)))?;
-        if self.client.is_stopped() || self.trail.is_halted() {
+        self.trail.add(blow.victims.iter().map(|it| self.reach.line(it, &halt_args())))?;
+        if self.is_aborted() {
             return Ok((Vec::new(), "the run was stopped before".to_owned()));
         }
         let id = format!("{}-{nth}", self.client.prefix);
-        let one = |victim: &Victim| -> anyhow::Result<()> {
-            let args = self.hold_args((blow, victim), &id, fault);
-            let mut holder = Holder::start(&self.reach.line(victim, &args))?;
-            holder.next(Duration::ZERO)?;
-            report::progress(&format!("`{fault}`: {}", victim.machine));
-            // The run may have been stopped while the fault was on its way.
-            if self.client.is_stopped() || self.trail.is_halted() {
-                remote_commands::halt_all(&BTreeSet::from([self.reach.line(victim, &halt)]));
-            }
-            match holder.next(Duration::from_millis(fault.lasts.0.0)) {
-                Ok(said) if said == hold::HALTED => {
-                    self.client.stop("somebody undid a fault before its time");
-                }
-                Ok(_) => {}
-                // It was hit, and frees itself.
-                Err(_) => report::progress(&format!("{} does not answer any more", victim.machine)),
-            }
-            report::progress(&format!("`{fault}`: {} is free again", victim.machine));
-            Ok(())
-        };
-        let one = |victim: &Victim| {
-            let done = one(victim).map_err(|why| format!("{}: {why:#}", victim.machine));
-            if let Err(why) = &done {
-                report::progress(&format!("`{fault}`: {why}"));
-            }
-            done
-        };
         let mut hit = Vec::new();
         let mut missed = String::new();
         thread::scope(|scope| {
-            let all: Vec<_> = blow.victims.iter().map(|it| (it, scope.spawn(|| one(it)))).collect();
+            let threads = blow.victims.iter().map(|victim| {
+                let args = hold_args(blow, victim, &id, fault);
+                let thread = scope.spawn(move || {
+                    self.hold_on(victim, &args, fault)
+                        .map_err(|why| format!("{}: {why:#}", victim.machine))
+                        .inspect_err(|why| report::progress(&format!("`{fault}`: {why}")))
+                });
+                (victim, thread)
+            });
+            let all: Vec<_> = threads.collect();
             for (victim, thread) in all {
                 match thread.join().expect("no thread of a run panics") {
                     Ok(()) => hit.push(victim.machine.clone()),
@@ -405,6 +390,31 @@ impl LiveRun<'_> {
             }
         });
         Ok((hit, missed))
+    }
+
+    /// Runs `chaos hold` on one machine, and waits until the fault is undone.
+    fn hold_on(&self, victim: &Victim, args: &[String], fault: &Fault) -> anyhow::Result<()> {
+        let mut holder = Holder::start(&self.reach.line(victim, args))?;
+        holder.next(Duration::ZERO)?;
+        report::progress(&format!("`{fault}`: {}", victim.machine));
+        // The run may have been aborted while the command was in transit.
+        if self.is_aborted() {
+            remote_commands::halt_all(&BTreeSet::from([self.reach.line(victim, &halt_args())]));
+        }
+        match holder.next(Duration::from_millis(fault.lasts.0.0)) {
+            Ok(status) if status == hold::HALTED => {
+                self.client.stop("somebody undid a fault before its time");
+            }
+            Ok(_) => {}
+            // The fault was injected, and the machine undoes it by itself.
+            Err(_) => report::progress(&format!("{} does not answer any more", victim.machine)),
+        }
+        report::progress(&format!("`{fault}`: {} is free again", victim.machine));
+        Ok(())
+    }
+
+    fn is_aborted(&self) -> bool {
+        self.client.is_stopped() || self.trail.is_halted()
     }
 }
 
@@ -418,13 +428,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
     if !args.context.is_empty() {
         let reach = Reach::new(&args.via)?;
         let contexts = args.context.iter().map(|it| (it.clone(), it.clone())).collect();
-        let sites = LiveSites {
-            federation: Programs::find(args.bin.clone())?.federation,
-            contexts,
-            ready: BTreeMap::new(),
-            controllers: BTreeMap::new(),
-        };
-        let halt = ["halt".to_owned(), "--here".to_owned()];
+        let sites = LiveSites::new(Programs::find(args.bin.clone())?.federation, contexts);
         let mut lines = BTreeSet::new();
         for context in &args.context {
             let machines = targets::machines(context, &sites);
@@ -433,7 +437,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
                     "{context} does not tell its machines: run `chaos halt` on those that were hit"
                 );
             }
-            lines.extend(machines.iter().map(|it| reach.line(it, &halt)));
+            lines.extend(machines.iter().map(|it| reach.line(it, &halt_args())));
         }
         report::progress(&format!("asking {} machines", lines.len()));
         is_done &= remote_commands::halt_all(&lines);

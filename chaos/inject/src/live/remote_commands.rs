@@ -1,4 +1,4 @@
-//! Commands on machines that faults hit, and a list of these machines for `chaos halt`.
+//! Runs commands on the target machines, and records those machines for `chaos halt`.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -19,12 +19,12 @@ use crate::process::lock;
 use crate::report;
 
 const FOLDER: &str = "spillway/chaos";
-/// For a connection, and for the answer of a service manager.
+/// The time allowed for connecting and for the service manager's response.
 const ANSWER: Duration = Duration::from_secs(60);
-/// Machines that are asked at once.
+/// The number of machines that are contacted in parallel.
 const SIDE_BY_SIDE: usize = 32;
 
-/// How a command gets to a machine: the words before it.
+/// The command prefix that runs a command on a machine: the value of `--via`.
 #[derive(Debug, Clone)]
 pub(super) struct Reach {
     words: Vec<String>,
@@ -39,17 +39,16 @@ impl Reach {
         Ok(Self { words })
     }
 
-    /// True if each machine has a command of its own.
+    /// True if the prefix depends on the machine.
     pub(super) fn tells_machines_apart(&self) -> bool {
         self.words.iter().any(|word| word.contains("{machine}") || word.contains("{address}"))
     }
 
-    /// All words of a command that runs `chaos` there.
+    /// The full command line that runs `chaos` on the machine.
     pub(super) fn line(&self, victim: &Victim, args: &[String]) -> Vec<String> {
-        let fill = |word: &String| {
+        let words = self.words.iter().map(|word| {
             word.replace("{machine}", &victim.machine).replace("{address}", &victim.host)
-        };
-        let words = self.words.iter().map(fill);
+        });
         words.chain(["chaos".to_owned()]).chain(args.iter().cloned()).collect()
     }
 }
@@ -61,7 +60,7 @@ fn command(line: &[String]) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// A process at the other end that tells what it does, line by line.
+/// A remote `chaos hold` process, which reports its status line by line.
 pub(super) struct Holder {
     child: Child,
     lines: Receiver<String>,
@@ -75,22 +74,21 @@ impl Holder {
         let mut child = child.with_context(|| format!("cannot run `{program}`"))?;
         let output = child.stdout.take().context("it has no output")?;
         let (sender, lines) = channel();
-        let read = move || {
+        thread::Builder::new().name("holder".to_owned()).spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
-                // Nobody may want to know any more.
+                // The receiver may have been dropped.
                 let _ = sender.send(line);
             }
-        };
-        thread::Builder::new().name("holder".to_owned()).spawn(read)?;
+        })?;
         Ok(Self { child, lines })
     }
 
-    /// The next line. An error if it ends without one, or takes longer than a connection may.
+    /// The next line. Fails if the process exits first, or is silent for `wait` plus `ANSWER`.
     pub(super) fn next(&mut self, wait: Duration) -> anyhow::Result<String> {
         match self.lines.recv_timeout(wait + ANSWER) {
             Ok(line) => Ok(line),
             Err(RecvTimeoutError::Timeout) => {
-                // What it did there is undone there.
+                // The remote machine undoes the fault by itself.
                 let _ = self.child.kill();
                 bail!("the machine does not answer")
             }
@@ -108,12 +106,12 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // It has told all that it will.
+        // No further output is needed.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 
-/// The commands that undo everything a run has done, in a file as long as it lasts.
+/// A file with the commands that undo all faults of a run. It exists while the run lasts.
 pub(super) struct Trail {
     file: PathBuf,
     lines: Mutex<BTreeSet<Vec<String>>>,
@@ -126,8 +124,10 @@ struct Kept {
 
 fn folder() -> anyhow::Result<PathBuf> {
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-    let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
-    let state = state.filter(|it| it.is_absolute()).or_else(home).context("there is no HOME")?;
+    let state = state
+        .filter(|it| it.is_absolute())
+        .or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".local/state")))
+        .context("there is no HOME")?;
     Ok(state.join(FOLDER))
 }
 
@@ -140,11 +140,11 @@ impl Trail {
         Ok(trail)
     }
 
-    /// Takes machines down before they are hit.
+    /// Records the halt commands of machines. Call it before they are hit.
     pub(super) fn add(&self, halt: impl IntoIterator<Item = Vec<String>>) -> anyhow::Result<()> {
         let mut lines = lock(&self.lines);
         lines.extend(halt);
-        // One that was halted stays so.
+        // Writing the file again would revive a halted run.
         if self.is_halted() { Ok(()) } else { self.write(&lines) }
     }
 
@@ -155,7 +155,7 @@ impl Trail {
         Ok(fs::rename(new, &self.file)?)
     }
 
-    /// True if `chaos halt` has taken the file away.
+    /// True if `chaos halt` has removed the file.
     pub(super) fn is_halted(&self) -> bool {
         !self.file.exists()
     }
@@ -167,36 +167,36 @@ impl Trail {
 
 impl Drop for Trail {
     fn drop(&mut self) {
-        // Somebody may have halted the run.
+        // `chaos halt` may already have removed the file.
         let _ = fs::remove_file(&self.file);
     }
 }
 
-/// Runs commands that undo faults, side by side. True if all did.
+/// Runs halt commands in parallel. True if all succeeded.
 pub(super) fn halt_all(lines: &BTreeSet<Vec<String>>) -> bool {
     let lines: Vec<&Vec<String>> = lines.iter().collect();
-    let one = |line: &Vec<String>| {
-        let said = command(line).and_then(|mut it| Ok(it.output()?));
-        let why = match said {
-            Ok(said) if said.status.success() => return true,
-            Ok(said) => String::from_utf8_lossy(&said.stderr).trim().to_owned(),
-            Err(why) => format!("{why:#}"),
-        };
-        report::progress(&format!("`{}` did not work: {why}", line.join(" ")));
-        false
-    };
-    // Every one of them is tried, whatever becomes of the others.
+    // Every command is tried, even after a failure.
     let mut is_done = true;
     for part in lines.chunks(SIDE_BY_SIDE) {
         thread::scope(|scope| {
-            let all: Vec<_> = part.iter().map(|line| scope.spawn(|| one(line))).collect();
+            let all: Vec<_> = part.iter().map(|line| scope.spawn(|| halt_one(line))).collect();
             all.into_iter().for_each(|it| is_done &= it.join().unwrap_or(false));
         });
     }
     is_done
 }
 
-/// Undoes what all runs from here have done; how many there were.
+fn halt_one(line: &[String]) -> bool {
+    let why = match command(line).and_then(|mut it| Ok(it.output()?)) {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(why) => format!("{why:#}"),
+    };
+    report::progress(&format!("`{}` did not work: {why}", line.join(" ")));
+    false
+}
+
+/// Halts all runs that were started here. Returns their number, and whether all faults were undone.
 pub(super) fn halt_runs() -> anyhow::Result<(usize, bool)> {
     let mut runs = 0;
     let mut is_done = true;
@@ -207,14 +207,14 @@ pub(super) fn halt_runs() -> anyhow::Result<(usize, bool)> {
     for path in entries.flatten().map(|entry| entry.path()) {
         let Some(kept) = read(&path) else { continue };
         runs += 1;
-        // The run sees it, and makes no further fault.
+        // The run notices that its file is gone, and injects no further fault.
         let aside = path.with_extension("halted");
         fs::rename(&path, &aside)?;
         let halted = halt_all(&kept.halt);
         if halted {
             fs::remove_file(&aside)?;
         } else {
-            // So that it can be tried again.
+            // A later `chaos halt` can retry.
             fs::rename(&aside, path.with_extension("again"))?;
         }
         is_done &= halted;
@@ -233,10 +233,9 @@ mod tests {
     #[test]
     fn all_machines_are_freed_although_the_first_does_not_answer() {
         let dir = tempfile::tempdir().unwrap();
-        let touch = |nth: usize| {
-            vec!["touch".into(), dir.path().join(nth.to_string()).display().to_string()]
-        };
-        let mut lines: BTreeSet<Vec<String>> = (0..SIDE_BY_SIDE * 2).map(touch).collect();
+        let files = (0..SIDE_BY_SIDE * 2).map(|nth| dir.path().join(nth.to_string()));
+        let mut lines: BTreeSet<Vec<String>> =
+            files.map(|file| vec!["touch".into(), file.display().to_string()]).collect();
         lines.insert(vec!["false".into()]);
         assert!(!halt_all(&lines));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), SIDE_BY_SIDE * 2);

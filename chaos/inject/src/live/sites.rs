@@ -1,4 +1,4 @@
-//! Sites that others use, too, asked with an operator's own contexts.
+//! Queries live sites through the operator's own contexts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::workload::client::{RunClient, Sites};
 use crate::workload::heartbeat_job::{self, now};
 use crate::workload::load::LABEL;
 
-/// A task on any machine with a shell. Ten lines a second show when it ran.
+/// A task that needs only a shell. It prints the time ten times a second.
 const BEAT: &str = r#"
 echo "$SPILLWAY_JOB_ID $SPILLWAY_EPOCH $SPILLWAY_SITE $SPILLWAY_NODE $(uname -n) ${SPILLWAY_GPUS:-$CUDA_VISIBLE_DEVICES}"
 now=$(date +%s%3N)
@@ -29,15 +29,15 @@ pub(super) struct LiveSites {
     pub(super) contexts: BTreeMap<String, String>,
     /// Nodes that were ready when the run began.
     pub(super) ready: BTreeMap<String, Vec<String>>,
-    /// Hosts of controllers then.
+    /// The hosts of the controllers when the run began.
     pub(super) controllers: BTreeMap<String, Vec<String>>,
 }
 
-/// A node as its site tells of it.
+/// A node as its site reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LiveNode {
     pub(super) name: String,
-    /// Where it is reached; its name if the site does not know.
+    /// Its host address, or its name if the site has no address.
     pub(super) host: String,
     pub(super) is_ready: bool,
     pub(super) jobs: Vec<String>,
@@ -49,7 +49,7 @@ pub(super) struct LiveController {
     pub(super) is_leader: bool,
 }
 
-/// Without the port.
+/// The address without its port.
 fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']'])
@@ -67,17 +67,22 @@ fn wall_clock() -> u64 {
 }
 
 impl LiveSites {
+    pub(super) fn new(federation: PathBuf, contexts: BTreeMap<String, String>) -> Self {
+        Self { federation, contexts, ready: BTreeMap::new(), controllers: BTreeMap::new() }
+    }
+
     pub(super) fn controllers(&self, site: &str) -> Vec<LiveController> {
         let listed = self.list(site, &["controller", "ls"]);
-        let one = |it: &Value| LiveController {
+        let controllers = listed.iter().map(|it| LiveController {
             host: host(&text(it, "address")).to_owned(),
             is_leader: it["leader"] == true,
-        };
-        listed.iter().map(one).collect()
+        });
+        controllers.collect()
     }
 
     pub(super) fn live_nodes(&self, site: &str) -> Vec<LiveNode> {
-        let one = |it: &Value| {
+        let listed = self.list(site, &["node", "ls"]);
+        let nodes = listed.iter().map(|it| {
             let name = text(it, "node");
             let address = text(it, "address");
             let jobs = it["jobs"].as_array().into_iter().flatten();
@@ -87,8 +92,8 @@ impl LiveSites {
                 is_ready: it["state"] == "ready",
                 jobs: jobs.filter_map(|job| job.as_str().map(str::to_owned)).collect(),
             }
-        };
-        self.list(site, &["node", "ls"]).iter().map(one).collect()
+        });
+        nodes.collect()
     }
 }
 
@@ -110,17 +115,12 @@ impl Sites for LiveSites {
 
     fn lost_controllers(&self, site: &str) -> Vec<String> {
         let listed = self.list(site, &["controller", "ls"]);
-        let works = |host: &String| {
-            let is_it = |it: &&Value| self.controller(&text(it, "address")) == *host;
-            listed.iter().find(is_it).is_some_and(|it| it["reachable"] == true)
-        };
-        self.controllers
-            .get(site)
-            .into_iter()
-            .flatten()
-            .filter(|host| !works(host))
-            .cloned()
-            .collect()
+        let mut lost = self.controllers.get(site).cloned().unwrap_or_default();
+        lost.retain(|host| {
+            let found = listed.iter().find(|it| self.controller(&text(it, "address")) == *host);
+            found.is_none_or(|it| it["reachable"] != true)
+        });
+        lost
     }
 
     fn beat(&self, milliseconds: u64) -> anyhow::Result<Vec<String>> {
@@ -128,7 +128,7 @@ impl Sites for LiveSites {
         Ok(["/bin/sh", "-c", BEAT, "beat", &milliseconds].map(str::to_owned).into())
     }
 
-    /// Reads what each attempt of each job wrote; that of a node that is gone is missing.
+    /// Reads the output of each attempt of each job. The output on a lost node is missing.
     fn traces(&self, run: &RunClient<'_>) -> anyhow::Result<Vec<AttemptTrace>> {
         let history = lock(&run.history).clone();
         let start = (wall_clock() + run.start).saturating_sub(now());
@@ -154,7 +154,7 @@ impl Sites for LiveSites {
         host(address).to_owned()
     }
 
-    /// Sites that others use may have a hundred thousand GPUs.
+    /// Not queried: a live site may have a hundred thousand GPUs.
     fn grants(&self, _site: &str) -> Option<BTreeMap<String, String>> {
         None
     }
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_writes_what_is_read() {
+    fn the_shell_tasks_output_parses() {
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", BEAT, "beat", "250"])

@@ -1,4 +1,4 @@
-//! The machines that a fault hits on live sites, and whether that is allowed.
+//! Selects the machines that a fault hits on live sites, and enforces the scenario's limits.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use chaos_scenario::live::LiveLimits;
 use super::sites::{LiveController, LiveNode, LiveSites};
 use crate::hold::{HeldKind, HeldProgram, Way};
 
-/// A site as it is now.
+/// A site's current machines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LiveSite {
     pub(super) controllers: Vec<LiveController>,
@@ -25,7 +25,7 @@ pub(super) struct Victim {
     pub(super) program: HeldProgram,
 }
 
-/// What is done to each of some machines.
+/// A fault resolved to concrete machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Blow {
     pub(super) kind: HeldKind,
@@ -33,11 +33,11 @@ pub(super) struct Blow {
     pub(super) far: Vec<String>,
     pub(super) loss: u32,
     pub(super) way: Way,
-    /// Whether the machines themselves go on in their own site.
+    /// True for a link between sites: the machines still work within their own site.
     pub(super) is_between_sites: bool,
 }
 
-/// None if nobody could undo it at any time.
+/// None for a fault that cannot be undone at any time.
 const fn kind_of(fault: MachineFault) -> Option<HeldKind> {
     match fault {
         MachineFault::Kill => Some(HeldKind::Kill),
@@ -53,7 +53,7 @@ const fn kind_of(fault: MachineFault) -> Option<HeldKind> {
     }
 }
 
-/// Says why a fault cannot be made on a site that others use.
+/// Why a fault cannot be injected on a live site, if it cannot.
 pub(super) fn refusal(fault: &Fault) -> Option<String> {
     let why = match fault.deed()? {
         Deed::Machine(kind, _) if kind_of(kind).is_some() => return None,
@@ -72,95 +72,110 @@ pub(super) fn refusal(fault: &Fault) -> Option<String> {
     Some(format!("`{fault}`: {why}"))
 }
 
-impl LiveSite {
-    fn is_own(node: &LiveNode, own: &BTreeSet<String>) -> bool {
-        node.jobs.iter().any(|job| own.contains(job))
-    }
-
-    /// Machines of a site; `own` are the jobs of this run.
-    fn select(&self, target: &Target, own: &BTreeSet<String>) -> Vec<Victim> {
-        let site = &target.site;
-        let controller = |it: &LiveController| Victim {
-            site: site.clone(),
-            machine: it.host.clone(),
-            host: it.host.clone(),
+impl Victim {
+    fn controller(site: &str, controller: &LiveController) -> Self {
+        Self {
+            site: site.to_owned(),
+            machine: controller.host.clone(),
+            host: controller.host.clone(),
             program: HeldProgram::Controller,
-        };
-        let node = |it: &LiveNode| Victim {
-            site: site.clone(),
-            machine: it.name.clone(),
-            host: it.host.clone(),
-            program: HeldProgram::Agent,
-        };
-        let controllers = self.controllers.iter();
-        let nodes = self.nodes.iter().filter(|it| it.is_ready);
-        let has_leader = self.controllers.iter().any(|it| it.is_leader);
-        match target.which {
-            Which::Leader => controllers.filter(|it| it.is_leader).map(controller).collect(),
-            Which::Follower if !has_leader => Vec::new(),
-            Which::Follower => {
-                controllers.filter(|it| !it.is_leader).take(1).map(controller).collect()
-            }
-            Which::Controllers => controllers.map(controller).collect(),
-            // The one that costs others the least.
-            Which::Node => {
-                let own = nodes.filter(|it| Self::is_own(it, own));
-                own.min_by_key(|it| it.jobs.len()).map(node).into_iter().collect()
-            }
-            Which::Nodes => nodes.map(node).collect(),
-            Which::All => controllers.map(controller).chain(nodes.map(node)).collect(),
         }
     }
 
-    /// Percentage of the jobs of others that run on nodes of these.
-    fn share(&self, victims: &[Victim], own: &BTreeSet<String>) -> usize {
-        let jobs = |nodes: &mut dyn Iterator<Item = &LiveNode>| {
-            let jobs = nodes.flat_map(|node| &node.jobs).filter(|job| !own.contains(*job));
-            jobs.collect::<BTreeSet<_>>().len()
-        };
-        let is_hit = |node: &&LiveNode| {
-            victims.iter().any(|it| it.program == HeldProgram::Agent && it.machine == node.name)
-        };
-        let hit = jobs(&mut self.nodes.iter().filter(is_hit));
-        // Rounded up: one of many is more than nothing.
-        (hit * 100).div_ceil(jobs(&mut self.nodes.iter()).max(1))
+    fn node(site: &str, node: &LiveNode) -> Self {
+        Self {
+            site: site.to_owned(),
+            machine: node.name.clone(),
+            host: node.host.clone(),
+            program: HeldProgram::Agent,
+        }
     }
 }
 
-/// What a fault does now, to which machines.
+impl LiveSite {
+    pub(super) fn query(sites: &LiveSites, site: &str) -> Self {
+        Self { controllers: sites.controllers(site), nodes: sites.live_nodes(site) }
+    }
+
+    /// The machines that a target selects. `own` holds the jobs of this run.
+    fn select(&self, target: &Target, own: &BTreeSet<String>) -> Vec<Victim> {
+        let mut controllers: Vec<&LiveController> = Vec::new();
+        let mut nodes: Vec<&LiveNode> = Vec::new();
+        let ready = self.nodes.iter().filter(|node| node.is_ready);
+        let has_leader = self.controllers.iter().any(|it| it.is_leader);
+        match target.which {
+            Which::Leader => controllers.extend(self.controllers.iter().filter(|it| it.is_leader)),
+            Which::Follower if !has_leader => {}
+            Which::Follower => controllers.extend(self.controllers.iter().find(|it| !it.is_leader)),
+            Which::Controllers => controllers.extend(&self.controllers),
+            // Of the nodes with a job of this run, the one that disturbs the fewest other jobs.
+            Which::Node => {
+                let used = ready.filter(|node| node.jobs.iter().any(|job| own.contains(job)));
+                nodes.extend(used.min_by_key(|node| node.jobs.len()));
+            }
+            Which::Nodes => nodes.extend(ready),
+            Which::All => {
+                controllers.extend(&self.controllers);
+                nodes.extend(ready);
+            }
+        }
+        let controllers = controllers.into_iter().map(|it| Victim::controller(&target.site, it));
+        controllers.chain(nodes.into_iter().map(|it| Victim::node(&target.site, it))).collect()
+    }
+
+    /// The percentage of other users' jobs that run on the victims' nodes.
+    fn share(&self, victims: &[Victim], own: &BTreeSet<String>) -> usize {
+        let hit = self.nodes.iter().filter(|node| {
+            victims.iter().any(|it| it.program == HeldProgram::Agent && it.machine == node.name)
+        });
+        // Rounded up, so that one job of many does not count as zero.
+        (other_jobs(hit, own) * 100).div_ceil(other_jobs(self.nodes.iter(), own).max(1))
+    }
+}
+
+/// The number of distinct jobs on the nodes that do not belong to this run.
+fn other_jobs<'a>(nodes: impl Iterator<Item = &'a LiveNode>, own: &BTreeSet<String>) -> usize {
+    let jobs = nodes.flat_map(|node| &node.jobs).filter(|job| !own.contains(*job));
+    jobs.collect::<BTreeSet<_>>().len()
+}
+
+/// Resolves a fault to the machines that it would hit now.
 pub(super) fn choose<'a>(
     fault: &Fault,
     own: &BTreeSet<String>,
     site: impl Fn(&str) -> &'a LiveSite,
 ) -> Option<Blow> {
-    let select = |target: &Target| site(&target.site).select(target, own);
-    let (kind, victims) = match fault.deed()? {
-        Deed::Machine(kind, target) => {
-            let kind = kind_of(kind)?;
-            (kind, select(target))
-        }
-        Deed::Cut(cut) => return Some(cut_link(select, (&cut.from, &cut.to), cut.one_way, 100)),
+    match fault.deed()? {
+        Deed::Machine(kind, target) => Some(Blow {
+            kind: kind_of(kind)?,
+            victims: site(&target.site).select(target, own),
+            far: Vec::new(),
+            loss: 100,
+            way: Way::Both,
+            is_between_sites: false,
+        }),
+        Deed::Cut(cut) => Some(cut_link(site, own, &cut.from, &cut.to, cut.one_way, 100)),
         Deed::Link(link) => {
-            return Some(cut_link(select, (&link.from, &link.to), link.one_way, link.loss));
+            Some(cut_link(site, own, &link.from, &link.to, link.one_way, link.loss))
         }
-        Deed::Disk(_) | Deed::Clock(_) | Deed::Gpu(_) | Deed::NewNodes(_) => return None,
-    };
-    let far = Vec::new();
-    Some(Blow { kind, victims, far, loss: 100, way: Way::Both, is_between_sites: false })
+        Deed::Disk(_) | Deed::Clock(_) | Deed::Gpu(_) | Deed::NewNodes(_) => None,
+    }
 }
 
 /// A link is cut at the end that has fewer machines.
-fn cut_link(
-    select: impl Fn(&Target) -> Vec<Victim>,
-    (from, to): (&Side, &Side),
+fn cut_link<'a>(
+    site: impl Fn(&str) -> &'a LiveSite,
+    own: &BTreeSet<String>,
+    from: &Side,
+    to: &Side,
     one_way: bool,
     loss: u32,
 ) -> Blow {
     let is_between_sites = from.0.site != to.0.site;
-    let mut near = select(&from.0);
-    let mut far = select(&to.0);
+    let mut near = site(&from.0.site).select(&from.0, own);
+    let mut far = site(&to.0.site).select(&to.0, own);
     if is_between_sites {
-        // Only controllers speak with other sites.
+        // Only controllers communicate with other sites.
         near.retain(|it| it.program == HeldProgram::Controller);
         far.retain(|it| it.program == HeldProgram::Controller);
     } else if from.0.which == Which::All {
@@ -179,15 +194,15 @@ fn cut_link(
     Blow { kind: HeldKind::Cut, victims, far, loss, way, is_between_sites }
 }
 
-/// All machines that a site knows.
+/// All controllers and ready nodes of a site.
 pub(super) fn machines(site: &str, sites: &LiveSites) -> Vec<Victim> {
-    let here = LiveSite { controllers: sites.controllers(site), nodes: sites.live_nodes(site) };
+    let here = LiveSite::query(sites, site);
     here.select(&Target { site: site.to_owned(), which: Which::All }, &BTreeSet::new())
 }
 
-/// Controllers that are hit themselves, or that share the machine of a node that is cut off.
+/// Counts the controllers that are hit directly, or that share a machine with a node that is cut off.
 fn controllers_hit(site: &LiveSite, held: &[Blow], name: &str) -> usize {
-    let is_hit = |controller: &&LiveController| {
+    let hit = site.controllers.iter().filter(|controller| {
         held.iter().filter(|blow| !blow.is_between_sites).any(|blow| {
             let is_cut = blow.kind == HeldKind::Cut;
             blow.victims.iter().filter(|it| it.site == name).any(|it| {
@@ -195,11 +210,11 @@ fn controllers_hit(site: &LiveSite, held: &[Blow], name: &str) -> usize {
                 is_there && (is_cut || it.program == HeldProgram::Controller)
             })
         })
-    };
-    site.controllers.iter().filter(is_hit).count()
+    });
+    hit.count()
 }
 
-/// Says which limit some faults together would break. `held` are those that last, the new one among them.
+/// The first limit that the faults together would exceed. `held` has the active faults and the new one.
 pub(super) fn exceeded<'a>(
     limits: &LiveLimits,
     held: &[Blow],
@@ -208,11 +223,6 @@ pub(super) fn exceeded<'a>(
 ) -> Option<String> {
     let sites: BTreeSet<&String> =
         held.iter().flat_map(|it| &it.victims).map(|it| &it.site).collect();
-    let over = |what: &str, count: usize, most: u32, key: &str| {
-        (count > most as usize).then(|| {
-            format!("{count} {what} would have a fault at a time, and `live.{key}` allows {most}")
-        })
-    };
     let mut found = over("sites", sites.len(), limits.sites, "sites");
     let alone: Vec<Victim> = held
         .iter()
@@ -235,22 +245,26 @@ pub(super) fn exceeded<'a>(
     found
 }
 
+fn over(what: &str, count: usize, most: u32, key: &str) -> Option<String> {
+    (count > most as usize).then(|| {
+        format!("{count} {what} would have a fault at a time, and `live.{key}` allows {most}")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn site(nodes: &[(&str, &[&str])]) -> LiveSite {
-        let node = |(name, jobs): &(&str, &[&str])| LiveNode {
+        let nodes = nodes.iter().map(|(name, jobs)| LiveNode {
             name: (*name).into(),
             host: (*name).into(),
             is_ready: true,
             jobs: jobs.iter().map(|it| (*it).into()).collect(),
-        };
-        let controller = |nth: u32| LiveController { host: format!("c{nth}"), is_leader: nth == 2 };
-        LiveSite {
-            controllers: (1..=3).map(controller).collect(),
-            nodes: nodes.iter().map(node).collect(),
-        }
+        });
+        let controllers =
+            (1..=3).map(|nth| LiveController { host: format!("c{nth}"), is_leader: nth == 2 });
+        LiveSite { controllers: controllers.collect(), nodes: nodes.collect() }
     }
 
     fn fault(what: &str) -> Fault {
@@ -261,62 +275,66 @@ mod tests {
         blow.victims.iter().map(|it| it.machine.as_str()).collect()
     }
 
+    /// The only job of the run is `mine`.
+    fn own() -> BTreeSet<String> {
+        BTreeSet::from(["mine".to_owned()])
+    }
+
+    fn chosen(here: &LiveSite, what: &str) -> Blow {
+        choose(&fault(what), &own(), |_| here).unwrap()
+    }
+
+    fn limit(here: &LiveSite, held: &[Blow]) -> Option<String> {
+        exceeded(&LiveLimits::default(), held, &own(), |_| here)
+    }
+
     #[test]
-    fn the_machine_that_costs_others_the_least_is_hit() {
-        let own = BTreeSet::from(["mine".to_owned()]);
+    fn the_node_with_the_fewest_other_jobs_is_hit() {
         let here =
             site(&[("n1", &["x", "y"]), ("n2", &["mine", "x", "z"]), ("n3", &["mine", "y"])]);
-        let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
-        assert_eq!(names(&chosen(r#""pause": "a/node""#)), ["n3"]);
-        assert_eq!(names(&chosen(r#""kill": "a/leader""#)), ["c2"]);
-        assert_eq!(names(&chosen(r#""kill": "a/follower""#)), ["c1"]);
-        let limits = LiveLimits::default();
-        let says = |blow: &Blow| exceeded(&limits, std::slice::from_ref(blow), &own, |_| &here);
-        assert_eq!(says(&chosen(r#""kill": "a/leader""#)), None);
-        assert!(
-            says(&chosen(r#""kill": "a/controllers""#))
-                .unwrap()
-                .contains("`live.controllers` allows 1")
-        );
-        assert!(says(&chosen(r#""pause": "a/nodes""#)).unwrap().contains("3 nodes"));
-        // One of three other people's jobs is more than a tenth.
-        assert!(says(&chosen(r#""pause": "a/node""#)).unwrap().contains("34 percent"));
+        let node = chosen(&here, r#""pause": "a/node""#);
+        let leader = chosen(&here, r#""kill": "a/leader""#);
+        assert_eq!(names(&node), ["n3"]);
+        assert_eq!(names(&leader), ["c2"]);
+        assert_eq!(names(&chosen(&here, r#""kill": "a/follower""#)), ["c1"]);
+        assert_eq!(limit(&here, &[leader]), None);
+        let controllers = chosen(&here, r#""kill": "a/controllers""#);
+        assert!(limit(&here, &[controllers]).unwrap().contains("`live.controllers` allows 1"));
+        let nodes = chosen(&here, r#""pause": "a/nodes""#);
+        assert!(limit(&here, &[nodes]).unwrap().contains("3 nodes"));
+        // One of three other users' jobs is more than a tenth.
+        assert!(limit(&here, &[node]).unwrap().contains("34 percent"));
     }
 
     #[test]
     fn a_link_is_cut_at_its_smaller_end() {
-        let own = BTreeSet::new();
         let here = site(&[("n1", &[]), ("n2", &[])]);
-        let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
-        let sites = chosen(r#""cut": {"from": "a", "to": "b"}"#);
+        let sites = chosen(&here, r#""cut": {"from": "a", "to": "b"}"#);
         assert_eq!(
             (names(&sites), sites.far.join(" ")),
             (vec!["c1", "c2", "c3"], "c1 c2 c3".into())
         );
-        assert_eq!(exceeded(&LiveLimits::default(), &[sites], &own, |_| &here), None);
-        let leader = chosen(r#""cut": {"from": "a/nodes", "to": "a/leader", "oneWay": true}"#);
+        assert_eq!(limit(&here, &[sites]), None);
+        let leader =
+            chosen(&here, r#""cut": {"from": "a/nodes", "to": "a/leader", "oneWay": true}"#);
         assert_eq!((names(&leader), leader.way), (vec!["c2"], Way::In));
         assert_eq!(leader.far, ["n1", "n2"]);
-        let alone = chosen(r#""link": {"from": "a/leader", "to": "a", "loss": 30}"#);
+        let alone = chosen(&here, r#""link": {"from": "a/leader", "to": "a", "loss": 30}"#);
         assert_eq!((names(&alone), alone.loss), (vec!["c2"], 30));
         assert_eq!(alone.far, ["c1", "c3", "n1", "n2"]);
     }
 
     #[test]
     fn a_controller_on_a_node_that_is_cut_off_counts() {
-        let own = BTreeSet::new();
-        let mut here = site(&[("n1", &[]), ("c3", &[])]);
-        here.nodes.remove(0);
-        let chosen = |what: &str| choose(&fault(what), &own, |_| &here).unwrap();
-        let cut = chosen(r#""cut": {"from": "a/nodes", "to": "a/leader"}"#);
-        let pause = chosen(r#""pause": "a/leader""#);
-        let says = |held: &[Blow]| exceeded(&LiveLimits::default(), held, &own, |_| &here);
-        assert_eq!(says(std::slice::from_ref(&cut)), None);
-        assert!(says(&[cut, pause]).unwrap().contains("2 controllers of a"));
+        let here = site(&[("c3", &[])]);
+        let cut = chosen(&here, r#""cut": {"from": "a/nodes", "to": "a/leader"}"#);
+        let pause = chosen(&here, r#""pause": "a/leader""#);
+        assert_eq!(limit(&here, std::slice::from_ref(&cut)), None);
+        assert!(limit(&here, &[cut, pause]).unwrap().contains("2 controllers of a"));
     }
 
     #[test]
-    fn what_could_not_be_undone_is_refused_by_name() {
+    fn an_irreversible_fault_is_refused_by_name() {
         assert_eq!(refusal(&fault(r#""kill": "a/leader""#)), None);
         assert!(refusal(&fault(r#""freeze": "a/node""#)).unwrap().contains("`freeze a/node`"));
         let slow = fault(r#""link": {"from": "a", "to": "b", "delay": "10ms"}"#);

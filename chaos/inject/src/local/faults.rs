@@ -1,17 +1,17 @@
-//! Faults, made and undone.
+//! Injects and undoes faults on local sites. GPU faults are in `gpu_faults`.
 
 use std::fs;
-use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
 use chaos_scenario::fault::{
-    ClockFault, Cut, Deed, DiskFault, DiskTrouble, Fault, GpuFault, GpuTrouble, LinkFault,
-    MachineFault, NewNodes, Side, Target, Which,
+    ClockFault, Cut, Deed, DiskFault, DiskTrouble, Fault, LinkFault, MachineFault, NewNodes, Side,
+    Target, Which,
 };
-use chaos_scenario::history::{AttemptTrace, BadGpu, BlamedGpu, Injected, NodeEnd, RunTime};
+use chaos_scenario::history::{AttemptTrace, Injected, NodeEnd, RunTime};
 use rustix::process::Signal;
 
 use crate::local::machine::{Machine, Role, copy, empty};
@@ -23,20 +23,19 @@ use crate::report;
 use crate::workload::client::Sites;
 
 const LOOK: Duration = Duration::from_millis(200);
-/// A copy runs alone for so long before the original is started again.
+/// How long a copy runs alone before the original is started again.
 const COPY_AHEAD: Duration = Duration::from_millis(1_500);
-/// The driver's numbers of events, which agents read in the kernel's log.
-const XID_LOST: u32 = 79;
-const XID_MEMORY: u32 = 95;
 
-/// Replaces a file as a whole: programs read it at any time.
-fn replace(path: &str, text: &str) -> anyhow::Result<()> {
-    let next = format!("{path}.next");
-    fs::write(&next, text)?;
-    Ok(fs::rename(next, path)?)
+/// What a fault has hit.
+#[derive(Default)]
+pub(super) struct Impact {
+    /// The names of the machines.
+    hit: Vec<String>,
+    /// Why the fault may have had no relevant effect. Empty if it had one.
+    missed: &'static str,
 }
 
-/// The machines of a fault, and why it may have shown nothing.
+/// The machines reserved for a fault, and why it may have no relevant effect.
 struct Hit {
     machines: Vec<Arc<Machine>>,
     missed: &'static str,
@@ -46,10 +45,14 @@ impl Hit {
     fn names(&self) -> Vec<String> {
         self.machines.iter().map(|it| it.name.clone()).collect()
     }
+
+    fn impact(&self) -> Impact {
+        Impact { hit: self.names(), missed: self.missed }
+    }
 }
 
 impl Run<'_> {
-    /// Makes a fault, and undoes it when its time is over.
+    /// Injects a fault, and undoes it when its time is over.
     pub(crate) fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
         let Some(deed) = fault.deed() else { return Ok(()) };
         let from = self.client.elapsed();
@@ -64,7 +67,8 @@ impl Run<'_> {
             Deed::Gpu(gpu) => self.break_gpu(fault, gpu),
             Deed::NewNodes(new) => self.switch_on(new, until),
         };
-        let (hit, missed) = done.with_context(|| format!("`{fault}` could not be made"))?;
+        let Impact { hit, missed } =
+            done.with_context(|| format!("`{fault}` could not be made"))?;
         report::progress(&format!("{}: over", self.tag(fault)));
         let injected = Injected {
             fault: fault.to_string(),
@@ -83,7 +87,7 @@ impl Run<'_> {
         format!("{:>6.1} s  {fault}", Duration::from_millis(self.client.elapsed()).as_secs_f64())
     }
 
-    /// True if nodes or peers are alone for so long that jobs must have been stopped.
+    /// True if nodes or peers are isolated for so long that jobs must have been stopped.
     fn outlasts_leases(&self, fault: &Fault, deed: Deed<'_>) -> bool {
         let lasts = fault.lasts.0.0;
         let terms = self.client.scenario.terms;
@@ -92,13 +96,12 @@ impl Run<'_> {
         if let Deed::Machine(MachineFault::Pause | MachineFault::Freeze, target) = deed {
             return lasts > lease && matches!(target.which, Which::Node | Which::Nodes);
         }
-        let is_between_sites = |cut: &Cut| cut.from.0.site != cut.to.0.site;
-        lasts > loan + lease && matches!(deed, Deed::Cut(cut) if is_between_sites(cut))
+        lasts > loan + lease && matches!(deed, Deed::Cut(cut) if cut.from.0.site != cut.to.0.site)
     }
 
     /// Attempts that run now.
-    fn running(&self) -> anyhow::Result<Vec<AttemptTrace>> {
-        /// A task that wrote so lately runs.
+    pub(super) fn running(&self) -> anyhow::Result<Vec<AttemptTrace>> {
+        /// A task counts as running if it wrote a line this recently.
         const FRESH_MILLIS: RunTime = 500;
         let mut traces = self.client.traces()?;
         let now = self.client.elapsed();
@@ -106,7 +109,7 @@ impl Run<'_> {
         Ok(traces)
     }
 
-    /// True if only its nodes know how jobs at a site ended, since faults have all its controllers.
+    /// True if results may exist only on a site's nodes, because all its controllers have faults.
     fn has_untold_ends(&self, site: &str) -> anyhow::Result<bool> {
         let traces = self.client.traces()?;
         let has_ended = traces.iter().any(|it| it.site == site && it.has_ended);
@@ -116,38 +119,41 @@ impl Run<'_> {
         Ok(has_ended && controllers.all(|it| it.is_taken()))
     }
 
-    /// Machines that no other fault has.
+    /// Reserves those machines of the target that have no other fault.
     fn take(&self, target: &Target) -> anyhow::Result<Hit> {
         let running = self.running()?;
         let here = running.iter().filter(|it| it.site == target.site);
         let busy: Vec<String> = here.map(|it| it.node.clone()).collect();
         let mut machines = self.world.select(target, &busy);
         let is_leader = matches!(target.which, Which::Leader | Which::Follower);
-        // Jobs of the site's own may run at a peer.
+        // The site's own jobs may run at a peer.
         let is_idle = match target.which {
             Which::Controllers => running.is_empty(),
             Which::Leader | Which::Follower | Which::Node | Which::Nodes | Which::All => {
                 busy.is_empty() && !self.has_untold_ends(&target.site)?
             }
         };
-        let missed = match () {
-            () if machines.is_empty() && is_leader => "nobody led the site when it began",
-            () if is_idle && !is_leader => "no job ran at the site when it began",
-            () => "",
+        let missed = if machines.is_empty() && is_leader {
+            "nobody led the site when it began"
+        } else if is_idle && !is_leader {
+            "no job ran at the site when it began"
+        } else {
+            ""
         };
         machines.retain(|it| it.take());
         let is_free = missed.is_empty() && machines.is_empty();
         Ok(Hit { machines, missed: if is_free { "another fault had it" } else { missed } })
     }
 
-    /// Does something to machines, and undoes it when the fault's time is over.
-    fn strike(
+    /// Calls `begin` on each machine of the target, and `end` when the fault's time is over.
+    /// `begin` returns whether it had an effect.
+    pub(super) fn strike(
         &self,
         fault: &Fault,
         target: &Target,
         begin: impl Fn(&Machine) -> anyhow::Result<bool>,
         end: impl Fn(&Machine) -> anyhow::Result<()>,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    ) -> anyhow::Result<Impact> {
         let mut hit = self.take(target)?;
         report::progress(&format!("{}: {}", self.tag(fault), hit.names().join(", ")));
         let mut was_hit = Vec::new();
@@ -164,7 +170,7 @@ impl Run<'_> {
         if hit.machines.is_empty() && hit.missed.is_empty() {
             hit.missed = "what it was to hit did not run";
         }
-        Ok((hit.names(), hit.missed))
+        Ok(hit.impact())
     }
 
     fn hit_machines(
@@ -172,63 +178,47 @@ impl Run<'_> {
         fault: &Fault,
         kind: MachineFault,
         target: &Target,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
-        let start = |machine: &Machine| machine.start();
+    ) -> anyhow::Result<Impact> {
         match kind {
-            MachineFault::Kill => self.strike(fault, target, |it| Ok(it.kill()), start),
-            MachineFault::Stop => self.strike(fault, target, |it| Ok(it.stop()), start),
-            MachineFault::Pause => {
-                let resume = |it: &Machine| {
-                    it.signal(Signal::CONT);
-                    Ok(())
-                };
-                self.strike(fault, target, |it| Ok(it.signal(Signal::STOP)), resume)
+            MachineFault::Kill => self.strike(fault, target, |it| Ok(it.kill()), Machine::start),
+            MachineFault::Stop => self.strike(fault, target, |it| Ok(it.stop()), Machine::start),
+            MachineFault::Pause => self.suspend(fault, target, Machine::signal),
+            MachineFault::Freeze => self.suspend(fault, target, Machine::signal_all),
+            MachineFault::PowerOff => {
+                self.strike(fault, target, |it| Ok(it.lose_power()), Machine::start)
             }
-            MachineFault::Freeze => {
-                let resume = |it: &Machine| {
-                    it.signal_all(Signal::CONT);
-                    Ok(())
-                };
-                self.strike(fault, target, |it| Ok(it.signal_all(Signal::STOP)), resume)
-            }
-            MachineFault::PowerOff => self.strike(fault, target, |it| Ok(it.lose_power()), start),
-            MachineFault::Reinstall => {
-                let wipe = |it: &Machine| {
-                    let ran = it.lose_power();
-                    empty(&it.dir)?;
-                    Ok(ran)
-                };
-                self.strike(fault, target, wipe, |it| self.enrol_again(it))
-            }
-            MachineFault::RollBack => {
-                let aside = |it: &Machine| it.dir.with_extension("earlier");
-                let keep = |it: &Machine| {
-                    let ran = it.stop();
-                    copy(&it.dir, &aside(it))?;
-                    it.start()?;
-                    Ok(ran)
-                };
-                let put_back = |it: &Machine| {
-                    it.lose_power();
-                    empty(&it.dir)?;
-                    copy(&aside(it), &it.dir)?;
-                    fs::remove_dir_all(aside(it))?;
-                    it.start()
-                };
-                self.strike(fault, target, keep, put_back)
-            }
+            MachineFault::Reinstall => self.strike(fault, target, wipe, |it| self.enrol_again(it)),
+            MachineFault::RollBack => self.strike(fault, target, back_up, restore_backup),
             MachineFault::Copy => self.run_copy(fault, target),
             MachineFault::Twin => self.run_twin(fault, target),
             MachineFault::Upgrade => self.upgrade(fault, target),
         }
     }
 
-    /// A new installation has a new token, and the name that its machine had before.
+    /// Sends `SIGSTOP` through `signal`, and `SIGCONT` when the fault's time is over.
+    fn suspend(
+        &self,
+        fault: &Fault,
+        target: &Target,
+        signal: fn(&Machine, Signal) -> bool,
+    ) -> anyhow::Result<Impact> {
+        self.strike(
+            fault,
+            target,
+            |machine| Ok(signal(machine, Signal::STOP)),
+            |machine| {
+                signal(machine, Signal::CONT);
+                Ok(())
+            },
+        )
+    }
+
+    /// Enrols a reinstalled machine with a new token, under its previous name.
     fn enrol_again(&self, machine: &Machine) -> anyhow::Result<()> {
         let Some(shape) = self.client.scenario.sites.get(&machine.site) else { return Ok(()) };
-        let place = (machine.address.as_str(), machine.dir.as_path());
+        let Machine { site, name, address, dir, .. } = machine;
         let fresh = loop {
-            match self.world.agent(&machine.site, &machine.name, place, *shape) {
+            match self.world.agent(site, name, address, dir, *shape) {
                 Ok(fresh) => break fresh,
                 Err(why) if self.client.elapsed() > self.client.all_well_at => return Err(why),
                 Err(_) => thread::sleep(LOOK),
@@ -239,13 +229,9 @@ impl Run<'_> {
     }
 
     /// Runs a second machine from a copy of the first one's disk.
-    fn run_copy(
-        &self,
-        fault: &Fault,
-        target: &Target,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    fn run_copy(&self, fault: &Fault, target: &Target) -> anyhow::Result<Impact> {
         let hit = self.take(target)?;
-        let Some(original) = hit.machines.first() else { return Ok((Vec::new(), hit.missed)) };
+        let Some(original) = hit.machines.first() else { return Ok(hit.impact()) };
         let name = format!("{}-copy{}", original.name, self.world.machines().len());
         report::progress(&format!("{}: {name}", self.tag(fault)));
         let address = self.world.network.add(&name)?;
@@ -255,8 +241,8 @@ impl Run<'_> {
         let mut launch = lock(&original.launch).clone();
         let old = original.address.split(':').next().unwrap_or_default();
         let old_dir = original.dir.display().to_string();
-        for said in &mut launch.args {
-            *said = said.replace(&old_dir, &dir.display().to_string()).replace(old, &address);
+        for arg in &mut launch.args {
+            *arg = arg.replace(&old_dir, &dir.display().to_string()).replace(old, &address);
         }
         let own = match original.role {
             Role::Agent => address,
@@ -266,59 +252,50 @@ impl Run<'_> {
                 format!("{address}:{PORT}")
             }
         };
-        let mut copied = Machine::new(&original.site, &name, original.role, (own, dir), launch);
-        // It may well refuse to run.
+        let mut copied = Machine::new(&original.site, &name, original.role, own, dir, launch);
+        // The copy may refuse to run.
         copied.is_kept = false;
         let copied = self.world.add(copied)?;
-        // The copy is known by then, and the old machine comes back.
+        // The original restarts after the site has seen the copy.
         thread::sleep(COPY_AHEAD);
         original.set_double();
         original.start()?;
         original.release();
         self.client.sleep_until(fault.ends().0);
         self.world.remove(&copied);
-        Ok((vec![original.name.clone(), name], hit.missed))
+        Ok(Impact { hit: vec![original.name.clone(), name], missed: hit.missed })
     }
 
-    /// Enrols a second machine under the first one's name. A site that refuses it does right.
-    fn run_twin(
-        &self,
-        fault: &Fault,
-        target: &Target,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    /// Enrols a second machine under the first one's name. The site may rightly refuse it.
+    fn run_twin(&self, fault: &Fault, target: &Target) -> anyhow::Result<Impact> {
         let hit = self.take(target)?;
-        let Some(original) = hit.machines.first() else { return Ok((Vec::new(), hit.missed)) };
+        let Some(original) = hit.machines.first() else { return Ok(hit.impact()) };
         let Some(shape) = self.client.scenario.sites.get(&original.site) else {
-            return Ok((Vec::new(), ""));
+            return Ok(Impact::default());
         };
         let name = format!("{}-twin{}", original.name, self.world.machines().len());
         report::progress(&format!("{}: {name}", self.tag(fault)));
         let address = self.world.network.add(&name)?;
         let dir = original.dir.with_file_name(&name);
-        let launch = self.world.agent(&original.site, &original.name, (&address, &dir), *shape);
+        let launch = self.world.agent(&original.site, &original.name, &address, &dir, *shape);
         original.set_double();
         original.release();
         if let Ok(launch) = launch {
-            let place = (address, dir);
-            let mut twin = Machine::new(&original.site, &name, Role::Agent, place, launch);
-            // It may well be refused, and then stays away.
+            let mut twin = Machine::new(&original.site, &name, Role::Agent, address, dir, launch);
+            // A twin that is refused is not restarted.
             twin.is_kept = false;
             let twin = self.world.add(twin)?;
             self.client.sleep_until(fault.ends().0);
             self.world.remove(&twin);
         }
-        Ok((vec![original.name.clone(), name], hit.missed))
+        Ok(Impact { hit: vec![original.name.clone(), name], missed: hit.missed })
     }
 
-    /// One machine after the other, the next when the site is whole again.
-    fn upgrade(
-        &self,
-        fault: &Fault,
-        target: &Target,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    /// A rolling upgrade: one machine at a time, each after the site has fully recovered.
+    fn upgrade(&self, fault: &Fault, target: &Target) -> anyhow::Result<Impact> {
         let hit = self.take(target)?;
         let Some(shape) = self.client.scenario.sites.get(&target.site) else {
-            return Ok((Vec::new(), ""));
+            return Ok(Impact::default());
         };
         for machine in &hit.machines {
             report::progress(&format!("{}: {}", self.tag(fault), machine.name));
@@ -333,7 +310,7 @@ impl Run<'_> {
             let what = format!("{} is whole after the upgrade of {}", target.site, machine.name);
             self.world.await_that(&what, || self.world.is_up(&target.site, *shape))?;
         }
-        Ok((hit.names(), hit.missed))
+        Ok(hit.impact())
     }
 
     /// The machines at one end of a link.
@@ -348,16 +325,12 @@ impl Run<'_> {
         Ok(names)
     }
 
-    fn cut(&self, fault: &Fault, cut: &Cut) -> anyhow::Result<(Vec<String>, &'static str)> {
+    fn cut(&self, fault: &Fault, cut: &Cut) -> anyhow::Result<Impact> {
         let rule = LinkRule { loss: 100, one_way: cut.one_way, ..LinkRule::default() };
-        self.link(fault, (&cut.from, &cut.to), rule)
+        self.link(fault, &cut.from, &cut.to, rule)
     }
 
-    fn degrade(
-        &self,
-        fault: &Fault,
-        link: &LinkFault,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    fn degrade(&self, fault: &Fault, link: &LinkFault) -> anyhow::Result<Impact> {
         let rule = LinkRule {
             one_way: link.one_way,
             loss: link.loss,
@@ -367,187 +340,59 @@ impl Run<'_> {
             jitter: link.jitter.0.0 * 1_000,
             ..LinkRule::default()
         };
-        self.link(fault, (&link.from, &link.to), rule)
+        self.link(fault, &link.from, &link.to, rule)
     }
 
     fn link(
         &self,
         fault: &Fault,
-        (from, to): (&Side, &Side),
+        from: &Side,
+        to: &Side,
         rule: LinkRule,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    ) -> anyhow::Result<Impact> {
         let running = self.running()?;
         let is_felt = running.iter().any(|it| it.site == from.0.site || it.site == to.0.site);
         let from = self.side(from)?;
         let to = self.side(to)?;
-        let missed = match () {
-            () if from.is_empty() || to.is_empty() => "one end was not there when it began",
-            () if !is_felt => "no job ran at either end when it began",
-            () => "",
+        let missed = if from.is_empty() || to.is_empty() {
+            "one end was not there when it began"
+        } else if !is_felt {
+            "no job ran at either end when it began"
+        } else {
+            ""
         };
         report::progress(&self.tag(fault));
         let number = self.world.network.degrade(&from, &to, rule);
         self.client.sleep_until(fault.ends().0);
         self.world.network.restore(number);
-        Ok(([from, to].concat(), missed))
+        Ok(Impact { hit: [from, to].concat(), missed })
     }
 
-    fn spoil_disk(
-        &self,
-        fault: &Fault,
-        disk: &DiskFault,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
-        let begin = |machine: &Machine| {
-            let Some(its) = &machine.disk else { return Ok(false) };
-            its.set_trouble(Some(disk.fault));
-            // It may end because of it, and is started again while the trouble lasts.
-            if disk.fault != DiskTrouble::Lying {
-                machine.release();
-            }
-            Ok(true)
-        };
-        let end = |machine: &Machine| {
-            if disk.fault == DiskTrouble::Lying {
-                machine.lose_power();
-            }
-            machine.disk.iter().for_each(|its| its.set_trouble(None));
-            machine.start()
-        };
-        self.strike(fault, &disk.target, begin, end)
+    fn spoil_disk(&self, fault: &Fault, disk: &DiskFault) -> anyhow::Result<Impact> {
+        self.strike(
+            fault,
+            &disk.target,
+            |machine| Ok(begin_disk_fault(machine, disk.fault)),
+            |machine| end_disk_fault(machine, disk.fault),
+        )
     }
 
-    fn set_clock(
-        &self,
-        fault: &Fault,
-        clock: &ClockFault,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    fn set_clock(&self, fault: &Fault, clock: &ClockFault) -> anyhow::Result<Impact> {
         let sign = if clock.jump.is_back { '-' } else { '+' };
         let offset = format!("{sign}{}", clock.jump.by.0 / 1_000);
-        let begin = |machine: &Machine| {
-            machine.set_clock(&offset)?;
-            Ok(machine.clock.is_some() && machine.is_running())
-        };
-        self.strike(fault, &clock.target, begin, |machine| machine.set_clock("+0"))
+        self.strike(
+            fault,
+            &clock.target,
+            |machine| {
+                machine.set_clock(&offset)?;
+                Ok(machine.clock.is_some() && machine.is_running())
+            },
+            |machine| machine.set_clock("+0"),
+        )
     }
 
-    /// The driver tells of a GPU in the kernel's log, as a real one does.
-    fn break_gpu(
-        &self,
-        fault: &Fault,
-        gpu: &GpuFault,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
-        let running = self.running()?;
-        let xid = if gpu.fault == GpuTrouble::Lost { XID_LOST } else { XID_MEMORY };
-        let broken: Mutex<Vec<(String, String)>> = Mutex::default();
-        let begin = |machine: &Machine| {
-            let used = running.iter().find(|it| it.node == machine.name);
-            let Some((used, index)) = used.and_then(|it| Some((it, it.gpus.first()?))) else {
-                return Ok(false);
-            };
-            let place = index.parse::<u32>().unwrap_or_default() + 1;
-            let event = format!("6,1,2,-;NVRM: Xid (PCI:0000:{place:02x}:00): {xid}, pid=1\n");
-            let log = self.world.path(&format!("{}.kernel", machine.name));
-            fs::write(&log, fs::read_to_string(&log)? + &event)?;
-            let from = self.client.elapsed();
-            let until = fault.ends().0;
-            let bad = BadGpu { machine: used.machine.clone(), gpu: index.clone(), from, until };
-            lock(&self.client.history).bad_gpus.push(bad);
-            lock(&broken).push((machine.name.clone(), index.clone()));
-            machine.release();
-            Ok(true)
-        };
-        let end = |machine: &Machine| {
-            for (node, gpu) in lock(&broken).iter().filter(|(node, _)| *node == machine.name) {
-                // A GPU that was never taken out is not missed, and the verdict says so.
-                let _ = self.world.ask(&machine.site, &["gpu", "release", node, gpu]);
-            }
-            Ok(())
-        };
-        self.strike(fault, &gpu.target, begin, end)
-    }
-
-    /// Makes trouble that all GPUs of a machine have and are not to blame for. None may be quarantined for it.
-    fn trouble_gpus(
-        &self,
-        fault: &Fault,
-        gpu: &GpuFault,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
-        let gpus = |machine: &Machine| self.world.path(&format!("{}.gpus", machine.name));
-        let planted = match gpu.fault {
-            GpuTrouble::Upgraded => "kind = \"refusal\"\ncode = 803",
-            GpuTrouble::NotReady => "kind = \"refusal\"\ncode = 802",
-            GpuTrouble::Brake => "kind = \"throttle\"\nreason = \"power-brake\"",
-            GpuTrouble::Links | GpuTrouble::Crashes | GpuTrouble::Lost | GpuTrouble::Memory => "",
-        };
-        let said: &[&str] = match gpu.fault {
-            GpuTrouble::Links => &["149, NETIR_BER_EVENT Nonfatal XC0 i0 Link 00 (0x13 0x1)"],
-            GpuTrouble::Crashes => &["31, pid=1, MMU Fault", "43, pid=1", "45, pid=1"],
-            GpuTrouble::Upgraded
-            | GpuTrouble::NotReady
-            | GpuTrouble::Brake
-            | GpuTrouble::Lost
-            | GpuTrouble::Memory => &[],
-        };
-        let begin = |machine: &Machine| {
-            let path = gpus(machine);
-            let text = fs::read_to_string(&path)?;
-            let count = text.matches("[[gpu]]").count();
-            if !planted.is_empty() {
-                let parts = text.split_inclusive("\n\n");
-                let parts =
-                    parts.map(|part| format!("{}\n[[gpu.fault]]\n{planted}\n\n", part.trim_end()));
-                replace(&path, &parts.collect::<String>())?;
-            }
-            let log = self.world.path(&format!("{}.kernel", machine.name));
-            let mut log = fs::File::options().append(true).open(log)?;
-            for place in 1..=count {
-                for line in said {
-                    writeln!(log, "6,1,2,-;NVRM: Xid (PCI:0000:{place:02x}:00): {line}")?;
-                }
-            }
-            machine.release();
-            Ok(true)
-        };
-        let end = |machine: &Machine| {
-            self.look_for_blame(machine);
-            let path = gpus(machine);
-            let text = fs::read_to_string(&path)?;
-            let fault = format!("[[gpu.fault]]\n{planted}\n");
-            if planted.is_empty() { Ok(()) } else { replace(&path, &text.replace(&fault, "")) }
-        };
-        self.strike(fault, &gpu.target, begin, end)
-    }
-
-    /// Notes which GPUs of a machine are quarantined although they never failed.
-    fn look_for_blame(&self, machine: &Machine) {
-        let listed = self.world.list(&machine.site, &["gpu", "ls", "--node", &machine.name]);
-        // Jobs write down which machine that really was.
-        let traces = self.client.traces().unwrap_or_default();
-        let is_here = |it: &AttemptTrace| it.node == machine.name;
-        let here = traces.into_iter().find(is_here).map(|it| it.machine).unwrap_or_default();
-        let mut history = lock(&self.client.history);
-        for gpu in listed {
-            let index = gpu["index"].to_string();
-            let is_bad = |it: &BadGpu| it.machine == here && it.gpu == index;
-            if history.bad_gpus.iter().any(is_bad) {
-                continue;
-            }
-            history.sound_gpus += 1;
-            if gpu["state"] == "quarantined" || gpu["state"] == "rma" {
-                let why = gpu["why"].as_str().unwrap_or_default().to_owned();
-                let machine = machine.name.clone();
-                let at = self.client.elapsed();
-                history.blamed_gpus.push(BlamedGpu { machine, gpu: index, at, why });
-            }
-        }
-    }
-
-    /// Many nodes at once, which share one machine. All must be ready when the fault's time is over.
-    fn switch_on(
-        &self,
-        new: &NewNodes,
-        until: RunTime,
-    ) -> anyhow::Result<(Vec<String>, &'static str)> {
+    /// Starts many agents at once on one machine. All must be ready when the fault's time is over.
+    fn switch_on(&self, new: &NewNodes, until: RunTime) -> anyhow::Result<Impact> {
         let hall = format!("{}-hall", new.site);
         let prepared = lock(&self.new_nodes).remove(&new.site).unwrap_or_default();
         let count = prepared.len();
@@ -571,18 +416,58 @@ impl Run<'_> {
                 .count();
         }
         let listed = self.world.list(&new.site, &["node", "ls"]);
-        let state = |node: &str| {
-            let known = listed.iter().find(|it| it["node"] == node);
-            known.and_then(|it| it["state"].as_str()).unwrap_or("absent").to_owned()
-        };
-        let ends = agents.iter().map(|(node, _)| NodeEnd {
-            site: new.site.clone(),
-            node: node.clone(),
-            state: state(node),
+        let ends = agents.iter().map(|(node, _)| {
+            let known = listed.iter().find(|it| it["node"] == node.as_str());
+            let state = known.and_then(|it| it["state"].as_str()).unwrap_or("absent");
+            NodeEnd { site: new.site.clone(), node: node.clone(), state: state.to_owned() }
         });
         lock(&self.client.history).nodes.extend(ends.collect::<Vec<_>>());
         report::progress(&format!("{ready} of {count} are ready"));
         lock(&self.hall).extend(agents.into_iter().map(|(_, agent)| agent));
-        Ok((vec![hall], ""))
+        Ok(Impact { hit: vec![hall], missed: "" })
     }
+}
+
+fn wipe(machine: &Machine) -> anyhow::Result<bool> {
+    let ran = machine.lose_power();
+    empty(&machine.dir)?;
+    Ok(ran)
+}
+
+fn backup_dir(machine: &Machine) -> PathBuf {
+    machine.dir.with_extension("earlier")
+}
+
+fn back_up(machine: &Machine) -> anyhow::Result<bool> {
+    let ran = machine.stop();
+    copy(&machine.dir, &backup_dir(machine))?;
+    machine.start()?;
+    Ok(ran)
+}
+
+fn restore_backup(machine: &Machine) -> anyhow::Result<()> {
+    wipe(machine)?;
+    copy(&backup_dir(machine), &machine.dir)?;
+    fs::remove_dir_all(backup_dir(machine))?;
+    machine.start()
+}
+
+fn begin_disk_fault(machine: &Machine, trouble: DiskTrouble) -> bool {
+    let Some(disk) = &machine.disk else { return false };
+    disk.set_trouble(Some(trouble));
+    // The program may exit because of the fault, and must be restarted while the fault lasts.
+    if trouble != DiskTrouble::Lying {
+        machine.release();
+    }
+    true
+}
+
+fn end_disk_fault(machine: &Machine, trouble: DiskTrouble) -> anyhow::Result<()> {
+    if trouble == DiskTrouble::Lying {
+        machine.lose_power();
+    }
+    if let Some(disk) = &machine.disk {
+        disk.set_trouble(None);
+    }
+    machine.start()
 }

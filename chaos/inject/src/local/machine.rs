@@ -17,7 +17,7 @@ use crate::process::{lock, send};
 use crate::workload::heartbeat_job::now;
 
 const LOOK: Duration = Duration::from_millis(20);
-/// As systemd waits before it ends a service that does not stop.
+/// How long a program may take to stop before it is killed, as under systemd.
 const STOP_MILLIS: u64 = 30_000;
 
 /// The part that a machine plays in its site.
@@ -36,7 +36,7 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Starts it on a machine. Its log is kept beside the state of the program.
+    /// Starts the program on a machine, with its output appended to `log`.
     pub(crate) fn spawn(&self, machine: &str, log: &Path) -> anyhow::Result<Child> {
         let log = File::options().create(true).append(true).open(log)?;
         let mut command = Network::command(machine, &self.program);
@@ -50,7 +50,7 @@ pub(crate) struct Machine {
     pub(crate) site: String,
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// The address that a controller listens on, or that an agent gives to others.
+    /// The address that a controller listens on, or that an agent advertises.
     pub(crate) address: String,
     /// The state of its program.
     pub(crate) dir: PathBuf,
@@ -62,7 +62,7 @@ pub(crate) struct Machine {
     child: Mutex<Option<Child>>,
     /// One fault at a time.
     is_hit: AtomicBool,
-    /// Whether another machine claims to be this one: then one of both has to give up.
+    /// Whether another machine claims this one's identity, in which case one of the two must exit.
     has_double: AtomicBool,
     /// Whether its program is started again if it ends by itself.
     pub(crate) is_kept: bool,
@@ -73,7 +73,8 @@ impl Machine {
         site: &str,
         name: &str,
         role: Role,
-        (address, dir): (String, PathBuf),
+        address: String,
+        dir: PathBuf,
         launch: Launch,
     ) -> Self {
         Self {
@@ -103,15 +104,15 @@ impl Machine {
         Ok(())
     }
 
-    /// Ends its program without a word. True if it ran until now.
+    /// Kills its program. True if the program was running.
     pub(crate) fn kill(&self) -> bool {
         let Some(mut child) = lock(&self.child).take() else { return false };
         let ran = matches!(child.try_wait(), Ok(None));
-        // One that is stopped ends, too.
+        // `SIGKILL` also ends a stopped process.
         child.kill().and_then(|()| child.wait()).is_ok() && ran
     }
 
-    /// Ends its program in good order. True if it ran until now.
+    /// Stops its program gracefully. True if the program was running.
     pub(crate) fn stop(&self) -> bool {
         let Some(mut child) = lock(&self.child).take() else { return false };
         let ran = matches!(child.try_wait(), Ok(None));
@@ -134,18 +135,18 @@ impl Machine {
         runs
     }
 
-    /// Sends a signal to all that runs on it, jobs too. True if anything did.
+    /// Signals every process on the machine, including jobs. True if there was one.
     pub(crate) fn signal_all(&self, signal: Signal) -> bool {
         let all = Network::processes(&self.name);
         all.iter().for_each(|pid| send(*pid, signal));
         !all.is_empty()
     }
 
-    /// Everything ends at once, and the disk forgets all that was not synced.
+    /// Kills every process at once, and discards the disk's unsynced changes.
     pub(crate) fn lose_power(&self) -> bool {
         let ran = self.signal_all(Signal::KILL);
         self.kill();
-        // Some may have begun meanwhile.
+        // More processes may have started meanwhile.
         while self.signal_all(Signal::KILL) {
             thread::sleep(LOOK);
         }
@@ -156,7 +157,7 @@ impl Machine {
         ran
     }
 
-    /// Starts the program again if it ended by itself, as systemd would. The end of its log if it had.
+    /// Restarts the program if it has exited, as systemd would, and then returns its last log line.
     pub(crate) fn keep_running(&self) -> anyhow::Result<Option<String>> {
         if !self.is_kept || self.is_hit.load(Ordering::Relaxed) {
             return Ok(None);
@@ -182,16 +183,16 @@ impl Machine {
         lock(&self.child).as_ref().map(Child::id)
     }
 
-    /// Sets how far its wall clock is off, as libfaketime reads it.
+    /// Sets the offset of its wall clock, in libfaketime's format.
     pub(crate) fn set_clock(&self, offset: &str) -> anyhow::Result<()> {
         let Some(clock) = &self.clock else { return Ok(()) };
-        // In one step: it is read at any time.
+        // Replaced atomically: the file may be read at any time.
         let new = clock.with_extension("new");
         fs::write(&new, format!("{offset}\n"))?;
         Ok(fs::rename(new, clock)?)
     }
 
-    /// Takes it for one fault. False if it is another's.
+    /// Reserves the machine for one fault. False if another fault has reserved it.
     pub(crate) fn take(&self) -> bool {
         !self.is_hit.swap(true, Ordering::Relaxed)
     }
@@ -222,7 +223,7 @@ impl Drop for Machine {
     }
 }
 
-/// Copies a folder with all that is in it.
+/// Copies a folder recursively.
 pub(crate) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     let [from, to] = [from, to].map(|path| path.display().to_string());

@@ -2,6 +2,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod faults;
+mod gpu_faults;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod run;

@@ -1,4 +1,4 @@
-//! A run: load and faults side by side, then calm, then the questions.
+//! A run on local sites: load and faults in parallel, then recovery, then the final queries.
 
 use std::collections::BTreeMap;
 use std::process::Child;
@@ -20,24 +20,23 @@ use crate::workload::heartbeat_job::now;
 
 const KEEP_EVERY: Duration = Duration::from_millis(500);
 
-/// The things that the threads of a run share.
+/// The state that the threads of a run share.
 pub(crate) struct Run<'a> {
     pub(crate) world: &'a RunWorld,
     pub(crate) client: RunClient<'a>,
-    /// Agents that are to be switched on, by site.
+    /// Agents that are enrolled and wait to be started, by site.
     pub(crate) new_nodes: Mutex<BTreeMap<String, Vec<(String, Launch)>>>,
-    /// Agents that were.
+    /// The processes of such agents, once started.
     pub(crate) hall: Mutex<Vec<Child>>,
 }
 
 pub(crate) fn rules(scenario: &Scenario) -> RunRules {
-    let quota = |(site, shape): (&String, &chaos_scenario::scenario::SiteShape)| {
-        Some((site.clone(), shape.quota?.into()))
-    };
+    let sites = scenario.sites.iter();
+    let quotas = sites.filter_map(|(site, shape)| Some((site.clone(), shape.quota?.into())));
     RunRules {
         node_lease: scenario.terms.node_lease.0.0,
         loan: scenario.terms.loan.0.0,
-        quotas: scenario.sites.iter().filter_map(quota).collect(),
+        quotas: quotas.collect(),
         submission_within: scenario.within.submission.map(|span| span.0.0),
         restart_within: scenario.within.restart.map(|span| span.0.0),
         undisturbed: scenario.within.undisturbed,
@@ -49,15 +48,16 @@ pub(crate) fn rules(scenario: &Scenario) -> RunRules {
 /// Runs jobs and faults on sites that are up.
 ///
 /// # Errors
-/// This machine does not let faults be made.
+/// A fault cannot be injected on this machine.
 pub(crate) fn run(
     world: &RunWorld,
-    (scenario, timeline): (&Scenario, &[Fault]),
+    scenario: &Scenario,
+    timeline: &[Fault],
     prefix: &str,
 ) -> anyhow::Result<History> {
     let mut run = Run {
         world,
-        client: RunClient::new(world, (scenario, timeline), prefix, world.dir()),
+        client: RunClient::new(world, scenario, timeline, prefix, world.dir()),
         new_nodes: Mutex::default(),
         hall: Mutex::default(),
     };
@@ -66,7 +66,7 @@ pub(crate) fn run(
     report::progress("all sites are up; jobs and faults begin");
     let done = run.go(timeline);
     for agent in lock(&run.hall).iter_mut() {
-        // Its end is of no interest.
+        // The exit status is irrelevant.
         let _ = agent.kill().and_then(|()| agent.wait());
     }
     done?;
@@ -74,20 +74,20 @@ pub(crate) fn run(
 }
 
 impl Run<'_> {
-    /// Enrols nodes that are to be switched on at once.
+    /// Enrols the nodes that a `newNodes` fault will start.
     fn prepare(&self, timeline: &[Fault]) -> anyhow::Result<()> {
         for fault in timeline {
             let Some(Deed::NewNodes(new)) = fault.deed() else { continue };
             let Some(shape) = self.client.scenario.sites.get(&new.site) else { continue };
             report::progress(&format!("{} new nodes get their tokens", new.count));
             let address = self.world.network.add(&format!("{}-hall", new.site))?;
-            let node = |nth: u32| {
+            let mut nodes = Vec::new();
+            for nth in 1..=new.count {
                 let node = format!("{}-new{nth}", new.site);
                 let dir = self.world.path(&node);
-                let place = (address.as_str(), dir.as_ref());
-                Ok((node.clone(), self.world.agent(&new.site, &node, place, *shape)?))
-            };
-            let nodes = (1..=new.count).map(node).collect::<anyhow::Result<_>>()?;
+                let launch = self.world.agent(&new.site, &node, &address, dir.as_ref(), *shape)?;
+                nodes.push((node, launch));
+            }
             lock(&self.new_nodes).insert(new.site.clone(), nodes);
         }
         Ok(())
@@ -99,7 +99,7 @@ impl Run<'_> {
             for site in self.client.scenario.sites.keys() {
                 scope.spawn(|| self.client.read(site, &is_over));
             }
-            let keeper = scope.spawn(|| self.keep(&is_over));
+            let keeper = scope.spawn(|| self.restart_exited(&is_over));
             let done = self.load_and_faults(timeline);
             if done.is_ok() {
                 report::progress("no more faults; waiting for all to be well");
@@ -111,8 +111,8 @@ impl Run<'_> {
         })
     }
 
-    /// Starts programs again that ended by themselves, as systemd does.
-    pub(crate) fn keep(&self, is_over: &AtomicBool) -> anyhow::Result<()> {
+    /// Restarts programs that have exited by themselves, as systemd does.
+    fn restart_exited(&self, is_over: &AtomicBool) -> anyhow::Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             for machine in self.world.machines() {
                 let has_reason = machine.may_end();
@@ -136,12 +136,12 @@ impl Run<'_> {
             for (nth, load) in self.client.scenario.load.iter().enumerate() {
                 all.push(scope.spawn(move || self.client.submit(nth, load)));
             }
-            // They come in order, and a thread for each only when its time has come.
+            // The timeline is sorted. Each fault's thread is spawned only when the fault is due.
             for fault in timeline {
                 self.client.sleep_until(fault.at.0.0);
                 all.push(scope.spawn(move || self.inject(fault)));
             }
-            // A panic of one of them is a fault of this program, and is told as such.
+            // A panic in a thread is a bug in this program, so it is propagated.
             all.into_iter().try_for_each(|it| it.join().expect("no thread of a run panics"))
         })
     }

@@ -1,10 +1,10 @@
-//! A run's own corner of the machine: its processes, mounts and networks are gone when it ends, however it ends.
+//! The sandbox of a run: its processes, mounts and networks are removed when it ends, however it ends.
 //!
 //! ```text
 //!   chaos run ─▶ setpriv ─▶ unshare ─▶ chaos init (process 1 in there) ─▶ chaos run --caged
 //! ```
 //!
-//! If the first one dies, the kernel ends process 1, and with it everything that runs beside it.
+//! If the outer process dies, the kernel kills process 1, and with it everything in the sandbox.
 
 use std::ffi::OsString;
 use std::process::{Command, ExitCode, ExitStatus};
@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode, ExitStatus};
 use anyhow::{Context, bail};
 use rustix::process::{WaitOptions, wait};
 
-/// Runs this program again, with the same arguments and this one, in a corner of its own.
+/// Runs this program again in a sandbox, with the same arguments plus `flag`.
 pub(crate) fn enter(flag: &str) -> anyhow::Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         bail!(
@@ -33,7 +33,7 @@ fn code(ended: ExitStatus) -> ExitCode {
     ExitCode::from(code.unwrap_or(crate::WRONG_USAGE))
 }
 
-/// Process 1 of a corner: buries processes that nobody waits for, as an agent expects after a crash.
+/// Process 1 of a sandbox. It reaps orphaned processes, as an agent expects after a crash.
 pub(crate) fn init(command: &[OsString]) -> anyhow::Result<ExitCode> {
     let (program, args) = command.split_first().context("there is nothing to run")?;
     let child = Command::new(program).args(args).spawn()?;

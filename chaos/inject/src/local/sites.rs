@@ -1,4 +1,4 @@
-//! The sites of a run: founded, joined and asked with the commands that an operator types.
+//! The local sites of a run: founded, joined and queried with the commands that an operator types.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,7 +14,6 @@ use chaos_scenario::fault::{Deed, Fault, MachineFault, Target, Which};
 use chaos_scenario::history::AttemptTrace;
 use chaos_scenario::scenario::{Scenario, SiteShape};
 use serde_json::Value;
-use specs::unit::Millis;
 
 use crate::local::disk::Disk;
 use crate::local::machine::{Launch, Machine, Role};
@@ -24,29 +23,43 @@ use crate::programs::{Programs, faketime};
 use crate::workload::client::{RunClient, Sites, write};
 use crate::workload::heartbeat_job::{self, now};
 
-/// Jobs of sites with a quota count for this account.
+/// At sites with a quota, jobs are charged to this account.
 pub(crate) const ACCOUNT: &str = "chaos";
 pub(crate) const PORT: u32 = 7101;
 const LOOK: Duration = Duration::from_millis(100);
-/// How long sites may take to be up before anything is broken.
+/// How long sites may take to start.
 const START_MILLIS: u64 = 90_000;
-/// Emulated GPUs as small as can be judged, so that a burn-in takes half a second of a processor.
+/// The smallest emulated GPU that a burn-in can assess. That takes half a second of CPU time.
 const GPU: &str = "[[gpu]]\nname = \"NVIDIA RTX PRO 6000 Blackwell Server Edition (emulated)\"\n\
                    memory_kib = 128\nsms = 3\n";
 
-/// All machines of a run, and their files. Programs that run end with this.
+/// The parameters of a [`RunWorld`].
+pub(crate) struct WorldSetup<'a> {
+    pub(crate) scenario: &'a Scenario,
+    /// The faults for which the machines are prepared.
+    pub(crate) timeline: &'a [Fault],
+    pub(crate) seed: u64,
+    pub(crate) programs: Programs,
+    /// The programs that an upgrade installs.
+    pub(crate) next: Programs,
+    pub(crate) dir: &'a Path,
+    /// Lines that are appended to the configuration of each controller.
+    pub(crate) settings: &'static str,
+}
+
+/// All machines of a run, and their files. Dropping it ends their programs.
 pub(crate) struct RunWorld {
     machines: Mutex<Vec<Arc<Machine>>>,
     pub(crate) network: Network,
     pub(crate) programs: Programs,
-    /// The programs that an upgrade brings.
+    /// The programs that an upgrade installs.
     pub(crate) next: Programs,
     dir: PathBuf,
     clock_library: Option<PathBuf>,
     settings: &'static str,
 }
 
-/// Machines whose faults need something prepared.
+/// The sites whose faults need emulated disks or clocks.
 struct Needs {
     disks: BTreeSet<String>,
     clocks: BTreeSet<String>,
@@ -71,22 +84,8 @@ impl Needs {
 
 impl RunWorld {
     /// Founds all sites and waits until they are up and joined.
-    pub(crate) fn new(
-        run: (&Scenario, &[Fault]),
-        seed: u64,
-        programs: (Programs, Programs),
-        dir: &Path,
-    ) -> anyhow::Result<Self> {
-        Self::with_settings(run, seed, programs, (dir, ""))
-    }
-
-    /// The same, with lines that are added to the configuration of each controller.
-    pub(crate) fn with_settings(
-        (scenario, timeline): (&Scenario, &[Fault]),
-        seed: u64,
-        (programs, next): (Programs, Programs),
-        (dir, settings): (&Path, &'static str),
-    ) -> anyhow::Result<Self> {
+    pub(crate) fn new(setup: WorldSetup<'_>) -> anyhow::Result<Self> {
+        let WorldSetup { scenario, timeline, seed, programs, next, dir, settings } = setup;
         let needs = Needs::of(timeline);
         let clock_library = if needs.clocks.is_empty() { None } else { Some(faketime()?) };
         let network = Network::new(seed)?;
@@ -106,7 +105,7 @@ impl RunWorld {
         }
         for lender in scenario.sites.iter().filter(|(_, shape)| shape.lends).map(|(name, _)| name) {
             for site in scenario.sites.keys().filter(|site| *site != lender) {
-                // Not as an argument, which others can read.
+                // Passed on standard input: other users can read arguments.
                 let token = world.write("invitation", &world.ask(lender, &["invite"])?)?;
                 let mut join = world.command(site, &["--context", site, "join", "-"]);
                 join.stdin(File::open(token)?);
@@ -120,7 +119,7 @@ impl RunWorld {
         &self.dir
     }
 
-    /// Where jobs write down that they run.
+    /// The folder in which jobs record that they run.
     pub(crate) fn beats(&self) -> PathBuf {
         self.dir.join("beats")
     }
@@ -133,7 +132,7 @@ impl RunWorld {
         lock(&self.machines).clone()
     }
 
-    /// A command of an operator, at a machine of the site that no fault hits.
+    /// An operator's command, run on a machine of the site that no fault hits.
     fn command(&self, site: &str, args: &[&str]) -> Command {
         let mut command = Network::command(&desk(site), &self.programs.federation);
         command.args(args).env("SPILLWAY_CONFIG", self.path("config.toml"));
@@ -148,18 +147,17 @@ impl RunWorld {
         shape: SiteShape,
         needs: &Needs,
     ) -> anyhow::Result<()> {
-        let millis = |span: Millis| format!("{}ms", span.0);
-        let lease = scenario.terms.node_lease.0;
-        let loan = scenario.terms.loan.0;
-        // In the proportions that a site has by itself.
+        let lease = scenario.terms.node_lease.0.0;
+        let loan = scenario.terms.loan.0.0;
+        // The same proportions as a site's defaults.
         let terms = [
-            ("--node-lease", millis(lease)),
-            ("--suspect-node-after", millis(Millis(lease.0 / 3))),
-            ("--loan-term", millis(loan)),
-            ("--suspect-peer-after", millis(Millis(loan.0 / 6))),
+            ("--node-lease", format!("{lease}ms")),
+            ("--suspect-node-after", format!("{}ms", lease / 3)),
+            ("--loan-term", format!("{loan}ms")),
+            ("--suspect-peer-after", format!("{}ms", loan / 6)),
             ("--trust", if shape.emulated { "proven" } else { "declared" }.to_owned()),
         ];
-        let terms: Vec<&str> = terms.iter().flat_map(|(flag, said)| [*flag, said]).collect();
+        let terms: Vec<&str> = terms.iter().flat_map(|(flag, value)| [*flag, value]).collect();
         for nth in 1..=shape.controllers {
             let name = format!("{site}-c{nth}");
             let address = format!("{}:{PORT}", self.network.add(&name)?);
@@ -178,7 +176,7 @@ impl RunWorld {
             file.write_all(self.settings.as_bytes())?;
             let args = ["serve", "--dir", &at].map(str::to_owned).into();
             let launch = self.launch(&self.programs.federation, args);
-            let mut machine = Machine::new(site, &name, Role::Controller, (address, dir), launch);
+            let mut machine = Machine::new(site, &name, Role::Controller, address, dir, launch);
             machine.disk = disk;
             self.start(machine, needs)?;
             if nth == 1 {
@@ -190,8 +188,8 @@ impl RunWorld {
             let address = self.network.add(&name)?;
             let dir = self.dir.join(&name);
             let disk = needs.disks.contains(site).then(|| Disk::new(&dir)).transpose()?;
-            let launch = self.agent(site, &name, (&address, &dir), shape)?;
-            let mut machine = Machine::new(site, &name, Role::Agent, (address, dir), launch);
+            let launch = self.agent(site, &name, &address, &dir, shape)?;
+            let mut machine = Machine::new(site, &name, Role::Agent, address, dir, launch);
             machine.disk = disk;
             self.start(machine, needs)?;
         }
@@ -202,12 +200,13 @@ impl RunWorld {
         Launch { program: program.to_owned(), args, environment: Vec::new() }
     }
 
-    /// An agent with a token of its own.
+    /// Issues an enrolment token for a node, and returns the command of its agent.
     pub(crate) fn agent(
         &self,
         site: &str,
         node: &str,
-        (address, dir): (&str, &Path),
+        address: &str,
+        dir: &Path,
         shape: SiteShape,
     ) -> anyhow::Result<Launch> {
         let token =
@@ -228,7 +227,7 @@ impl RunWorld {
             emulator.args(["emulator", &libraries]);
             self.finish(emulator)?;
         }
-        // A blank line after each, for faults that are planted later.
+        // The blank line after each GPU marks where faults are inserted later.
         let all = (0..shape.gpus).map(|gpu| format!("{GPU}uuid = \"{node}-{gpu}\"\n\n"));
         let gpus = self.write(&format!("{node}.gpus"), &all.collect::<String>())?;
         let events = self.write(&format!("{node}.kernel"), "")?;
@@ -256,7 +255,7 @@ impl RunWorld {
         self.add(machine).map(drop)
     }
 
-    /// Starts a machine's program, and counts it among all.
+    /// Adds a machine and starts its program.
     pub(crate) fn add(&self, machine: Machine) -> anyhow::Result<Arc<Machine>> {
         let machine = Arc::new(machine);
         lock(&self.machines).push(Arc::clone(&machine));
@@ -264,7 +263,7 @@ impl RunWorld {
         Ok(machine)
     }
 
-    /// Ends a machine for good.
+    /// Removes a machine permanently.
     pub(crate) fn remove(&self, machine: &Arc<Machine>) {
         lock(&self.machines).retain(|it| !Arc::ptr_eq(it, machine));
         machine.lose_power();
@@ -278,8 +277,10 @@ impl RunWorld {
     pub(crate) fn is_up(&self, site: &str, shape: SiteShape) -> bool {
         let voters = self.list(site, &["controller", "ls"]);
         let nodes = self.list(site, &["node", "ls"]);
-        let is_free = |node: &Value| !shape.emulated || node["gpus"] == shape.gpus;
-        let ready = nodes.iter().filter(|it| it["state"] == "ready" && is_free(it)).count();
+        let ready = nodes.iter().filter(|node| {
+            node["state"] == "ready" && (!shape.emulated || node["gpus"] == shape.gpus)
+        });
+        let ready = ready.count();
         let voters = voters.iter().filter(|it| it["voter"] == true).count();
         voters == shape.controllers as usize && ready >= shape.nodes as usize
     }
@@ -305,12 +306,12 @@ impl RunWorld {
         bail!("{}", String::from_utf8_lossy(&said.stderr).trim())
     }
 
-    /// A file for a job.
+    /// Writes a file into the run's folder and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<String> {
         write(&self.dir, name, text)
     }
 
-    /// Machines of a site; `busy` are names of nodes that run jobs.
+    /// The machines that a target selects. `busy` holds the names of nodes that run jobs.
     pub(crate) fn select(&self, target: &Target, busy: &[String]) -> Vec<Arc<Machine>> {
         let mut all = self.machines();
         all.retain(|it| it.site == target.site);
@@ -364,7 +365,7 @@ impl Sites for RunWorld {
     }
 }
 
-/// The machine from which a site's operator asks.
+/// The machine on which a site's operator runs commands.
 pub(crate) fn desk(site: &str) -> String {
     format!("{site}-desk")
 }

@@ -1,4 +1,4 @@
-//! What people and programs read of a run.
+//! All output of `chaos`: progress, errors, and reports as tables, JSON or HTML.
 
 pub(crate) mod html;
 
@@ -18,14 +18,14 @@ use crate::ReportFormat;
 
 pub(crate) const BROKEN: u8 = 1;
 const UNKNOWN: u8 = 3;
-/// Columns of a table stand still from run to run.
+/// The minimum width of the fault column, so that tables of different runs line up.
 const SHORTEST: usize = 30;
-/// Contradictions that a table shows of each promise.
+/// The number of breaches of each promise that a table shows.
 const SHOWN_MAX: usize = 5;
 
-/// Tells on standard error how far a run is.
+/// Prints progress to standard error.
 pub(crate) fn progress(what: &str) {
-    // Nobody has to read it.
+    // Progress is optional, so a closed stream is not an error.
     let _ = writeln!(io::stderr(), "{what}");
 }
 
@@ -38,18 +38,18 @@ pub(crate) fn complain(error: &anyhow::Error) {
     let _ = writeln!(io::stderr(), "error: {error:#}");
 }
 
-/// Says before a run whether its report can be kept. An earlier one stays as it is.
+/// Checks before a run that its report can be written, without changing an existing file.
 pub(crate) fn check_writable(file: &Path) -> anyhow::Result<()> {
     let opened = fs::File::options().create(true).append(true).open(file);
     opened.map(drop).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Writes something of a run to a file.
+/// Writes a report or a history to a file.
 pub(crate) fn keep(file: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// True if nobody reads any more what is printed, as after `head`.
+/// True if the reader has closed the output, as `head` does.
 pub(crate) fn is_unread(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|it| it.downcast_ref::<io::Error>());
     causes.any(|it| it.kind() == io::ErrorKind::BrokenPipe)
@@ -61,8 +61,10 @@ pub(crate) fn list(
 ) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();
     if matches!(format, ReportFormat::Json) {
-        let item = |(name, it): &(&str, Scenario)| json!({"scenario": name, "about": it.about, "known": it.known});
-        let items: Vec<_> = scenarios.iter().map(item).collect();
+        let items: Vec<_> = scenarios
+            .iter()
+            .map(|(name, it)| json!({"scenario": name, "about": it.about, "known": it.known}))
+            .collect();
         let document =
             json!({"apiVersion": API_VERSION, "kind": "ChaosScenarioList", "items": items});
         writeln!(out, "{document:#}")?;
@@ -74,11 +76,12 @@ pub(crate) fn list(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the verdict; its exit code.
+/// Prints the verdict and returns its exit code.
 pub(crate) fn print(
     name: &str,
     scenario: &Scenario,
-    (history, judged): (&History, &Judgement),
+    history: &History,
+    judged: &Judgement,
     format: ReportFormat,
 ) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();

@@ -1,4 +1,4 @@
-//! The side of those who use the sites of a run: they submit, ask, and take down what they were told.
+//! The client of a run's sites: it submits jobs, queries the sites, and records their responses.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,35 +16,35 @@ use crate::local::run::rules;
 use crate::process::lock;
 use crate::workload::heartbeat_job::now;
 
-/// Threads look so often whether the run was stopped.
+/// How often a sleeping thread checks whether the run was stopped.
 const LOOK_MILLIS: RunTime = 200;
 
 /// How the sites of a run are reached.
 pub(crate) trait Sites: Sync {
-    /// What a `federation` command prints at a site.
+    /// Runs a `federation` command against a site and returns its output.
     ///
     /// # Errors
-    /// It ended with another code than 0.
+    /// The command exited with a non-zero code.
     fn ask(&self, site: &str, args: &[&str]) -> anyhow::Result<String>;
 
     /// Nodes that should be there at the end.
     fn nodes(&self, site: &str) -> Vec<String>;
 
-    /// Controllers that should be there and do not answer, where a run has to wait for them.
+    /// Expected controllers that are unreachable, for sites at which a run has to wait for them.
     fn lost_controllers(&self, _site: &str) -> Vec<String> {
         Vec::new()
     }
 
-    /// The command of a job that runs for so long, and writes that down.
+    /// The command of a job that runs for that long and records when it ran.
     fn beat(&self, milliseconds: u64) -> anyhow::Result<Vec<String>>;
 
-    /// The notes of all jobs so far.
+    /// The records of all jobs so far.
     fn traces(&self, run: &RunClient<'_>) -> anyhow::Result<Vec<AttemptTrace>>;
 
     /// The name of a controller's machine.
     fn controller(&self, address: &str) -> String;
 
-    /// The items of a listing; none if nobody answers.
+    /// The items of a listing. None if the site does not respond.
     fn answer(&self, site: &str, args: &[&str]) -> Option<Vec<Value>> {
         let said = self.ask(site, &[args, &["-o", "json"]].concat()).ok()?;
         let mut document: Value = serde_json::from_str(&said).ok()?;
@@ -52,21 +52,23 @@ pub(crate) trait Sites: Sync {
         Some(items)
     }
 
-    /// The jobs of a run, and maybe others; none if nobody answers.
+    /// The jobs of a run, possibly with others. None if the site does not respond.
     fn jobs(&self, site: &str, _run: &str) -> Option<Vec<Value>> {
         self.answer(site, &["job", "ls", "--all"])
     }
 
-    /// GPUs that a site has granted, as `NODE/INDEX`, each with its home; none if nobody answers, or nobody should ask.
+    /// The GPUs that a site has granted, as `NODE/INDEX`, each with its home. None if the site does
+    /// not respond or should not be queried.
     fn grants(&self, site: &str) -> Option<BTreeMap<String, String>> {
-        let one = |it: &Value| {
-            let key = format!("{}/{}", it["node"].as_str()?, it["index"]);
-            Some((key, it["granted_to"].as_str()?.to_owned()))
-        };
-        Some(self.answer(site, &["gpu", "ls"])?.iter().filter_map(one).collect())
+        let gpus = self.answer(site, &["gpu", "ls"])?;
+        let granted = gpus.iter().filter_map(|gpu| {
+            let key = format!("{}/{}", gpu["node"].as_str()?, gpu["index"]);
+            Some((key, gpu["granted_to"].as_str()?.to_owned()))
+        });
+        Some(granted.collect())
     }
 
-    /// The same, and nothing while nobody answers.
+    /// The items of a listing. Empty if the site does not respond.
     fn list(&self, site: &str, args: &[&str]) -> Vec<Value> {
         self.answer(site, args).unwrap_or_default()
     }
@@ -83,7 +85,7 @@ pub(crate) trait Sites: Sync {
 pub(crate) struct RunClient<'a> {
     pub(crate) sites: &'a dyn Sites,
     pub(crate) scenario: &'a Scenario,
-    /// Names of jobs begin so, and it is their label.
+    /// The prefix of the jobs' names, and the value of their label.
     pub(crate) prefix: &'a str,
     /// For job files.
     pub(crate) dir: PathBuf,
@@ -97,7 +99,8 @@ pub(crate) struct RunClient<'a> {
 impl<'a> RunClient<'a> {
     pub(crate) fn new(
         sites: &'a dyn Sites,
-        (scenario, timeline): (&'a Scenario, &[Fault]),
+        scenario: &'a Scenario,
+        timeline: &[Fault],
         prefix: &'a str,
         dir: &Path,
     ) -> Self {
@@ -112,7 +115,7 @@ impl<'a> RunClient<'a> {
         }
     }
 
-    /// The whole history, with the jobs' own notes.
+    /// The whole history, including the jobs' own records.
     pub(crate) fn finish(&self) -> anyhow::Result<History> {
         let mut history = lock(&self.history).clone();
         history.attempts = self.traces()?;
@@ -149,7 +152,7 @@ impl<'a> RunClient<'a> {
         self.sites.traces(self)
     }
 
-    /// A file for a job.
+    /// Writes a job file and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<String> {
         write(&self.dir, name, text)
     }

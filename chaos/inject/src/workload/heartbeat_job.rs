@@ -1,4 +1,4 @@
-//! The job of a run: it writes down, a hundred times a second, that it is alive. One that is killed writes no end.
+//! The job of a run: it writes a heartbeat a hundred times a second, and an end mark unless it is killed.
 
 use std::env;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use chaos_scenario::history::{AttemptTrace, RunTime};
 use rustix::time::{ClockId, clock_gettime};
 
 const GAP: Duration = Duration::from_millis(10);
-/// A task that is silent for so long did not execute: busy machines are slower than that, though seldom.
+/// A longer gap means that the task did not execute. A busy machine causes such gaps only rarely.
 const SILENCE_MILLIS: RunTime = 1_000;
 const END: &str = "end";
 
@@ -23,7 +23,7 @@ pub(crate) fn now() -> RunTime {
     seconds.unwrap_or_default() * 1_000 + nanos.unwrap_or_default() / 1_000_000
 }
 
-/// The machine that this really runs on, whatever its agent believes: each has a network namespace.
+/// Identifies the machine by its network namespace, regardless of the node name that its agent uses.
 fn machine() -> String {
     fs::read_link("/proc/self/ns/net").map(|it| it.display().to_string()).unwrap_or_default()
 }
@@ -44,19 +44,22 @@ fn is_one_gone(dir: &Path, attempt: &str) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// Runs for so long, as a task of a job. False if it ended because another task is gone: `together`.
+fn variable(name: &str) -> String {
+    env::var(name).unwrap_or_default()
+}
+
+/// Runs as a task of a job. With `together`, returns false early if another task has died.
 pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Result<bool> {
-    let told = |name: &str| env::var(name).unwrap_or_default();
-    let job = told("SPILLWAY_JOB_ID");
-    let epoch = told("SPILLWAY_EPOCH");
-    let node = told("SPILLWAY_NODE");
+    let job = variable("SPILLWAY_JOB_ID");
+    let epoch = variable("SPILLWAY_EPOCH");
+    let node = variable("SPILLWAY_NODE");
     let begun = now();
     // A second process of one attempt has a file of its own.
     let name = format!("{job}.{epoch}.{node}.{begun}.{}", std::process::id());
     let mut file = File::create_new(dir.join(name))?;
-    let site = told("SPILLWAY_SITE");
+    let site = variable("SPILLWAY_SITE");
     // Agents of earlier releases set only the second variable.
-    let gpus = env::var("SPILLWAY_GPUS").unwrap_or_else(|_| told("CUDA_VISIBLE_DEVICES"));
+    let gpus = env::var("SPILLWAY_GPUS").unwrap_or_else(|_| variable("CUDA_VISIBLE_DEVICES"));
     writeln!(file, "{job} {epoch} {site} {node} {} {gpus}", machine())?;
     for nth in 1_u64.. {
         let now = now();
@@ -73,7 +76,7 @@ pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Resu
     Ok(true)
 }
 
-/// The notes of all tasks so far. Times count from `start`, and earlier ones are left out.
+/// The records of all tasks so far. Times count from `start`, and earlier tasks are omitted.
 pub(crate) fn read(dir: &Path, start: RunTime) -> anyhow::Result<Vec<AttemptTrace>> {
     let mut traces = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -83,19 +86,18 @@ pub(crate) fn read(dir: &Path, start: RunTime) -> anyhow::Result<Vec<AttemptTrac
     Ok(traces)
 }
 
-/// None for one that has only begun to write.
+/// Parses one task's record. None if it has no complete heartbeat yet, or began before `start`.
 pub(crate) fn parse(text: &str, start: RunTime) -> Option<AttemptTrace> {
-    // The last line may be half there.
+    // The last line may be incomplete.
     let whole = text.get(..=text.rfind('\n')?)?;
     let (head, beats) = whole.split_once('\n')?;
-    let mut words = head.split(' ');
-    let mut word = || words.next().map(str::to_owned);
-    let job = word()?;
-    let epoch = word()?.parse().ok()?;
-    let site = word()?;
-    let node = word()?;
-    let machine = word()?;
-    let gpus = word().unwrap_or_default();
+    let mut words = head.split(' ').map(str::to_owned);
+    let job = words.next()?;
+    let epoch = words.next()?.parse().ok()?;
+    let site = words.next()?;
+    let node = words.next()?;
+    let machine = words.next()?;
+    let gpus = words.next().unwrap_or_default();
     let mut stretches: Vec<(RunTime, RunTime)> = Vec::new();
     for beat in beats.lines().filter_map(|line| line.parse::<RunTime>().ok()) {
         let at = beat.checked_sub(start)?;

@@ -11,10 +11,10 @@ use crate::local::sites::ACCOUNT;
 use crate::process::lock;
 use crate::workload::client::RunClient;
 
-/// Jobs of a run have it, with the run's name.
+/// The label of a run's jobs. Its value is the run's name.
 pub(crate) const LABEL: &str = "chaos";
 const RETRY: Duration = Duration::from_millis(200);
-/// How much longer a submission is repeated once all should be well.
+/// How long a request is still retried after everything should have recovered.
 const PATIENCE_MILLIS: RunTime = 10_000;
 
 impl RunClient<'_> {
@@ -24,7 +24,7 @@ impl RunClient<'_> {
             command.push("--together".into());
         }
         if load.saves.is_some() {
-            // It is killed in the end: nothing else stops it.
+            // The job ignores `SIGTERM`, so it runs until its grace period ends.
             let deaf = ["/bin/sh", "-c", "trap '' TERM; exec \"$@\"", "beat"].map(str::to_owned);
             command = [deaf.into(), command].concat();
         }
@@ -61,7 +61,7 @@ impl RunClient<'_> {
                     return Ok(());
                 }
                 let name = format!("{}-{nth}-{job}", self.prefix);
-                // One that is not taken when all should be well is a result, too.
+                // A submission that fails after recovery is recorded as a refusal.
                 let Some(submission) = self.submit_one(&name, load)? else { return Ok(()) };
                 let id = submission.job.clone();
                 let site = submission.site.clone();
@@ -105,7 +105,7 @@ impl RunClient<'_> {
         }))
     }
 
-    /// Cancels a job, until that is acknowledged or the job is over.
+    /// Cancels a job at the given time, and retries until that is acknowledged or time runs out.
     fn cancel(&self, job: &str, site: &str, at: RunTime) {
         self.sleep_until(at);
         while self.elapsed() < self.all_well_at + PATIENCE_MILLIS {

@@ -1,4 +1,4 @@
-//! Questions that a run asks its sites, while faults last and afterwards.
+//! Queries the sites of a run, during the faults and afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,20 +19,20 @@ fn text(value: &Value, key: &str) -> String {
 }
 
 impl RunClient<'_> {
-    /// Asks a site for its jobs again and again.
+    /// Polls a site's jobs and grants until the run is over.
     pub(crate) fn read(&self, site: &str, is_over: &AtomicBool) {
         while !is_over.load(Ordering::Relaxed) {
             let asked_at = self.elapsed();
             if let Some(listed) = self.sites.jobs(site, self.prefix) {
                 let answered_at = self.elapsed();
-                let standing = |it: &Value| {
+                let standings = listed.iter().map(|it| {
                     let epoch = it["epoch"].as_u64().unwrap_or_default();
                     (text(it, "id"), JobStanding { epoch, state: text(it, "state") })
-                };
-                let mut jobs: BTreeMap<String, JobStanding> = listed.iter().map(standing).collect();
+                });
+                let mut jobs: BTreeMap<String, JobStanding> = standings.collect();
                 let leader = self.sites.leader(site);
                 let mut history = lock(&self.history);
-                // Of earlier runs on the same sites nobody wants to know here.
+                // Ignore the jobs of earlier runs on the same sites.
                 jobs.retain(|job, _| history.submissions.iter().any(|it| it.job == *job));
                 let site = site.to_owned();
                 history.reads.push(SiteRead { site, asked_at, answered_at, leader, jobs });
@@ -48,34 +48,31 @@ impl RunClient<'_> {
         }
     }
 
-    /// The home's last word on each job, and jobs that nobody was told of.
+    /// The latest state of each job at its home, and the jobs that were never acknowledged.
     fn ends(&self) -> (Vec<JobEnd>, Vec<String>) {
         let mut ends = Vec::new();
         let mut strays = Vec::new();
         for site in self.scenario.sites.keys() {
             let listed = self.sites.jobs(site, self.prefix).unwrap_or_default();
             let history = lock(&self.history);
-            let is_ours = |it: &&Value| {
-                history
-                    .submissions
-                    .iter()
-                    .any(|its| its.site == *site && it["id"] == its.job.as_str())
-            };
-            ends.extend(listed.iter().filter(is_ours).map(|it| JobEnd {
-                job: text(it, "id"),
-                state: text(it, "state"),
-                exit_code: it["exit_code"].as_i64(),
-                epoch: it["epoch"].as_u64().unwrap_or_default(),
-            }));
-            let is_stray = |it: &&Value| {
-                let name = it["name"].as_str().unwrap_or_default();
-                let is_known = history.submissions.iter().any(|its| it["id"] == its.job.as_str());
-                name.starts_with(&format!("{}-", self.prefix))
-                    && !is_known
-                    && it["home"] != Value::Null
-                    && it["home"] == site.as_str()
-            };
-            strays.extend(listed.iter().filter(is_stray).map(|it| text(it, "id")));
+            for job in &listed {
+                let id = text(job, "id");
+                let submissions = history.submissions.iter();
+                let mut known = submissions.filter(|it| job["id"] == it.job.as_str()).peekable();
+                if known.peek().is_none() {
+                    let is_named_ours = text(job, "name").starts_with(&format!("{}-", self.prefix));
+                    if is_named_ours && job["home"] == site.as_str() {
+                        strays.push(id);
+                    }
+                } else if known.any(|it| it.site == *site) {
+                    ends.push(JobEnd {
+                        job: id,
+                        state: text(job, "state"),
+                        exit_code: job["exit_code"].as_i64(),
+                        epoch: job["epoch"].as_u64().unwrap_or_default(),
+                    });
+                }
+            }
         }
         (ends, strays)
     }
@@ -98,17 +95,20 @@ impl RunClient<'_> {
         nodes
     }
 
-    /// Waits until all jobs have ended and all nodes are back, for no longer than all may take to heal, and takes
-    /// down how.
+    /// Waits until all jobs have ended and all nodes are ready, or until the time for recovery has
+    /// passed, and records the final state.
     pub(crate) fn settle(&self) {
         loop {
-            let ((ends, strays), nodes) = (self.ends(), self.nodes());
+            let (ends, strays) = self.ends();
+            let nodes = self.nodes();
             let mut history = lock(&self.history);
-            let has_ended = |job: &str| ends.iter().any(|it| it.job == job && is_over(&it.state));
-            let is_well = history.submissions.iter().all(|it| has_ended(&it.job))
-                && nodes.iter().all(|it| it.state == "ready");
+            let have_all_ended = history.submissions.iter().all(|submission| {
+                ends.iter().any(|end| end.job == submission.job && is_over(&end.state))
+            });
+            let is_well = have_all_ended && nodes.iter().all(|it| it.state == "ready");
             if is_well || self.elapsed() >= self.all_well_at {
-                (history.ends, history.strays) = (ends, strays);
+                history.ends = ends;
+                history.strays = strays;
                 history.nodes.extend(nodes);
                 return;
             }

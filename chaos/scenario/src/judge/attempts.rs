@@ -1,4 +1,4 @@
-//! Attempts beside each other: jobs, GPUs, quotas, places.
+//! Checks on attempts: exclusive jobs and GPUs, quotas, placement, and GPU health.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -16,20 +16,20 @@ pub(super) const SOUND: &str = "nothing starts on a GPU that has failed";
 pub(super) const BLAMED: &str = "a GPU is not quarantined for trouble that is none of its own";
 pub(super) const PLACE: &str = "jobs run only where they may";
 
-/// An agent and its leader may take so long to learn of a failed GPU.
+/// How long an agent and its leader may take to detect a failed GPU.
 const NOTICE_MILLIS: RunTime = 5_000;
-/// A machine that was frozen may run for so long until its watchdog has seen the time: it has much to catch up with.
+/// How long a thawed machine, which is busy catching up, may run before its watchdog acts.
 const WAKE_MILLIS: RunTime = 500;
 
-/// The stretches that count: not the instant in which a frozen attempt wakes up to be ended.
+/// The stretches of execution, except the instant in which a frozen attempt wakes up and is killed.
 fn real_stretches(trace: &AttemptTrace) -> impl Iterator<Item = (RunTime, RunTime)> {
-    let counts = |(nth, (first, last)): &(usize, &(RunTime, RunTime))| {
-        *nth == 0 || last.saturating_sub(*first) > WAKE_MILLIS
-    };
-    trace.stretches.iter().enumerate().filter(counts).map(|(_, stretch)| *stretch)
+    let stretches = trace.stretches.iter().copied().enumerate();
+    stretches
+        .filter(|(nth, (first, last))| *nth == 0 || last.saturating_sub(*first) > WAKE_MILLIS)
+        .map(|(_, stretch)| stretch)
 }
 
-/// When both ran for the first time, for longer than their clocks may differ.
+/// The first time at which both ran together for longer than their clocks may differ.
 fn overlap(one: &AttemptTrace, other: &AttemptTrace, clocks_differ: RunTime) -> Option<RunTime> {
     real_stretches(one)
         .flat_map(|(first, last)| {
@@ -47,7 +47,7 @@ fn in_words(trace: &AttemptTrace) -> String {
     format!("{job} (epoch {epoch}) on {node} of {site} from {first} to {last} ms")
 }
 
-/// Pairs of one group that ran at once and should not have.
+/// A breach for each pair in a group that overlapped in time, unless `may` allows the pair.
 fn at_once(
     groups: &BTreeMap<String, Vec<&AttemptTrace>>,
     clocks_differ: RunTime,
@@ -72,12 +72,12 @@ pub(super) fn one_at_a_time(history: &History) -> Checked {
     for trace in &history.attempts {
         jobs.entry(trace.job.clone()).or_default().push(trace);
     }
-    // The nodes of a gang.
-    let may = |one: &AttemptTrace, other: &AttemptTrace| {
-        one.epoch == other.epoch && one.node != other.node
-    };
     let seen = format!("{} attempts of {} jobs", history.attempts.len(), jobs.len());
-    check("S1", ONE_AT_A_TIME, seen, at_once(&jobs, history.rules.clocks_differ, may))
+    check("S1", ONE_AT_A_TIME, seen, at_once(&jobs, history.rules.clocks_differ, are_one_gang))
+}
+
+fn are_one_gang(one: &AttemptTrace, other: &AttemptTrace) -> bool {
+    one.epoch == other.epoch && one.node != other.node
 }
 
 pub(super) fn attempts_begin_once(history: &History) -> Checked {
@@ -85,7 +85,7 @@ pub(super) fn attempts_begin_once(history: &History) -> Checked {
     let mut broken = Vec::new();
     for trace in &history.attempts {
         let before = begun.insert((&trace.job, trace.epoch, &trace.node), trace);
-        // Those that ran at once are found by another check.
+        // `one_at_a_time` reports copies that overlap.
         if let Some(before) =
             before.filter(|before| overlap(before, trace, history.rules.clocks_differ).is_none())
         {
@@ -105,37 +105,44 @@ pub(super) fn one_owner_for_each_gpu(history: &History) -> Checked {
                 .push(trace);
         }
     }
-    // Two attempts of one job are the matter of another promise.
-    let may = |one: &AttemptTrace, other: &AttemptTrace| one.job == other.job;
-    check(
-        "S4",
-        ONE_OWNER,
-        format!("{} GPUs", gpus.len()),
-        at_once(&gpus, history.rules.clocks_differ, may),
-    )
+    // `one_at_a_time` covers two attempts of one job.
+    let broken = at_once(&gpus, history.rules.clocks_differ, |one, other| one.job == other.job);
+    check("S4", ONE_OWNER, format!("{} GPUs", gpus.len()), broken)
+}
+
+fn home_of<'a>(history: &'a History, job: &str) -> Option<&'a String> {
+    history.submissions.iter().find(|it| it.job == job).map(|it| &it.site)
+}
+
+/// A change in the number of GPUs in use. In the same millisecond, ends sort before starts.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct UsageChange<'a> {
+    at: RunTime,
+    is_start: bool,
+    gpus: i64,
+    job: &'a str,
 }
 
 pub(super) fn quotas_hold(history: &History) -> Option<Checked> {
     let quotas = &history.rules.quotas;
-    let home = |job: &str| history.submissions.iter().find(|it| it.job == job).map(|it| &it.site);
     let mut broken = Vec::new();
     let mut most = 0;
     for (site, quota) in quotas {
-        let mut changes: Vec<(RunTime, bool, i64, &str)> = Vec::new();
-        for trace in history.attempts.iter().filter(|it| home(&it.job) == Some(site)) {
+        let mut changes = Vec::new();
+        for trace in history.attempts.iter().filter(|it| home_of(history, &it.job) == Some(site)) {
             let gpus = i64::try_from(trace.gpus.len()).unwrap_or(i64::MAX);
+            let job = &trace.job;
             for (first, last) in real_stretches(trace) {
-                changes.push((first, true, gpus, &trace.job));
-                changes.push((last, false, -gpus, &trace.job));
+                changes.push(UsageChange { at: first, is_start: true, gpus, job });
+                changes.push(UsageChange { at: last, is_start: false, gpus: -gpus, job });
             }
         }
-        // An end comes before a beginning in the same millisecond.
         changes.sort();
         let mut used = 0;
-        for (at, _, change, job) in changes {
-            used += change;
+        for UsageChange { at, gpus, job, .. } in changes {
+            used += gpus;
             most = most.max(used);
-            if change > 0 && used > i64::try_from(*quota).unwrap_or(i64::MAX) {
+            if gpus > 0 && used > i64::try_from(*quota).unwrap_or(i64::MAX) {
                 broken.push(breach(
                     job,
                     at,
@@ -175,9 +182,11 @@ pub(super) fn sound_gpus_stay(history: &History) -> Option<Checked> {
 pub(super) fn bad_gpus_stay_empty(history: &History) -> Option<Checked> {
     let mut broken = Vec::new();
     for bad in &history.bad_gpus {
-        let is_there = |it: &AttemptTrace| it.machine == bad.machine && it.gpus.contains(&bad.gpu);
-        let begun = |it: &AttemptTrace| (bad.from + NOTICE_MILLIS..bad.until).contains(&it.first());
-        let wrong = history.attempts.iter().filter(|it| is_there(it) && begun(it));
+        let wrong = history.attempts.iter().filter(|trace| {
+            trace.machine == bad.machine
+                && trace.gpus.contains(&bad.gpu)
+                && (bad.from + NOTICE_MILLIS..bad.until).contains(&trace.first())
+        });
         broken.extend(wrong.map(|it| {
             let what = format!("{}; its GPU {} failed at {} ms", in_words(it), bad.gpu, bad.from);
             breach(&it.job, it.first(), what)

@@ -1,10 +1,10 @@
-//! Bounds of a scenario's own.
+//! The bounds that a scenario sets itself.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::recovery::restarts;
+use super::recovery::{Delay, first_starts, restarts};
 use super::{Breach, Checked, breach, check};
 use crate::history::{History, RunTime};
 
@@ -20,11 +20,11 @@ pub(super) fn all(history: &History) -> Vec<Checked> {
         .collect()
 }
 
-fn bound(what: &'static str, within: RunTime, waits: &[(&str, RunTime, RunTime)]) -> Checked {
-    let longest = waits.iter().map(|(_, _, wait)| *wait).max().unwrap_or_default();
-    let late = waits.iter().filter(|(_, _, wait)| *wait > within);
-    let broken = late.map(|(job, at, wait)| {
-        breach(job, *at, format!("{job} waited for {wait} ms, {within} are allowed"))
+fn bound(what: &'static str, within: RunTime, waits: &[Delay<'_>]) -> Checked {
+    let longest = waits.iter().map(|wait| wait.lasts).max().unwrap_or_default();
+    let late = waits.iter().filter(|wait| wait.lasts > within);
+    let broken = late.map(|Delay { job, from, lasts }| {
+        breach(job, *from, format!("{job} waited for {lasts} ms, {within} are allowed"))
     });
     check(
         "bound",
@@ -39,7 +39,11 @@ fn submissions(history: &History) -> Option<Checked> {
     let waits: Vec<_> = history
         .submissions
         .iter()
-        .map(|it| (it.job.as_str(), it.asked_at, it.acknowledged_at.saturating_sub(it.asked_at)))
+        .map(|it| Delay {
+            job: &it.job,
+            from: it.asked_at,
+            lasts: it.acknowledged_at.saturating_sub(it.asked_at),
+        })
         .collect();
     Some(bound(SUBMISSION, within, &waits))
 }
@@ -68,20 +72,16 @@ fn undisturbed(history: &History) -> Option<Checked> {
 }
 
 fn starts(history: &History) -> Option<Checked> {
-    let mut first: BTreeMap<&str, RunTime> = BTreeMap::new();
-    for trace in &history.attempts {
-        let known = first.entry(&trace.job).or_insert(RunTime::MAX);
-        *known = (*known).min(trace.first());
-    }
-    let urgent: Vec<_> =
-        history.submissions.iter().filter_map(|it| Some((it, it.starts_within?))).collect();
-    let within = urgent.iter().map(|(_, within)| *within).max()?;
-    let wait = |job: &str, since: RunTime| {
-        first.get(job).map_or(RunTime::MAX, |at| at.saturating_sub(since))
-    };
+    let first = first_starts(history);
+    let within = history.submissions.iter().filter_map(|it| it.starts_within).max()?;
+    let urgent = history.submissions.iter().filter(|it| it.starts_within.is_some());
     let waits: Vec<_> = urgent
-        .iter()
-        .map(|(it, _)| (it.job.as_str(), it.acknowledged_at, wait(&it.job, it.acknowledged_at)))
+        .map(|it| {
+            let from = it.acknowledged_at;
+            let started = first.get(it.job.as_str());
+            let lasts = started.map_or(RunTime::MAX, |at| at.saturating_sub(from));
+            Delay { job: &it.job, from, lasts }
+        })
         .collect();
     Some(bound(START, within, &waits))
 }

@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 use super::Breach;
 use crate::history::{History, RunTime};
 
-/// Faults that ended so long before still matter: leases run out later.
+/// A fault is still relevant for this many node leases after its end, because leases expire later.
 const WAKE_LEASES: u64 = 3;
 
 /// Events in order, each with its time.
 #[must_use]
-pub fn story(history: &History, breach: &Breach) -> Vec<(RunTime, String)> {
+pub fn counterexample(history: &History, breach: &Breach) -> Vec<(RunTime, String)> {
     let mut told: Vec<(RunTime, String)> = Vec::new();
     for it in history.submissions.iter().filter(|it| it.job == breach.job) {
         told.push((it.asked_at, format!("{} is submitted at {}", it.job, it.site)));

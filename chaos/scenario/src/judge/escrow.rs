@@ -1,4 +1,4 @@
-//! Grants between sites: what a host says of its GPUs, and who uses them.
+//! Grants between sites: the GPUs that a host reports as granted, against their actual use.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -9,18 +9,19 @@ use crate::history::{AttemptTrace, GrantRead, History};
 
 pub(super) const ESCROW: &str = "a GPU is used by the site that has it";
 
-/// True if it ran the whole time from question to answer.
+/// True if the attempt ran for the whole time from the query to its response.
 fn runs_through(trace: &AttemptTrace, read: &GrantRead) -> bool {
     trace.stretches.iter().any(|(first, last)| *first < read.asked_at && read.answered_at < *last)
 }
 
-/// None if nobody asked.
+fn is_bad(history: &History, trace: &AttemptTrace, gpu: &str) -> bool {
+    history.bad_gpus.iter().any(|bad| bad.machine == trace.machine && bad.gpu == gpu)
+}
+
+/// None if the run queried no grants.
 pub(super) fn grants_are_kept(history: &History) -> Option<Checked> {
     let home: BTreeMap<&str, &str> =
         history.submissions.iter().map(|it| (it.job.as_str(), it.site.as_str())).collect();
-    let is_bad = |trace: &AttemptTrace, gpu: &str| {
-        history.bad_gpus.iter().any(|bad| bad.machine == trace.machine && bad.gpu == gpu)
-    };
     let mut own = 0;
     let mut lent = 0;
     let mut broken = Vec::new();
@@ -28,7 +29,7 @@ pub(super) fn grants_are_kept(history: &History) -> Option<Checked> {
         let here = history.attempts.iter().filter(|it| it.site == read.site);
         for trace in here.filter(|it| runs_through(it, read)) {
             let Some(home) = home.get(trace.job.as_str()) else { continue };
-            for gpu in trace.gpus.iter().filter(|gpu| !is_bad(trace, gpu)) {
+            for gpu in trace.gpus.iter().filter(|gpu| !is_bad(history, trace, gpu)) {
                 let key = format!("{}/{gpu}", trace.node);
                 let granted_to = read.granted.get(&key).map(alloc::string::String::as_str);
                 *(if *home == read.site { &mut own } else { &mut lent }) += 1;

@@ -1,4 +1,4 @@
-//! Ends of jobs, and the state of all when the run is over.
+//! Checks on the outcomes of jobs, and on the state of the sites at the end of a run.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -17,11 +17,11 @@ pub(super) const CRASH: &str = "programs run until they are stopped";
 pub(super) const STOPPED: &str = "nothing ends the run early";
 pub(super) const NODES: &str = "every node is back";
 
-/// For signals, and for processors that are busy.
+/// Allows for signal delivery and busy processors.
 const CANCEL_MARGIN_MILLIS: RunTime = 3_000;
 const READY: &str = "ready";
 
-/// None of a run that had no conditions.
+/// None unless the run was ended early.
 pub(super) fn goes_to_its_end(history: &History) -> Option<Checked> {
     let why = history.stopped.as_ref()?;
     Some(check("bound", STOPPED, why.clone(), Vec::from([breach("", 0, why.clone())])))
@@ -31,53 +31,55 @@ fn ends(history: &History) -> BTreeMap<&str, &JobEnd> {
     history.ends.iter().map(|end| (end.job.as_str(), end)).collect()
 }
 
-/// Jobs of a run never fail by themselves: any end but theirs is the doing of a fault.
+/// The jobs of a run never fail by themselves, so any other end than success is due to a fault.
 pub(super) fn all_jobs_end(history: &History) -> Checked {
     let ends = ends(history);
-    let why = |it: &Submission| match ends.get(it.job.as_str()) {
-        None => Some("was acknowledged, and no site tells of it".into()),
-        Some(end) if !is_over(&end.state) => Some(format!("is still {}", end.state)),
-        Some(end) if end.exit_code == Some(0) || it.cancelled_at.is_some() => None,
-        Some(end) => Some(format!("is said to be {}, and nothing was wrong with it", end.state)),
-    };
     let broken = history.submissions.iter().filter(|it| !it.may_be_lost).filter_map(|it| {
-        Some(breach(&it.job, it.acknowledged_at, format!("{} {}", it.job, why(it)?)))
+        let why = match ends.get(it.job.as_str()) {
+            None => "was acknowledged, and no site tells of it".into(),
+            Some(end) if !is_over(&end.state) => format!("is still {}", end.state),
+            Some(end) if end.exit_code == Some(0) || it.cancelled_at.is_some() => return None,
+            Some(end) => format!("is said to be {}, and nothing was wrong with it", end.state),
+        };
+        Some(breach(&it.job, it.acknowledged_at, format!("{} {why}", it.job)))
     });
     check("S2, L1", ALL_END, format!("{} jobs", history.submissions.len()), broken.collect())
 }
 
 pub(super) fn ends_are_true(history: &History) -> Checked {
-    let finished = || history.ends.iter().filter(|end| end.exit_code == Some(0));
-    // An end that was reached during a cut counts, also when a later attempt has begun meanwhile.
-    let has_ended = |job: &str, epoch: u64| {
-        let mut traces = history.attempts.iter();
-        traces.any(|it| it.job == job && it.epoch <= epoch && it.has_ended)
-    };
-    let untrue = finished().filter(|end| !has_ended(&end.job, end.epoch));
+    let finished: Vec<_> = history.ends.iter().filter(|end| end.exit_code == Some(0)).collect();
+    // An attempt that completed during a cut counts, even if a later attempt has started since.
+    let untrue = finished.iter().filter(|end| {
+        !history
+            .attempts
+            .iter()
+            .any(|it| it.job == end.job && it.epoch <= end.epoch && it.has_ended)
+    });
     let broken =
         untrue.map(|end| breach(&end.job, 0, format!("{} did not end, and is said to", end.job)));
-    check("S2", TRUE, format!("{} jobs that ended with 0", finished().count()), broken.collect())
+    check("S2", TRUE, format!("{} jobs that ended with 0", finished.len()), broken.collect())
+}
+
+/// True if the job was acknowledged and not cancelled, and no fault is expected to destroy it.
+fn must_survive(history: &History, job: &str) -> bool {
+    let mut submissions = history.submissions.iter();
+    submissions.any(|it| it.job == job && it.cancelled_at.is_none() && !it.may_be_lost)
 }
 
 pub(super) fn results_are_kept(history: &History) -> Checked {
     let ends = ends(history);
-    let counts = |job: &str| {
-        history
-            .submissions
-            .iter()
-            .any(|it| it.job == job && it.cancelled_at.is_none() && !it.may_be_lost)
-    };
-    // A gang has ended when all of it has.
+    // A gang has ended when all its tasks have.
     let mut attempts: BTreeMap<(&str, u64), (bool, RunTime)> = BTreeMap::new();
     for trace in &history.attempts {
         let known = attempts.entry((&trace.job, trace.epoch)).or_insert((true, 0));
         *known = (known.0 && trace.has_ended, known.1.max(trace.last()));
     }
-    let reached = || attempts.iter().filter(|((job, _), (has_ended, _))| *has_ended && counts(job));
-    let is_lost =
-        |job: &str| ends.get(job).is_none_or(|end| is_over(&end.state) && end.exit_code != Some(0));
-    let mut broken: Vec<_> = reached()
-        .filter(|((job, _), _)| is_lost(job))
+    attempts.retain(|(job, _), (has_ended, _)| *has_ended && must_survive(history, job));
+    let mut broken: Vec<_> = attempts
+        .iter()
+        .filter(|((job, _), _)| {
+            ends.get(job).is_none_or(|end| is_over(&end.state) && end.exit_code != Some(0))
+        })
         .map(|((job, epoch), (_, at))| {
             breach(
                 job,
@@ -87,7 +89,7 @@ pub(super) fn results_are_kept(history: &History) -> Checked {
         })
         .collect();
     broken.dedup_by(|one, other| one.job == other.job);
-    check("S3", KEPT, format!("{} attempts that ended with 0", reached().count()), broken)
+    check("S3", KEPT, format!("{} attempts that ended with 0", attempts.len()), broken)
 }
 
 pub(super) fn cancels_take_effect(history: &History) -> Option<Checked> {

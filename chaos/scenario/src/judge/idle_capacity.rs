@@ -1,61 +1,71 @@
-//! Jobs that wait although there is room for them, by what ran where.
+//! Finds jobs that wait although GPUs are free for them, from the record of which attempts ran where.
 //!
-//! A wait counts against a promise only while nothing else explains it: no other fault, and no job of the same site that
-//! came before and waits, too.
+//! A wait counts against a promise only while nothing else explains it: no other fault, and no
+//! earlier job of the same site that also waits.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::recovery::restarts;
+use super::recovery::{Delay, first_starts, restarts};
 use super::{Checked, MOMENT_MILLIS, breach, check};
-use crate::history::{AttemptTrace, History, Injected, RunTime, Submission};
+use crate::history::{AttemptTrace, History, Injected, NodeEnd, RunTime, Submission};
 
 pub(super) const EMPTY: &str = "no job waits beside empty GPUs of its own site";
 pub(super) const LEAVES: &str = "jobs of a lost site run elsewhere in time";
 
-/// A job starts so soon where there is room for it, on machines that are busy with much else.
+/// How soon a job must start once GPUs are free for it, allowing for heavily loaded machines.
 const START_MILLIS: RunTime = 10_000;
 
-/// A job that has no attempt, and gets one in the end.
+/// A period in which a job has no attempt, and after which it starts one.
 struct JobWait<'a> {
     submission: &'a Submission,
     from: RunTime,
     until: RunTime,
-    /// The one that it had; none before the first.
+    /// The attempt that it lost. None before the first attempt.
     lost: Option<&'a AttemptTrace>,
 }
 
-/// From, until, and how many GPUs of a node are in use.
-type GpuUse = (RunTime, RunTime, u64);
+/// A period in which some GPUs of a node are unavailable.
+struct GpuUse {
+    from: RunTime,
+    until: RunTime,
+    gpus: u64,
+}
+
+/// A period in which a node had enough free GPUs for a job. Ordered by length first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FreePeriod<'a> {
+    lasts: RunTime,
+    at: RunTime,
+    node: &'a str,
+}
 
 fn waits(history: &History) -> Vec<JobWait<'_>> {
-    let mut first: BTreeMap<&str, RunTime> = BTreeMap::new();
-    for trace in &history.attempts {
-        let known = first.entry(&trace.job).or_insert(RunTime::MAX);
-        *known = (*known).min(trace.first());
-    }
-    let submissions = || history.submissions.iter();
-    let mut waits: Vec<JobWait<'_>> = submissions()
+    let first = first_starts(history);
+    let mut waits: Vec<JobWait<'_>> = history
+        .submissions
+        .iter()
         .filter_map(|submission| {
             let until = *first.get(submission.job.as_str())?;
             Some(JobWait { submission, from: submission.acknowledged_at, until, lost: None })
         })
         .collect();
-    for (job, from, wait) in restarts(history) {
-        let Some(submission) = submissions().find(|it| it.job == job) else { continue };
+    for Delay { job, from, lasts } in restarts(history) {
+        let Some(submission) = history.submissions.iter().find(|it| it.job == job) else {
+            continue;
+        };
         let lost = history.attempts.iter().find(|it| it.job == job && it.last() == from);
-        waits.push(JobWait { submission, from, until: from + wait, lost });
+        waits.push(JobWait { submission, from, until: from + lasts, lost });
     }
     waits
 }
 
-/// Gangs and jobs that were cancelled only explain why others wait.
+/// Gangs and cancelled jobs are not judged. They only explain why other jobs wait.
 fn is_judged(it: &Submission) -> bool {
     it.cancelled_at.is_none() && it.gpus > 0 && it.nodes == 1
 }
 
-/// Times that are explained by something else.
+/// The periods that an earlier waiting job or a fault other than `by` explains.
 fn explained(
     history: &History,
     wait: &JobWait<'_>,
@@ -73,18 +83,15 @@ fn explained(
     ahead.map(|it| (it.from, it.until)).chain(faults).collect()
 }
 
-/// The longest time, within some, in which a node had that many GPUs free.
-fn longest_free(
-    used: &[GpuUse],
-    total: u64,
-    wanted: u64,
-    (from, until): (RunTime, RunTime),
-) -> (RunTime, RunTime) {
-    // An end comes before a beginning in the same millisecond.
+/// The start and length of the longest part of a wait in which a node had enough free GPUs.
+fn longest_free(used: &[GpuUse], total: u64, wait: &JobWait<'_>) -> (RunTime, RunTime) {
+    let JobWait { from, until, .. } = *wait;
+    let wanted = u64::from(wait.submission.gpus);
+    // In the same millisecond, ends sort before starts.
     let mut changes: Vec<(RunTime, bool, u64)> = Vec::new();
-    for (first, last, gpus) in used.iter().filter(|it| it.0 < it.1 && it.0 < until && it.1 > from) {
-        changes.push(((*first).max(from), true, *gpus));
-        changes.push(((*last).min(until), false, *gpus));
+    for it in used.iter().filter(|it| it.from < it.until && it.from < until && it.until > from) {
+        changes.push((it.from.max(from), true, it.gpus));
+        changes.push((it.until.min(until), false, it.gpus));
     }
     changes.push((until, true, total));
     changes.sort_unstable();
@@ -101,53 +108,60 @@ fn longest_free(
     longest
 }
 
-/// The longest time for which a node of some sites had room, and the node.
-fn longest_room<'a>(
+/// The longest unexplained part of a wait in which a node of the given sites had enough free GPUs.
+fn longest_free_period<'a>(
     history: &'a History,
     wait: &JobWait<'_>,
     explained: &[(RunTime, RunTime)],
     sites: impl Fn(&str) -> bool,
-) -> Option<(RunTime, RunTime, &'a str)> {
-    let span = (wait.from, wait.until);
-    let room = |node: &'a crate::history::NodeEnd| {
-        let total = u64::from(history.rules.sites.get(&node.site)?.gpus);
-        let is_here = |it: &&AttemptTrace| it.site == node.site && it.node == node.node;
-        let near = history.attempts.iter().filter(|it| it.first() < span.1).filter(is_here);
-        let attempts = near.map(|it| {
-            // One that was stopped keeps its GPUs until its lease is surely over.
-            let rest = if it.has_ended { 0 } else { history.rules.node_lease * 2 };
-            (it.first(), it.last() + rest, it.gpus.len() as u64)
-        });
-        let bad = history.bad_gpus.iter().filter(|it| it.machine == node.node);
-        let bad = bad.map(|it| (it.from, RunTime::MAX, 1));
-        let explained = explained.iter().map(|(from, until)| (*from, *until, total));
-        let used: Vec<GpuUse> = attempts.chain(bad).chain(explained).collect();
-        let (at, lasts) = longest_free(&used, total, wait.submission.gpus.into(), span);
-        Some((lasts, at, node.node.as_str()))
-    };
-    let there = history.nodes.iter().filter(|it| sites(&it.site));
-    there.filter_map(room).max().map(|(lasts, at, node)| (at, lasts, node))
+) -> Option<FreePeriod<'a>> {
+    let nodes = history.nodes.iter().filter(|node| sites(&node.site));
+    nodes.filter_map(|node| free_period(history, wait, explained, node)).max()
+}
+
+fn free_period<'a>(
+    history: &History,
+    wait: &JobWait<'_>,
+    explained: &[(RunTime, RunTime)],
+    node: &'a NodeEnd,
+) -> Option<FreePeriod<'a>> {
+    let total = u64::from(history.rules.sites.get(&node.site)?.gpus);
+    let here = history.attempts.iter().filter(|it| it.site == node.site && it.node == node.node);
+    let attempts = here.filter(|it| it.first() < wait.until).map(|it| {
+        // An interrupted attempt holds its GPUs until its lease has certainly expired.
+        let rest = if it.has_ended { 0 } else { history.rules.node_lease * 2 };
+        GpuUse { from: it.first(), until: it.last() + rest, gpus: it.gpus.len() as u64 }
+    });
+    let bad = history.bad_gpus.iter().filter(|it| it.machine == node.node);
+    let bad = bad.map(|it| GpuUse { from: it.from, until: RunTime::MAX, gpus: 1 });
+    let explained = explained.iter().map(|&(from, until)| GpuUse { from, until, gpus: total });
+    let used: Vec<GpuUse> = attempts.chain(bad).chain(explained).collect();
+    let (at, lasts) = longest_free(&used, total, wait);
+    Some(FreePeriod { lasts, at, node: &node.node })
+}
+
+fn lends_without_quota(history: &History, site: &str) -> bool {
+    history.rules.sites.get(site).is_some_and(|it| it.lends && it.quota.is_none())
 }
 
 /// None if no site lends, or the machines are not known.
 pub(super) fn own_jobs_have_empty_gpus(history: &History) -> Option<Checked> {
-    let shapes = &history.rules.sites;
-    let lends = |site: &str| shapes.get(site).is_some_and(|it| it.lends && it.quota.is_none());
-    if history.nodes.is_empty() || !shapes.keys().any(|site| lends(site)) {
+    let has_lender = history.rules.sites.keys().any(|site| lends_without_quota(history, site));
+    if history.nodes.is_empty() || !has_lender {
         return None;
     }
     let waits = waits(history);
-    let is_own = |it: &&JobWait<'_>| {
-        let Submission { site, only, .. } = it.submission;
-        is_judged(it.submission)
-            && it.lost.is_none()
-            && lends(site)
+    let own = waits.iter().filter(|wait| {
+        let Submission { site, only, .. } = wait.submission;
+        is_judged(wait.submission)
+            && wait.lost.is_none()
+            && lends_without_quota(history, site)
             && only.as_ref().is_none_or(|only| only == site)
-    };
+    });
     let mut seen = 0;
     let mut longest = 0;
     let mut broken = Vec::new();
-    for wait in waits.iter().filter(is_own) {
+    for wait in own {
         seen += 1;
         if wait.until <= wait.from + START_MILLIS {
             longest = longest.max(wait.until.saturating_sub(wait.from));
@@ -155,10 +169,8 @@ pub(super) fn own_jobs_have_empty_gpus(history: &History) -> Option<Checked> {
         }
         let explained = explained(history, wait, &waits, None);
         let home = &wait.submission.site;
-        let Some((at, lasts, node)) = longest_room(history, wait, &explained, |site| site == home)
-        else {
-            continue;
-        };
+        let free = longest_free_period(history, wait, &explained, |site| site == home);
+        let Some(FreePeriod { lasts, at, node }) = free else { continue };
         longest = longest.max(lasts);
         if lasts > START_MILLIS {
             let job = &wait.submission.job;
@@ -172,12 +184,13 @@ pub(super) fn own_jobs_have_empty_gpus(history: &History) -> Option<Checked> {
     Some(check("S9", EMPTY, seen, broken))
 }
 
-/// True if a site was lost to another for longer than all leases.
+/// True if the fault made the host unreachable for the home, for longer than all leases.
 fn loses(history: &History, fault: &Injected, home: &str, host: &str) -> bool {
-    let lost = |site: &str| fault.lost_sites.iter().any(|it| it == site);
+    let lost = &fault.lost_sites;
     let leases = history.rules.loan + history.rules.node_lease;
-    let is_for_home = fault.lost_sites.len() == 1 || lost(home);
-    home != host && lost(host) && is_for_home && fault.until >= fault.from + leases
+    let is_for_home = lost.len() == 1 || lost.iter().any(|site| site == home);
+    let is_host_lost = lost.iter().any(|site| site == host);
+    home != host && is_host_lost && is_for_home && fault.until >= fault.from + leases
 }
 
 /// None if no job was at a site that was lost.
@@ -192,10 +205,9 @@ pub(super) fn jobs_leave_a_lost_site(history: &History) -> Option<Checked> {
         else {
             continue;
         };
-        let during = |it: &&Injected| {
+        let mut faults = history.faults.iter().filter(|it| {
             it.from <= lost.last() + MOMENT_MILLIS && lost.last() <= it.until + rules.node_lease
-        };
-        let mut faults = history.faults.iter().filter(during);
+        });
         let Some(fault) = faults.find(|it| loses(history, it, home, &lost.site)) else { continue };
         seen += 1;
         longest = longest.max(wait.until.saturating_sub(fault.from));
@@ -205,15 +217,13 @@ pub(super) fn jobs_leave_a_lost_site(history: &History) -> Option<Checked> {
             continue;
         }
         let rest = JobWait { from, ..*wait };
-        let may = |site: &str| {
+        let free = longest_free_period(history, &rest, &explained, |site| {
             let lends = rules.sites.get(site).is_some_and(|it| it.lends);
             site != lost.site
                 && (site == home || lends)
                 && only.as_ref().is_none_or(|only| only == site)
-        };
-        let Some((at, lasts, node)) = longest_room(history, &rest, &explained, may) else {
-            continue;
-        };
+        });
+        let Some(FreePeriod { lasts, at, node }) = free else { continue };
         if lasts > START_MILLIS {
             let what = format!(
                 "{job} was at {}, which was lost, and waits though {node} has room for it for {lasts} ms",

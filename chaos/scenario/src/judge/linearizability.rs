@@ -1,7 +1,8 @@
-//! Answers to clients: submissions and reads are linearizable.
+//! Checks that submissions and reads are linearizable.
 //!
-//! Jobs are only ever added, and each only moves on: from epoch to epoch, and to one end. So a run is linearizable
-//! if an answer shows all that was acknowledged or shown before its question was asked.
+//! Jobs are only ever added, and each only advances: from epoch to epoch, and to one end. A run is
+//! therefore linearizable if each read returns everything that was acknowledged or returned before
+//! the read began.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,14 +12,14 @@ use crate::history::{History, JobStanding, RunTime, is_over};
 
 pub(super) const NEVER_BACK: &str = "an answer knows all that was said before it";
 
-/// How far a job has come: an end is final, and epochs only grow.
+/// A job's progress as an ordered value: an end is final, and epochs only increase.
 fn progress(standing: &JobStanding) -> (bool, u64) {
     (is_over(&standing.state), standing.epoch)
 }
 
 pub(super) fn answers_never_go_back(history: &History) -> Checked {
     let mut broken = alloc::vec::Vec::new();
-    // The furthest that anybody was told of a job, and when.
+    // The furthest progress that any client has observed of each job, and when.
     let mut told: BTreeMap<&str, (RunTime, (bool, u64))> = history
         .submissions
         .iter()

@@ -1,4 +1,4 @@
-//! The files of a disk: their places, and what is done to them while the disk is in trouble.
+//! The files of an emulated disk: their backing paths, and their behaviour during a fault.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -15,13 +15,13 @@ use rustix::io::Errno;
 use super::journal::{Change, Journal};
 use crate::workload::heartbeat_job::now;
 
-/// A program that ended because of its disk is found so late.
+/// An exit that a disk fault caused may be noticed this long after the fault.
 const AFTERMATH_MILLIS: RunTime = 2_000;
-/// The kernel's name for the top.
+/// The inode number of the root folder.
 pub(super) const ROOT: u64 = 1;
 
 pub(super) struct DiskFiles {
-    /// Where each file lies, by the number that the kernel knows.
+    /// The backing path of each inode.
     paths: BTreeMap<u64, PathBuf>,
     open: BTreeMap<u64, (u64, Arc<File>)>,
     opened: u64,
@@ -29,7 +29,7 @@ pub(super) struct DiskFiles {
     removals: u64,
     journal: Journal,
     trouble: Option<DiskTrouble>,
-    /// When there was trouble last.
+    /// When a fault last began or ended.
     trouble_at: Option<RunTime>,
 }
 
@@ -62,10 +62,9 @@ impl DiskFiles {
         self.trouble = trouble;
     }
 
-    /// True if a program may have ended because of it.
+    /// True if a disk fault may explain a program's exit.
     pub(super) fn is_in_trouble(&self) -> bool {
-        let is_late = |at: RunTime| now() > at + AFTERMATH_MILLIS;
-        self.trouble.is_some() || self.trouble_at.is_some_and(|at| !is_late(at))
+        self.trouble.is_some() || self.trouble_at.is_some_and(|at| now() <= at + AFTERMATH_MILLIS)
     }
 
     pub(super) fn path(&self, inode: u64) -> io::Result<&PathBuf> {
@@ -76,7 +75,7 @@ impl DiskFiles {
         Ok(self.path(folder)?.join(name))
     }
 
-    /// Notes where a file lies.
+    /// Looks up a name and records the path of its inode.
     pub(super) fn find(&mut self, folder: u64, name: &OsStr) -> io::Result<Metadata> {
         let path = self.place(folder, name)?;
         let found = fs::symlink_metadata(&path)?;
@@ -84,7 +83,7 @@ impl DiskFiles {
         Ok(found)
     }
 
-    /// The metadata of a file, which may have no name any more.
+    /// The metadata of a file, which may have been unlinked.
     pub(super) fn metadata(&self, inode: u64) -> io::Result<Metadata> {
         match self.open.values().find(|(it, _)| *it == inode) {
             Some((_, file)) => file.metadata(),
@@ -92,7 +91,7 @@ impl DiskFiles {
         }
     }
 
-    /// Opens a file for both ways if it can, since what is written may have to be read before.
+    /// Opens a file for reading and writing if possible: the journal reads data before it is overwritten.
     pub(super) fn open(&mut self, inode: u64) -> io::Result<u64> {
         let path = self.path(inode)?;
         let both = File::options().read(true).write(true).open(path);
@@ -111,7 +110,7 @@ impl DiskFiles {
         Ok(Arc::clone(file))
     }
 
-    /// An error if the disk takes no more files and bytes.
+    /// Fails if the disk accepts no new files or bytes.
     pub(super) fn check_room(&self) -> io::Result<()> {
         match self.trouble {
             Some(DiskTrouble::Full) => Err(error(Errno::NOSPC)),
@@ -165,7 +164,7 @@ impl DiskFiles {
         Ok(())
     }
 
-    /// Notes a name that was just made, and its file.
+    /// Records a name that was just created, and its file.
     pub(super) fn added(&mut self, folder: u64, name: &OsStr) -> io::Result<Metadata> {
         let found = self.find(folder, name)?;
         let path = self.place(folder, name)?;
@@ -183,9 +182,15 @@ impl DiskFiles {
         Ok(())
     }
 
-    pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr)) -> io::Result<()> {
-        let old = self.place(from.0, from.1)?;
-        let new = self.place(to.0, to.1)?;
+    pub(super) fn rename(
+        &mut self,
+        folder: u64,
+        name: &OsStr,
+        new_folder: u64,
+        new_name: &OsStr,
+    ) -> io::Result<()> {
+        let old = self.place(folder, name)?;
+        let new = self.place(new_folder, new_name)?;
         let source = fs::symlink_metadata(&old)?;
         if let Ok(target) = fs::symlink_metadata(&new) {
             if target.is_dir() && fs::read_dir(&new)?.next().is_some() {
@@ -194,15 +199,15 @@ impl DiskFiles {
             if target.ino() == source.ino() {
                 return Ok(());
             }
-            self.remove(to.0, to.1)?;
+            self.remove(new_folder, new_name)?;
         }
         fs::rename(&old, &new)?;
         self.follow(&old, &new);
-        self.journal.add(Change::Moved { folders: [from.0, to.0], from: old, to: new });
+        self.journal.add(Change::Moved { folders: [folder, new_folder], from: old, to: new });
         Ok(())
     }
 
-    /// What lay at the one place, or below it, lies at the other.
+    /// Updates the recorded paths at or below `old` after a rename.
     fn follow(&mut self, old: &Path, new: &Path) {
         for path in self.paths.values_mut() {
             if let Ok(rest) = path.strip_prefix(old) {
@@ -222,7 +227,7 @@ impl DiskFiles {
     pub(super) fn lose_power(&mut self) {
         self.journal.undo();
         self.open.clear();
-        // Names are looked up anew.
+        // The kernel looks all names up again.
         self.paths.retain(|inode, _| *inode == ROOT);
     }
 }

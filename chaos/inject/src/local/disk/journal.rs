@@ -1,4 +1,4 @@
-//! All that a disk would lose with its power.
+//! An undo log of the changes that a power loss would discard.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -19,7 +19,7 @@ pub(super) enum Change {
         folder: u64,
         path: PathBuf,
     },
-    /// The file lies among those that were removed.
+    /// The file was moved to `kept`, in the folder of removed files.
     Removed {
         folder: u64,
         path: PathBuf,
@@ -41,19 +41,19 @@ impl Journal {
         self.0.push(change);
     }
 
-    /// The data of a file has arrived on the disk.
+    /// A file's data has become durable.
     pub(super) fn file_synced(&mut self, synced: u64) {
         self.0.retain(|it| !matches!(it, Change::Data { inode, .. } if *inode == synced));
     }
 
-    /// The names in a folder have.
+    /// A folder's entries have become durable.
     pub(super) fn folder_synced(&mut self, synced: u64) {
         self.0.retain(|it| match it {
             Change::Data { .. } => true,
             Change::Added { folder, .. } => *folder != synced,
             Change::Removed { folder, kept, .. } => {
                 if *folder == synced {
-                    // One that has a file open still reads it.
+                    // A process that has the file open can still read it.
                     let _ = fs::remove_file(kept).or_else(|_| fs::remove_dir_all(kept));
                 }
                 *folder != synced
@@ -62,7 +62,7 @@ impl Journal {
         });
     }
 
-    /// Undoes everything, the last change first. A change that has lost its place is lost, too.
+    /// Undoes all changes in reverse order. A change whose path no longer exists is skipped.
     pub(super) fn undo(&mut self) {
         for change in self.0.drain(..).rev() {
             let _ = match change {

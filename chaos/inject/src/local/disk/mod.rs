@@ -1,8 +1,8 @@
-//! A machine's disk: a folder that can be full, fail, be slow, or forget all that was not synced.
+//! An emulated disk: a FUSE mount that can be full, fail, be slow, or lose all unsynced changes.
 //!
 //! ```text
 //!   process ─▶ kernel ─▶ mount (this) ─▶ folder beside it
-//!                          └─ journal: what a loss of power would undo
+//!                          └─ journal: the changes that a power loss would undo
 //! ```
 
 mod files;
@@ -21,23 +21,24 @@ use crate::process::lock;
 use files::DiskFiles;
 use mount::DiskMount;
 
-/// A disk, gone with this.
+/// An emulated disk. Dropping it unmounts it.
 pub(crate) struct Disk {
     files: Arc<Mutex<DiskFiles>>,
-    // Dropped before the folder below it goes.
+    // Dropped before its backing folder is removed.
     _session: BackgroundSession,
 }
 
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    PathBuf::from(path)
+}
+
 impl Disk {
-    /// Mounts it at a folder, which is made. The bytes lie beside it.
+    /// Creates the folder and mounts a disk on it. The data is stored in a sibling folder.
     pub(crate) fn new(at: &Path) -> anyhow::Result<Self> {
-        let beside = |name: &str| {
-            let mut path = at.as_os_str().to_owned();
-            path.push(name);
-            PathBuf::from(path)
-        };
-        let below = beside(".disk");
-        let removed = beside(".removed");
+        let below = with_suffix(at, ".disk");
+        let removed = with_suffix(at, ".removed");
         for folder in [at, &below, &removed] {
             fs::create_dir_all(folder)?;
         }
@@ -58,7 +59,7 @@ impl Disk {
         lock(&self.files).is_in_trouble()
     }
 
-    /// Undoes all that was not synced. Nothing may have a file open.
+    /// Undoes all unsynced changes. No process may have a file open.
     pub(crate) fn lose_power(&self) {
         lock(&self.files).lose_power();
     }
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_of_power_keeps_what_was_synced_and_nothing_else() {
+    fn only_synced_data_survives_a_power_loss() {
         let dir = tempfile::tempdir().unwrap();
         let Some((disk, at)) = disk(&dir) else { return };
         let mut log = File::create(at.join("log")).unwrap();
@@ -97,26 +98,26 @@ mod tests {
         assert_eq!(fs::read(at.join("log")).unwrap(), b"synced");
     }
 
+    fn write_synced(path: &Path, text: &str) {
+        let mut file = File::create(path).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        file.sync_all().unwrap();
+    }
+
     #[test]
-    fn what_was_replaced_or_removed_comes_back_unless_its_folder_was_synced() {
+    fn renames_and_removals_are_undone_unless_their_folder_was_synced() {
         let dir = tempfile::tempdir().unwrap();
         let Some((disk, at)) = disk(&dir) else { return };
-        let sync = || File::open(&at).unwrap().sync_all().unwrap();
-        let write = |name: &str, text: &str| {
-            let mut file = File::create(at.join(name)).unwrap();
-            file.write_all(text.as_bytes()).unwrap();
-            file.sync_all().unwrap();
-        };
-        write("state", "old");
-        write("other", "old");
-        sync();
-        write("state.new", "new");
+        write_synced(&at.join("state"), "old");
+        write_synced(&at.join("other"), "old");
+        File::open(&at).unwrap().sync_all().unwrap();
+        write_synced(&at.join("state.new"), "new");
         fs::rename(at.join("state.new"), at.join("state")).unwrap();
         disk.lose_power();
         assert_eq!(fs::read(at.join("state")).unwrap(), b"old");
-        write("state.new", "new");
+        write_synced(&at.join("state.new"), "new");
         fs::rename(at.join("state.new"), at.join("state")).unwrap();
-        sync();
+        File::open(&at).unwrap().sync_all().unwrap();
         fs::remove_file(at.join("other")).unwrap();
         disk.lose_power();
         assert_eq!(fs::read(at.join("state")).unwrap(), b"new");

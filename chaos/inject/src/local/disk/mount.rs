@@ -1,4 +1,4 @@
-//! The kernel's questions to a disk, answered from its files.
+//! The FUSE handlers of an emulated disk.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -21,7 +21,7 @@ use rustix::fs::{CWD, FallocateFlags, FileType as NodeType, Mode, fallocate, mkn
 use super::files::{DiskFiles, ROOT};
 use crate::process::lock;
 
-/// The kernel asks again each time: a loss of power changes files behind its back.
+/// Disables the kernel's caching: a power loss changes files without its knowledge.
 const NO_TIME: Duration = Duration::ZERO;
 const SLOW_SYNC: Duration = Duration::from_secs(2);
 
@@ -50,7 +50,7 @@ fn answer(reply: ReplyEmpty, done: io::Result<()>) {
 }
 
 impl DiskMount {
-    /// Makes a name in a folder, if the disk has room for it.
+    /// Creates an entry in a folder, unless the disk is full or failing.
     fn make(
         &self,
         folder: INodeNo,
@@ -61,6 +61,48 @@ impl DiskMount {
         files.check_room()?;
         make(&files.place(folder.0, name)?)?;
         files.added(folder.0, name)
+    }
+
+    fn set_attributes(
+        &self,
+        inode: u64,
+        size: Option<u64>,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+    ) -> io::Result<FileAttr> {
+        let mut files = lock(&self.0);
+        if let Some(size) = size {
+            files.resize(inode, size)?;
+        }
+        if let Some(mode) = mode {
+            fs::set_permissions(files.path(inode)?, Permissions::from_mode(mode & 0o7777))?;
+        }
+        if uid.is_some() || gid.is_some() {
+            chown(files.path(inode)?, uid, gid)?;
+        }
+        attributes(&files.metadata(inode)?, Some(inode))
+    }
+
+    fn read_at(&self, handle: u64, offset: u64, size: u32) -> io::Result<Vec<u8>> {
+        let file = lock(&self.0).file(handle)?;
+        let mut bytes = vec![0; size as usize];
+        let mut filled = 0;
+        while filled < bytes.len() {
+            match file.read_at(&mut bytes[filled..], offset + filled as u64)? {
+                0 => break,
+                more => filled += more,
+            }
+        }
+        bytes.truncate(filled);
+        Ok(bytes)
+    }
+
+    fn sorted_entries(&self, inode: u64) -> io::Result<Vec<fs::DirEntry>> {
+        let mut all: Vec<_> =
+            fs::read_dir(lock(&self.0).path(inode)?)?.collect::<io::Result<_>>()?;
+        all.sort_by_key(fs::DirEntry::file_name);
+        Ok(all)
     }
 
     fn sync(&self, done: impl FnOnce(&mut DiskFiles)) -> io::Result<()> {
@@ -108,20 +150,7 @@ impl Filesystem for DiskMount {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let mut files = lock(&self.0);
-        let mut change = || -> io::Result<FileAttr> {
-            if let Some(size) = size {
-                files.resize(inode.0, size)?;
-            }
-            if let Some(mode) = mode {
-                fs::set_permissions(files.path(inode.0)?, Permissions::from_mode(mode & 0o7777))?;
-            }
-            if uid.is_some() || gid.is_some() {
-                chown(files.path(inode.0)?, uid, gid)?;
-            }
-            attributes(&files.metadata(inode.0)?, Some(inode.0))
-        };
-        match change() {
+        match self.set_attributes(inode.0, size, mode, uid, gid) {
             Ok(all) => reply.attr(&NO_TIME, &all),
             Err(why) => reply.error(why.into()),
         }
@@ -209,7 +238,7 @@ impl Filesystem for DiskMount {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        answer(reply, lock(&self.0).rename((folder.0, name), (new_folder.0, new_name)));
+        answer(reply, lock(&self.0).rename(folder.0, name, new_folder.0, new_name));
     }
 
     fn link(&self, _: &Request, inode: INodeNo, folder: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -268,20 +297,7 @@ impl Filesystem for DiskMount {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let read = || -> io::Result<Vec<u8>> {
-            let file = lock(&self.0).file(handle.0)?;
-            let mut bytes = vec![0; size as usize];
-            let mut filled = 0;
-            while filled < bytes.len() {
-                match file.read_at(&mut bytes[filled..], offset + filled as u64)? {
-                    0 => break,
-                    more => filled += more,
-                }
-            }
-            bytes.truncate(filled);
-            Ok(bytes)
-        };
-        match read() {
+        match self.read_at(handle.0, offset, size) {
             Ok(bytes) => reply.data(&bytes),
             Err(why) => reply.error(why.into()),
         }
@@ -339,13 +355,7 @@ impl Filesystem for DiskMount {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let list = || -> io::Result<Vec<fs::DirEntry>> {
-            let mut all: Vec<_> =
-                fs::read_dir(lock(&self.0).path(inode.0)?)?.collect::<io::Result<_>>()?;
-            all.sort_by_key(fs::DirEntry::file_name);
-            Ok(all)
-        };
-        let all = match list() {
+        let all = match self.sorted_entries(inode.0) {
             Ok(all) => all,
             Err(why) => return reply.error(why.into()),
         };
@@ -384,13 +394,13 @@ impl Filesystem for DiskMount {
         let Ok(all) = files.path(ROOT).and_then(|path| Ok(statvfs(path)?)) else {
             return reply.error(Errno::EIO);
         };
-        let left = |blocks: u64| if files.check_room().is_ok() { blocks } else { 0 };
+        let has_space = files.check_room().is_ok();
         let [size, fragment] =
             [all.f_bsize, all.f_frsize].map(|size| u32::try_from(size).unwrap_or_default());
         reply.statfs(
             all.f_blocks,
-            left(all.f_bfree),
-            left(all.f_bavail),
+            if has_space { all.f_bfree } else { 0 },
+            if has_space { all.f_bavail } else { 0 },
             all.f_files,
             all.f_ffree,
             size,

@@ -1,4 +1,4 @@
-//! The thread that carries packets from machine to machine, now or later or never.
+//! The thread that forwards packets between machines, and delays or drops them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,7 +16,7 @@ use super::nth_of;
 use super::rules::{LinkRule, fate};
 use crate::process::lock;
 
-/// Packets of one machine that are read before the next has its turn.
+/// The number of packets read from one machine before the next one's turn.
 const TURN: usize = 64;
 /// Larger than any packet of a device.
 const PACKET_MAX: usize = 2_048;
@@ -55,7 +55,7 @@ impl Carrier {
 
     fn change(&self, change: impl FnOnce(&mut Shared)) {
         change(&mut lock(&self.shared));
-        // It cannot fail before it was called 2^64 times.
+        // The write fails only if the counter overflows, after 2^64 calls.
         let _ = rustix::io::write(&*self.wake, &1_u64.to_ne_bytes());
     }
 
@@ -84,29 +84,36 @@ impl Drop for Carrier {
     fn drop(&mut self) {
         self.change(|shared| shared.is_over = true);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to tell.
+            // The thread returns no result.
             let _ = thread.join();
         }
     }
 }
 
-/// A packet on its way: when it arrives, its number, where, and its bytes.
-type LatePacket = Reverse<(u64, u64, usize, Vec<u8>)>;
+/// A delayed packet. Ordered by arrival time, then by send order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LatePacket {
+    due: u64,
+    number: u64,
+    to: usize,
+    bytes: Vec<u8>,
+}
 
 struct Round {
     shared: Arc<Mutex<Shared>>,
     wake: Arc<OwnedFd>,
     chance: Chance,
-    late: BinaryHeap<LatePacket>,
-    /// Packets of one pair arrive in order unless a rule says otherwise.
+    late: BinaryHeap<Reverse<LatePacket>>,
+    /// The latest arrival time for each pair. Its packets arrive in order unless a rule reorders them.
     last_due: BTreeMap<(usize, usize), u64>,
     carried: u64,
 }
 
 fn now_micros() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
-    let parts = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
-    parts.0.unwrap_or_default() * 1_000_000 + parts.1.unwrap_or_default() / 1_000
+    let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
+    let nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
+    seconds * 1_000_000 + nanos / 1_000
 }
 
 impl Round {
@@ -119,7 +126,7 @@ impl Round {
                 }
                 (shared.devices.clone(), shared.rules.values().cloned().collect::<Vec<_>>())
             };
-            // Until something changes.
+            // Forward packets until the devices or the rules change.
             while !self.await_packets(&devices) {
                 for from in 0..devices.len() {
                     self.read(&devices, &rules, from);
@@ -133,12 +140,12 @@ impl Round {
     fn await_packets(&self, devices: &[Arc<SyncDevice>]) -> bool {
         let mut all = vec![PollFd::new(&*self.wake, PollFlags::IN)];
         all.extend(devices.iter().map(|it| PollFd::from_borrowed_fd(it.as_fd(), PollFlags::IN)));
-        let due = self.late.peek().map(|Reverse((at, ..))| at.saturating_sub(now_micros()));
+        let due = self.late.peek().map(|Reverse(next)| next.due.saturating_sub(now_micros()));
         let timeout = due.map(|micros| Timespec {
             tv_sec: i64::try_from(micros / 1_000_000).unwrap_or_default(),
             tv_nsec: i64::try_from(micros % 1_000_000 * 1_000).unwrap_or_default(),
         });
-        // An interrupted wait is a short one.
+        // An interrupted wait only returns early.
         let _ = poll(&mut all, timeout.as_ref());
         let mut count = [0; 8];
         rustix::io::read(&*self.wake, &mut count).is_ok()
@@ -157,7 +164,7 @@ impl Round {
             };
             let is_ipv4 = bytes[0] >> 4 == IPV4;
             if let Some(to) = nth_of(address).filter(|to| is_ipv4 && *to < devices.len()) {
-                self.send(devices, rules, (from, to), bytes);
+                self.send(devices, rules, from, to, bytes);
             }
         }
     }
@@ -166,35 +173,34 @@ impl Round {
         &mut self,
         devices: &[Arc<SyncDevice>],
         rules: &[LinkRule],
-        way: (usize, usize),
+        from: usize,
+        to: usize,
         bytes: &[u8],
     ) {
-        let fate = fate(rules.iter(), way, &mut self.chance);
+        let fate = fate(rules.iter(), from, to, &mut self.chance);
         let now = now_micros();
-        let before = self.last_due.get(&way).copied().unwrap_or_default();
+        let before = self.last_due.get(&(from, to)).copied().unwrap_or_default();
         let due = if fate.overtakes { now } else { before.max(now + fate.delay) };
         if !fate.overtakes && due > now {
-            self.last_due.insert(way, due);
+            self.last_due.insert((from, to), due);
         }
         for _ in 0..fate.copies {
             if due <= now {
-                // A machine that takes no more loses it, as machines do.
-                let _ = devices[way.1].send(bytes);
+                // A machine whose queue is full drops the packet, as a real one does.
+                let _ = devices[to].send(bytes);
             } else {
                 self.carried += 1;
-                self.late.push(Reverse((due, self.carried, way.1, bytes.to_vec())));
+                let packet = LatePacket { due, number: self.carried, to, bytes: bytes.to_vec() };
+                self.late.push(Reverse(packet));
             }
         }
     }
 
     fn deliver(&mut self, devices: &[Arc<SyncDevice>]) {
         let now = now_micros();
-        while let Some(Reverse((due, ..))) = self.late.peek() {
-            if *due > now {
-                return;
-            }
-            let Some(Reverse((_, _, to, bytes))) = self.late.pop() else { return };
-            let _ = devices[to].send(&bytes);
+        while self.late.peek().is_some_and(|Reverse(next)| next.due <= now) {
+            let Some(Reverse(packet)) = self.late.pop() else { return };
+            let _ = devices[packet.to].send(&packet.bytes);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A network of its own: each machine is a namespace with one device, and this program carries the packets between
-//! them. Cuts, loss and delay are decisions of the carrier, so the kernel needs no module for them.
+//! A private network: each machine is a namespace with one device, and this program forwards the
+//! packets between them. It also implements cuts, loss and delay, so they need no kernel module.
 
 mod carrier;
 mod rules;
@@ -23,7 +23,7 @@ pub(crate) use rules::LinkRule;
 const NAMES: &str = "/run/netns";
 const NETWORK: (u8, u8) = (10, 77);
 const PREFIX: u8 = 16;
-/// Addresses in the last part of one.
+/// The number of values used in the last octet of an address.
 const LAST_PART: usize = 250;
 const MTU: u16 = 1_500;
 
@@ -33,7 +33,7 @@ pub(crate) struct Network {
     machines: Mutex<BTreeMap<String, usize>>,
 }
 
-/// Runs a command of the system.
+/// Runs a system command.
 pub(crate) fn call(line: &str) -> anyhow::Result<()> {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
@@ -53,16 +53,16 @@ fn address_of(nth: usize) -> anyhow::Result<Ipv4Addr> {
     Ok(Ipv4Addr::new(NETWORK.0, NETWORK.1, third, last))
 }
 
-/// The machine at an address. Kernels send to others, too, such as groups.
+/// The index of the machine at an address. None for other destinations, such as multicast groups.
 fn nth_of([first, second, third, last]: [u8; 4]) -> Option<usize> {
     let is_ours = (first, second) == NETWORK && (1..=LAST_PART).contains(&last.into());
     is_ours.then(|| usize::from(third) * LAST_PART + usize::from(last) - 1)
 }
 
-/// Makes the device of a machine, from within its namespace.
+/// Creates a machine's device from within its namespace.
 fn device(machine: &str, address: Ipv4Addr) -> anyhow::Result<SyncDevice> {
     let namespace = File::open(Path::new(NAMES).join(machine))?;
-    // Only this thread moves, and it ends with this.
+    // Only this short-lived thread enters the namespace.
     std::thread::scope(|scope| {
         let made = scope.spawn(|| -> anyhow::Result<SyncDevice> {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -78,15 +78,15 @@ fn device(machine: &str, address: Ipv4Addr) -> anyhow::Result<SyncDevice> {
 }
 
 impl Network {
-    /// A network without machines. Its chance comes from the seed.
+    /// A network without machines. The seed determines its random decisions.
     pub(crate) fn new(seed: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(NAMES)?;
-        // Names that others gave to theirs stay as they are.
+        // A private mount leaves the host's own namespace names untouched.
         call(&format!("mount -t tmpfs chaos {NAMES}"))?;
         Ok(Self { carrier: Carrier::start(seed)?, machines: Mutex::default() })
     }
 
-    /// Adds a machine; its address.
+    /// Adds a machine and returns its address.
     pub(crate) fn add(&self, machine: &str) -> anyhow::Result<String> {
         let mut machines = lock(&self.machines);
         let nth = machines.len();
@@ -117,7 +117,7 @@ impl Network {
         machines.iter().filter_map(|machine| known.get(machine).copied()).collect()
     }
 
-    /// Applies a rule to all packets from one side to the other; its number.
+    /// Applies a rule to all packets from one side to the other, and returns the rule's number.
     pub(crate) fn degrade(&self, from: &[String], to: &[String], rule: LinkRule) -> u64 {
         self.carrier.degrade(LinkRule { from: self.numbers(from), to: self.numbers(to), ..rule })
     }

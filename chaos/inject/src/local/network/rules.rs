@@ -1,4 +1,4 @@
-//! What happens to packets between two sides.
+//! Rules that lose, duplicate, delay or reorder packets between two sides.
 
 use std::collections::BTreeSet;
 
@@ -17,28 +17,29 @@ pub(crate) struct LinkRule {
     pub(crate) jitter: u64,
 }
 
-/// The way of one packet.
+/// The treatment of one packet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PacketFate {
-    /// How often it arrives.
+    /// The number of copies that arrive.
     pub(super) copies: u32,
     pub(super) delay: u64,
-    /// Whether it may overtake those before it.
+    /// Whether it may overtake earlier packets.
     pub(super) overtakes: bool,
 }
 
 impl LinkRule {
     fn is_about(&self, from: usize, to: usize) -> bool {
         let there = self.from.contains(&from) && self.to.contains(&to);
-        let back = || self.to.contains(&from) && self.from.contains(&to);
-        there || (!self.one_way && back())
+        let back = self.to.contains(&from) && self.from.contains(&to);
+        there || (!self.one_way && back)
     }
 }
 
 /// The fate of a packet, by all rules together.
 pub(super) fn fate<'a>(
     rules: impl Iterator<Item = &'a LinkRule>,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     chance: &mut Chance,
 ) -> PacketFate {
     let mut fate = PacketFate { copies: 1, ..PacketFate::default() };
@@ -65,28 +66,29 @@ mod tests {
         LinkRule { from: [1].into(), to: [2, 3].into(), ..LinkRule::default() }
     }
 
-    fn arrive(rule: &LinkRule, way: (usize, usize)) -> u32 {
+    fn arrive(rule: &LinkRule, from: usize, to: usize) -> u32 {
         let mut chance = Chance::of(1, 1);
-        (0..1_000).map(|_| fate([rule].into_iter(), way, &mut chance).copies).sum()
+        (0..1_000).map(|_| fate([rule].into_iter(), from, to, &mut chance).copies).sum()
     }
 
     #[test]
-    fn a_cut_in_one_way_loses_that_way_alone() {
+    fn a_one_way_cut_drops_only_one_direction() {
         let cut = LinkRule { loss: 100, one_way: true, ..rule() };
-        assert_eq!([(1, 2), (2, 1), (2, 3)].map(|way| arrive(&cut, way)), [0, 1_000, 1_000]);
+        let arrived = [(1, 2), (2, 1), (2, 3)].map(|(from, to)| arrive(&cut, from, to));
+        assert_eq!(arrived, [0, 1_000, 1_000]);
         let whole = LinkRule { one_way: false, ..cut };
-        assert_eq!([(1, 3), (3, 1)].map(|way| arrive(&whole, way)), [0, 0]);
+        assert_eq!([arrive(&whole, 1, 3), arrive(&whole, 3, 1)], [0, 0]);
     }
 
     #[test]
-    fn shares_are_of_a_hundred() {
-        let lossy = arrive(&LinkRule { loss: 20, ..rule() }, (1, 2));
+    fn shares_are_percentages() {
+        let lossy = arrive(&LinkRule { loss: 20, ..rule() }, 1, 2);
         assert!((700..900).contains(&lossy), "{lossy}");
-        let copied = arrive(&LinkRule { duplicate: 20, ..rule() }, (1, 2));
+        let copied = arrive(&LinkRule { duplicate: 20, ..rule() }, 1, 2);
         assert!((1_100..1_300).contains(&copied), "{copied}");
         let late = LinkRule { delay: 50, jitter: 10, ..rule() };
         let mut chance = Chance::of(1, 1);
-        let all = (0..100).map(|_| fate([&late].into_iter(), (1, 2), &mut chance).delay);
+        let all = (0..100).map(|_| fate([&late].into_iter(), 1, 2, &mut chance).delay);
         assert!(all.into_iter().all(|delay| (50..=60).contains(&delay)));
     }
 }

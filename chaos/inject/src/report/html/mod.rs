@@ -1,17 +1,17 @@
-//! The report of a run as one page, which needs nothing from elsewhere.
+//! The report of a run as one self-contained HTML page.
 
 mod timeline;
 
 use std::fmt::Write as _;
 
 use chaos_scenario::history::{History, RunTime};
-use chaos_scenario::judge::{Breach, Checked, Judgement, Recovery, Verdict, story};
+use chaos_scenario::judge::{Breach, Checked, Judgement, Recovery, Verdict, counterexample};
 
 const STYLE: &str = include_str!("style.css");
-/// Breaches of one promise that are told in full.
+/// The number of breaches of one promise that are shown in full.
 const TOLD_MAX: usize = 3;
 
-/// Everything that a page says beside the history.
+/// The content of a page other than the history.
 pub(crate) struct PageFacts<'a> {
     pub(crate) name: &'a str,
     pub(crate) about: &'a str,
@@ -87,7 +87,7 @@ fn breaches(page: &mut String, history: &History, checks: &[Checked]) {
         let count = check.broken.len();
         let _ = writeln!(page, "<section><h2>Broken: {}</h2>", escape(check.what));
         for breach in check.broken.iter().take(TOLD_MAX) {
-            tell(page, history, breach);
+            write_counterexample(page, history, breach);
         }
         if let Some(more) = count.checked_sub(TOLD_MAX).filter(|more| *more > 0) {
             let _ = writeln!(page, "<p>And {more} more like these.</p>");
@@ -96,10 +96,10 @@ fn breaches(page: &mut String, history: &History, checks: &[Checked]) {
     }
 }
 
-/// The shortest history that shows a breach.
-fn tell(page: &mut String, history: &History, breach: &Breach) {
+/// Writes the shortest history that shows a breach.
+fn write_counterexample(page: &mut String, history: &History, breach: &Breach) {
     let _ = writeln!(page, "<h3>{}</h3>\n<ol class=\"story\">", escape(&breach.what));
-    for (at, what) in story(history, breach) {
+    for (at, what) in counterexample(history, breach) {
         let class = if what.starts_with("fault") { " class=\"fault\"" } else { "" };
         let _ = writeln!(page, "<li{class}><time>{}</time> {}", seconds(at), escape(&what));
     }
@@ -114,10 +114,9 @@ fn recoveries(page: &mut String, recoveries: &[Recovery]) {
         "<section><h2>How quickly all went on</h2>\n<table><tr><th>Fault<th>Longest wait of a submission\
          <th>Longest time between two attempts of a job\n",
     );
-    let time = |it: Option<RunTime>| it.map_or_else(|| "–".into(), seconds);
     for it in recoveries {
-        let submission = time(it.submission);
-        let restart = time(it.restart);
+        let [submission, restart] =
+            [it.submission, it.restart].map(|wait| wait.map_or_else(|| "–".into(), seconds));
         let _ = writeln!(page, "<tr><td>{}<td>{submission}<td>{restart}", escape(&it.fault));
     }
     page.push_str("</table></section>\n");
@@ -131,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_stands_alone_and_shows_no_text_as_markup() {
+    fn a_page_is_self_contained_and_escapes_text() {
         let fault = Injected { fault: "cut a <-> b".into(), until: 9, ..Injected::default() };
         let history = History { faults: vec![fault], ..History::default() };
         let facts =

@@ -7,7 +7,7 @@ use chaos_scenario::history::{AttemptTrace, History, RunTime};
 
 use super::{escape, seconds};
 
-/// Sizes in units of the drawing.
+/// Sizes in SVG units.
 const WIDTH: u64 = 1_120;
 const LEFT: u64 = 190;
 const LANE: u64 = 20;
@@ -15,10 +15,17 @@ const BAR: u64 = 14;
 const TICKS: u64 = 12;
 /// Steps between the marks of the axis, in seconds.
 const STEPS: [u64; 12] = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1_800, 3_600];
-/// Names of jobs are longer than bars; their ends tell them apart.
+/// The number of final characters shown of a job id. Whole ids do not fit into bars.
 const NAME_END: usize = 4;
-/// A bar that is narrower has no room for a name.
+/// A narrower bar has no label.
 const NAMED_WIDTH: u64 = 34;
+
+/// A period on the time axis, and what it shows.
+struct Bar<T> {
+    from: RunTime,
+    until: RunTime,
+    item: T,
+}
 
 struct Chart {
     text: String,
@@ -40,7 +47,7 @@ impl Chart {
         );
     }
 
-    fn bar(&mut self, class: &str, (from, until): (RunTime, RunTime), name: &str, hint: &str) {
+    fn bar(&mut self, class: &str, from: RunTime, until: RunTime, name: &str, hint: &str) {
         let x = self.x(from);
         let y = self.y + (LANE - BAR) / 2;
         let width = self.x(until).saturating_sub(x).max(2);
@@ -60,11 +67,12 @@ impl Chart {
 }
 
 /// Puts bars that overlap into lanes of their own.
-fn lanes<T>(mut bars: Vec<(RunTime, RunTime, T)>) -> Vec<Vec<(RunTime, RunTime, T)>> {
-    bars.sort_by_key(|bar| bar.0);
-    let mut lanes: Vec<Vec<(RunTime, RunTime, T)>> = Vec::new();
+fn lanes<T>(mut bars: Vec<Bar<T>>) -> Vec<Vec<Bar<T>>> {
+    bars.sort_by_key(|bar| bar.from);
+    let mut lanes: Vec<Vec<Bar<T>>> = Vec::new();
     for bar in bars {
-        let free = lanes.iter_mut().find(|lane| lane.last().is_none_or(|last| last.1 <= bar.0));
+        let free =
+            lanes.iter_mut().find(|lane| lane.last().is_none_or(|last| last.until <= bar.from));
         match free {
             Some(lane) => lane.push(bar),
             None => lanes.push(vec![bar]),
@@ -73,14 +81,14 @@ fn lanes<T>(mut bars: Vec<(RunTime, RunTime, T)>) -> Vec<Vec<(RunTime, RunTime, 
     lanes
 }
 
-/// Stretches in which the site's answers named the same leader.
-fn leaders(history: &History, site: &str) -> Vec<(RunTime, RunTime, String)> {
-    let mut spans: Vec<(RunTime, RunTime, String)> = Vec::new();
+/// The periods in which the site's responses named the same leader.
+fn leaders<'a>(history: &'a History, site: &str) -> Vec<Bar<&'a str>> {
+    let mut spans: Vec<Bar<&str>> = Vec::new();
     for read in history.reads.iter().filter(|read| read.site == site) {
-        let Some(leader) = &read.leader else { continue };
+        let Some(leader) = read.leader.as_deref() else { continue };
         match spans.last_mut() {
-            Some((_, until, last)) if last == leader => *until = read.answered_at,
-            _ => spans.push((read.answered_at, read.answered_at, leader.clone())),
+            Some(last) if last.item == leader => last.until = read.answered_at,
+            _ => spans.push(Bar { from: read.answered_at, until: read.answered_at, item: leader }),
         }
     }
     spans
@@ -92,12 +100,13 @@ pub(super) fn draw(history: &History) -> String {
     let reads = history.reads.iter().map(|it| it.answered_at);
     let end = ends.chain(faults).chain(reads).max().unwrap_or_default() + 500;
     let mut chart = Chart { text: String::new(), y: 0, end };
-    let fault_bars: Vec<_> = history.faults.iter().map(|it| (it.from, it.until, it)).collect();
-    for (nth, lane) in lanes(fault_bars).into_iter().enumerate() {
+    let fault_bars =
+        history.faults.iter().map(|it| Bar { from: it.from, until: it.until, item: it });
+    for (nth, lane) in lanes(fault_bars.collect()).into_iter().enumerate() {
         if nth == 0 {
             chart.label("site", "faults");
         }
-        for (from, until, it) in lane {
+        for Bar { from, until, item: it } in lane {
             let hint = format!(
                 "{}, {} to {}: {}",
                 it.fault,
@@ -105,7 +114,7 @@ pub(super) fn draw(history: &History) -> String {
                 seconds(until),
                 it.hit.join(", ")
             );
-            chart.bar("fault", (from, until), &it.fault, &hint);
+            chart.bar("fault", from, until, &it.fault, &hint);
         }
         chart.y += LANE;
     }
@@ -117,50 +126,51 @@ pub(super) fn draw(history: &History) -> String {
     for (site, nodes) in sites {
         chart.y += LANE / 2;
         chart.label("site", &format!("{site}: leader"));
-        for (from, until, leader) in leaders(history, site) {
+        for Bar { from, until, item: leader } in leaders(history, site) {
             let hint = format!("{leader} led from {} to {}", seconds(from), seconds(until));
-            chart.bar("leader", (from, until), &leader, &hint);
+            chart.bar("leader", from, until, leader, &hint);
         }
         chart.y += LANE;
         for (node, machine) in nodes {
-            draw_node(&mut chart, history, (site, node, machine));
+            draw_node(&mut chart, history, site, node, machine);
         }
     }
     finish(&chart, history)
 }
 
-fn draw_node(chart: &mut Chart, history: &History, (site, node, machine): (&str, &str, &str)) {
+fn draw_node(chart: &mut Chart, history: &History, site: &str, node: &str, machine: &str) {
     let here = history
         .attempts
         .iter()
         .filter(|it| it.site == site && it.node == node && it.machine == machine);
-    let bars: Vec<_> = here.map(|it| (it.first(), it.last(), it)).collect();
+    let bars: Vec<_> =
+        here.map(|it| Bar { from: it.first(), until: it.last(), item: it }).collect();
     for (nth, lane) in lanes(bars).into_iter().enumerate() {
         if nth == 0 {
             chart.label("soft", node);
         }
-        for (_, _, it) in lane {
+        for Bar { item: it, .. } in lane {
             let class = if it.has_ended { "ended" } else { "cut" };
             let short = it.job.get(it.job.len().saturating_sub(NAME_END)..).unwrap_or(&it.job);
             let name =
                 if it.epoch > 1 { format!("{short} · {}", it.epoch) } else { short.to_owned() };
             let how = if it.has_ended { "ended with 0" } else { "was stopped" };
-            for stretch in &it.stretches {
+            for &(from, until) in &it.stretches {
                 let hint = format!(
                     "{} (epoch {}), {} to {}, {how}",
                     it.job,
                     it.epoch,
-                    seconds(stretch.0),
-                    seconds(stretch.1)
+                    seconds(from),
+                    seconds(until)
                 );
-                chart.bar(class, *stretch, &name, &hint);
+                chart.bar(class, from, until, &name, &hint);
             }
         }
         chart.y += LANE;
     }
 }
 
-/// The axis, and the times of faults as a shade behind everything.
+/// Adds the axis, and shades the periods of faults behind everything else.
 fn finish(chart: &Chart, history: &History) -> String {
     let height = chart.y + LANE + 6;
     let mut drawing =
@@ -201,8 +211,9 @@ mod tests {
 
     #[test]
     fn bars_that_overlap_do_not_hide_each_other() {
-        let lanes = lanes(vec![(0, 10, 'a'), (5, 15, 'b'), (10, 20, 'c')]);
-        let names = lanes.iter().map(|lane| lane.iter().map(|it| it.2).collect::<String>());
+        let bars = [(0, 10, 'a'), (5, 15, 'b'), (10, 20, 'c')];
+        let lanes = lanes(bars.map(|(from, until, item)| Bar { from, until, item }).into());
+        let names = lanes.iter().map(|lane| lane.iter().map(|it| it.item).collect::<String>());
         assert_eq!(names.collect::<Vec<_>>(), ["ac", "b"]);
     }
 }
