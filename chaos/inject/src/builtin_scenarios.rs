@@ -9,13 +9,13 @@ use specs::jobfile::{
     self, Blank, Format, JobFileError, Restriction, read_settings_as, refuse_blank,
 };
 
-macro_rules! shipped {
+macro_rules! builtin {
     ($($name:literal)*) => {
         &[$(($name, include_str!(concat!("../../scenarios/", $name, ".yaml")))),*]
     };
 }
 
-const SHIPPED: &[(&str, &str)] = shipped! {
+const BUILTIN: &[(&str, &str)] = builtin! {
     "agent-leaves"
     "agent-restarted"
     "agents-restarted-often"
@@ -112,12 +112,12 @@ fn located_error(why: &str) -> JobFileError {
 
 /// All built-in scenarios, with their names.
 pub(crate) fn all() -> anyhow::Result<Vec<(&'static str, Scenario)>> {
-    SHIPPED.iter().map(|(name, text)| Ok((*name, read(text, name)?))).collect()
+    BUILTIN.iter().map(|(name, text)| Ok((*name, read(text, name)?))).collect()
 }
 
 /// Loads a built-in scenario or a file, and returns it with its name.
 pub(crate) fn find(named: &str) -> anyhow::Result<(String, Scenario)> {
-    if let Some((name, text)) = SHIPPED.iter().find(|(name, _)| *name == named) {
+    if let Some((name, text)) = BUILTIN.iter().find(|(name, _)| *name == named) {
         return Ok(((*name).to_owned(), read(text, name)?));
     }
     let path = Path::new(named);
@@ -133,7 +133,7 @@ pub(crate) fn find(named: &str) -> anyhow::Result<(String, Scenario)> {
 
 /// The text of a built-in scenario, as a template.
 pub(crate) fn text(named: &str) -> anyhow::Result<&'static str> {
-    let found = SHIPPED.iter().find(|(name, _)| *name == named);
+    let found = BUILTIN.iter().find(|(name, _)| *name == named);
     found
         .map(|(_, text)| *text)
         .with_context(|| format!("there is no scenario `{named}`: `chaos ls` shows all"))

@@ -162,9 +162,9 @@ fn main() -> ExitCode {
     match dispatch(ChaosArgs::parse().command) {
         Ok(code) => code,
         // The reader has closed the pipe and needs no more output.
-        Err(error) if report::is_unread(&error) => ExitCode::SUCCESS,
+        Err(error) if report::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            report::complain(&error);
+            report::print_error(&error);
             ExitCode::from(WRONG_USAGE)
         }
     }
@@ -286,7 +286,7 @@ fn report(
         judged.checks.push(found);
     }
     if let Some(file) = &args.history {
-        report::keep(file, &serde_json::to_string_pretty(history)?)?;
+        report::write_file(file, &serde_json::to_string_pretty(history)?)?;
     }
     if let Some(file) = &args.html {
         let about = scenario.about.as_str();
@@ -298,7 +298,7 @@ fn report(
         };
         let command = format!("chaos run {} --seed {}{on}", args.scenario, args.seed);
         let facts = html::PageFacts { name, about, known, command: &command };
-        report::keep(file, &html::render(&facts, history, &judged))?;
+        report::write_file(file, &html::render(&facts, history, &judged))?;
     }
     report::print(name, scenario, history, &judged, args.output)
 }

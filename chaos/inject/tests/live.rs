@@ -54,10 +54,10 @@ fn a_live_site_is_hit_only_if_it_allows_that_and_is_free_afterwards() {
     let mut run = Command::new("unshare");
     run.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
     run.args(["--propagation", "private", "/bin/sh", "-c", SITE, "sh"]).arg(programs);
-    let said = run.arg(dir.path()).output().unwrap();
-    let out = String::from_utf8_lossy(&said.stdout);
-    let err = String::from_utf8_lossy(&said.stderr);
-    assert_eq!(said.status.code(), Some(0), "{out}\n{err}");
+    let output = run.arg(dir.path()).output().unwrap();
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{out}\n{err}");
     assert!(err.contains("write `allow = true` into /etc/spillway/chaos.toml"), "{err}");
     assert!(out.contains("pause berlin/node") && out.contains("day: HELD"), "{out}");
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use specs::id::SiteId;
 use specs::unit::Millis;
 
-use crate::fault::{Deed, Fault, MachineFault, Target, Which};
+use crate::fault::{Fault, FaultAction, MachineFault, Target, Which};
 use crate::scenario::{Load, Scenario, SiteShape};
 
 /// The most that a two-processor machine can run without causing faults by overload.
@@ -123,23 +123,23 @@ impl Scenario {
                 "{place}: `times` needs `every`, longer than `for`, so that one is over before the next"
             ));
         }
-        if let [one, other, ..] = fault.deeds().collect::<Vec<_>>()[..] {
+        if let [one, other, ..] = fault.actions().collect::<Vec<_>>()[..] {
             return Err(format!(
                 "{place}: it has `{}` and `{}`: write one fault for each",
                 one.key(),
                 other.key()
             ));
         }
-        let Some(deed) = fault.deed() else {
+        let Some(action) = fault.action() else {
             return Err(format!(
                 "{place}: say one of kill, stop, pause, freeze, powerOff, reinstall, copy, twin, rollBack, upgrade, \
                  cut, link, disk, clock, gpu and newNodes"
             ));
         };
-        match deed {
-            Deed::Machine(kind, target) => self.check_machines(place, kind, target),
-            Deed::Cut(cut) => self.check_sides(place, &cut.from.0, &cut.to.0),
-            Deed::Link(link) => {
+        match action {
+            FaultAction::Machine(kind, target) => self.check_machines(place, kind, target),
+            FaultAction::Cut(cut) => self.check_sides(place, &cut.from.0, &cut.to.0),
+            FaultAction::Link(link) => {
                 if [link.loss, link.duplicate, link.reorder].iter().any(|share| *share > 100) {
                     return Err(format!(
                         "{place}: loss, duplicate and reorder are percentages, up to 100"
@@ -147,9 +147,9 @@ impl Scenario {
                 }
                 self.check_sides(place, &link.from.0, &link.to.0)
             }
-            Deed::Disk(disk) => self.check_target(place, &disk.target),
-            Deed::Clock(clock) => self.check_target(place, &clock.target),
-            Deed::Gpu(gpu) => {
+            FaultAction::Disk(disk) => self.check_target(place, &disk.target),
+            FaultAction::Clock(clock) => self.check_target(place, &clock.target),
+            FaultAction::Gpu(gpu) => {
                 self.check_target(place, &gpu.target)?;
                 if self.site(place, &gpu.target.site)?.emulated {
                     return Ok(());
@@ -158,7 +158,7 @@ impl Scenario {
                     "{place}: GPUs fail only where they are emulated: add `emulated: true` to the site"
                 ))
             }
-            Deed::NewNodes(new) => {
+            FaultAction::NewNodes(new) => {
                 self.site(place, &new.site)?;
                 if new.count <= NEW_NODES_MAX {
                     return Ok(());

@@ -139,8 +139,8 @@ impl Fault {
     /// The sites that the fault makes unreachable: a site that is down, or both sides of a cut.
     #[must_use]
     pub fn lost_sites(&self) -> Vec<String> {
-        match self.deed() {
-            Some(Deed::Machine(kind, target)) if target.which == Which::All => match kind {
+        match self.action() {
+            Some(FaultAction::Machine(kind, target)) if target.which == Which::All => match kind {
                 MachineFault::Kill
                 | MachineFault::Stop
                 | MachineFault::Pause
@@ -152,7 +152,7 @@ impl Fault {
                 | MachineFault::RollBack
                 | MachineFault::Upgrade => Vec::new(),
             },
-            Some(Deed::Cut(Cut { from: Side(from), to: Side(to), .. }))
+            Some(FaultAction::Cut(Cut { from: Side(from), to: Side(to), .. }))
                 if from.site != to.site && from.which == Which::All && to.which == Which::All =>
             {
                 Vec::from([from.site.clone(), to.site.clone()])
@@ -164,7 +164,7 @@ impl Fault {
 
 /// The single action of a fault.
 #[derive(Debug, Clone, Copy)]
-pub enum Deed<'a> {
+pub enum FaultAction<'a> {
     Machine(MachineFault, &'a Target),
     Cut(&'a Cut),
     Link(&'a LinkFault),
@@ -193,7 +193,7 @@ impl MachineFault {
     }
 }
 
-impl Deed<'_> {
+impl FaultAction<'_> {
     /// The action's key in a scenario file.
     #[must_use]
     pub const fn key(&self) -> &'static str {
@@ -240,13 +240,13 @@ impl Fault {
 
     /// The fault's action. None if it has none, or several.
     #[must_use]
-    pub fn deed(&self) -> Option<Deed<'_>> {
-        let mut deeds = self.deeds();
-        let deed = deeds.next()?;
-        deeds.next().is_none().then_some(deed)
+    pub fn action(&self) -> Option<FaultAction<'_>> {
+        let mut actions = self.actions();
+        let action = actions.next()?;
+        actions.next().is_none().then_some(action)
     }
 
-    pub(crate) fn deeds(&self) -> impl Iterator<Item = Deed<'_>> {
+    pub(crate) fn actions(&self) -> impl Iterator<Item = FaultAction<'_>> {
         let machines = [
             (MachineFault::Kill, &self.kill),
             (MachineFault::Stop, &self.stop),
@@ -261,27 +261,27 @@ impl Fault {
         ];
         machines
             .into_iter()
-            .filter_map(|(fault, target)| Some(Deed::Machine(fault, target.as_ref()?)))
-            .chain(self.cut.as_ref().map(Deed::Cut))
-            .chain(self.link.as_ref().map(Deed::Link))
-            .chain(self.disk.as_ref().map(Deed::Disk))
-            .chain(self.clock.as_ref().map(Deed::Clock))
-            .chain(self.gpu.as_ref().map(Deed::Gpu))
-            .chain(self.new_nodes.as_ref().map(Deed::NewNodes))
+            .filter_map(|(fault, target)| Some(FaultAction::Machine(fault, target.as_ref()?)))
+            .chain(self.cut.as_ref().map(FaultAction::Cut))
+            .chain(self.link.as_ref().map(FaultAction::Link))
+            .chain(self.disk.as_ref().map(FaultAction::Disk))
+            .chain(self.clock.as_ref().map(FaultAction::Clock))
+            .chain(self.gpu.as_ref().map(FaultAction::Gpu))
+            .chain(self.new_nodes.as_ref().map(FaultAction::NewNodes))
     }
 
     /// All targets that the fault names.
     #[must_use]
     pub fn targets(&self) -> Vec<&Target> {
-        let Some(deed) = self.deed() else { return Vec::new() };
-        match deed {
-            Deed::Machine(_, target) => Vec::from([target]),
-            Deed::Cut(cut) => Vec::from([&cut.from.0, &cut.to.0]),
-            Deed::Link(link) => Vec::from([&link.from.0, &link.to.0]),
-            Deed::Disk(disk) => Vec::from([&disk.target]),
-            Deed::Clock(clock) => Vec::from([&clock.target]),
-            Deed::Gpu(gpu) => Vec::from([&gpu.target]),
-            Deed::NewNodes(_) => Vec::new(),
+        let Some(action) = self.action() else { return Vec::new() };
+        match action {
+            FaultAction::Machine(_, target) => Vec::from([target]),
+            FaultAction::Cut(cut) => Vec::from([&cut.from.0, &cut.to.0]),
+            FaultAction::Link(link) => Vec::from([&link.from.0, &link.to.0]),
+            FaultAction::Disk(disk) => Vec::from([&disk.target]),
+            FaultAction::Clock(clock) => Vec::from([&clock.target]),
+            FaultAction::Gpu(gpu) => Vec::from([&gpu.target]),
+            FaultAction::NewNodes(_) => Vec::new(),
         }
     }
 
@@ -294,16 +294,22 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.deed() {
-            Some(Deed::Machine(fault, target)) => write!(f, "{} {target}", fault.as_str()),
-            Some(Deed::Cut(cut)) => write!(f, "cut {} {} {}", cut.from, arrow(cut.one_way), cut.to),
-            Some(Deed::Link(link)) => {
+        match self.action() {
+            Some(FaultAction::Machine(fault, target)) => write!(f, "{} {target}", fault.as_str()),
+            Some(FaultAction::Cut(cut)) => {
+                write!(f, "cut {} {} {}", cut.from, arrow(cut.one_way), cut.to)
+            }
+            Some(FaultAction::Link(link)) => {
                 write!(f, "link {} {} {}", link.from, arrow(link.one_way), link.to)
             }
-            Some(Deed::Disk(disk)) => write!(f, "disk {} {}", disk.target, disk.fault.as_str()),
-            Some(Deed::Clock(clock)) => write!(f, "clock {} {}", clock.target, clock.jump),
-            Some(Deed::Gpu(gpu)) => write!(f, "gpu {} {}", gpu.target, gpu.fault.as_str()),
-            Some(Deed::NewNodes(new)) => write!(f, "{} new nodes at {}", new.count, new.site),
+            Some(FaultAction::Disk(disk)) => {
+                write!(f, "disk {} {}", disk.target, disk.fault.as_str())
+            }
+            Some(FaultAction::Clock(clock)) => write!(f, "clock {} {}", clock.target, clock.jump),
+            Some(FaultAction::Gpu(gpu)) => write!(f, "gpu {} {}", gpu.target, gpu.fault.as_str()),
+            Some(FaultAction::NewNodes(new)) => {
+                write!(f, "{} new nodes at {}", new.count, new.site)
+            }
             None => f.write_str("nothing"),
         }
     }

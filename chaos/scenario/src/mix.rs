@@ -199,7 +199,7 @@ mod tests {
         let all = mix.draw(1, &sites);
         assert_eq!(describe(&all), describe(&mix.draw(1, &sites)));
         assert_ne!(describe(&all), describe(&mix.draw(2, &sites)));
-        assert!(all.iter().all(|fault| fault.deed().is_some()));
+        assert!(all.iter().all(|fault| fault.action().is_some()));
         assert!(all.windows(2).all(|pair| pair[0].at < pair[1].at));
         for kind in ["kill", "powerOff", "cut", "link", "disk", "clock", "freeze"] {
             assert!(describe(&all).iter().any(|it| it.starts_with(kind)), "{kind}");

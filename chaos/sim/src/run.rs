@@ -99,19 +99,19 @@ impl World {
                 Duty::Controller(_) | Duty::Client(_) => (packet.to, None),
             },
             Event::Supervise(at) | Event::Process { at, .. } => (self.node(*at).machine, None),
-            Event::Ask { at, .. }
+            Event::SendReport { at, .. }
             | Event::Notice { at, .. }
-            | Event::Burnt { at, .. }
-            | Event::Tend { at, .. }
-            | Event::SicknessShows { at, .. }
-            | Event::Rise(at) => (self.node(*at).machine, Some(*at)),
+            | Event::BurnInEnded { at, .. }
+            | Event::PollHealth { at, .. }
+            | Event::GpuSymptom { at, .. }
+            | Event::StartAgent(at) => (self.node(*at).machine, Some(*at)),
             Event::Confirmed { at, .. }
             | Event::Wake { at, .. }
             | Event::Poll { at, .. }
             | Event::AskPeers { at, .. }
             | Event::AskPeer { at, .. }
             | Event::Apply { at, .. }
-            | Event::Aware { at, .. } => (self.machine_of(*at), None),
+            | Event::StepDown { at, .. } => (self.machine_of(*at), None),
             Event::Commit { .. }
             | Event::Elect { .. }
             | Event::Return(_)
@@ -126,10 +126,10 @@ impl World {
             | Event::CancelDue { .. }
             | Event::Move
             | Event::Reboot(_)
-            | Event::TellAddress { .. }
-            | Event::Sicken
-            | Event::Want
-            | Event::LetGo { .. }
+            | Event::ProposeAddress { .. }
+            | Event::FailGpu
+            | Event::RequestBurnIn
+            | Event::Uncordon { .. }
             | Event::Repair { .. }
             | Event::Script(_)
             | Event::Heal
@@ -150,33 +150,37 @@ impl World {
             Event::Arrive(packet) => self.arrive(packet),
             Event::Supervise(at) => self.supervise(at),
             Event::Process { at, lease, turn } => self.advance_process(at, lease, turn),
-            Event::Ask { at, life, periodic } => self.agent_asks(at, life, periodic),
-            Event::Notice { at, life, lease, notice } => {
-                self.agent_noticed(at, life, lease, notice)
+            Event::SendReport { at, generation, periodic } => {
+                self.send_report(at, generation, periodic)
             }
-            Event::Rise(at) => self.agent_rises(at),
-            Event::Burnt { at, life, burn_in, run } => self.burnt(at, life, burn_in, run),
-            Event::Tend { at, life } => self.tend_again(at, life),
-            Event::Want => self.want_burn_in(),
-            Event::LetGo { at, gpu } => self.let_go(at, gpu),
+            Event::Notice { at, generation, lease, notice } => {
+                self.agent_noticed(at, generation, lease, notice)
+            }
+            Event::StartAgent(at) => self.start_agent(at),
+            Event::BurnInEnded { at, generation, burn_in, run } => {
+                self.finish_burn_in(at, generation, burn_in, run)
+            }
+            Event::PollHealth { at, generation } => self.poll_health_again(at, generation),
+            Event::RequestBurnIn => self.request_burn_in(),
+            Event::Uncordon { at, gpu } => self.uncordon(at, gpu),
             Event::Reboot(event) => self.handle_reboot(event),
             Event::Move => self.some_site_moves(),
-            Event::TellAddress { site } => self.tell_address(site),
-            Event::Sicken => self.sicken(),
-            Event::SicknessShows { at, life, gpu } => self.sickness_shows(at, life, gpu),
+            Event::ProposeAddress { site } => self.propose_address(site),
+            Event::FailGpu => self.fail_gpu(),
+            Event::GpuSymptom { at, generation, gpu } => self.show_symptom(at, generation, gpu),
             Event::Repair { at, gpu } => self.repair(at, gpu),
-            Event::Confirmed { at, life, request } => self.confirmed(at, life, request),
-            Event::Wake { at, life, request } => self.wake(at, life, request),
-            Event::Poll { at, life, periodic } => self.poll_leader(at, life, periodic),
-            Event::AskPeers { at, life } => self.ask_peers(at, life),
-            Event::AskPeer { at, life, peer } => self.ask_peer(at, life, &peer),
-            Event::Apply { at, life } => self.apply_at(at, life),
+            Event::Confirmed { at, generation, request } => self.confirmed(at, generation, request),
+            Event::Wake { at, generation, request } => self.wake(at, generation, request),
+            Event::Poll { at, generation, periodic } => self.poll_leader(at, generation, periodic),
+            Event::AskPeers { at, generation } => self.ask_peers(at, generation),
+            Event::AskPeer { at, generation, peer } => self.ask_peer(at, generation, &peer),
+            Event::Apply { at, generation } => self.apply_at(at, generation),
             Event::Commit { site, term } => self.commit_due(site, term),
             Event::Elect { site } => self.elect(site),
-            Event::Aware { at, life } => self.become_follower(at, life),
+            Event::StepDown { at, generation } => self.become_follower(at, generation),
             Event::Return(at) => self.controller_returns(at),
             Event::Resume(machine) => self.resume(machine),
-            Event::Fault(kind) => self.strike(kind),
+            Event::Fault(kind) => self.inject_fault(kind),
             Event::EndCut(number) => self.network.mend(number),
             Event::EndBurst => self.calm_network(),
             Event::Client { site } => self.client_repeats(site),
@@ -194,9 +198,9 @@ impl World {
         self.mix_bytes(&packet.bytes);
         self.note_link(&packet);
         match self.machines[packet.to.0].duty {
-            Duty::Node(at) => self.agent_hears(at, &packet),
-            Duty::Controller(at) => self.controller_hears(at, &packet),
-            Duty::Client(site) => self.client_hears(site, &packet),
+            Duty::Node(at) => self.agent_receives(at, &packet),
+            Duty::Controller(at) => self.controller_receives(at, &packet),
+            Duty::Client(site) => self.client_receives(site, &packet),
         }
     }
 }

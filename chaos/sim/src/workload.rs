@@ -24,7 +24,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{JobSelector, JobSubmit, JobSubmitted};
 use specs::wire::method::Method;
 
-use crate::world::client::{Operation, SubmitWish};
+use crate::world::client::{ClientRequest, Operation};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
 use crate::world::{CtlRef, Event, World, names};
@@ -38,59 +38,59 @@ impl World {
         let until = self.knobs.heal_at.0;
         self.begin_clients();
         for _ in 0..self.knobs.submits {
-            let any = self.chance_work.index(self.sites.len());
-            let site = if self.chance_work.chance(self.knobs.busy_permille) { 0 } else { any };
+            let any = self.rng_work.index(self.sites.len());
+            let site = if self.rng_work.chance(self.knobs.busy_permille) { 0 } else { any };
             let at = if self.knobs.is_spilling {
-                self.chance_work.skewed(500, until)
+                self.rng_work.skewed(500, until)
             } else {
-                self.chance_work.range(500, until)
+                self.rng_work.range(500, until)
             };
             self.schedule_in(at, Event::Submit { site });
-            if self.chance_work.chance(250) {
-                let later = at + self.chance_work.skewed(100, 15_000);
+            if self.rng_work.chance(250) {
+                let later = at + self.rng_work.skewed(100, 15_000);
                 self.schedule_in(later, Event::Cancel { site });
             }
         }
-        for _ in 0..self.chance_work.below(6) {
-            let site = self.chance_work.index(self.sites.len());
-            let node = self.chance_work.index(self.sites[site].nodes.len());
-            let at = self.chance_work.range(1_000, until);
-            let later = at + self.chance_work.skewed(500, 15_000);
+        for _ in 0..self.rng_work.below(6) {
+            let site = self.rng_work.index(self.sites.len());
+            let node = self.rng_work.index(self.sites[site].nodes.len());
+            let at = self.rng_work.range(1_000, until);
+            let later = at + self.rng_work.skewed(500, 15_000);
             for (at, drain) in [(at, true), (later, false)] {
                 let operation = Operation::Drain { node, drain };
                 self.schedule_in(at, Event::Operate { site, operation });
             }
-            let recall = self.chance_work.range(1_000, until);
+            let recall = self.rng_work.range(1_000, until);
             self.schedule_in(recall, Event::Operate { site, operation: Operation::Recall });
         }
         for _ in 0..self.knobs.accounts.map_or(0, |it| it.changes) {
-            let site = self.chance_queue.index(self.sites.len());
-            let at = self.chance_queue.range(1_000, until);
+            let site = self.rng_queue.index(self.sites.len());
+            let at = self.rng_queue.range(1_000, until);
             self.schedule_in(at, Event::Operate { site, operation: Operation::Quota });
         }
         for _ in 0..self.knobs.reservations.map_or(0, |it| it.changes) {
-            let site = self.chance_reservations.index(self.sites.len());
-            let at = self.chance_reservations.range(1_000, until);
+            let site = self.rng_reservations.index(self.sites.len());
+            let at = self.rng_reservations.range(1_000, until);
             self.schedule_in(at, Event::Operate { site, operation: Operation::Reserve });
         }
-        if self.knobs.tells_causes {
-            for _ in 0..self.chance_limits.below(8) {
-                let site = self.chance_limits.index(self.sites.len());
-                let at = self.chance_limits.range(1_000, until);
+        if self.knobs.records_causes {
+            for _ in 0..self.rng_limits.below(8) {
+                let site = self.rng_limits.index(self.sites.len());
+                let at = self.rng_limits.range(1_000, until);
                 self.schedule_in(at, Event::Operate { site, operation: Operation::Limit });
             }
         }
         self.plan_fences();
         self.plan_reboots();
-        for _ in 0..self.knobs.costs.map_or(0, |it| it.says) {
-            let site = self.chance_costs.index(self.sites.len());
-            let at = self.chance_costs.range(1_000, until);
+        for _ in 0..self.knobs.costs.map_or(0, |it| it.updates) {
+            let site = self.rng_costs.index(self.sites.len());
+            let at = self.rng_costs.range(1_000, until);
             self.schedule_in(at, Event::Operate { site, operation: Operation::Costs });
         }
     }
 
     fn draw_placement(&mut self, site: usize) -> PlacementSpec {
-        let rng = &mut self.chance_work;
+        let rng = &mut self.rng_work;
         let mut placement =
             PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: rng.chance(800) };
         if self.knobs.is_spilling && rng.chance(700) {
@@ -114,7 +114,7 @@ impl World {
 
     fn draw_spec(&mut self, site: usize) -> JobSpec {
         let placement = self.draw_placement(site);
-        let rng = &mut self.chance_work;
+        let rng = &mut self.rng_work;
         let nodes = [1, 1, 1, 2, 2, 3][rng.index(6)];
         let gpus = [1, 1, 2, 2, 4, 4, 8][rng.index(7)];
         let array = if nodes == 1 && rng.chance(200) { rng.small(2, 4) } else { 1 };
@@ -142,28 +142,28 @@ impl World {
             )
         };
         if self.knobs.demands {
-            proofs::demand(&mut self.chance_demands, &mut spec);
+            proofs::demand(&mut self.rng_demands, &mut spec);
         }
-        if self.knobs.asks_of_nodes {
-            node_attributes::draw(&mut self.chance_needs, &mut spec);
+        if self.knobs.has_node_attributes {
+            node_attributes::draw(&mut self.rng_needs, &mut spec);
         }
-        if self.knobs.lends_beside {
-            node_attributes::draw_beside(&mut self.chance_beside, &mut spec);
+        if self.knobs.lends_cpu_and_memory {
+            node_attributes::draw_cpu_and_memory(&mut self.rng_beside, &mut spec);
         }
         if self.knobs.accounts.is_some() {
-            accounts::draw(&mut self.chance_queue, &mut spec, self.knobs.job_max);
+            accounts::draw(&mut self.rng_queue, &mut spec, self.knobs.job_max);
         }
         if self.knobs.reservations.is_some() {
-            reservations::draw(&mut self.chance_reservations, &mut spec, self.knobs.job_max);
+            reservations::draw(&mut self.rng_reservations, &mut spec, self.knobs.job_max);
         }
         if self.sites[site].log.latest().version >= ClusterVersion::SITES {
-            costs::draw(&mut self.chance_costs, &mut spec);
+            costs::draw(&mut self.rng_costs, &mut spec);
         }
-        if self.knobs.tells_causes {
-            time_limits::draw(&mut self.chance_limits, &mut spec, &self.knobs);
+        if self.knobs.records_causes {
+            time_limits::draw(&mut self.rng_limits, &mut spec, &self.knobs);
         }
         if self.sites[site].log.latest().version >= ClusterVersion::FEATURES {
-            driver_gangs::draw(&mut self.chance_drivers, &mut spec);
+            driver_gangs::draw(&mut self.rng_drivers, &mut spec);
         }
         if self.knobs.has_workflows {
             self.draw_workflow(site, &mut spec);
@@ -173,17 +173,17 @@ impl World {
 
     pub(crate) fn client_submits(&mut self, site: usize) {
         let spec = Arc::new(self.draw_spec(site));
-        let request = format!("{site}-{}", self.sites[site].client.last_wish);
+        let request = format!("{site}-{}", self.sites[site].client.last_request);
         let request = RequestId::new(&request).expect("digits and a dash");
         self.submit(site, JobSubmit { request, spec });
         if self.knobs.accounts.is_some_and(|it| it.is_nervous) {
-            let soon = self.chance_queue.skewed(1, 400);
+            let soon = self.rng_queue.skewed(1, 400);
             self.schedule_in(soon, Event::Operate { site, operation: Operation::Quota });
         }
     }
 
     pub(crate) fn submit(&mut self, site: usize, submit: JobSubmit) {
-        self.wish(site, SubmitWish::Submit(submit));
+        self.send_request(site, ClientRequest::Submit(submit));
     }
 
     /// Starts the tenants' retry timers.
@@ -199,30 +199,30 @@ impl World {
         let mut open = client.jobs.clone();
         open.retain(|id| state.jobs.get(id).is_some_and(|job| !job.has_ended()));
         if !open.is_empty() {
-            let job = open[self.chance_work.index(open.len())];
+            let job = open[self.rng_work.index(open.len())];
             self.cancel_job(site, job);
         }
     }
 
     pub(crate) fn cancel_job(&mut self, site: usize, job: JobId) {
-        self.wish(site, SubmitWish::Cancel(job));
+        self.send_request(site, ClientRequest::Cancel(job));
     }
 
-    fn wish(&mut self, site: usize, wish: SubmitWish) {
+    fn send_request(&mut self, site: usize, request: ClientRequest) {
         let client = &mut self.sites[site].client;
-        client.last_wish += 1;
-        let number = client.last_wish;
-        client.wishes.insert(number, wish);
-        self.ask_for(site, number);
+        client.last_request += 1;
+        let number = client.last_request;
+        client.pending.insert(number, request);
+        self.send_pending(site, number);
     }
 
-    fn ask_for(&mut self, site: usize, number: u64) {
-        let call = CallId(self.chance_work.wide());
+    fn send_pending(&mut self, site: usize, number: u64) {
+        let call = CallId(self.rng_work.wide());
         let client = &mut self.sites[site].client;
-        let Some(wish) = client.wishes.get(&number) else { return };
-        let bytes = match wish {
-            SubmitWish::Submit(submit) => network::request(Method::JobSubmit, call, submit),
-            SubmitWish::Cancel(job) => {
+        let Some(request) = client.pending.get(&number) else { return };
+        let bytes = match request {
+            ClientRequest::Submit(submit) => network::request(Method::JobSubmit, call, submit),
+            ClientRequest::Cancel(job) => {
                 let selector = JobSelector { text: job.to_string() };
                 network::request(Method::JobCancel, call, &selector)
             }
@@ -238,28 +238,28 @@ impl World {
         self.schedule_in(REPEAT_AFTER.0, Event::Client { site });
         let count = self.sites[site].controllers.len();
         let client = &mut self.sites[site].client;
-        let open: Vec<u64> = client.wishes.keys().copied().collect();
+        let open: Vec<u64> = client.pending.keys().copied().collect();
         if open.is_empty() {
             client.calls.clear();
             return;
         }
         client.target = (client.target + 1) % count;
         for number in open {
-            self.ask_for(site, number);
+            self.send_pending(site, number);
         }
     }
 
-    pub(crate) fn client_hears(&mut self, site: usize, packet: &Packet) {
+    pub(crate) fn client_receives(&mut self, site: usize, packet: &Packet) {
         let client = &mut self.sites[site].client;
         let Some(number) = client.calls.get(&packet.call).copied() else { return };
         let body = match network::open(&packet.bytes) {
             Ok(Frames::Answer(body)) => body,
             Ok(Frames::Fault(fault)) => {
                 // Other requests are retried: a job that is not found may not be applied yet.
-                if let Some(SubmitWish::Submit(submit)) = client.wishes.get(&number)
+                if let Some(ClientRequest::Submit(submit)) = client.pending.get(&number)
                     && workflows::is_final_refusal(&submit.spec, &fault)
                 {
-                    client.wishes.remove(&number);
+                    client.pending.remove(&number);
                     client.calls.retain(|_, asked| *asked != number);
                 }
                 return;
@@ -269,8 +269,8 @@ impl World {
             }
             Err(error) => return self.violate("bytes read back", error),
         };
-        match client.wishes.remove(&number) {
-            Some(SubmitWish::Submit(submit)) => match JobSubmitted::decode(body) {
+        match client.pending.remove(&number) {
+            Some(ClientRequest::Submit(submit)) => match JobSubmitted::decode(body) {
                 Ok(submitted) => {
                     client.jobs.extend(&submitted.jobs);
                     self.mark(Mark::JobsAcknowledged);
@@ -281,7 +281,7 @@ impl World {
                 }
                 Err(error) => self.violate("bytes read back", error.to_string()),
             },
-            Some(SubmitWish::Cancel(_)) => {}
+            Some(ClientRequest::Cancel(_)) => {}
             None => self.check_again(site, body),
         }
     }
@@ -304,7 +304,7 @@ impl World {
                 | Operation::Reserve
                 | Operation::Limit
                 | Operation::SwitchOff
-                | Operation::SayOff { .. }
+                | Operation::DeclareFenced { .. }
         );
         if self.healing && is_over {
             return;
@@ -312,8 +312,8 @@ impl World {
         if operation == Operation::SwitchOff {
             self.switch_off(site);
         }
-        if let Operation::SayOff { node, suspicion } = operation {
-            self.say_off(site, node, suspicion);
+        if let Operation::DeclareFenced { node, suspicion } = operation {
+            self.declare_fenced(site, node, suspicion);
         }
         let Some(command) = self.command_of(site, operation) else { return };
         self.schedule_in(1_000, Event::Operate { site, operation });
@@ -346,7 +346,7 @@ impl World {
             Operation::Recall => {
                 let open: Vec<_> =
                     state.grants.values().filter(|it| !it.recalled).map(|it| it.id).collect();
-                let grant = *open.get(self.chance_work.index(open.len()))?;
+                let grant = *open.get(self.rng_work.index(open.len()))?;
                 // Not retried: a recall must run to completion by itself.
                 self.propose_at_leader(site, Command::RecallGrant(RecallGrant { grant }));
                 None
@@ -354,11 +354,12 @@ impl World {
             Operation::Costs => {
                 let peers: Vec<SiteId> = state.peers.keys().cloned().collect();
                 let knows = state.version >= ClusterVersion::SITES;
-                let nth = self.chance_costs.index(peers.len().max(1));
+                let nth = self.rng_costs.index(peers.len().max(1));
                 let ctl = self.sites[site].log.leader.filter(|_| knows)?;
                 let at = CtlRef { site, ctl };
                 let wall = self.wall(self.machine_of(at));
-                let command = costs::say(&mut self.chance_costs, peers.get(nth).cloned(), wall);
+                let command =
+                    costs::draw_update(&mut self.rng_costs, peers.get(nth).cloned(), wall);
                 self.propose(at, command);
                 None
             }
@@ -367,23 +368,22 @@ impl World {
                 let at = CtlRef { site, ctl };
                 let state = self.state_at(at);
                 let wall = self.wall(self.machine_of(at));
-                if let Some(it) = reservations::change(&mut self.chance_reservations, &state, wall)
-                {
+                if let Some(it) = reservations::change(&mut self.rng_reservations, &state, wall) {
                     self.propose(at, it);
                 }
                 None
             }
-            Operation::SwitchOff | Operation::SayOff { .. } => None,
+            Operation::SwitchOff | Operation::DeclareFenced { .. } => None,
             Operation::Limit => {
                 let state = self.sites[site].log.latest().clone();
-                let command = time_limits::change(&mut self.chance_limits, &state, &self.knobs)?;
+                let command = time_limits::change(&mut self.rng_limits, &state, &self.knobs)?;
                 self.propose_at_leader(site, command);
                 None
             }
             Operation::Quota => {
                 // Not retried either.
                 let state = self.sites[site].log.latest().clone();
-                let command = accounts::change(&mut self.chance_queue, &state);
+                let command = accounts::change(&mut self.rng_queue, &state);
                 self.propose_at_leader(site, command);
                 None
             }

@@ -74,7 +74,7 @@ pub(crate) enum Duty {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
-    pub(crate) who: Identity,
+    pub(crate) identity: Identity,
     pub(crate) duty: Duty,
     pub(crate) clock: Clock,
     /// The machine executes nothing until then. Its clock continues to run.
@@ -110,32 +110,32 @@ pub(crate) enum Event {
         turn: u32,
     },
     /// An agent sends a report.
-    Ask {
+    SendReport {
         at: NodeRef,
-        life: u64,
+        generation: u64,
         periodic: bool,
     },
     Notice {
         at: NodeRef,
-        life: u64,
+        generation: u64,
         lease: LeaseId,
         notice: Notice,
     },
     /// A burn-in has ended.
-    Burnt {
+    BurnInEnded {
         at: NodeRef,
-        life: u64,
+        generation: u64,
         burn_in: BurnIn,
         run: u64,
     },
     /// An agent's orders may have expired.
-    Tend {
+    PollHealth {
         at: NodeRef,
-        life: u64,
+        generation: u64,
     },
     /// An operator requests a burn-in, or cordons a GPU for a while.
-    Want,
-    LetGo {
+    RequestBurnIn,
+    Uncordon {
         at: NodeRef,
         gpu: GpuIndex,
     },
@@ -143,14 +143,14 @@ pub(crate) enum Event {
     /// A site gets another address.
     Move,
     /// A controller proposes its new address, unless that is already committed.
-    TellAddress {
+    ProposeAddress {
         site: usize,
     },
     /// A GPU fails.
-    Sicken,
-    SicknessShows {
+    FailGpu,
+    GpuSymptom {
         at: NodeRef,
-        life: u64,
+        generation: u64,
         gpu: GpuIndex,
     },
     Repair {
@@ -158,37 +158,37 @@ pub(crate) enum Event {
         gpu: GpuIndex,
     },
     /// An agent starts.
-    Rise(NodeRef),
+    StartAgent(NodeRef),
     /// A round of leadership confirmation has completed.
     Confirmed {
         at: CtlRef,
-        life: u64,
+        generation: u64,
         request: u64,
     },
     /// A leader resumes a delayed request.
     Wake {
         at: CtlRef,
-        life: u64,
+        generation: u64,
         request: u64,
     },
     Poll {
         at: CtlRef,
-        life: u64,
+        generation: u64,
         periodic: bool,
     },
     AskPeers {
         at: CtlRef,
-        life: u64,
+        generation: u64,
     },
     /// A leader reports to one peer after a change.
     AskPeer {
         at: CtlRef,
-        life: u64,
+        generation: u64,
         peer: SiteId,
     },
     Apply {
         at: CtlRef,
-        life: u64,
+        generation: u64,
     },
     Commit {
         site: usize,
@@ -198,9 +198,9 @@ pub(crate) enum Event {
         site: usize,
     },
     /// A deposed leader learns that it is deposed.
-    Aware {
+    StepDown {
         at: CtlRef,
-        life: u64,
+        generation: u64,
     },
     /// A crashed controller restarts.
     Return(CtlRef),
@@ -279,37 +279,37 @@ pub(crate) struct World {
     pub(crate) healing: bool,
     pub(crate) done: bool,
     /// Draws the behaviour of processes and machines. Each purpose has its own generator.
-    pub(crate) chance: Rng,
-    pub(crate) chance_log: Rng,
-    pub(crate) chance_faults: Rng,
-    pub(crate) chance_work: Rng,
+    pub(crate) rng: Rng,
+    pub(crate) rng_log: Rng,
+    pub(crate) rng_faults: Rng,
+    pub(crate) rng_work: Rng,
     /// Draws accounts and quotas.
-    pub(crate) chance_queue: Rng,
-    pub(crate) chance_needs: Rng,
+    pub(crate) rng_queue: Rng,
+    pub(crate) rng_needs: Rng,
     /// Draws CPU and memory requests.
-    pub(crate) chance_beside: Rng,
+    pub(crate) rng_beside: Rng,
     /// Draws the proof requirements of jobs.
-    pub(crate) chance_demands: Rng,
-    pub(crate) chance_health: Rng,
-    pub(crate) chance_burn_ins: Rng,
-    pub(crate) chance_shown: Rng,
-    pub(crate) chance_retire: Rng,
+    pub(crate) rng_demands: Rng,
+    pub(crate) rng_health: Rng,
+    pub(crate) rng_burn_ins: Rng,
+    pub(crate) rng_shown: Rng,
+    pub(crate) rng_retire: Rng,
     /// Draws competing enrolments and the kind of token.
-    pub(crate) chance_enrolment: Rng,
+    pub(crate) rng_enrolment: Rng,
     /// Removed nodes enrol again with multi-node tokens.
     pub(crate) shares_tokens: bool,
-    pub(crate) chance_limits: Rng,
-    pub(crate) chance_drivers: Rng,
-    pub(crate) chance_workflows: Rng,
-    pub(crate) chance_fences: Rng,
+    pub(crate) rng_limits: Rng,
+    pub(crate) rng_drivers: Rng,
+    pub(crate) rng_workflows: Rng,
+    pub(crate) rng_fences: Rng,
     /// Draws site costs.
-    pub(crate) chance_costs: Rng,
+    pub(crate) rng_costs: Rng,
     /// Draws reservations.
-    pub(crate) chance_reservations: Rng,
+    pub(crate) rng_reservations: Rng,
     /// Draws the eviction deadlines of drained nodes.
-    pub(crate) chance_evictions: Rng,
+    pub(crate) rng_evictions: Rng,
     /// Draws which sites have version `ENDINGS`.
-    pub(crate) chance_endings: Rng,
+    pub(crate) rng_endings: Rng,
     pub(crate) hash: u64,
     pub(crate) trace: Option<Vec<String>>,
     /// The scenario. None if the seed decides everything.
@@ -334,28 +334,28 @@ impl World {
             faults: 0,
             healing: false,
             done: false,
-            chance: Rng::of(seed, "machines"),
-            chance_log: Rng::of(seed, "log"),
-            chance_faults: Rng::of(seed, "faults"),
-            chance_work: Rng::of(seed, "work"),
-            chance_queue: Rng::of(seed, "queue"),
-            chance_needs: Rng::of(seed, "what jobs ask for"),
-            chance_beside: Rng::of(seed, "what jobs ask for beside GPUs"),
-            chance_demands: Rng::of(seed, "what jobs demand"),
-            chance_health: Rng::of(seed, "health"),
-            chance_burn_ins: Rng::of(seed, "burn-ins"),
-            chance_shown: Rng::of(seed, "what hosts show"),
-            chance_retire: Rng::of(seed, "retire"),
-            chance_enrolment: Rng::of(seed, "who enrols with what"),
+            rng: Rng::of(seed, "machines"),
+            rng_log: Rng::of(seed, "log"),
+            rng_faults: Rng::of(seed, "faults"),
+            rng_work: Rng::of(seed, "work"),
+            rng_queue: Rng::of(seed, "queue"),
+            rng_needs: Rng::of(seed, "what jobs ask for"),
+            rng_beside: Rng::of(seed, "what jobs ask for beside GPUs"),
+            rng_demands: Rng::of(seed, "what jobs demand"),
+            rng_health: Rng::of(seed, "health"),
+            rng_burn_ins: Rng::of(seed, "burn-ins"),
+            rng_shown: Rng::of(seed, "what hosts show"),
+            rng_retire: Rng::of(seed, "retire"),
+            rng_enrolment: Rng::of(seed, "who enrols with what"),
             shares_tokens: false,
-            chance_limits: Rng::of(seed, "time limits"),
-            chance_drivers: Rng::of(seed, "gangs with drivers"),
-            chance_workflows: Rng::of(seed, "dependencies of jobs"),
-            chance_fences: Rng::of(seed, "machines that are switched off"),
-            chance_costs: Rng::of(seed, "what sites cost"),
-            chance_reservations: Rng::of(seed, "what is reserved"),
-            chance_evictions: Rng::of(seed, "when nodes have to be left"),
-            chance_endings: Rng::of(seed, "who has the newest version"),
+            rng_limits: Rng::of(seed, "time limits"),
+            rng_drivers: Rng::of(seed, "gangs with drivers"),
+            rng_workflows: Rng::of(seed, "dependencies of jobs"),
+            rng_fences: Rng::of(seed, "machines that are switched off"),
+            rng_costs: Rng::of(seed, "what sites cost"),
+            rng_reservations: Rng::of(seed, "what is reserved"),
+            rng_evictions: Rng::of(seed, "when nodes have to be left"),
+            rng_endings: Rng::of(seed, "who has the newest version"),
             hash: 0xcbf2_9ce4_8422_2325,
             trace: with_trace.then(Vec::new),
             script: None,

@@ -125,8 +125,8 @@ fn slurm(faults: &[&ComparedFault]) -> anyhow::Result<Vec<Outcome>> {
     command.arg(format!("--net=/run/netns/{SLURM_MACHINE}")).arg("bash").arg(&script);
     command.arg(folder.path().join("lab")).args(faults.iter().map(|it| it.name));
     let path = env::var("PATH").unwrap_or_default();
-    let said = command.env("PATH", format!("{path}:/usr/sbin:/sbin")).output()?;
-    let found = faults.iter().map(|fault| slurm_outcome(&said, fault)).collect();
+    let output = command.env("PATH", format!("{path}:/usr/sbin:/sbin")).output()?;
+    let found = faults.iter().map(|fault| slurm_outcome(&output, fault)).collect();
     // Slurm's daemons would otherwise run until the whole comparison ends.
     for pid in Network::processes(SLURM_MACHINE) {
         crate::process::send(pid, rustix::process::Signal::KILL);

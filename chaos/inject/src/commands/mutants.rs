@@ -60,9 +60,9 @@ fn list(folder: &Path) -> anyhow::Result<Vec<Mutant>> {
 }
 
 fn run(command: &mut Command, what: &str) -> anyhow::Result<()> {
-    let said = command.output().with_context(|| format!("cannot {what}"))?;
-    if !said.status.success() {
-        bail!("cannot {what}: {}", String::from_utf8_lossy(&said.stderr).trim());
+    let output = command.output().with_context(|| format!("cannot {what}"))?;
+    if !output.status.success() {
+        bail!("cannot {what}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::run_folder::RunFolder;
 use crate::workload::heartbeat_job::now;
 
 /// The sites are prepared for the faults of this many seeds.
-const SEEDS_LOOKED_AT: u64 = 50;
+const SEEDS_PREPARED: u64 = 50;
 /// Retains so few ended jobs that their number soon reaches a steady state.
 const ENDED_JOBS: &str = "\n[ended_jobs]\nkeep = 300\nmin_age_seconds = 15\n";
 /// Nothing may grow by more than this many percent from the second quarter to the last.
@@ -100,7 +100,7 @@ fn count_files(folder: &Path) -> u64 {
 
 /// The faults of many seeds, so that the sites are prepared for any that is drawn later.
 fn all_needs(scenario: &Scenario, seed: u64) -> Vec<Fault> {
-    (seed..seed + SEEDS_LOOKED_AT).flat_map(|seed| scenario.timeline(seed)).collect()
+    (seed..seed + SEEDS_PREPARED).flat_map(|seed| scenario.timeline(seed)).collect()
 }
 
 /// Runs until the time is over, or something breaks.
@@ -150,8 +150,14 @@ pub(crate) fn soak(args: &SoakArgs) -> anyhow::Result<ExitCode> {
             let command = format!("chaos run {} --seed {seed}", args.scenario);
             let facts =
                 PageFacts { name: &name, about: &scenario.about, known: None, command: &command };
-            report::keep(&args.out.join("broken.html"), &html::render(&facts, &history, &judged))?;
-            report::keep(&args.out.join("broken.json"), &serde_json::to_string_pretty(&history)?)?;
+            report::write_file(
+                &args.out.join("broken.html"),
+                &html::render(&facts, &history, &judged),
+            )?;
+            report::write_file(
+                &args.out.join("broken.json"),
+                &serde_json::to_string_pretty(&history)?,
+            )?;
             folder.keep_logs(&args.out)?;
             report::line(&format!(
                 "BROKEN with seed {seed}: see {}/broken.html",

@@ -180,11 +180,11 @@ fn unit_in(groups: &str) -> Option<String> {
 }
 
 fn finish(command: &mut Command) -> anyhow::Result<()> {
-    let said = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    if said.status.success() {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    if output.status.success() {
         return Ok(());
     }
-    bail!("{}", String::from_utf8_lossy(&said.stderr).trim())
+    bail!("{}", String::from_utf8_lossy(&output.stderr).trim())
 }
 
 fn systemctl(args: &[&str]) -> anyhow::Result<()> {
@@ -198,11 +198,11 @@ fn nft(rules: &str, args: &[&str]) -> anyhow::Result<()> {
     if let Some(mut input) = child.stdin.take() {
         input.write_all(rules.as_bytes())?;
     }
-    let said = child.wait_with_output()?;
-    if said.status.success() {
+    let output = child.wait_with_output()?;
+    if output.status.success() {
         return Ok(());
     }
-    bail!("nft does not take the rules: {}", String::from_utf8_lossy(&said.stderr).trim())
+    bail!("nft does not take the rules: {}", String::from_utf8_lossy(&output.stderr).trim())
 }
 
 /// All addresses of some hosts.

@@ -24,7 +24,7 @@ use crate::workload::heartbeat_job::now;
 pub(crate) use faults::{HeldKind, HeldProgram, Way};
 use record::Record;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than any game day needs.
 const LONGEST_MILLIS: RunTime = 3_600_000;
 const KEEPERS: u32 = 2;
@@ -91,7 +91,7 @@ pub(crate) fn hold(args: &HoldArgs) -> anyhow::Result<ExitCode> {
         undo_now(&args.id)?;
     }
     while record::exists(&args.id) {
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
     // A fault is undone early only on request.
     report::line(if now() < until { HALTED } else { OVER })?;
@@ -122,11 +122,11 @@ fn start_keeper(id: &str, nth: u32) -> anyhow::Result<()> {
 pub(crate) fn keep(id: &str) -> anyhow::Result<ExitCode> {
     while let Some(record) = Record::read(id)? {
         if now() < record.until {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         } else if let Err(why) = undo_now(id) {
             // The obstacle may be temporary, so retry.
-            report::complain(&why);
-            thread::sleep(LOOK * 10);
+            report::print_error(&why);
+            thread::sleep(POLL_INTERVAL * 10);
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -148,7 +148,7 @@ pub(crate) fn halt() -> anyhow::Result<ExitCode> {
     let all = record::all()?;
     for id in &all {
         if let Err(why) = undo_now(id) {
-            report::complain(&why.context(format!("{id} is not undone")));
+            report::print_error(&why.context(format!("{id} is not undone")));
             failed = true;
         }
     }

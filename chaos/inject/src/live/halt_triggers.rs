@@ -14,7 +14,7 @@ use crate::process::lock;
 use crate::report;
 use crate::workload::client::Sites;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NODES_EVERY: RunTime = 5_000;
 /// How long a node must be missing to count as lost: a new leader needs time to see all nodes.
 const LOST_AFTER: RunTime = 15_000;
@@ -40,9 +40,9 @@ impl LiveRun<'_> {
             if let Some(why) = look(self, &mut watched) {
                 report::progress(&format!("STOPPED: {why}; all faults are being undone"));
                 self.client.stop(&why);
-                self.trail.halt();
+                self.halt_file.halt();
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -51,7 +51,7 @@ impl LiveRun<'_> {
         if self.interrupted.load(Ordering::Relaxed) {
             return Some("it was interrupted".to_owned());
         }
-        if self.trail.is_halted() {
+        if self.halt_file.is_halted() {
             return Some("`chaos halt` ended it".to_owned());
         }
         let now = self.client.elapsed();

@@ -32,9 +32,9 @@ use crate::report;
 use crate::run_folder::RunFolder;
 use crate::workload::client::{RunClient, Sites};
 use crate::workload::heartbeat_job::now;
-use remote_commands::{Holder, Reach, Trail};
+use remote_commands::{HaltFile, Holder, RemoteShell};
 use sites::LiveSites;
-use targets::{Blow, LiveSite, Victim, choose, exceeded, refusal};
+use targets::{LiveFault, LiveSite, Victim, choose, exceeded, refusal};
 
 /// A placeholder for a job of a run that has not started yet.
 const PLANNED: &str = "planned";
@@ -86,10 +86,10 @@ pub(crate) struct HaltArgs {
 struct LiveRun<'a> {
     client: RunClient<'a>,
     sites: &'a LiveSites,
-    reach: Reach,
-    trail: Trail,
+    shell: RemoteShell,
+    halt_file: HaltFile,
     /// The active faults.
-    held: Mutex<BTreeMap<u32, Blow>>,
+    held: Mutex<BTreeMap<u32, LiveFault>>,
     /// The machines that have had a fault.
     hit: Mutex<BTreeSet<String>>,
     count: AtomicU32,
@@ -147,8 +147,8 @@ pub(crate) fn run(
     let mut run = LiveRun {
         client,
         sites: &sites,
-        reach: Reach::new(&args.via)?,
-        trail: Trail::new(&name)?,
+        shell: RemoteShell::new(&args.via)?,
+        halt_file: HaltFile::new(&name)?,
         held: Mutex::default(),
         hit: Mutex::default(),
         count: AtomicU32::new(0),
@@ -159,7 +159,7 @@ pub(crate) fn run(
     if args.dry_run {
         return Ok(None);
     }
-    if !args.yes && !is_wanted()? {
+    if !args.yes && !is_confirmed()? {
         bail!("nothing was done: it takes a `yes`");
     }
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
@@ -179,7 +179,7 @@ pub(crate) fn run(
     run.client.finish().map(Some)
 }
 
-fn is_wanted() -> anyhow::Result<bool> {
+fn is_confirmed() -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
         bail!("nobody is there to say yes: use --yes, or --dry-run to see the plan alone");
     }
@@ -190,18 +190,18 @@ fn is_wanted() -> anyhow::Result<bool> {
 }
 
 /// The arguments of the `chaos hold` command that injects a fault on one machine.
-fn hold_args(blow: &Blow, victim: &Victim, id: &str, fault: &Fault) -> Vec<String> {
+fn hold_args(planned: &LiveFault, victim: &Victim, id: &str, fault: &Fault) -> Vec<String> {
     let mut args = vec![
         "hold".to_owned(),
-        flag_value(&blow.kind),
+        flag_value(&planned.kind),
         format!("--id={id}"),
         format!("--milliseconds={}", fault.lasts.0.0),
         format!("--program={}", flag_value(&victim.program)),
     ];
-    if !blow.far.is_empty() {
-        args.push(format!("--far={}", blow.far.join(",")));
-        args.push(format!("--loss={}", blow.loss));
-        args.push(format!("--way={}", flag_value(&blow.way)));
+    if !planned.far.is_empty() {
+        args.push(format!("--far={}", planned.far.join(",")));
+        args.push(format!("--loss={}", planned.loss));
+        args.push(format!("--way={}", flag_value(&planned.way)));
     }
     args
 }
@@ -240,7 +240,7 @@ impl LiveRun<'_> {
         }
         let nodes = sites.values().flat_map(|it| &it.nodes).map(|it| &it.host);
         let hosts = sites.values().flat_map(|it| &it.controllers).map(|it| &it.host).chain(nodes);
-        if hosts.collect::<BTreeSet<_>>().len() > 1 && !self.reach.tells_machines_apart() {
+        if hosts.collect::<BTreeSet<_>>().len() > 1 && !self.shell.tells_machines_apart() {
             bail!(
                 "--via leads to one machine, whichever is meant: write `{{machine}}` or `{{address}}` in it"
             );
@@ -252,8 +252,9 @@ impl LiveRun<'_> {
         let mut refused = Vec::new();
         let mut asked = BTreeSet::new();
         for fault in timeline {
-            let Some(blow) = choose(fault, &own, |name| site_in(&sites, name)) else { continue };
-            let names: BTreeSet<&str> = blow.victims.iter().map(|it| it.machine.as_str()).collect();
+            let Some(planned) = choose(fault, &own, |name| site_in(&sites, name)) else { continue };
+            let names: BTreeSet<&str> =
+                planned.victims.iter().map(|it| it.machine.as_str()).collect();
             let names: Vec<&str> = names.into_iter().collect();
             let depends = fault.targets().iter().any(|it| it.which == Which::Node);
             let or_other =
@@ -262,19 +263,19 @@ impl LiveRun<'_> {
             let [at, lasts] = [fault.at, fault.lasts].map(|it| format!("{} s", it.0.0 / 1_000));
             report::line(&format!("{at:<8} {lasts:<8} {:<width$}  {names}", fault.to_string()))?;
             if let Some(why) =
-                exceeded(limits, std::slice::from_ref(&blow), &own, |name| site_in(&sites, name))
+                exceeded(limits, std::slice::from_ref(&planned), &own, |name| site_in(&sites, name))
             {
                 refused.push(format!("`{fault}`: {why}"));
             }
-            for victim in &blow.victims {
-                let mut args = hold_args(&blow, victim, "check", fault);
+            for victim in &planned.victims {
+                let mut args = hold_args(&planned, victim, "check", fault);
                 args.push("--check".to_owned());
-                let line = self.reach.line(victim, &args);
+                let line = self.shell.line(victim, &args);
                 if !asked.insert(line.clone()) {
                     continue;
                 }
-                let said = Holder::start(&line).and_then(|mut it| it.next(Duration::ZERO));
-                if let Err(why) = said {
+                let output = Holder::start(&line).and_then(|mut it| it.next(Duration::ZERO));
+                if let Err(why) = output {
                     refused.push(format!("{}: {why:#}", victim.machine));
                 }
             }
@@ -319,21 +320,21 @@ impl LiveRun<'_> {
     }
 
     /// Chooses the fault's machines and counts them against the limits, or returns why it cannot.
-    fn reserve(&self, nth: u32, fault: &Fault) -> Result<Blow, String> {
+    fn reserve(&self, nth: u32, fault: &Fault) -> Result<LiveFault, String> {
         let sites = self.survey();
         let own = self.own_jobs();
-        let blow = choose(fault, &own, |name| site_in(&sites, name));
-        let blow = blow.filter(|it| !it.victims.is_empty());
-        let blow = blow.ok_or("no machine was there to be hit, or no job of this run")?;
+        let planned = choose(fault, &own, |name| site_in(&sites, name));
+        let planned = planned.filter(|it| !it.victims.is_empty());
+        let planned = planned.ok_or("no machine was there to be hit, or no job of this run")?;
         let mut held = lock(&self.held);
-        let mut all: Vec<Blow> = held.values().cloned().collect();
-        all.push(blow.clone());
+        let mut all: Vec<LiveFault> = held.values().cloned().collect();
+        all.push(planned.clone());
         let limits = &self.client.scenario.live;
         if let Some(why) = exceeded(limits, &all, &own, |name| site_in(&sites, name)) {
             return Err(why);
         }
-        held.insert(nth, blow.clone());
-        Ok(blow)
+        held.insert(nth, planned.clone());
+        Ok(planned)
     }
 
     fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
@@ -345,8 +346,8 @@ impl LiveRun<'_> {
                 report::progress(&format!("`{fault}` is left out: {why}"));
                 injected.missed = why;
             }
-            Ok(blow) => {
-                (injected.hit, injected.missed) = self.strike(nth, fault, &blow)?;
+            Ok(planned) => {
+                (injected.hit, injected.missed) = self.strike(nth, fault, &planned)?;
                 lock(&self.held).remove(&nth);
             }
         }
@@ -360,11 +361,11 @@ impl LiveRun<'_> {
         &self,
         nth: u32,
         fault: &Fault,
-        blow: &Blow,
+        planned: &LiveFault,
     ) -> anyhow::Result<(Vec<String>, String)> {
-        let machines = blow.victims.iter().map(|it| it.machine.clone());
+        let machines = planned.victims.iter().map(|it| it.machine.clone());
         lock(&self.hit).extend(machines);
-        self.trail.add(blow.victims.iter().map(|it| self.reach.line(it, &halt_args())))?;
+        self.halt_file.add(planned.victims.iter().map(|it| self.shell.line(it, &halt_args())))?;
         if self.is_aborted() {
             return Ok((Vec::new(), "the run was stopped before".to_owned()));
         }
@@ -372,8 +373,8 @@ impl LiveRun<'_> {
         let mut hit = Vec::new();
         let mut missed = String::new();
         thread::scope(|scope| {
-            let threads = blow.victims.iter().map(|victim| {
-                let args = hold_args(blow, victim, &id, fault);
+            let threads = planned.victims.iter().map(|victim| {
+                let args = hold_args(planned, victim, &id, fault);
                 let thread = scope.spawn(move || {
                     self.hold_on(victim, &args, fault)
                         .map_err(|why| format!("{}: {why:#}", victim.machine))
@@ -394,12 +395,12 @@ impl LiveRun<'_> {
 
     /// Runs `chaos hold` on one machine, and waits until the fault is undone.
     fn hold_on(&self, victim: &Victim, args: &[String], fault: &Fault) -> anyhow::Result<()> {
-        let mut holder = Holder::start(&self.reach.line(victim, args))?;
+        let mut holder = Holder::start(&self.shell.line(victim, args))?;
         holder.next(Duration::ZERO)?;
         report::progress(&format!("`{fault}`: {}", victim.machine));
         // The run may have been aborted while the command was in transit.
         if self.is_aborted() {
-            remote_commands::halt_all(&BTreeSet::from([self.reach.line(victim, &halt_args())]));
+            remote_commands::halt_all(&BTreeSet::from([self.shell.line(victim, &halt_args())]));
         }
         match holder.next(Duration::from_millis(fault.lasts.0.0)) {
             Ok(status) if status == hold::HALTED => {
@@ -414,7 +415,7 @@ impl LiveRun<'_> {
     }
 
     fn is_aborted(&self) -> bool {
-        self.client.is_stopped() || self.trail.is_halted()
+        self.client.is_stopped() || self.halt_file.is_halted()
     }
 }
 
@@ -426,7 +427,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
     let (runs, mut is_done) = remote_commands::halt_runs()?;
     report::line(&format!("runs from here that were halted, with all their faults: {runs}"))?;
     if !args.context.is_empty() {
-        let reach = Reach::new(&args.via)?;
+        let shell = RemoteShell::new(&args.via)?;
         let contexts = args.context.iter().map(|it| (it.clone(), it.clone())).collect();
         let sites = LiveSites::new(Programs::find(args.bin.clone())?.federation, contexts);
         let mut lines = BTreeSet::new();
@@ -437,7 +438,7 @@ pub(crate) fn halt(args: &HaltArgs) -> anyhow::Result<ExitCode> {
                     "{context} does not tell its machines: run `chaos halt` on those that were hit"
                 );
             }
-            lines.extend(machines.iter().map(|it| reach.line(it, &halt_args())));
+            lines.extend(machines.iter().map(|it| shell.line(it, &halt_args())));
         }
         report::progress(&format!("asking {} machines", lines.len()));
         is_done &= remote_commands::halt_all(&lines);

@@ -20,17 +20,17 @@ use crate::report;
 
 const FOLDER: &str = "spillway/chaos";
 /// The time allowed for connecting and for the service manager's response.
-const ANSWER: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of machines that are contacted in parallel.
-const SIDE_BY_SIDE: usize = 32;
+const PARALLEL_MAX: usize = 32;
 
 /// The command prefix that runs a command on a machine: the value of `--via`.
 #[derive(Debug, Clone)]
-pub(super) struct Reach {
+pub(super) struct RemoteShell {
     words: Vec<String>,
 }
 
-impl Reach {
+impl RemoteShell {
     pub(super) fn new(via: &str) -> anyhow::Result<Self> {
         let words: Vec<String> = via.split_whitespace().map(str::to_owned).collect();
         if words.is_empty() {
@@ -83,9 +83,9 @@ impl Holder {
         Ok(Self { child, lines })
     }
 
-    /// The next line. Fails if the process exits first, or is silent for `wait` plus `ANSWER`.
+    /// The next line. Fails if the process exits first, or is silent for `wait` plus `RESPONSE_TIMEOUT`.
     pub(super) fn next(&mut self, wait: Duration) -> anyhow::Result<String> {
-        match self.lines.recv_timeout(wait + ANSWER) {
+        match self.lines.recv_timeout(wait + RESPONSE_TIMEOUT) {
             Ok(line) => Ok(line),
             Err(RecvTimeoutError::Timeout) => {
                 // The remote machine undoes the fault by itself.
@@ -93,12 +93,12 @@ impl Holder {
                 bail!("the machine does not answer")
             }
             Err(RecvTimeoutError::Disconnected) => {
-                let mut said = String::new();
+                let mut output = String::new();
                 if let Some(mut errors) = self.child.stderr.take() {
-                    std::io::Read::read_to_string(&mut errors, &mut said)?;
+                    std::io::Read::read_to_string(&mut errors, &mut output)?;
                 }
-                let said = said.trim();
-                Err(anyhow!("{}", said.strip_prefix("error: ").unwrap_or(said)))
+                let output = output.trim();
+                Err(anyhow!("{}", output.strip_prefix("error: ").unwrap_or(output)))
             }
         }
     }
@@ -112,13 +112,13 @@ impl Drop for Holder {
 }
 
 /// A file with the commands that undo all faults of a run. It exists while the run lasts.
-pub(super) struct Trail {
+pub(super) struct HaltFile {
     file: PathBuf,
     lines: Mutex<BTreeSet<Vec<String>>>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct HaltCommands {
     halt: BTreeSet<Vec<String>>,
 }
 
@@ -131,13 +131,13 @@ fn folder() -> anyhow::Result<PathBuf> {
     Ok(state.join(FOLDER))
 }
 
-impl Trail {
+impl HaltFile {
     pub(super) fn new(run: &str) -> anyhow::Result<Self> {
         let folder = folder()?;
         fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
-        let trail = Self { file: folder.join(run), lines: Mutex::default() };
-        trail.write(&BTreeSet::new())?;
-        Ok(trail)
+        let halt_file = Self { file: folder.join(run), lines: Mutex::default() };
+        halt_file.write(&BTreeSet::new())?;
+        Ok(halt_file)
     }
 
     /// Records the halt commands of machines. Call it before they are hit.
@@ -149,7 +149,7 @@ impl Trail {
     }
 
     fn write(&self, lines: &BTreeSet<Vec<String>>) -> anyhow::Result<()> {
-        let text = serde_json::to_string(&Kept { halt: lines.clone() })?;
+        let text = serde_json::to_string(&HaltCommands { halt: lines.clone() })?;
         let new = self.file.with_extension("new");
         fs::write(&new, text)?;
         Ok(fs::rename(new, &self.file)?)
@@ -165,7 +165,7 @@ impl Trail {
     }
 }
 
-impl Drop for Trail {
+impl Drop for HaltFile {
     fn drop(&mut self) {
         // `chaos halt` may already have removed the file.
         let _ = fs::remove_file(&self.file);
@@ -177,7 +177,7 @@ pub(super) fn halt_all(lines: &BTreeSet<Vec<String>>) -> bool {
     let lines: Vec<&Vec<String>> = lines.iter().collect();
     // Every command is tried, even after a failure.
     let mut is_done = true;
-    for part in lines.chunks(SIDE_BY_SIDE) {
+    for part in lines.chunks(PARALLEL_MAX) {
         thread::scope(|scope| {
             let all: Vec<_> = part.iter().map(|line| scope.spawn(|| halt_one(line))).collect();
             all.into_iter().for_each(|it| is_done &= it.join().unwrap_or(false));
@@ -222,7 +222,7 @@ pub(super) fn halt_runs() -> anyhow::Result<(usize, bool)> {
     Ok((runs, is_done))
 }
 
-fn read(path: &Path) -> Option<Kept> {
+fn read(path: &Path) -> Option<HaltCommands> {
     serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
 }
 
@@ -233,23 +233,23 @@ mod tests {
     #[test]
     fn all_machines_are_freed_although_the_first_does_not_answer() {
         let dir = tempfile::tempdir().unwrap();
-        let files = (0..SIDE_BY_SIDE * 2).map(|nth| dir.path().join(nth.to_string()));
+        let files = (0..PARALLEL_MAX * 2).map(|nth| dir.path().join(nth.to_string()));
         let mut lines: BTreeSet<Vec<String>> =
             files.map(|file| vec!["touch".into(), file.display().to_string()]).collect();
         lines.insert(vec!["false".into()]);
         assert!(!halt_all(&lines));
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), SIDE_BY_SIDE * 2);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), PARALLEL_MAX * 2);
     }
 
     #[test]
     fn a_run_that_was_halted_stays_so() {
         let dir = tempfile::tempdir().unwrap();
-        let trail = Trail { file: dir.path().join("run"), lines: Mutex::default() };
-        trail.write(&BTreeSet::new()).unwrap();
-        trail.add([vec!["true".into()]]).unwrap();
-        assert!(!trail.is_halted());
-        fs::remove_file(&trail.file).unwrap();
-        trail.add([vec!["false".into()]]).unwrap();
-        assert!(trail.is_halted());
+        let halt_file = HaltFile { file: dir.path().join("run"), lines: Mutex::default() };
+        halt_file.write(&BTreeSet::new()).unwrap();
+        halt_file.add([vec!["true".into()]]).unwrap();
+        assert!(!halt_file.is_halted());
+        fs::remove_file(&halt_file.file).unwrap();
+        halt_file.add([vec!["false".into()]]).unwrap();
+        assert!(halt_file.is_halted());
     }
 }

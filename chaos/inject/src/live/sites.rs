@@ -102,11 +102,11 @@ impl Sites for LiveSites {
         let context = self.contexts.get(site).map_or(site, String::as_str);
         let mut command = Command::new(&self.federation);
         command.args(["--context", context, "--timeout", "10s"]).args(args);
-        let said = command.output().context("cannot run `federation`")?;
-        if said.status.success() {
-            return Ok(String::from_utf8_lossy(&said.stdout).into_owned());
+        let output = command.output().context("cannot run `federation`")?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        bail!("{}", String::from_utf8_lossy(&said.stderr).trim())
+        bail!("{}", String::from_utf8_lossy(&output.stderr).trim())
     }
 
     fn nodes(&self, site: &str) -> Vec<String> {
@@ -186,8 +186,8 @@ mod tests {
             .env("SPILLWAY_JOB_ID", "j")
             .env("SPILLWAY_EPOCH", "2");
         command.env("SPILLWAY_SITE", "berlin").env("SPILLWAY_NODE", "n1");
-        let said = command.env("CUDA_VISIBLE_DEVICES", "0,1").output().unwrap();
-        let trace = heartbeat_job::parse(&String::from_utf8(said.stdout).unwrap(), 0).unwrap();
+        let output = command.env("CUDA_VISIBLE_DEVICES", "0,1").output().unwrap();
+        let trace = heartbeat_job::parse(&String::from_utf8(output.stdout).unwrap(), 0).unwrap();
         assert_eq!((trace.job.as_str(), trace.epoch, trace.gpus.len()), ("j", 2, 2));
         assert!(trace.has_ended && trace.last() >= trace.first() + 250);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chaos_scenario::fault::{Deed, Fault, MachineFault, Side, Target, Which};
+use chaos_scenario::fault::{Fault, FaultAction, MachineFault, Side, Target, Which};
 use chaos_scenario::live::LiveLimits;
 
 use super::sites::{LiveController, LiveNode, LiveSites};
@@ -27,7 +27,7 @@ pub(super) struct Victim {
 
 /// A fault resolved to concrete machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Blow {
+pub(super) struct LiveFault {
     pub(super) kind: HeldKind,
     pub(super) victims: Vec<Victim>,
     pub(super) far: Vec<String>,
@@ -55,17 +55,21 @@ const fn kind_of(fault: MachineFault) -> Option<HeldKind> {
 
 /// Why a fault cannot be injected on a live site, if it cannot.
 pub(super) fn refusal(fault: &Fault) -> Option<String> {
-    let why = match fault.deed()? {
-        Deed::Machine(kind, _) if kind_of(kind).is_some() => return None,
-        Deed::Cut(_) => return None,
-        Deed::Link(link) => {
+    let why = match fault.action()? {
+        FaultAction::Machine(kind, _) if kind_of(kind).is_some() => return None,
+        FaultAction::Cut(_) => return None,
+        FaultAction::Link(link) => {
             let is_only_loss = link.duplicate == 0 && link.reorder == 0 && link.delay.0.0 == 0;
             if is_only_loss && link.jitter.0.0 == 0 {
                 return None;
             }
             "a live link only loses packets: leave `duplicate`, `reorder`, `delay` and `jitter` out"
         }
-        Deed::Machine(..) | Deed::Disk(_) | Deed::Clock(_) | Deed::Gpu(_) | Deed::NewNodes(_) => {
+        FaultAction::Machine(..)
+        | FaultAction::Disk(_)
+        | FaultAction::Clock(_)
+        | FaultAction::Gpu(_)
+        | FaultAction::NewNodes(_) => {
             "live sites have `kill`, `stop`, `pause`, `cut` and `link`, which can be undone at any time"
         }
     };
@@ -144,9 +148,9 @@ pub(super) fn choose<'a>(
     fault: &Fault,
     own: &BTreeSet<String>,
     site: impl Fn(&str) -> &'a LiveSite,
-) -> Option<Blow> {
-    match fault.deed()? {
-        Deed::Machine(kind, target) => Some(Blow {
+) -> Option<LiveFault> {
+    match fault.action()? {
+        FaultAction::Machine(kind, target) => Some(LiveFault {
             kind: kind_of(kind)?,
             victims: site(&target.site).select(target, own),
             far: Vec::new(),
@@ -154,11 +158,14 @@ pub(super) fn choose<'a>(
             way: Way::Both,
             is_between_sites: false,
         }),
-        Deed::Cut(cut) => Some(cut_link(site, own, &cut.from, &cut.to, cut.one_way, 100)),
-        Deed::Link(link) => {
+        FaultAction::Cut(cut) => Some(cut_link(site, own, &cut.from, &cut.to, cut.one_way, 100)),
+        FaultAction::Link(link) => {
             Some(cut_link(site, own, &link.from, &link.to, link.one_way, link.loss))
         }
-        Deed::Disk(_) | Deed::Clock(_) | Deed::Gpu(_) | Deed::NewNodes(_) => None,
+        FaultAction::Disk(_)
+        | FaultAction::Clock(_)
+        | FaultAction::Gpu(_)
+        | FaultAction::NewNodes(_) => None,
     }
 }
 
@@ -170,7 +177,7 @@ fn cut_link<'a>(
     to: &Side,
     one_way: bool,
     loss: u32,
-) -> Blow {
+) -> LiveFault {
     let is_between_sites = from.0.site != to.0.site;
     let mut near = site(&from.0.site).select(&from.0, own);
     let mut far = site(&to.0.site).select(&to.0, own);
@@ -191,7 +198,7 @@ fn cut_link<'a>(
     let far: BTreeSet<String> = far.into_iter().map(|it| it.host).collect();
     let (victims, far) =
         if far.is_empty() { (Vec::new(), Vec::new()) } else { (near, far.into_iter().collect()) };
-    Blow { kind: HeldKind::Cut, victims, far, loss, way, is_between_sites }
+    LiveFault { kind: HeldKind::Cut, victims, far, loss, way, is_between_sites }
 }
 
 /// All controllers and ready nodes of a site.
@@ -201,11 +208,11 @@ pub(super) fn machines(site: &str, sites: &LiveSites) -> Vec<Victim> {
 }
 
 /// Counts the controllers that are hit directly, or that share a machine with a node that is cut off.
-fn controllers_hit(site: &LiveSite, held: &[Blow], name: &str) -> usize {
+fn controllers_hit(site: &LiveSite, held: &[LiveFault], name: &str) -> usize {
     let hit = site.controllers.iter().filter(|controller| {
-        held.iter().filter(|blow| !blow.is_between_sites).any(|blow| {
-            let is_cut = blow.kind == HeldKind::Cut;
-            blow.victims.iter().filter(|it| it.site == name).any(|it| {
+        held.iter().filter(|planned| !planned.is_between_sites).any(|planned| {
+            let is_cut = planned.kind == HeldKind::Cut;
+            planned.victims.iter().filter(|it| it.site == name).any(|it| {
                 let is_there = [&it.machine, &it.host].contains(&&controller.host);
                 is_there && (is_cut || it.program == HeldProgram::Controller)
             })
@@ -217,7 +224,7 @@ fn controllers_hit(site: &LiveSite, held: &[Blow], name: &str) -> usize {
 /// The first limit that the faults together would exceed. `held` has the active faults and the new one.
 pub(super) fn exceeded<'a>(
     limits: &LiveLimits,
-    held: &[Blow],
+    held: &[LiveFault],
     own: &BTreeSet<String>,
     site: impl Fn(&str) -> &'a LiveSite,
 ) -> Option<String> {
@@ -271,8 +278,8 @@ mod tests {
         serde_json::from_str(&format!(r#"{{"at": "1s", "for": "2s", {what}}}"#)).unwrap()
     }
 
-    fn names(blow: &Blow) -> Vec<&str> {
-        blow.victims.iter().map(|it| it.machine.as_str()).collect()
+    fn names(planned: &LiveFault) -> Vec<&str> {
+        planned.victims.iter().map(|it| it.machine.as_str()).collect()
     }
 
     /// The only job of the run is `mine`.
@@ -280,11 +287,11 @@ mod tests {
         BTreeSet::from(["mine".to_owned()])
     }
 
-    fn chosen(here: &LiveSite, what: &str) -> Blow {
+    fn chosen(here: &LiveSite, what: &str) -> LiveFault {
         choose(&fault(what), &own(), |_| here).unwrap()
     }
 
-    fn limit(here: &LiveSite, held: &[Blow]) -> Option<String> {
+    fn limit(here: &LiveSite, held: &[LiveFault]) -> Option<String> {
         exceeded(&LiveLimits::default(), held, &own(), |_| here)
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use chaos_scenario::fault::{
-    ClockFault, Cut, Deed, DiskFault, DiskTrouble, Fault, LinkFault, MachineFault, NewNodes, Side,
-    Target, Which,
+    ClockFault, Cut, DiskFault, DiskTrouble, Fault, FaultAction, LinkFault, MachineFault, NewNodes,
+    Side, Target, Which,
 };
 use chaos_scenario::history::{AttemptTrace, Injected, NodeEnd, RunTime};
 use rustix::process::Signal;
@@ -17,12 +17,12 @@ use rustix::process::Signal;
 use crate::local::machine::{Machine, Role, copy, empty};
 use crate::local::network::LinkRule;
 use crate::local::run::Run;
-use crate::local::sites::{PORT, desk};
+use crate::local::sites::{PORT, operator_machine};
 use crate::process::lock;
 use crate::report;
 use crate::workload::client::Sites;
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a copy runs alone before the original is started again.
 const COPY_AHEAD: Duration = Duration::from_millis(1_500);
 
@@ -54,18 +54,18 @@ impl Hit {
 impl Run<'_> {
     /// Injects a fault, and undoes it when its time is over.
     pub(crate) fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
-        let Some(deed) = fault.deed() else { return Ok(()) };
+        let Some(action) = fault.action() else { return Ok(()) };
         let from = self.client.elapsed();
         let until = fault.ends().0;
-        let done = match deed {
-            Deed::Machine(kind, target) => self.hit_machines(fault, kind, target),
-            Deed::Cut(cut) => self.cut(fault, cut),
-            Deed::Link(link) => self.degrade(fault, link),
-            Deed::Disk(disk) => self.spoil_disk(fault, disk),
-            Deed::Clock(clock) => self.set_clock(fault, clock),
-            Deed::Gpu(gpu) if gpu.fault.is_harmless() => self.trouble_gpus(fault, gpu),
-            Deed::Gpu(gpu) => self.break_gpu(fault, gpu),
-            Deed::NewNodes(new) => self.switch_on(new, until),
+        let done = match action {
+            FaultAction::Machine(kind, target) => self.hit_machines(fault, kind, target),
+            FaultAction::Cut(cut) => self.cut(fault, cut),
+            FaultAction::Link(link) => self.degrade(fault, link),
+            FaultAction::Disk(disk) => self.fail_disk(fault, disk),
+            FaultAction::Clock(clock) => self.set_clock(fault, clock),
+            FaultAction::Gpu(gpu) if gpu.fault.is_harmless() => self.trouble_gpus(fault, gpu),
+            FaultAction::Gpu(gpu) => self.break_gpu(fault, gpu),
+            FaultAction::NewNodes(new) => self.switch_on(new, until),
         };
         let Impact { hit, missed } =
             done.with_context(|| format!("`{fault}` could not be made"))?;
@@ -76,7 +76,7 @@ impl Run<'_> {
             until: self.client.elapsed(),
             hit,
             missed: if fault.by_chance { String::new() } else { missed.to_owned() },
-            outlasts_leases: !fault.by_chance && self.outlasts_leases(fault, deed),
+            outlasts_leases: !fault.by_chance && self.outlasts_leases(fault, action),
             lost_sites: fault.lost_sites(),
         };
         lock(&self.client.history).faults.push(injected);
@@ -88,15 +88,16 @@ impl Run<'_> {
     }
 
     /// True if nodes or peers are isolated for so long that jobs must have been stopped.
-    fn outlasts_leases(&self, fault: &Fault, deed: Deed<'_>) -> bool {
+    fn outlasts_leases(&self, fault: &Fault, action: FaultAction<'_>) -> bool {
         let lasts = fault.lasts.0.0;
         let terms = self.client.scenario.terms;
         let lease = terms.node_lease.0.0 * 3 / 2;
         let loan = terms.loan.0.0 * 3 / 2;
-        if let Deed::Machine(MachineFault::Pause | MachineFault::Freeze, target) = deed {
+        if let FaultAction::Machine(MachineFault::Pause | MachineFault::Freeze, target) = action {
             return lasts > lease && matches!(target.which, Which::Node | Which::Nodes);
         }
-        lasts > loan + lease && matches!(deed, Deed::Cut(cut) if cut.from.0.site != cut.to.0.site)
+        lasts > loan + lease
+            && matches!(action, FaultAction::Cut(cut) if cut.from.0.site != cut.to.0.site)
     }
 
     /// Attempts that run now.
@@ -110,7 +111,7 @@ impl Run<'_> {
     }
 
     /// True if results may exist only on a site's nodes, because all its controllers have faults.
-    fn has_untold_ends(&self, site: &str) -> anyhow::Result<bool> {
+    fn has_unreported_ends(&self, site: &str) -> anyhow::Result<bool> {
         let traces = self.client.traces()?;
         let has_ended = traces.iter().any(|it| it.site == site && it.has_ended);
         let machines = self.world.machines();
@@ -130,7 +131,7 @@ impl Run<'_> {
         let is_idle = match target.which {
             Which::Controllers => running.is_empty(),
             Which::Leader | Which::Follower | Which::Node | Which::Nodes | Which::All => {
-                busy.is_empty() && !self.has_untold_ends(&target.site)?
+                busy.is_empty() && !self.has_unreported_ends(&target.site)?
             }
         };
         let missed = if machines.is_empty() && is_leader {
@@ -221,7 +222,7 @@ impl Run<'_> {
             match self.world.agent(site, name, address, dir, *shape) {
                 Ok(fresh) => break fresh,
                 Err(why) if self.client.elapsed() > self.client.all_well_at => return Err(why),
-                Err(_) => thread::sleep(LOOK),
+                Err(_) => thread::sleep(POLL_INTERVAL),
             }
         };
         lock(&machine.launch).args = fresh.args;
@@ -254,7 +255,7 @@ impl Run<'_> {
         };
         let mut copied = Machine::new(&original.site, &name, original.role, own, dir, launch);
         // The copy may refuse to run.
-        copied.is_kept = false;
+        copied.restarts_on_exit = false;
         let copied = self.world.add(copied)?;
         // The original restarts after the site has seen the copy.
         thread::sleep(COPY_AHEAD);
@@ -283,7 +284,7 @@ impl Run<'_> {
         if let Ok(launch) = launch {
             let mut twin = Machine::new(&original.site, &name, Role::Agent, address, dir, launch);
             // A twin that is refused is not restarted.
-            twin.is_kept = false;
+            twin.restarts_on_exit = false;
             let twin = self.world.add(twin)?;
             self.client.sleep_until(fault.ends().0);
             self.world.remove(&twin);
@@ -320,7 +321,7 @@ impl Run<'_> {
         let machines = self.world.select(&side.0, &busy);
         let mut names: Vec<String> = machines.iter().map(|it| it.name.clone()).collect();
         if side.0.which == Which::All {
-            names.push(desk(&side.0.site));
+            names.push(operator_machine(&side.0.site));
         }
         Ok(names)
     }
@@ -368,7 +369,7 @@ impl Run<'_> {
         Ok(Impact { hit: [from, to].concat(), missed })
     }
 
-    fn spoil_disk(&self, fault: &Fault, disk: &DiskFault) -> anyhow::Result<Impact> {
+    fn fail_disk(&self, fault: &Fault, disk: &DiskFault) -> anyhow::Result<Impact> {
         self.strike(
             fault,
             &disk.target,
@@ -393,19 +394,19 @@ impl Run<'_> {
 
     /// Starts many agents at once on one machine. All must be ready when the fault's time is over.
     fn switch_on(&self, new: &NewNodes, until: RunTime) -> anyhow::Result<Impact> {
-        let hall = format!("{}-hall", new.site);
+        let machine = format!("{}-hall", new.site);
         let prepared = lock(&self.new_nodes).remove(&new.site).unwrap_or_default();
         let count = prepared.len();
         report::progress(&format!("{count} new nodes are switched on at {}", new.site));
         let mut agents = Vec::new();
         for (node, launch) in prepared {
             let log = self.world.path(&format!("{node}.log"));
-            let agent = launch.spawn(&hall, log.as_ref())?;
+            let agent = launch.spawn(&machine, log.as_ref())?;
             agents.push((node, agent));
         }
         let mut ready = 0;
         while self.client.elapsed() < until && ready < count {
-            thread::sleep(LOOK * 5);
+            thread::sleep(POLL_INTERVAL * 5);
             let listed = self.world.list(&new.site, &["node", "ls"]);
             ready = listed
                 .iter()
@@ -423,8 +424,8 @@ impl Run<'_> {
         });
         lock(&self.client.history).nodes.extend(ends.collect::<Vec<_>>());
         report::progress(&format!("{ready} of {count} are ready"));
-        lock(&self.hall).extend(agents.into_iter().map(|(_, agent)| agent));
-        Ok(Impact { hit: vec![hall], missed: "" })
+        lock(&self.new_agents).extend(agents.into_iter().map(|(_, agent)| agent));
+        Ok(Impact { hit: vec![machine], missed: "" })
     }
 }
 

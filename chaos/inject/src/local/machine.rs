@@ -16,7 +16,7 @@ use crate::local::network::Network;
 use crate::process::{lock, send};
 use crate::workload::heartbeat_job::now;
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a program may take to stop before it is killed, as under systemd.
 const STOP_MILLIS: u64 = 30_000;
 
@@ -65,7 +65,7 @@ pub(crate) struct Machine {
     /// Whether another machine claims this one's identity, in which case one of the two must exit.
     has_double: AtomicBool,
     /// Whether its program is started again if it ends by itself.
-    pub(crate) is_kept: bool,
+    pub(crate) restarts_on_exit: bool,
 }
 
 impl Machine {
@@ -90,7 +90,7 @@ impl Machine {
             child: Mutex::default(),
             is_hit: AtomicBool::new(false),
             has_double: AtomicBool::new(false),
-            is_kept: true,
+            restarts_on_exit: true,
         }
     }
 
@@ -119,7 +119,7 @@ impl Machine {
         send(child.id().cast_signed(), Signal::TERM);
         let until = now() + STOP_MILLIS;
         while matches!(child.try_wait(), Ok(None)) && now() < until {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         child.kill().and_then(|()| child.wait()).is_ok() && ran
     }
@@ -148,7 +148,7 @@ impl Machine {
         self.kill();
         // More processes may have started meanwhile.
         while self.signal_all(Signal::KILL) {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         if let Some(disk) = &self.disk {
             disk.set_trouble(None);
@@ -159,7 +159,7 @@ impl Machine {
 
     /// Restarts the program if it has exited, as systemd would, and then returns its last log line.
     pub(crate) fn keep_running(&self) -> anyhow::Result<Option<String>> {
-        if !self.is_kept || self.is_hit.load(Ordering::Relaxed) {
+        if !self.restarts_on_exit || self.is_hit.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let mut child = lock(&self.child);

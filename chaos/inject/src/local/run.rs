@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use chaos_scenario::fault::{Deed, Fault};
+use chaos_scenario::fault::{Fault, FaultAction};
 use chaos_scenario::history::{Crash, History, RunRules};
 use chaos_scenario::scenario::Scenario;
 
@@ -27,7 +27,7 @@ pub(crate) struct Run<'a> {
     /// Agents that are enrolled and wait to be started, by site.
     pub(crate) new_nodes: Mutex<BTreeMap<String, Vec<(String, Launch)>>>,
     /// The processes of such agents, once started.
-    pub(crate) hall: Mutex<Vec<Child>>,
+    pub(crate) new_agents: Mutex<Vec<Child>>,
 }
 
 pub(crate) fn rules(scenario: &Scenario) -> RunRules {
@@ -59,13 +59,13 @@ pub(crate) fn run(
         world,
         client: RunClient::new(world, scenario, timeline, prefix, world.dir()),
         new_nodes: Mutex::default(),
-        hall: Mutex::default(),
+        new_agents: Mutex::default(),
     };
     run.prepare(timeline)?;
     run.client.start = now();
     report::progress("all sites are up; jobs and faults begin");
     let done = run.go(timeline);
-    for agent in lock(&run.hall).iter_mut() {
+    for agent in lock(&run.new_agents).iter_mut() {
         // The exit status is irrelevant.
         let _ = agent.kill().and_then(|()| agent.wait());
     }
@@ -77,7 +77,7 @@ impl Run<'_> {
     /// Enrols the nodes that a `newNodes` fault will start.
     fn prepare(&self, timeline: &[Fault]) -> anyhow::Result<()> {
         for fault in timeline {
-            let Some(Deed::NewNodes(new)) = fault.deed() else { continue };
+            let Some(FaultAction::NewNodes(new)) = fault.action() else { continue };
             let Some(shape) = self.client.scenario.sites.get(&new.site) else { continue };
             report::progress(&format!("{} new nodes get their tokens", new.count));
             let address = self.world.network.add(&format!("{}-hall", new.site))?;

@@ -20,11 +20,11 @@ pub(crate) fn enter(flag: &str) -> anyhow::Result<ExitCode> {
         );
     }
     let program = std::env::current_exe().context("this program does not find itself")?;
-    let mut corner = Command::new("setpriv");
-    corner.args(["--pdeathsig", "KILL", "unshare", "--pid", "--fork", "--kill-child=KILL"]);
-    corner.args(["--mount", "--propagation", "private", "--mount-proc"]);
-    corner.arg(&program).arg("init").arg(&program).args(std::env::args_os().skip(1)).arg(flag);
-    let ended = corner.status().context("cannot run `setpriv`: install the package util-linux")?;
+    let mut sandbox = Command::new("setpriv");
+    sandbox.args(["--pdeathsig", "KILL", "unshare", "--pid", "--fork", "--kill-child=KILL"]);
+    sandbox.args(["--mount", "--propagation", "private", "--mount-proc"]);
+    sandbox.arg(&program).arg("init").arg(&program).args(std::env::args_os().skip(1)).arg(flag);
+    let ended = sandbox.status().context("cannot run `setpriv`: install the package util-linux")?;
     Ok(code(ended))
 }
 

@@ -10,10 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use chaos_scenario::fault::{Deed, Fault, MachineFault, Target, Which};
+use chaos_scenario::fault::{Fault, FaultAction, MachineFault, Target, Which};
 use chaos_scenario::history::AttemptTrace;
 use chaos_scenario::scenario::{Scenario, SiteShape};
-use serde_json::Value;
 
 use crate::local::disk::Disk;
 use crate::local::machine::{Launch, Machine, Role};
@@ -26,7 +25,7 @@ use crate::workload::heartbeat_job::{self, now};
 /// At sites with a quota, jobs are charged to this account.
 pub(crate) const ACCOUNT: &str = "chaos";
 pub(crate) const PORT: u32 = 7101;
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long sites may take to start.
 const START_MILLIS: u64 = 90_000;
 /// The smallest emulated GPU that a burn-in can assess. That takes half a second of CPU time.
@@ -69,12 +68,12 @@ impl Needs {
     fn of(timeline: &[Fault]) -> Self {
         let mut it = Self { disks: BTreeSet::new(), clocks: BTreeSet::new() };
         for fault in timeline {
-            match fault.deed() {
-                Some(Deed::Disk(disk)) => it.disks.insert(disk.target.site.clone()),
-                Some(Deed::Machine(MachineFault::PowerOff, target)) => {
+            match fault.action() {
+                Some(FaultAction::Disk(disk)) => it.disks.insert(disk.target.site.clone()),
+                Some(FaultAction::Machine(MachineFault::PowerOff, target)) => {
                     it.disks.insert(target.site.clone())
                 }
-                Some(Deed::Clock(clock)) => it.clocks.insert(clock.target.site.clone()),
+                Some(FaultAction::Clock(clock)) => it.clocks.insert(clock.target.site.clone()),
                 _ => false,
             };
         }
@@ -94,7 +93,7 @@ impl RunWorld {
         let world = Self { machines, network, programs, next, dir, clock_library, settings };
         fs::create_dir(world.beats())?;
         for (site, shape) in &scenario.sites {
-            world.network.add(&desk(site))?;
+            world.network.add(&operator_machine(site))?;
             world.found(scenario, site, *shape, &needs)?;
         }
         for (site, shape) in &scenario.sites {
@@ -134,7 +133,7 @@ impl RunWorld {
 
     /// An operator's command, run on a machine of the site that no fault hits.
     fn command(&self, site: &str, args: &[&str]) -> Command {
-        let mut command = Network::command(&desk(site), &self.programs.federation);
+        let mut command = Network::command(&operator_machine(site), &self.programs.federation);
         command.args(args).env("SPILLWAY_CONFIG", self.path("config.toml"));
         command.env_remove("SPILLWAY_CONTEXT").env_remove("SPILLWAY_ENROL_TOKEN");
         command
@@ -290,20 +289,20 @@ impl RunWorld {
         while !is_so() {
             if now() > begun + START_MILLIS {
                 let last = self.machines().last().map(|it| fs::read_to_string(&it.log));
-                let said = last.and_then(Result::ok).unwrap_or_default();
-                bail!("not after {START_MILLIS} ms: {what}\n{}", said.trim());
+                let output = last.and_then(Result::ok).unwrap_or_default();
+                bail!("not after {START_MILLIS} ms: {what}\n{}", output.trim());
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     fn finish(&self, mut command: Command) -> anyhow::Result<String> {
-        let said = command.output()?;
-        if said.status.success() {
-            return Ok(String::from_utf8_lossy(&said.stdout).into_owned());
+        let output = command.output()?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        bail!("{}", String::from_utf8_lossy(&said.stderr).trim())
+        bail!("{}", String::from_utf8_lossy(&output.stderr).trim())
     }
 
     /// Writes a file into the run's folder and returns its path.
@@ -366,6 +365,6 @@ impl Sites for RunWorld {
 }
 
 /// The machine on which a site's operator runs commands.
-pub(crate) fn desk(site: &str) -> String {
+pub(crate) fn operator_machine(site: &str) -> String {
     format!("{site}-desk")
 }

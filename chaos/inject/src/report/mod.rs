@@ -34,7 +34,7 @@ pub(crate) fn line(what: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{what}")
 }
 
-pub(crate) fn complain(error: &anyhow::Error) {
+pub(crate) fn print_error(error: &anyhow::Error) {
     let _ = writeln!(io::stderr(), "error: {error:#}");
 }
 
@@ -45,12 +45,12 @@ pub(crate) fn check_writable(file: &Path) -> anyhow::Result<()> {
 }
 
 /// Writes a report or a history to a file.
-pub(crate) fn keep(file: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_file(file: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// True if the reader has closed the output, as `head` does.
-pub(crate) fn is_unread(error: &anyhow::Error) -> bool {
+pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|it| it.downcast_ref::<io::Error>());
     causes.any(|it| it.kind() == io::ErrorKind::BrokenPipe)
 }

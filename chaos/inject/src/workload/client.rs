@@ -17,7 +17,7 @@ use crate::process::lock;
 use crate::workload::heartbeat_job::now;
 
 /// How often a sleeping thread checks whether the run was stopped.
-const LOOK_MILLIS: RunTime = 200;
+const POLL_MILLIS: RunTime = 200;
 
 /// How the sites of a run are reached.
 pub(crate) trait Sites: Sync {
@@ -46,8 +46,8 @@ pub(crate) trait Sites: Sync {
 
     /// The items of a listing. None if the site does not respond.
     fn answer(&self, site: &str, args: &[&str]) -> Option<Vec<Value>> {
-        let said = self.ask(site, &[args, &["-o", "json"]].concat()).ok()?;
-        let mut document: Value = serde_json::from_str(&said).ok()?;
+        let output = self.ask(site, &[args, &["-o", "json"]].concat()).ok()?;
+        let mut document: Value = serde_json::from_str(&output).ok()?;
         let Value::Array(items) = document["items"].take() else { return None };
         Some(items)
     }
@@ -132,7 +132,7 @@ impl<'a> RunClient<'a> {
             if self.is_stopped() {
                 return;
             }
-            thread::sleep(Duration::from_millis(rest.min(LOOK_MILLIS)));
+            thread::sleep(Duration::from_millis(rest.min(POLL_MILLIS)));
         }
     }
 

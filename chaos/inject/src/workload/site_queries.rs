@@ -12,7 +12,7 @@ use crate::process::lock;
 use crate::workload::client::RunClient;
 
 const READ_EVERY: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 fn text(value: &Value, key: &str) -> String {
     value[key].as_str().unwrap_or_default().to_owned()
@@ -113,7 +113,7 @@ impl RunClient<'_> {
                 return;
             }
             drop(history);
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -13,33 +13,36 @@ const WAKE_LEASES: u64 = 3;
 /// Events in order, each with its time.
 #[must_use]
 pub fn counterexample(history: &History, breach: &Breach) -> Vec<(RunTime, String)> {
-    let mut told: Vec<(RunTime, String)> = Vec::new();
+    let mut events: Vec<(RunTime, String)> = Vec::new();
     for it in history.submissions.iter().filter(|it| it.job == breach.job) {
-        told.push((it.asked_at, format!("{} is submitted at {}", it.job, it.site)));
-        told.push((it.acknowledged_at, "the site acknowledges it".into()));
-        told.extend(it.cancelled_at.map(|at| (at, "its cancellation is acknowledged".into())));
+        events.push((it.asked_at, format!("{} is submitted at {}", it.job, it.site)));
+        events.push((it.acknowledged_at, "the site acknowledges it".into()));
+        events.extend(it.cancelled_at.map(|at| (at, "its cancellation is acknowledged".into())));
     }
     let mut traces = history.attempts.iter().filter(|it| it.job == breach.job).peekable();
     let begun = traces.peek().map_or(breach.at, |it| it.first());
     for it in traces {
         let place = format!("epoch {} on {} of {}", it.epoch, it.node, it.site);
         for (nth, (first, last)) in it.stretches.iter().enumerate() {
-            told.push((*first, format!("{place} {}", if nth == 0 { "begins" } else { "goes on" })));
+            events
+                .push((*first, format!("{place} {}", if nth == 0 { "begins" } else { "goes on" })));
             let is_end = it.has_ended && nth + 1 == it.stretches.len();
-            told.push((*last, format!("{place} {}", if is_end { "ends with 0" } else { "stops" })));
+            events
+                .push((*last, format!("{place} {}", if is_end { "ends with 0" } else { "stops" })));
         }
     }
     let wake = history.rules.node_lease * WAKE_LEASES;
-    let last = told.iter().map(|(at, _)| *at).max().unwrap_or_default().max(breach.at);
+    let last = events.iter().map(|(at, _)| *at).max().unwrap_or_default().max(breach.at);
     for it in &history.faults {
         if it.from <= last && it.until + wake >= begun {
-            told.push((it.from, format!("fault: {} ({})", it.fault, it.hit.join(", "))));
-            told.push((it.until, format!("over: {}", it.fault)));
+            events.push((it.from, format!("fault: {} ({})", it.fault, it.hit.join(", "))));
+            events.push((it.until, format!("over: {}", it.fault)));
         }
     }
     if let Some(end) = history.ends.iter().find(|it| it.job == breach.job) {
-        told.push((last, format!("its home says in the end: {} (epoch {})", end.state, end.epoch)));
+        events
+            .push((last, format!("its home says in the end: {} (epoch {})", end.state, end.epoch)));
     }
-    told.sort_by_key(|(at, _)| *at);
-    told
+    events.sort_by_key(|(at, _)| *at);
+    events
 }

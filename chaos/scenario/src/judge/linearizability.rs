@@ -20,7 +20,7 @@ fn progress(standing: &JobStanding) -> (bool, u64) {
 pub(super) fn answers_never_go_back(history: &History) -> Checked {
     let mut broken = alloc::vec::Vec::new();
     // The furthest progress that any client has observed of each job, and when.
-    let mut told: BTreeMap<&str, (RunTime, (bool, u64))> = history
+    let mut observed: BTreeMap<&str, (RunTime, (bool, u64))> = history
         .submissions
         .iter()
         .filter(|it| !it.may_be_lost)
@@ -30,7 +30,7 @@ pub(super) fn answers_never_go_back(history: &History) -> Checked {
         history.submissions.iter().map(|it| (it.job.as_str(), it.site.as_str())).collect();
     for read in &history.reads {
         let site = read.site.as_str();
-        let known = told
+        let known = observed
             .iter_mut()
             .filter(|(job, (at, _))| home.get(*job) == Some(&site) && *at <= read.asked_at);
         for (job, (at, furthest)) in known {

@@ -39,9 +39,9 @@ pub(crate) fn on_start(world: &World, at: NodeRef, it: &Burning) -> BrokenProper
 
 /// A burn-in ended, with a result or because its GPU is quarantined.
 pub(crate) fn on_result(world: &mut World, at: NodeRef, it: &Burning) {
-    let wished = &mut world.oracle.wished;
-    if wished.get(&(at, it.gpu)).is_some_and(|wished| *wished <= it.since) {
-        wished.remove(&(at, it.gpu));
+    let burn_in_requests = &mut world.oracle.burn_in_requests;
+    if burn_in_requests.get(&(at, it.gpu)).is_some_and(|requested_at| *requested_at <= it.since) {
+        burn_in_requests.remove(&(at, it.gpu));
     }
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn on_commit(
     if let Command::RequestBurnIns(it) = command {
         for index in &it.gpus {
             let is_sound = gpu(before, &it.node, *index).is_some_and(|gpu| !is_bad(gpu));
-            note_wish(world, site, &it.node, *index, is_sound);
+            record_request(world, site, &it.node, *index, is_sound);
         }
     }
     if let Command::CordonGpu(it) = command
@@ -72,16 +72,22 @@ pub(crate) fn on_commit(
     {
         let was_held = gpu(before, &it.node, it.index)
             .is_some_and(|gpu| gpu.withheld.is_some() || (is_bad(gpu) && !gpu.released));
-        note_wish(world, site, &it.node, it.index, was_held);
+        record_request(world, site, &it.node, it.index, was_held);
     }
     found
 }
 
-fn note_wish(world: &mut World, site: usize, node: &NodeId, index: GpuIndex, is_wished: bool) {
+fn record_request(
+    world: &mut World,
+    site: usize,
+    node: &NodeId,
+    index: GpuIndex,
+    is_requested: bool,
+) {
     let nth = world.sites[site].nodes.iter().position(|it| it.id == *node);
-    if let Some(node) = nth.filter(|_| is_wished) {
+    if let Some(node) = nth.filter(|_| is_requested) {
         let now = world.now;
-        world.oracle.wished.insert((NodeRef { site, node }, index), now);
+        world.oracle.burn_in_requests.insert((NodeRef { site, node }, index), now);
     }
 }
 
@@ -128,7 +134,7 @@ fn leases_wait(world: &World, site: usize, before: &State, after: &State) -> Bro
             let nth = world.sites[site].nodes.iter().position(|it| it.id == part.node);
             let Some(node) = nth else { continue };
             let at = NodeRef { site, node };
-            let requested = &world.oracle.wished;
+            let requested = &world.oracle.burn_in_requests;
             for gpu in part.gpus.iter().filter(|gpu| requested.contains_key(&(at, **gpu))) {
                 let name = world.node_name(at);
                 found.push((RETEST, format!("{} takes GPU {gpu} of {name}", lease.id)));

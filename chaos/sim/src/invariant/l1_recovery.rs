@@ -16,7 +16,7 @@ use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
 
 /// Interval between checks for full recovery.
-const LOOK_EVERY: Millis = Millis(500);
+const INSPECT_EVERY: Millis = Millis(500);
 /// Jobs that no site can run are cancelled this long after faults stopped.
 const GIVE_UP_AFTER: Millis = Millis(20_000);
 /// Everything must have ended this long after faults stopped.
@@ -36,7 +36,7 @@ impl World {
                 }
             }
         }
-        self.schedule_in(LOOK_EVERY.0, Event::Inspect);
+        self.schedule_in(INSPECT_EVERY.0, Event::Inspect);
     }
 
     pub(crate) fn inspect(&mut self) {
@@ -68,7 +68,7 @@ impl World {
                 self.cancel_job(site, id);
             }
         }
-        self.schedule_in(LOOK_EVERY.0, Event::Inspect);
+        self.schedule_in(INSPECT_EVERY.0, Event::Inspect);
     }
 
     /// Reservations end by the wall clock, which may have been set back by more than the run lasts.
@@ -96,9 +96,9 @@ impl World {
             let at = CtlRef { site, ctl };
             let now = self.clock(self.machine_of(at));
             let state = self.state_at(at);
-            let reign = self.controller_mut(at).reign.as_mut();
-            if let (Some(job), Some(reign)) = (state.jobs.get(&id), reign) {
-                let whys = federation_core::why(&state, &mut reign.leader, now, job);
+            let leadership = self.controller_mut(at).leadership.as_mut();
+            if let (Some(job), Some(leadership)) = (state.jobs.get(&id), leadership) {
+                let whys = federation_core::why(&state, &mut leadership.leader, now, job);
                 let said =
                     whys.into_iter().map(|why| format!("{id} at {}: {}", why.site, why.constraint));
                 all.extend(said);
@@ -196,7 +196,7 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
         let reachable = at == home || (leaves && is_peer(world, home, at));
         reachable
             && s7_residency::allows(spec, &site.name, site.country)
-            && s7_residency::lets_data_go(world, home, at, &spec.data)
+            && s7_residency::allows_data(world, home, at, &spec.data)
             && classes(state).into_iter().any(|class| {
                 holds(state, spec, &class, at == home)
                     && (at == home || carries(world, [home, at], spec))

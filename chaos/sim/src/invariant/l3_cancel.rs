@@ -10,14 +10,14 @@ use specs::unit::Millis;
 
 use super::BrokenProperties;
 use crate::world::World;
-use crate::world::oracle::with_room;
+use crate::world::oracle::with_margin;
 
 /// How long after its cancellation was committed a job may still execute.
 pub(crate) fn due(state: &State, job: JobId) -> Millis {
     let terms = state.longest_terms();
     let grace = state.jobs.get(&job).map(|job| job.spec().grace).unwrap_or_default();
     let spans = surely_over(terms.loan_term).plus(surely_over(terms.node_lease));
-    with_room(spans.plus(grace).plus(KILL_BUDGET))
+    with_margin(spans.plus(grace).plus(KILL_BUDGET))
 }
 
 pub(crate) fn on_due(world: &World, site: usize, job: JobId) -> BrokenProperties {

@@ -10,7 +10,7 @@ use crate::world::{NodeRef, World};
 pub(crate) fn on_fence(world: &World, at: NodeRef, lease: LeaseId) -> BrokenProperties {
     let node = world.node(at);
     let now = world.clock(node.machine);
-    let Some(until) = node.cover.until(lease).filter(|until| *until > now) else {
+    let Some(until) = node.deadlines.until(lease).filter(|until| *until > now) else {
         return BrokenProperties::new();
     };
     let name = world.node_name(at);

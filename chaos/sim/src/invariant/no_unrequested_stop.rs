@@ -14,7 +14,7 @@ pub(crate) fn on_stop(world: &World, at: NodeRef, lease: LeaseId) -> BrokenPrope
     let is_over = record.part(&world.node(at).id).is_none_or(|part| part.outcome.is_some());
     // Healing upgrades an agent without a restart, so it may still receive the answer to a report without features.
     let was_unsupported = world.healing
-        && driver_gangs::is_downgraded(world.node(at).life)
+        && driver_gangs::is_downgraded(world.node(at).generation)
         && record.spec.features().next().is_some();
     if is_over || was_unsupported || record.stop.is_some() {
         return BrokenProperties::new();

@@ -53,10 +53,11 @@ pub(crate) fn on_record(
 }
 
 fn is_of(report: &PeerReport, it: &ShownProof) -> bool {
-    let said = HealthProof::decode(&it.proof.body.0);
+    let decoded = HealthProof::decode(&it.proof.body.0);
     it.proof.signature == world::proofs::signature(&report.host, &it.key.node)
-        && said.is_ok_and(|said| {
-            (&said.site, &said.node, said.index) == (&report.host, &it.key.node, it.key.index)
+        && decoded.is_ok_and(|decoded| {
+            (&decoded.site, &decoded.node, decoded.index)
+                == (&report.host, &it.key.node, it.key.index)
         })
 }
 

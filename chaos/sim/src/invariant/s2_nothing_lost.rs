@@ -31,7 +31,7 @@ fn check_end(world: &World, job: &Job) -> Option<(&'static str, String)> {
         JobState::Finished => {
             let code = end.outcome.exit_code;
             let mut attempts = world.oracle.truth.range((job.id, Epoch(0))..=(job.id, job.epoch));
-            if attempts.any(|(_, truth)| truth.could_say(code)) {
+            if attempts.any(|(_, truth)| truth.allows_exit_code(code)) {
                 return None;
             }
             &format!("no process exited with {code}")

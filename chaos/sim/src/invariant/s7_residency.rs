@@ -33,7 +33,7 @@ fn includes(allowed: &[Country], country: Country) -> bool {
 }
 
 /// True if the records of both the home and the site `at` allow the data to be used there.
-pub(crate) fn lets_data_go(world: &World, home: usize, at: usize, data: &[DataNeed]) -> bool {
+pub(crate) fn allows_data(world: &World, home: usize, at: usize, data: &[DataNeed]) -> bool {
     let site = &world.sites[at];
     [home, at].into_iter().all(|knows| {
         let sets = &world.sites[knows].log.latest().data_sets;

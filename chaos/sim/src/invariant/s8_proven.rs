@@ -20,7 +20,7 @@ pub(crate) fn on_start(
     known: &KnownAttempt,
     launch: &Launch,
 ) -> BrokenProperties {
-    if !world.knobs.asks_for_proofs {
+    if !world.knobs.requires_proofs {
         return BrokenProperties::new();
     }
     let reports = world.node(at).health.reports();

@@ -15,7 +15,7 @@ use specs::wire::client::{JobCancelled, JobSelector, JobSubmit, JobSubmitted};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerReport};
 
-use crate::world::controller::{Ask, Controller, Request, Stage};
+use crate::world::controller::{Controller, Request, RequestKind, Stage};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, MachineId, Packet};
 use crate::world::{CtlRef, Event, World};
@@ -53,8 +53,9 @@ impl World {
     /// True if the controller really is the leader, regardless of its own view.
     pub(crate) fn is_true_leader(&self, at: CtlRef) -> bool {
         let log = &self.sites[at.site].log;
-        let reign = self.controller(at).reign.as_ref();
-        log.leader == Some(at.ctl) && reign.is_some_and(|reign| reign.term == log.term)
+        let leadership = self.controller(at).leadership.as_ref();
+        log.leader == Some(at.ctl)
+            && leadership.is_some_and(|leadership| leadership.term == log.term)
     }
 
     pub(crate) fn has_quorum(&self, site: usize) -> bool {
@@ -63,39 +64,39 @@ impl World {
         alive.count() * 2 > controllers.len()
     }
 
-    pub(crate) fn controller_hears(&mut self, at: CtlRef, packet: &Packet) {
+    pub(crate) fn controller_receives(&mut self, at: CtlRef, packet: &Packet) {
         if !self.controller(at).is_up {
             return;
         }
         match network::open(&packet.bytes) {
             Ok(Frames::Request(method, body)) => {
-                let caller = self.machines[packet.from.0].who.clone();
+                let caller = self.machines[packet.from.0].identity.clone();
                 let site = self.sites[at.site].name.clone();
-                let role = self.machines[packet.to.0].who.role();
-                if let Err(fault) = network::let_in(method, &caller, &site, role) {
+                let role = self.machines[packet.to.0].identity.role();
+                if let Err(fault) = network::authorize(method, &caller, &site, role) {
                     self.violate("the fabric lets its own in", fault.to_string());
                     return;
                 }
-                self.question_comes(at, packet, method, body);
+                self.handle_request(at, packet, method, body);
             }
             Ok(Frames::Answer(body)) => match PeerOrders::decode(body) {
-                Ok(orders) => self.peer_answers(at, &orders),
+                Ok(orders) => self.receive_peer_orders(at, &orders),
                 Err(error) => self.violate("bytes read back", format!("peer orders: {error}")),
             },
-            Ok(Frames::Fault(_)) => self.peer_refuses(at, packet.from),
+            Ok(Frames::Fault(_)) => self.receive_peer_fault(at, packet.from),
             Err(error) => self.violate("bytes read back", error),
         }
     }
 
-    fn question_comes(&mut self, at: CtlRef, packet: &Packet, method: Method, body: &[u8]) {
+    fn handle_request(&mut self, at: CtlRef, packet: &Packet, method: Method, body: &[u8]) {
         if !self.controller(at).leads() {
             let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead");
             self.reply(at, packet.from, packet.call, network::fault(&fault));
             return;
         }
         match self.parse(at, method, body) {
-            Ok(Some(ask)) => self.take_question(at, packet, ask),
-            Ok(None) => self.nudged(at, packet.from),
+            Ok(Some(kind)) => self.accept_request(at, packet, kind),
+            Ok(None) => self.handle_wakeup(at, packet.from),
             Err(RequestError::Refused(fault)) => {
                 self.reply(at, packet.from, packet.call, network::fault(&fault));
             }
@@ -105,10 +106,10 @@ impl World {
         }
     }
 
-    fn nudged(&mut self, at: CtlRef, from: MachineId) {
-        let life = self.controller(at).life;
-        if let Some(peer) = self.machines[from.0].who.site().cloned() {
-            self.schedule_in(0, Event::AskPeer { at, life, peer });
+    fn handle_wakeup(&mut self, at: CtlRef, from: MachineId) {
+        let generation = self.controller(at).generation;
+        if let Some(peer) = self.machines[from.0].identity.site().cloned() {
+            self.schedule_in(0, Event::AskPeer { at, generation, peer });
         }
     }
 
@@ -118,21 +119,21 @@ impl World {
         at: CtlRef,
         method: Method,
         body: &[u8],
-    ) -> Result<Option<Ask>, RequestError> {
+    ) -> Result<Option<RequestKind>, RequestError> {
         if method == Method::NodeReport {
             let report = NodeReport::decode(body).map_err(RequestError::Undecodable)?;
-            return Ok(Some(Ask::Node(Box::new(report))));
+            return Ok(Some(RequestKind::Node(Box::new(report))));
         }
         if method == Method::PeerReport {
             let report = PeerReport::decode(body).map_err(RequestError::Undecodable)?;
-            return Ok(Some(Ask::Peer(Box::new(report))));
+            return Ok(Some(RequestKind::Peer(Box::new(report))));
         }
         if method == Method::JobSubmit {
             let submit = JobSubmit::decode(body).map_err(RequestError::Undecodable)?;
             submit.spec.check().map_err(|error| {
                 RequestError::Refused(Fault::new(FaultCode::InvalidArgument, error.to_string()))
             })?;
-            return Ok(Some(Ask::Submit(Box::new(submit))));
+            return Ok(Some(RequestKind::Submit(Box::new(submit))));
         }
         if method == Method::JobCancel {
             let selector = JobSelector::decode(body).map_err(RequestError::Undecodable)?;
@@ -142,17 +143,17 @@ impl World {
                 && !state.jobs.contains(&job)
                 && archive.contains_key(&job)
             {
-                return Ok(Some(Ask::Cancel(Vec::new())));
+                return Ok(Some(RequestKind::Cancel(Vec::new())));
             }
             let wall = self.wall(self.machine_of(at));
             let jobs = federation_core::resolve_jobs(&state, &selector.text, wall)
                 .map_err(RequestError::Refused)?;
-            return Ok(Some(Ask::Cancel(jobs)));
+            return Ok(Some(RequestKind::Cancel(jobs)));
         }
         Ok(None)
     }
 
-    fn take_question(&mut self, at: CtlRef, packet: &Packet, ask: Ask) {
+    fn accept_request(&mut self, at: CtlRef, packet: &Packet, kind: RequestKind) {
         // A deposed leader does not see later commits.
         let applied = self.controller(at).applied;
         let committed = self.sites[at.site].log.committed();
@@ -160,11 +161,11 @@ impl World {
         let controller = self.controller_mut(at);
         controller.last_request += 1;
         let request = controller.last_request;
-        let life = controller.life;
+        let generation = controller.generation;
         let it = Request {
             from: packet.from,
             call: packet.call,
-            ask,
+            kind,
             stage: Stage::Confirming,
             read,
             tickets: Vec::new(),
@@ -172,13 +173,13 @@ impl World {
         };
         controller.requests.insert(request, it);
         let high = self.round_trip(400, 30);
-        let takes = self.chance_log.range(1, high);
-        self.schedule_in(takes, Event::Confirmed { at, life, request });
+        let takes = self.rng_log.range(1, high);
+        self.schedule_in(takes, Event::Confirmed { at, generation, request });
     }
 
     /// The round of leadership confirmation has completed.
-    pub(crate) fn confirmed(&mut self, at: CtlRef, life: u64, request: u64) {
-        if self.controller(at).life != life {
+    pub(crate) fn confirmed(&mut self, at: CtlRef, generation: u64, request: u64) {
+        if self.controller(at).generation != generation {
             return;
         }
         if !self.is_true_leader(at) || !self.has_quorum(at.site) {
@@ -203,8 +204,8 @@ impl World {
             Stage::CatchingUp if it.read > applied => {}
             Stage::CatchingUp => {
                 it.stage = Stage::Agreeing;
-                let ask = it.ask.clone();
-                match self.commands_of(at, &ask) {
+                let kind = it.kind.clone();
+                match self.commands_of(at, &kind) {
                     Ok(commands) => {
                         let tickets = commands.into_iter().map(|it| self.propose(at, it)).collect();
                         if let Some(it) = self.controller_mut(at).requests.get_mut(&request) {
@@ -218,12 +219,12 @@ impl World {
             Stage::Agreeing if !it.tickets.is_empty() => {}
             Stage::Agreeing => {
                 it.stage = Stage::Distracted;
-                let life = self.controller(at).life;
-                if self.chance.chance(self.knobs.distracted_permille) {
-                    let takes = self.chance.skewed(0, 3_000);
-                    self.schedule_in(takes, Event::Wake { at, life, request });
+                let generation = self.controller(at).generation;
+                if self.rng.chance(self.knobs.distracted_permille) {
+                    let takes = self.rng.skewed(0, 3_000);
+                    self.schedule_in(takes, Event::Wake { at, generation, request });
                 } else {
-                    self.wake(at, life, request);
+                    self.wake(at, generation, request);
                 }
             }
         }
@@ -234,24 +235,28 @@ impl World {
         self.reply(at, it.from, it.call, network::fault(fault));
     }
 
-    fn commands_of(&mut self, at: CtlRef, ask: &Ask) -> Result<Vec<Command>, Fault> {
+    fn commands_of(&mut self, at: CtlRef, kind: &RequestKind) -> Result<Vec<Command>, Fault> {
         let machine = self.machine_of(at);
         let now = self.clock(machine);
         let wall = self.wall(machine);
         let state = self.state_at(at);
-        let ids = match ask {
-            Ask::Submit(submit) => submit.spec.array,
-            Ask::Node(_) | Ask::Peer(_) | Ask::Cancel(_) => 0,
+        let ids = match kind {
+            RequestKind::Submit(submit) => submit.spec.array,
+            RequestKind::Node(_) | RequestKind::Peer(_) | RequestKind::Cancel(_) => 0,
         };
-        if let Ask::Peer(report) = ask {
+        if let RequestKind::Peer(report) = kind {
             self.note_addresses(&state, &report.host, report.revision, &report.addresses);
         }
-        let ids: Vec<JobId> = (0..ids).map(|_| JobId(self.chance_work.wide())).collect();
-        let Some(reign) = &mut self.controller_mut(at).reign else { return Ok(Vec::new()) };
-        match ask {
-            Ask::Node(report) => reign.leader.handle_node_report(now, wall, &state, report),
-            Ask::Peer(report) => self.hear_peer(at, report, now, wall),
-            Ask::Submit(submit) => {
+        let ids: Vec<JobId> = (0..ids).map(|_| JobId(self.rng_work.wide())).collect();
+        let Some(leadership) = &mut self.controller_mut(at).leadership else {
+            return Ok(Vec::new());
+        };
+        match kind {
+            RequestKind::Node(report) => {
+                leadership.leader.handle_node_report(now, wall, &state, report)
+            }
+            RequestKind::Peer(report) => self.receive_peer_report(at, report, now, wall),
+            RequestKind::Submit(submit) => {
                 let admit = federation_core::AdmitJobs {
                     request: submit.request.clone(),
                     jobs: ids,
@@ -261,11 +266,11 @@ impl World {
                 };
                 Ok(vec![self.admission(at.site, &state, &submit.spec, admit)?])
             }
-            Ask::Cancel(jobs) if state.version >= ClusterVersion::ENDINGS => {
+            RequestKind::Cancel(jobs) if state.version >= ClusterVersion::ENDINGS => {
                 let cancel = federation_core::CancelJobs { jobs: jobs.clone(), at: wall };
                 Ok(vec![Command::CancelJobs(cancel)])
             }
-            Ask::Cancel(jobs) => {
+            RequestKind::Cancel(jobs) => {
                 let cancels = jobs.iter().map(|&job| federation_core::CancelJob { job, at: wall });
                 Ok(cancels.map(Command::CancelJob).collect())
             }
@@ -273,26 +278,26 @@ impl World {
     }
 
     /// Responds to a request from the current state.
-    pub(crate) fn wake(&mut self, at: CtlRef, life: u64, request: u64) {
-        if self.controller(at).life != life {
+    pub(crate) fn wake(&mut self, at: CtlRef, generation: u64, request: u64) {
+        if self.controller(at).generation != generation {
             return;
         }
         let Some(it) = self.controller_mut(at).requests.remove(&request) else { return };
         let now = self.clock(self.machine_of(at));
         let state = self.state_at(at);
-        let Some(reign) = &mut self.controller_mut(at).reign else { return };
-        let bytes = match &it.ask {
-            Ask::Node(report) => reign
+        let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
+        let bytes = match &it.kind {
+            RequestKind::Node(report) => leadership
                 .leader
                 .node_orders(now, &state, report)
                 .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::NodeReport, &orders)),
-            Ask::Peer(report) => reign
+            RequestKind::Peer(report) => leadership
                 .leader
                 .peer_orders(&state, report)
                 .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::PeerReport, &orders)),
-            Ask::Submit(_) => match it.reply {
+            RequestKind::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
                     let revision = state.revision;
                     let remark = String::new();
@@ -302,7 +307,7 @@ impl World {
                 Some(Reply::Refused(fault)) => Err(fault),
                 _ => Err(not_found()),
             },
-            Ask::Cancel(_) => {
+            RequestKind::Cancel(_) => {
                 let cancelled =
                     JobCancelled { jobs: Vec::new(), ended_before: 0, states: Vec::new() };
                 network::answer(Method::JobCancel, &cancelled)

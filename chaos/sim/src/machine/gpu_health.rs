@@ -22,9 +22,9 @@ use crate::world::{self, Event, NodeRef, World};
 /// How long a resumed agent may need to catch up on overdue work.
 const AWAKE: Millis = Millis(5_000);
 /// Mean interval between an operator's burn-in requests, in milliseconds.
-const WANT_EVERY: u64 = 6_000;
+const REQUEST_EVERY: u64 = 6_000;
 /// Mean interval between GPU failures, in milliseconds.
-const SICK_EVERY: u64 = 9_000;
+const FAIL_EVERY: u64 = 9_000;
 
 /// Reduces a report to what an agent of a release without permits would send.
 pub(crate) fn forget_permits(report: &mut NodeReport) {
@@ -34,31 +34,31 @@ pub(crate) fn forget_permits(report: &mut NodeReport) {
     }
 }
 
-fn is_left(state: GpuState) -> bool {
+fn is_quarantined(state: GpuState) -> bool {
     matches!(state, GpuState::Quarantined | GpuState::Rma)
 }
 
 fn reports_bad(reports: &[GpuReport], gpu: GpuIndex) -> bool {
-    reports.iter().any(|it| it.health.index == gpu && is_left(it.health.state))
+    reports.iter().any(|it| it.health.index == gpu && is_quarantined(it.health.state))
 }
 
 impl World {
     /// A new incarnation may have lost the stored health records. A resumed one always has them.
-    pub(crate) fn health_rises(&mut self, at: NodeRef, goes_on: bool) {
+    pub(crate) fn load_health(&mut self, at: NodeRef, is_resumed: bool) {
         let machine = self.node(at).machine;
         let now = self.clock(machine);
         let wall = self.wall(machine);
-        let keeps = self.chance_health.chance(700) || goes_on;
+        let keeps = self.rng_health.chance(700) || is_resumed;
         self.oracle.burning.retain(|(node, _), _| *node != at);
         let is_old_proof =
-            self.knobs.limits.is_some() && self.chance_burn_ins.chance(500) && !goes_on;
+            self.knobs.limits.is_some() && self.rng_burn_ins.chance(500) && !is_resumed;
         let node = self.node_mut(at);
         let mut kept = node.health.kept(now);
         // The monotonic clock restarts with the machine, so a proof's age comes from the wall clock.
         for kept in &mut kept {
-            let said = kept.proof.as_ref().and_then(|it| HealthProof::decode(&it.body.0).ok());
-            kept.valid_for =
-                said.map_or(Millis::ZERO, |it| it.valid_for.minus(Millis(wall.0 - it.passed_at.0)));
+            let decoded = kept.proof.as_ref().and_then(|it| HealthProof::decode(&it.body.0).ok());
+            kept.valid_for = decoded
+                .map_or(Millis::ZERO, |it| it.valid_for.minus(Millis(wall.0 - it.passed_at.0)));
         }
         for kept in kept.iter_mut().filter(|kept| is_old_proof && kept.valid_for > OLD) {
             let older = kept.valid_for.minus(OLD);
@@ -73,8 +73,8 @@ impl World {
     }
 
     /// Runs the health work that is due, before the agent reports.
-    pub(crate) fn tend_health(&mut self, at: NodeRef) {
-        if !self.knobs.asks_for_proofs {
+    pub(crate) fn poll_health(&mut self, at: NodeRef) {
+        if !self.knobs.requires_proofs {
             return;
         }
         let machine = self.node(at).machine;
@@ -100,16 +100,16 @@ impl World {
             permits.and_then(|all| all.iter().find(|it| Some((it.index, it.tier)) == begun));
         let number = permit.map(|it| it.number);
         runner.set_health(node.health.reports());
-        let life = node.life;
+        let generation = node.generation;
         if let Some(gpu) = interrupted {
             self.oracle.burning.remove(&(at, gpu));
             self.mark(Mark::BurnInsInterrupted);
         }
         if let Some(burn_in) = burn_in {
             self.mark(Mark::BurnIns);
-            let span = self.chance_health.range(100, 2_000);
+            let span = self.rng_health.range(100, 2_000);
             let run = self.coverage.count(Mark::BurnIns);
-            self.schedule_in(span, Event::Burnt { at, life, burn_in, run });
+            self.schedule_in(span, Event::BurnInEnded { at, generation, burn_in, run });
             let burning = Burning { run, gpu: burn_in.gpu, number, since: self.now };
             // Idle-time tests need no permit: they stop as soon as their GPU is needed.
             if burn_in.tier != BurnInTier::T4 {
@@ -121,36 +121,42 @@ impl World {
     }
 
     /// Schedules the agent's wakeup for the expiry of its orders.
-    pub(crate) fn tend_when_over(&mut self, at: NodeRef, lease_term: Millis) {
-        let life = self.node(at).life;
+    pub(crate) fn poll_at_expiry(&mut self, at: NodeRef, lease_term: Millis) {
+        let generation = self.node(at).generation;
         let span = lease_term.0 * 1_006 / 1_000 + 5;
-        self.schedule_in(span, Event::Tend { at, life });
+        self.schedule_in(span, Event::PollHealth { at, generation });
     }
 
-    pub(crate) fn tend_again(&mut self, at: NodeRef, life: u64) {
-        if self.node(at).life == life {
-            self.tend_health(at);
+    pub(crate) fn poll_health_again(&mut self, at: NodeRef, generation: u64) {
+        if self.node(at).generation == generation {
+            self.poll_health(at);
         }
     }
 
-    pub(crate) fn burnt(&mut self, at: NodeRef, life: u64, burn_in: BurnIn, run: u64) {
+    pub(crate) fn finish_burn_in(
+        &mut self,
+        at: NodeRef,
+        generation: u64,
+        burn_in: BurnIn,
+        run: u64,
+    ) {
         let key = (at, burn_in.gpu);
         let is_current = self.oracle.burning.get(&key).is_some_and(|it| it.run == run);
-        if self.node(at).life != life || !is_current {
+        if self.node(at).generation != generation || !is_current {
             return;
         }
         let Some(burning) = self.oracle.burning.remove(&key) else { return };
         let proof = self.proof_of(at, &burn_in);
         let may_be_unknown = self.knobs.limits.is_some() && !self.healing;
-        let is_unknown = may_be_unknown && self.chance_burn_ins.chance(100);
-        let evidence = if self.node(at).sick.contains(&burn_in.gpu) {
+        let is_unknown = may_be_unknown && self.rng_burn_ins.chance(100);
+        let evidence = if self.node(at).faulty.contains(&burn_in.gpu) {
             Evidence::Fault("it is sick".into())
         } else if is_unknown {
             Evidence::Unknown("nobody knows".into())
         } else {
             Evidence::Passed { tier: burn_in.tier, proof, warning: String::new() }
         };
-        self.health_learns(at, burn_in.gpu, evidence);
+        self.add_evidence(at, burn_in.gpu, evidence);
         self.measures(at, burn_in.gpu);
         if !is_unknown || reports_bad(&self.node(at).health.reports(), burn_in.gpu) {
             burn_ins::on_result(self, at, &burning);
@@ -186,25 +192,25 @@ impl World {
     }
 
     /// An operator requests a burn-in, or cordons a GPU and uncordons it after a while.
-    pub(crate) fn want_burn_in(&mut self) {
+    pub(crate) fn request_burn_in(&mut self) {
         if self.healing {
             return;
         }
-        let rng = &mut self.chance_burn_ins;
-        let next = rng.range(WANT_EVERY / 4, WANT_EVERY * 2);
+        let rng = &mut self.rng_burn_ins;
+        let next = rng.range(REQUEST_EVERY / 4, REQUEST_EVERY * 2);
         let site = rng.index(self.sites.len());
         let node = rng.index(self.sites[site].nodes.len());
         let all = &self.sites[site].nodes[node].all_gpus;
         let gpu = all[rng.index(all.len())].index;
         let holds = rng.chance(400);
         let is_short = rng.chance(300);
-        let let_go_in = rng.range(200, 5_000);
-        self.schedule_in(next, Event::Want);
+        let uncordon_in = rng.range(200, 5_000);
+        self.schedule_in(next, Event::RequestBurnIn);
         let at = NodeRef { site, node };
         let id = self.node(at).id.clone();
         let tier = if is_short { BurnInTier::T1 } else { BurnInTier::T2 };
         let command = if holds {
-            self.schedule_in(let_go_in, Event::LetGo { at, gpu });
+            self.schedule_in(uncordon_in, Event::Uncordon { at, gpu });
             let why = Some("an operator looks at it".into());
             Command::CordonGpu(CordonGpu { node: id, index: gpu, why })
         } else {
@@ -214,7 +220,7 @@ impl World {
     }
 
     /// The operator uncordons a GPU, and retries until that has taken effect.
-    pub(crate) fn let_go(&mut self, at: NodeRef, gpu: GpuIndex) {
+    pub(crate) fn uncordon(&mut self, at: NodeRef, gpu: GpuIndex) {
         let id = self.node(at).id.clone();
         let state = self.sites[at.site].log.latest();
         let mut gpus =
@@ -222,7 +228,7 @@ impl World {
         if !gpus.any(|it| it.info.index == gpu && it.withheld.is_some()) {
             return;
         }
-        self.schedule_in(1_000, Event::LetGo { at, gpu });
+        self.schedule_in(1_000, Event::Uncordon { at, gpu });
         let command = CordonGpu { node: id, index: gpu, why: None };
         self.propose_at_leader(at.site, Command::CordonGpu(command));
     }
@@ -238,13 +244,13 @@ impl World {
     }
 
     /// A symptom of the failure appears in the counters or in the kernel log.
-    pub(crate) fn sickness_shows(&mut self, at: NodeRef, life: u64, gpu: GpuIndex) {
-        if self.node(at).life == life && self.node(at).sick.contains(&gpu) {
-            self.health_learns(at, gpu, Evidence::event(48));
+    pub(crate) fn show_symptom(&mut self, at: NodeRef, generation: u64, gpu: GpuIndex) {
+        if self.node(at).generation == generation && self.node(at).faulty.contains(&gpu) {
+            self.add_evidence(at, gpu, Evidence::event(48));
         }
     }
 
-    fn health_learns(&mut self, at: NodeRef, gpu: GpuIndex, evidence: Evidence) {
+    fn add_evidence(&mut self, at: NodeRef, gpu: GpuIndex, evidence: Evidence) {
         let now = self.clock(self.node(at).machine);
         let node = self.node_mut(at);
         node.health.handle_evidence(now, gpu, evidence);
@@ -260,35 +266,35 @@ impl World {
     }
 
     /// Fails one GPU and schedules the next failure.
-    pub(crate) fn sicken(&mut self) {
-        if self.healing || !self.knobs.asks_for_proofs {
+    pub(crate) fn fail_gpu(&mut self) {
+        if self.healing || !self.knobs.requires_proofs {
             return;
         }
-        let next = self.chance_health.range(SICK_EVERY / 4, SICK_EVERY * 2);
-        self.schedule_in(next, Event::Sicken);
-        let site = self.chance_health.index(self.sites.len());
-        let node = self.chance_health.index(self.sites[site].nodes.len());
+        let next = self.rng_health.range(FAIL_EVERY / 4, FAIL_EVERY * 2);
+        self.schedule_in(next, Event::FailGpu);
+        let site = self.rng_health.index(self.sites.len());
+        let node = self.rng_health.index(self.sites[site].nodes.len());
         let at = NodeRef { site, node };
-        let nth = self.chance_health.index(self.node(at).all_gpus.len());
+        let nth = self.rng_health.index(self.node(at).all_gpus.len());
         let gpu = self.node(at).all_gpus[nth].index;
-        self.node_mut(at).sick.insert(gpu);
-        let life = self.node(at).life;
-        let shows = self.chance_health.range(10, 4_000);
-        let ends = self.chance_health.range(1_000, 12_000);
-        self.schedule_in(shows, Event::SicknessShows { at, life, gpu });
+        self.node_mut(at).faulty.insert(gpu);
+        let generation = self.node(at).generation;
+        let shows = self.rng_health.range(10, 4_000);
+        let ends = self.rng_health.range(1_000, 12_000);
+        self.schedule_in(shows, Event::GpuSymptom { at, generation, gpu });
         self.schedule_in(ends, Event::Repair { at, gpu });
     }
 
     /// The operator repairs a GPU, and uncordons it repeatedly until it is out of quarantine.
     pub(crate) fn repair(&mut self, at: NodeRef, gpu: GpuIndex) {
-        self.node_mut(at).sick.remove(&gpu);
+        self.node_mut(at).faulty.remove(&gpu);
         let id = self.node(at).id.clone();
         let knows = reports_bad(&self.node(at).health.reports(), gpu);
         let state = self.sites[at.site].log.latest();
         let gpus = state.nodes.get(&id).map(|node| node.gpus.as_slice()).unwrap_or_default();
         let told = gpus.iter().any(|it| {
             it.info.index == gpu
-                && it.condition.as_ref().is_some_and(|condition| is_left(condition.state))
+                && it.condition.as_ref().is_some_and(|condition| is_quarantined(condition.state))
         });
         if !knows && !told {
             return;
@@ -299,7 +305,7 @@ impl World {
     }
 
     /// Faults stop: repairs and uncordons every GPU.
-    pub(crate) fn end_sickness(&mut self) {
+    pub(crate) fn repair_all_gpus(&mut self) {
         for site in 0..self.sites.len() {
             for node in 0..self.sites[site].nodes.len() {
                 let at = NodeRef { site, node };
@@ -308,7 +314,7 @@ impl World {
                 for gpu in gpus {
                     self.schedule_in(100, Event::Repair { at, gpu });
                     if self.knobs.limits.is_some() {
-                        self.schedule_in(100, Event::LetGo { at, gpu });
+                        self.schedule_in(100, Event::Uncordon { at, gpu });
                     }
                 }
                 // Agents are upgraded in the end.

@@ -17,13 +17,13 @@ use crate::world::{CtlRef, Event, World};
 
 impl World {
     /// Polls the leader's core and proposes its commands.
-    pub(crate) fn poll_leader(&mut self, at: CtlRef, life: u64, periodic: bool) {
-        if self.controller(at).life != life {
+    pub(crate) fn poll_leader(&mut self, at: CtlRef, generation: u64, periodic: bool) {
+        if self.controller(at).generation != generation {
             return;
         }
         if periodic {
             let every = self.knobs.poll_every.0;
-            self.schedule_in(every, Event::Poll { at, life, periodic });
+            self.schedule_in(every, Event::Poll { at, generation, periodic });
         }
         let machine = self.machine_of(at);
         let now = self.clock(machine);
@@ -31,24 +31,26 @@ impl World {
         let is_patient = self.knobs.patient;
         let check_every = self.knobs.check_every as u64;
         let state = self.state_at(at);
-        let Some(reign) = &mut self.controller_mut(at).reign else { return };
-        if is_patient && !reign.proposed.is_empty() {
+        let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
+        if is_patient && !leadership.proposed.is_empty() {
             return;
         }
         // The plan starts from the previous plan's claims, after dropping those that are obsolete.
-        let claims = preemption::claims(&reign.leader);
-        let (commands, alarms) = reign.leader.poll_commands(now, wall, &state);
+        let claims = preemption::claims(&leadership.leader);
+        let (commands, alarms) = leadership.leader.poll_commands(now, wall, &state);
         // A wrong index entry stays wrong, so one check per revision is enough.
-        let is_new = reign.checked != state.revision;
+        let is_new = leadership.checked != state.revision;
         let found = if is_new && state.revision.0.is_multiple_of(check_every) {
-            reign.checked = state.revision;
-            capacity_index::check(&mut reign.leader, &state)
+            leadership.checked = state.revision;
+            capacity_index::check(&mut leadership.leader, &state)
         } else {
             Vec::new()
         };
-        let kept = reign.leader.kept().is_some();
-        let stolen = preemption::on_poll(&claims, &preemption::claims(&reign.leader), &commands);
-        let (beside, delays) = backfill::check(&reign.leader, &claims, &commands, &state, wall);
+        let kept = leadership.leader.kept().is_some();
+        let stolen =
+            preemption::on_poll(&claims, &preemption::claims(&leadership.leader), &commands);
+        let (beside, delays) =
+            backfill::check(&leadership.leader, &claims, &commands, &state, wall);
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);
@@ -60,26 +62,26 @@ impl World {
             self.violate("a leader proposes what the site's version takes", detail);
         }
         let tickets: Vec<Ticket> = commands.into_iter().map(|it| self.propose(at, it)).collect();
-        if let Some(reign) = &mut self.controller_mut(at).reign {
-            reign.proposed = tickets;
+        if let Some(leadership) = &mut self.controller_mut(at).leadership {
+            leadership.proposed = tickets;
         }
     }
 
-    pub(crate) fn ask_peers(&mut self, at: CtlRef, life: u64) {
-        if self.controller(at).life != life {
+    pub(crate) fn ask_peers(&mut self, at: CtlRef, generation: u64) {
+        if self.controller(at).generation != generation {
             return;
         }
-        let jitter = if self.knobs.is_tight { 0 } else { self.chance.below(30) };
-        let every = self.knobs.ask_peer_every.0 + jitter;
-        self.schedule_in(every, Event::AskPeers { at, life });
+        let jitter = if self.knobs.is_tight { 0 } else { self.rng.below(30) };
+        let every = self.knobs.peer_report_every.0 + jitter;
+        self.schedule_in(every, Event::AskPeers { at, generation });
         let peers: Vec<SiteId> = self.state_at(at).peers.keys().cloned().collect();
         for peer in peers {
-            self.ask_peer(at, life, &peer);
+            self.ask_peer(at, generation, &peer);
         }
     }
 
-    pub(crate) fn ask_peer(&mut self, at: CtlRef, life: u64, peer: &SiteId) {
-        if self.controller(at).life != life {
+    pub(crate) fn ask_peer(&mut self, at: CtlRef, generation: u64, peer: &SiteId) {
+        if self.controller(at).generation != generation {
             return;
         }
         let Some(home) = self.site_index(peer) else { return };
@@ -87,8 +89,8 @@ impl World {
         let now = self.clock(self.machine_of(at));
         let state = self.state_at(at);
         let controller = self.controller_mut(at);
-        let Some(reign) = &mut controller.reign else { return };
-        let Some(mut report) = reign.leader.ask_peer(now, &state, peer) else { return };
+        let Some(leadership) = &mut controller.leadership else { return };
+        let Some(mut report) = leadership.leader.ask_peer(now, &state, peer) else { return };
         let target = controller.targets.entry(peer.clone()).or_default();
         target.misses += 1;
         if target.misses > MISSES_MAX {
@@ -96,10 +98,10 @@ impl World {
         }
         let ctl = target.ctl;
         let from = controller.machine;
-        self.spoil(&mut report);
-        self.remember_question(&report);
+        self.corrupt_proofs(&mut report);
+        self.record_send_time(&report);
         let to = self.machine_of(CtlRef { site: home, ctl });
-        let call = CallId(self.chance.wide());
+        let call = CallId(self.rng.wide());
         let bytes = network::request(Method::PeerReport, call, &report);
         self.note(|world| {
             let guests: Vec<String> =
@@ -114,7 +116,7 @@ impl World {
         self.send_to_peer(&Packet { from, to, call, bytes });
     }
 
-    pub(crate) fn peer_answers(&mut self, at: CtlRef, orders: &PeerOrders) {
+    pub(crate) fn receive_peer_orders(&mut self, at: CtlRef, orders: &PeerOrders) {
         let machine = self.machine_of(at);
         let now = self.clock(machine);
         let wall = self.wall(machine);
@@ -139,20 +141,20 @@ impl World {
         self.note_addresses(&state, &orders.home, orders.revision, &orders.addresses);
         let controller = self.controller_mut(at);
         controller.targets.entry(orders.home.clone()).or_default().misses = 0;
-        let Some(reign) = &mut controller.reign else { return };
-        let commands = reign.leader.handle_peer_orders(now, wall, &state, orders);
-        let is_to_show = reign.leader.is_to_show(&orders.home);
-        let life = controller.life;
+        let Some(leadership) = &mut controller.leadership else { return };
+        let commands = leadership.leader.handle_peer_orders(now, wall, &state, orders);
+        let is_to_show = leadership.leader.is_to_show(&orders.home);
+        let generation = controller.generation;
         for command in commands {
             self.propose(at, command);
         }
         if is_to_show && self.knobs.prompt {
             let peer = orders.home.clone();
-            self.schedule_in(3, Event::AskPeer { at, life, peer });
+            self.schedule_in(3, Event::AskPeer { at, generation, peer });
         }
     }
 
-    pub(crate) fn peer_refuses(&mut self, at: CtlRef, from: MachineId) {
+    pub(crate) fn receive_peer_fault(&mut self, at: CtlRef, from: MachineId) {
         let home = self.sites.iter().find(|it| it.controllers.iter().any(|c| c.machine == from));
         let Some((name, count)) = home.map(|it| (it.name.clone(), it.controllers.len())) else {
             return;
@@ -160,9 +162,9 @@ impl World {
         let controller = self.controller_mut(at);
         let target = controller.targets.entry(name.clone()).or_default();
         *target = Target { ctl: (target.ctl + 1) % count, misses: 0 };
-        let life = controller.life;
-        let soon = 50 + self.chance.below(200);
-        self.schedule_in(soon, Event::AskPeer { at, life, peer: name });
+        let generation = controller.generation;
+        let soon = 50 + self.rng.below(200);
+        self.schedule_in(soon, Event::AskPeer { at, generation, peer: name });
     }
 
     /// The peer's controller that this controller would contact.
@@ -172,17 +174,19 @@ impl World {
         Some(self.machine_of(CtlRef { site, ctl: target.ctl }))
     }
 
-    pub(crate) fn carry_out(&mut self, at: CtlRef, effects: Vec<Effect>) {
+    pub(crate) fn run_effects(&mut self, at: CtlRef, effects: Vec<Effect>) {
         if !self.controller(at).leads() {
             return;
         }
-        let life = self.controller(at).life;
+        let generation = self.controller(at).generation;
         for effect in effects {
             match effect {
-                Effect::Plan => self.schedule_in(3, Event::Poll { at, life, periodic: false }),
+                Effect::Plan => {
+                    self.schedule_in(3, Event::Poll { at, generation, periodic: false })
+                }
                 Effect::SyncPeer(peer) => {
                     if let Some(to) = self.target_at(at, &peer) {
-                        let call = CallId(self.chance.wide());
+                        let call = CallId(self.rng.wide());
                         let bytes = network::request(
                             Method::PeerNudge,
                             call,
@@ -190,12 +194,12 @@ impl World {
                         );
                         self.send_to_peer(&Packet { from: self.machine_of(at), to, call, bytes });
                     }
-                    self.schedule_in(3, Event::AskPeer { at, life, peer });
+                    self.schedule_in(3, Event::AskPeer { at, generation, peer });
                 }
                 Effect::SyncNode(id) => {
                     let node = self.sites[at.site].nodes.iter().find(|node| node.id == id);
                     let Some(to) = node.map(|node| node.machine) else { continue };
-                    let call = CallId(self.chance.wide());
+                    let call = CallId(self.rng.wide());
                     let bytes = network::request(Method::NodeNudge, call, &Wakeup {});
                     let from = self.machine_of(at);
                     self.send(&Packet { from, to, call, bytes });

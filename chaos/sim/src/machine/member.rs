@@ -16,7 +16,7 @@ impl World {
     pub(crate) fn round_trip(&mut self, slow: u64, usual: u64) -> u64 {
         if self.knobs.is_tight {
             1
-        } else if self.chance_log.chance(self.knobs.slow_commits_permille) {
+        } else if self.rng_log.chance(self.knobs.slow_commits_permille) {
             slow
         } else {
             usual
@@ -38,7 +38,7 @@ impl World {
             return ticket;
         }
         let high = self.round_trip(400, 40);
-        let takes = self.chance_log.range(0, high);
+        let takes = self.rng_log.range(0, high);
         let at_least = self.now.after(specs::unit::Millis(takes));
         let log = &mut self.sites[at.site].log;
         let when = log.propose(command, ticket, at_least);
@@ -65,16 +65,16 @@ impl World {
 
     pub(crate) fn apply_soon(&mut self, at: CtlRef) {
         let high = self.round_trip(100, 5);
-        let lag = self.chance_log.range(0, high);
+        let lag = self.rng_log.range(0, high);
         let controller = self.controller_mut(at);
-        let life = controller.life;
+        let generation = controller.generation;
         if !core::mem::replace(&mut controller.applies, true) {
-            self.schedule_in(lag, Event::Apply { at, life });
+            self.schedule_in(lag, Event::Apply { at, generation });
         }
     }
 
-    pub(crate) fn apply_at(&mut self, at: CtlRef, life: u64) {
-        if self.controller(at).life != life {
+    pub(crate) fn apply_at(&mut self, at: CtlRef, generation: u64) {
+        if self.controller(at).generation != generation {
             return;
         }
         self.controller_mut(at).applies = false;
@@ -91,8 +91,8 @@ impl World {
         for entry in entries {
             effects.extend(entry.effects);
             let controller = self.controller_mut(at);
-            if let Some(reign) = &mut controller.reign {
-                reign.proposed.retain(|ticket| *ticket != entry.ticket);
+            if let Some(leadership) = &mut controller.leadership {
+                leadership.proposed.retain(|ticket| *ticket != entry.ticket);
             }
             for it in controller.requests.values_mut() {
                 let before = it.tickets.len();
@@ -107,7 +107,7 @@ impl World {
             self.progress(at, request);
         }
         if self.knobs.prompt {
-            self.carry_out(at, effects.into_iter().collect());
+            self.run_effects(at, effects.into_iter().collect());
         }
     }
 
@@ -160,22 +160,22 @@ impl World {
         if let Some(room) = room {
             leader = leader.answering_in(room);
         }
-        controller.reign =
+        controller.leadership =
             Some(LeaderTerm { term, leader, proposed: vec![], checked: Revision(0) });
         controller.targets.clear();
-        let life = controller.life;
+        let generation = controller.generation;
         self.note(|world| format!("{} leads in term {term}", world.controller_name(at)));
-        let lag = if self.chance_log.chance(100) { 1_600 } else { 40 };
-        let lag = self.chance_log.range(0, lag);
+        let lag = if self.rng_log.chance(100) { 1_600 } else { 40 };
+        let lag = self.rng_log.range(0, lag);
         self.controller_mut(at).applies = true;
-        self.schedule_in(lag, Event::Apply { at, life });
-        self.schedule_in(1, Event::Poll { at, life, periodic: true });
-        self.schedule_in(2, Event::AskPeers { at, life });
+        self.schedule_in(lag, Event::Apply { at, generation });
+        self.schedule_in(1, Event::Poll { at, generation, periodic: true });
+        self.schedule_in(2, Event::AskPeers { at, generation });
     }
 
     /// The controller learns that it is no longer the leader.
-    pub(crate) fn become_follower(&mut self, at: CtlRef, life: u64) {
-        if self.controller(at).life != life {
+    pub(crate) fn become_follower(&mut self, at: CtlRef, generation: u64) {
+        if self.controller(at).generation != generation {
             return;
         }
         if self.controller_mut(at).forget_all() > 0 {
@@ -198,7 +198,7 @@ impl World {
             return;
         }
         let committed = self.sites[at.site].log.committed();
-        let snapshot = self.chance_log.index(committed + 1);
+        let snapshot = self.rng_log.index(committed + 1);
         self.mark(Mark::SnapshotsRestored);
         match State::decode(&self.sites[at.site].log.state(snapshot).encode()) {
             Ok(state) => {

@@ -24,22 +24,22 @@ const KEEP_NOTHING_EVERY: u64 = 4;
 impl World {
     /// Starts the agent with the results on its disk. It resumes its incarnation if attempts still
     /// run, and begins a new one otherwise.
-    pub(crate) fn agent_rises(&mut self, at: NodeRef) {
+    pub(crate) fn start_agent(&mut self, at: NodeRef) {
         if self.node(at).runner.is_some() {
             return;
         }
         if !self.node(at).processes.is_empty() {
-            if self.node(at).are_kept {
-                return self.agent_goes_on(at);
+            if self.node(at).outlive_agent {
+                return self.resume_agent(at);
             }
-            self.schedule_in(20, Event::Rise(at));
+            self.schedule_in(20, Event::StartAgent(at));
             return;
         }
-        let shrinks = !self.healing && self.node(at).incarnation.0 > 0 && self.chance.chance(60);
-        let gone = self.chance.index(self.node(at).all_gpus.len());
+        let shrinks = !self.healing && self.node(at).incarnation.0 > 0 && self.rng.chance(60);
+        let gone = self.rng.index(self.node(at).all_gpus.len());
         let node = self.node_mut(at);
         node.incarnation = Incarnation(node.incarnation.0 + 1);
-        node.life += 1;
+        node.generation += 1;
         node.gpus = node.all_gpus.clone();
         if shrinks && node.gpus.len() > 1 {
             node.gpus.remove(gone);
@@ -47,23 +47,23 @@ impl World {
         let ended: Vec<AttemptReport> = node.durable.values().cloned().collect();
         let exited = ended.iter().filter(|it| oracle::has_exited(it)).count() as u64;
         node.runner = Some(Runner::new(node.id.clone(), node.incarnation, node.inventory(), ended));
-        let life = node.life;
+        let generation = node.generation;
         let incarnation = node.incarnation;
         self.load_rebooter(at);
-        self.health_rises(at, false);
+        self.load_health(at, false);
         self.coverage.add(Mark::ResultsAcrossLives, exited);
         if shrinks {
             self.mark(Mark::InventoryShrunk);
         }
         self.note(|world| format!("{} rises, boot {incarnation}", world.node_name(at)));
-        self.schedule_in(1, Event::Ask { at, life, periodic: true });
+        self.schedule_in(1, Event::SendReport { at, generation, periodic: true });
     }
 
     /// A new agent process of the same incarnation adopts the running attempts.
-    fn agent_goes_on(&mut self, at: NodeRef) {
+    fn resume_agent(&mut self, at: NodeRef) {
         let now = self.clock(self.node(at).machine);
         let node = self.node_mut(at);
-        node.life += 1;
+        node.generation += 1;
         let adopted = node.processes.iter().map(|(lease, it)| AdoptedAttempt {
             lease: *lease,
             is_stopping: matches!(it.next, Next::Gone(_)),
@@ -81,33 +81,36 @@ impl World {
         let count = adopted.len() as u64;
         let asked = HeartbeatSeq(now.0);
         node.runner = Some(Runner::new(id, incarnation, inventory, ended).resumed(asked, adopted));
-        let life = node.life;
+        let generation = node.generation;
         self.load_rebooter(at);
-        self.health_rises(at, true);
+        self.load_health(at, true);
         self.coverage.add(Mark::AttemptsAdopted, count);
         self.note(|world| format!("{} goes on, boot {incarnation}", world.node_name(at)));
-        self.schedule_in(1, Event::Ask { at, life, periodic: true });
+        self.schedule_in(1, Event::SendReport { at, generation, periodic: true });
     }
 
     pub(crate) fn node_name(&self, at: NodeRef) -> String {
         format!("{}/{}", self.sites[at.site].name, self.node(at).id)
     }
 
-    pub(crate) fn agent_asks(&mut self, at: NodeRef, life: u64, periodic: bool) {
-        if self.node(at).life != life || self.node(at).runner.is_none() {
+    pub(crate) fn send_report(&mut self, at: NodeRef, generation: u64, periodic: bool) {
+        if self.node(at).generation != generation || self.node(at).runner.is_none() {
             return;
         }
         if periodic {
-            let jitter = if self.knobs.is_tight { 0 } else { self.chance.below(20) };
-            self.schedule_in(self.knobs.ask_every.0 + jitter, Event::Ask { at, life, periodic });
+            let jitter = if self.knobs.is_tight { 0 } else { self.rng.below(20) };
+            self.schedule_in(
+                self.knobs.report_every.0 + jitter,
+                Event::SendReport { at, generation, periodic },
+            );
         }
-        self.tend_health(at);
+        self.poll_health(at);
         let now = self.clock(self.node(at).machine);
         let controllers = self.sites[at.site].controllers.len();
-        let call = CallId(self.chance.wide());
+        let call = CallId(self.rng.wide());
         let has_old_agents = self.knobs.has_drivers && !self.healing;
         let node = self.node_mut(at);
-        node.lacks_features = has_old_agents && driver_gangs::is_downgraded(life);
+        node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);
         node.misses += 1;
         if node.misses > MISSES_MAX {
             node.misses = 1;
@@ -116,7 +119,7 @@ impl World {
         let Some(runner) = &mut node.runner else { return };
         runner.handle_timeout(now);
         let mut report = runner.ask(now);
-        node.cover.ask(report.question, now);
+        node.deadlines.record_report(report.question, now);
         if node.lacks_features {
             report.features.clear();
         }
@@ -141,18 +144,18 @@ impl World {
     }
 
     /// Schedules an extra report after a change.
-    fn ask_soon(&mut self, at: NodeRef, millis: u64) {
-        let life = self.node(at).life;
-        self.schedule_in(millis, Event::Ask { at, life, periodic: false });
+    fn report_soon(&mut self, at: NodeRef, millis: u64) {
+        let generation = self.node(at).generation;
+        self.schedule_in(millis, Event::SendReport { at, generation, periodic: false });
     }
 
-    pub(crate) fn agent_hears(&mut self, at: NodeRef, packet: &Packet) {
+    pub(crate) fn agent_receives(&mut self, at: NodeRef, packet: &Packet) {
         if self.node(at).runner.is_none() {
             return;
         }
         match network::open(&packet.bytes) {
             Ok(Frames::Answer(body)) => match NodeOrders::decode(body) {
-                Ok(orders) => self.agent_obeys(at, orders),
+                Ok(orders) => self.apply_orders(at, orders),
                 Err(error) => self.violate("bytes read back", format!("orders: {error}")),
             },
             Ok(Frames::Fault(fault)) => {
@@ -161,24 +164,24 @@ impl World {
                 node.misses = 0;
                 if fault.code.is_retryable() {
                     node.target = (node.target + 1) % count;
-                    let soon = 50 + self.chance.below(150);
-                    self.ask_soon(at, soon);
+                    let soon = 50 + self.rng.below(150);
+                    self.report_soon(at, soon);
                 }
             }
             Ok(Frames::Request(method, _)) => {
-                let caller = self.machines[packet.from.0].who.clone();
+                let caller = self.machines[packet.from.0].identity.clone();
                 let site = self.sites[at.site].name.clone();
-                let role = self.machines[packet.to.0].who.role();
-                if let Err(fault) = network::let_in(method, &caller, &site, role) {
+                let role = self.machines[packet.to.0].identity.role();
+                if let Err(fault) = network::authorize(method, &caller, &site, role) {
                     self.violate("the fabric lets its own in", fault.to_string());
                 }
-                self.ask_soon(at, 0);
+                self.report_soon(at, 0);
             }
             Err(error) => self.violate("bytes read back", error),
         }
     }
 
-    fn agent_obeys(&mut self, at: NodeRef, orders: NodeOrders) {
+    fn apply_orders(&mut self, at: NodeRef, orders: NodeOrders) {
         let machine = self.node(at).machine;
         let now = self.clock(machine);
         let wall = self.wall(machine);
@@ -198,7 +201,7 @@ impl World {
             )
         });
         if orders.permits_only {
-            self.tend_when_over(at, orders.lease_term);
+            self.poll_at_expiry(at, orders.lease_term);
         }
         let told = orders.clone();
         let node = self.node_mut(at);
@@ -208,12 +211,18 @@ impl World {
             runner.handle_orders(now, wall, orders);
         }
         self.drain_actions(at);
-        self.node_mut(at).cover.hear(&told);
+        self.node_mut(at).deadlines.record_orders(&told);
     }
 
-    pub(crate) fn agent_noticed(&mut self, at: NodeRef, life: u64, lease: LeaseId, notice: Notice) {
+    pub(crate) fn agent_noticed(
+        &mut self,
+        at: NodeRef,
+        generation: u64,
+        lease: LeaseId,
+        notice: Notice,
+    ) {
         let node = self.node_mut(at);
-        if node.life != life {
+        if node.generation != generation {
             return;
         }
         let Some(runner) = &mut node.runner else { return };
@@ -223,7 +232,7 @@ impl World {
         }
         self.drain_actions(at);
         if self.knobs.prompt {
-            self.ask_soon(at, 1);
+            self.report_soon(at, 1);
         }
     }
 
@@ -275,19 +284,19 @@ impl World {
     pub(crate) fn crash_agent(&mut self, at: NodeRef, down: Millis) {
         self.note(|world| format!("{} loses its agent", world.node_name(at)));
         let node = self.node_mut(at);
-        node.life += 1;
+        node.generation += 1;
         node.runner = None;
-        node.cover.forget_questions();
+        node.deadlines.forget_reports();
         node.paused_until = None;
-        node.are_kept = !node.life.is_multiple_of(KEEP_NOTHING_EVERY);
-        if node.are_kept {
-            self.schedule_in(down.0, Event::Rise(at));
+        node.outlive_agent = !node.generation.is_multiple_of(KEEP_NOTHING_EVERY);
+        if node.outlive_agent {
+            self.schedule_in(down.0, Event::StartAgent(at));
             return;
         }
         let leases: Vec<LeaseId> = node.processes.keys().copied().collect();
         for lease in leases {
             self.orphan_process(at, lease);
         }
-        self.schedule_in(down.0, Event::Rise(at));
+        self.schedule_in(down.0, Event::StartAgent(at));
     }
 }

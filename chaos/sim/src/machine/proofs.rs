@@ -18,23 +18,23 @@ use crate::world::{CtlRef, World};
 const STALE: Millis = Millis(8 * 86_400_000);
 
 fn with_index(proof: &mut SignedProof, index: GpuIndex) {
-    if let Ok(mut said) = HealthProof::decode(&proof.body.0) {
-        said.index = index;
-        proof.body = Blob(said.encode());
+    if let Ok(mut decoded) = HealthProof::decode(&proof.body.0) {
+        decoded.index = index;
+        proof.body = Blob(decoded.encode());
     }
 }
 
 impl World {
     /// Corrupts some proofs: a wrong signature, another GPU's proof, or a stale one.
-    pub(crate) fn spoil(&mut self, report: &mut PeerReport) {
-        if self.healing || self.knobs.spoilt_permille == 0 {
+    pub(crate) fn corrupt_proofs(&mut self, report: &mut PeerReport) {
+        if self.healing || self.knobs.corrupt_permille == 0 {
             return;
         }
         for shown in &mut report.proofs {
-            if !self.chance_shown.chance(self.knobs.spoilt_permille) {
+            if !self.rng_shown.chance(self.knobs.corrupt_permille) {
                 continue;
             }
-            match self.chance_shown.below(3) {
+            match self.rng_shown.below(3) {
                 0 => shown.proof.signature = Blob(b"nobody".to_vec()),
                 1 => with_index(&mut shown.proof, GpuIndex(shown.key.index.0 ^ 1)),
                 _ => make_older(&mut shown.proof, STALE),
@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Records when a report was sent.
-    pub(crate) fn remember_question(&mut self, report: &PeerReport) {
+    pub(crate) fn record_send_time(&mut self, report: &PeerReport) {
         if report.proofs.is_empty() {
             return;
         }
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// A home's leader handles a host's report.
-    pub(crate) fn hear_peer(
+    pub(crate) fn receive_peer_report(
         &mut self,
         at: CtlRef,
         report: &PeerReport,
@@ -62,8 +62,10 @@ impl World {
         wall: Timestamp,
     ) -> Result<Vec<Command>, Fault> {
         let state = self.state_at(at);
-        let Some(reign) = &mut self.controller_mut(at).reign else { return Ok(Vec::new()) };
-        let shown = reign.leader.proofs_to_check(&state, report);
+        let Some(leadership) = &mut self.controller_mut(at).leadership else {
+            return Ok(Vec::new());
+        };
+        let shown = leadership.leader.proofs_to_check(&state, report);
         let checked = shown
             .into_iter()
             .map(|it| {
@@ -71,8 +73,8 @@ impl World {
                 (it, if is_right { Ok(()) } else { Err("another signed it".to_owned()) })
             })
             .collect();
-        let mut commands = reign.leader.handle_peer_report(now, wall, &state, report)?;
-        let (proofs, refused) = reign.leader.handle_proofs(now, wall, report, checked);
+        let mut commands = leadership.leader.handle_peer_report(now, wall, &state, report)?;
+        let (proofs, refused) = leadership.leader.handle_proofs(now, wall, report, checked);
         self.coverage.add(Mark::ProofsRefused, refused.len() as u64);
         if let Some(Command::RecordProofs(it)) = &proofs {
             let found = peer_proofs::on_record(self, at, report, it, wall);

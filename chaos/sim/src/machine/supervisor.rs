@@ -31,29 +31,25 @@ impl World {
             JobClass::Service => FOR_EVER,
             JobClass::Training | JobClass::Simulation | JobClass::Interactive => {
                 let most = self.knobs.job_max.0;
-                let is_long = self.knobs.is_spilling || self.chance.chance(500);
-                Millis(if is_long {
-                    self.chance.range(100, most)
-                } else {
-                    self.chance.skewed(100, most)
-                })
+                let is_long = self.knobs.is_spilling || self.rng.chance(500);
+                Millis(if is_long { self.rng.range(100, most) } else { self.rng.skewed(100, most) })
             }
         };
         let scripted = self.script.as_ref().and_then(|_| scenario_script::runs_for(&launch.spec));
         let runs_for = if launch.has_tasks() { scripted.unwrap_or(runs_for) } else { FOR_EVER };
-        let exit_code = if scripted.is_some() || self.chance.chance(700) {
+        let exit_code = if scripted.is_some() || self.rng.chance(700) {
             0
         } else {
-            i32::try_from(self.chance.range(1, 250)).unwrap_or(1)
+            i32::try_from(self.rng.range(1, 250)).unwrap_or(1)
         };
         let high = if self.knobs.is_tight {
             2
-        } else if self.chance.chance(50) {
+        } else if self.rng.chance(50) {
             2_000
         } else {
             300
         };
-        let delay = self.chance.range(1, high);
+        let delay = self.rng.range(1, high);
         let time_limit = launch.spec.time_limit;
         let process = Process {
             known,
@@ -69,7 +65,7 @@ impl World {
             frozen: None,
             exit_code,
             runs_for,
-            time_limit: if self.knobs.tells_causes { time_limit } else { Millis::ZERO },
+            time_limit: if self.knobs.records_causes { time_limit } else { Millis::ZERO },
             spawned_at: self.now,
             started_at: Timestamp(0),
         };
@@ -102,10 +98,10 @@ impl World {
             Next::Spawn if is_over => {
                 self.end_process(at, lease, Outcome::of(Ending::Fenced, "too late to start"));
             }
-            Next::Spawn if self.chance.chance(self.knobs.start_fails_permille) => {
+            Next::Spawn if self.rng.chance(self.knobs.start_fails_permille) => {
                 let refused = Outcome::of(Ending::Refused, "does not start");
-                let is_told = self.knobs.tells_causes;
-                let cause = is_told.then(|| time_limits::refusal(&mut self.chance_limits));
+                let is_told = self.knobs.records_causes;
+                let cause = is_told.then(|| time_limits::refusal(&mut self.rng_limits));
                 self.end_process(at, lease, cause.map_or(refused.clone(), |it| refused.by(it)));
             }
             Next::Spawn => self.spawn_process(at, lease),
@@ -123,7 +119,7 @@ impl World {
 
     fn spawn_process(&mut self, at: NodeRef, lease: LeaseId) {
         let wall = self.wall(self.node(at).machine);
-        let life = self.node(at).life;
+        let generation = self.node(at).generation;
         let now = self.now;
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
         process.started_at = wall;
@@ -131,9 +127,9 @@ impl World {
         self.turn_to_end(at, lease);
         self.begin_executing(at, lease, true);
         self.watch_deadline(at);
-        let soon = self.chance.below(5);
+        let soon = self.rng.below(5);
         let notice = Notice::Started(wall);
-        self.schedule_in(soon, Event::Notice { at, life, lease, notice });
+        self.schedule_in(soon, Event::Notice { at, generation, lease, notice });
     }
 
     /// Schedules the process's exit, or its time limit if that is earlier.
@@ -209,10 +205,10 @@ impl World {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let exit_at = process.next_at;
         let grace = process.spec.grace.0;
-        let takes = if self.chance.chance(300) {
+        let takes = if self.rng.chance(300) {
             grace + self.kill_time().0
         } else {
-            self.chance.range(0, grace)
+            self.rng.range(0, grace)
         };
         // A process that ends by itself before then has exited, despite the stop.
         if exit_at > self.now.after(Millis(takes)) {
@@ -223,10 +219,10 @@ impl World {
     fn kill_time(&mut self) -> Millis {
         // The kill budget as measured by the fastest allowed clock.
         let most = KILL_BUDGET.0 * 1_000 / (1_000 + CLOCK_DRIFT_PERMILLE_MAX) - 1;
-        Millis(if self.knobs.is_tight || self.chance.chance(150) {
+        Millis(if self.knobs.is_tight || self.rng.chance(150) {
             most
         } else {
-            self.chance.skewed(0, most)
+            self.rng.skewed(0, most)
         })
     }
 
@@ -290,10 +286,10 @@ impl World {
         let node = self.node_mut(at);
         node.processes.remove(&lease);
         node.durable.insert(lease, report);
-        let life = node.life;
-        let soon = self.chance.below(5);
+        let generation = node.generation;
+        let soon = self.rng.below(5);
         let notice = Notice::Ended(outcome, wall);
-        self.schedule_in(soon, Event::Notice { at, life, lease, notice });
+        self.schedule_in(soon, Event::Notice { at, generation, lease, notice });
     }
 
     /// Suspends the machine's processes without notifying them.
@@ -337,7 +333,7 @@ impl World {
     }
 
     /// The machine loses power.
-    pub(crate) fn vanish_processes(&mut self, at: NodeRef) {
+    pub(crate) fn lose_processes(&mut self, at: NodeRef) {
         let leases: Vec<LeaseId> = self.node(at).processes.keys().copied().collect();
         for lease in leases {
             self.end_process(at, lease, Outcome::of(Ending::Lost, "the machine went down"));

@@ -16,14 +16,14 @@ const DATA: [&str; 3] = ["acme/corpus", "acme/secret", "beta/corpus"];
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CostHabits {
     /// The number of updates to site costs or link speeds in a run.
-    pub(crate) says: u64,
+    pub(crate) updates: u64,
 }
 
 impl CostHabits {
     /// Most runs use the version before costs, so that costs do not mask other behaviour.
     pub(crate) fn draw(seed: u64) -> Option<Self> {
         let mut rng = Rng::of(seed, "costs");
-        let habits = Self { says: rng.below(8) };
+        let habits = Self { updates: rng.below(8) };
         rng.chance(400).then_some(habits)
     }
 }
@@ -78,7 +78,7 @@ fn data_set(rng: &mut Rng) -> DataSet {
 }
 
 /// Draws an update that sets or clears a site's costs, or sets a link's speed.
-pub(crate) fn say(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) -> Command {
+pub(crate) fn draw_update(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) -> Command {
     if let Some(peer) = peer.filter(|_| rng.chance(300)) {
         let link = rng.chance(700).then(|| Link { mbit_per_second: rng.small(1, 10_000) });
         return Command::SetLink(SetLink { peer, link });

@@ -18,6 +18,6 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
 }
 
 /// True if the agent is downgraded for this process.
-pub(crate) fn is_downgraded(life: u64) -> bool {
-    life.is_multiple_of(OLD_AGENT_EVERY)
+pub(crate) fn is_downgraded(generation: u64) -> bool {
+    generation.is_multiple_of(OLD_AGENT_EVERY)
 }

@@ -13,12 +13,12 @@ const WORLDS: u64 = 400;
 
 impl World {
     pub(crate) fn plan_fences(&mut self) {
-        if !self.knobs.tells_causes || !self.chance_fences.chance(WORLDS) {
+        if !self.knobs.records_causes || !self.rng_fences.chance(WORLDS) {
             return;
         }
-        for _ in 0..self.chance_fences.range(4, 16) {
-            let site = self.chance_fences.index(self.sites.len());
-            let at = self.chance_fences.range(2_000, self.knobs.heal_at.0);
+        for _ in 0..self.rng_fences.range(4, 16) {
+            let site = self.rng_fences.index(self.sites.len());
+            let at = self.rng_fences.range(2_000, self.knobs.heal_at.0);
             self.schedule_in(at, Event::Operate { site, operation: Operation::SwitchOff });
         }
     }
@@ -31,18 +31,18 @@ impl World {
             .filter(|(_, it)| !self.is_suspended(it.machine))
             .filter_map(|(nth, it)| Some((nth, state.nodes.get(&it.id)?.suspicion?)))
             .collect();
-        let Some(&(node, suspicion)) = silent.get(self.chance_fences.index(silent.len().max(1)))
+        let Some(&(node, suspicion)) = silent.get(self.rng_fences.index(silent.len().max(1)))
         else {
             return;
         };
-        let down = self.chance_fences.skewed(200, 8_000);
+        let down = self.rng_fences.skewed(200, 8_000);
         self.lose_power(NodeRef { site, node }, Millis(down));
-        let said = self.chance_fences.skewed(1, 8_000);
-        let operation = Operation::SayOff { node, suspicion };
+        let said = self.rng_fences.skewed(1, 8_000);
+        let operation = Operation::DeclareFenced { node, suspicion };
         self.schedule_in(said, Event::Operate { site, operation });
     }
 
-    pub(crate) fn say_off(&mut self, site: usize, node: usize, suspicion: Revision) {
+    pub(crate) fn declare_fenced(&mut self, site: usize, node: usize, suspicion: Revision) {
         let Some(ctl) = self.sites[site].log.leader else { return };
         let at = CtlRef { site, ctl };
         let wall = self.wall(self.machine_of(at));

@@ -39,12 +39,12 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
 }
 
 /// Adds the node's CPU and memory.
-pub(crate) fn with_beside(facts: NodeFacts) -> NodeFacts {
+pub(crate) fn with_cpu_and_memory(facts: NodeFacts) -> NodeFacts {
     NodeFacts { cpu_milli: CPU, memory_mib: MEMORY, ..facts }
 }
 
 /// Draws CPU and memory requests, mostly small ones, and sometimes exclusive nodes.
-pub(crate) fn draw_beside(rng: &mut Rng, spec: &mut JobSpec) {
+pub(crate) fn draw_cpu_and_memory(rng: &mut Rng, spec: &mut JobSpec) {
     if rng.chance(600) {
         spec.needs.0.cpu_milli = [500, 2_000, 4_000, 8_000, 15_000][rng.index(5)];
     }

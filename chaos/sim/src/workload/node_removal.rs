@@ -30,7 +30,7 @@ const OTHER: u8 = 3;
 
 impl World {
     pub(crate) fn plan_retirements(&mut self) {
-        let mut rng = self.chance_retire.clone();
+        let mut rng = self.rng_retire.clone();
         if !rng.chance(WORLDS) {
             return;
         }
@@ -43,15 +43,15 @@ impl World {
                 let operation = Operation::Retire { node, out };
                 self.schedule_in(at, Event::Operate { site, operation });
             }
-            if self.chance_enrolment.chance(INTRUDERS) {
-                let at = back + self.chance_enrolment.skewed(1, 3_000);
+            if self.rng_enrolment.chance(INTRUDERS) {
+                let at = back + self.rng_enrolment.skewed(1, 3_000);
                 self.schedule_in(
                     at,
                     Event::Operate { site, operation: Operation::Intrude { node } },
                 );
             }
         }
-        self.shares_tokens = self.chance_enrolment.chance(SHARED);
+        self.shares_tokens = self.rng_enrolment.chance(SHARED);
     }
 
     /// Another machine tries once to enrol as the node. Sometimes its token is revoked instead.
@@ -61,7 +61,7 @@ impl World {
             self.sites[site].log.leader.filter(|_| state.version >= ClusterVersion::ENDINGS)?;
         let mut command = shared(state, &self.sites[site].nodes[node].id, node, OTHER);
         if let Command::EnrolNode(it) = &command
-            && self.chance_enrolment.chance(REMOVED)
+            && self.rng_enrolment.chance(REMOVED)
         {
             command = Command::RemoveToken(RemoveToken { token: it.token });
         }
@@ -79,8 +79,8 @@ impl World {
     fn deadline(&mut self, site: usize) -> Option<DrainNote> {
         let ctl = self.sites[site].log.leader?;
         let at = self.wall(self.machine_of(CtlRef { site, ctl }));
-        let span = self.chance_evictions.skewed(1, 8_000);
-        self.chance_evictions.chance(500).then(|| DrainNote {
+        let span = self.rng_evictions.skewed(1, 8_000);
+        self.rng_evictions.chance(500).then(|| DrainNote {
             by: "ops".to_owned(),
             why: String::new(),
             at,
@@ -92,7 +92,7 @@ impl World {
         let Command::RemoveNode(it) = command else { return };
         let node = self.sites[site].nodes.iter().position(|node| node.id == it.node);
         if let Some(at) = node.map(|node| NodeRef { site, node }) {
-            self.oracle.wished.retain(|(wished, _), _| *wished != at);
+            self.oracle.burn_in_requests.retain(|(node, _), _| *node != at);
             self.oracle.retired.insert(at);
         }
     }

@@ -11,7 +11,7 @@ const DAY: Millis = Millis(86_400_000);
 /// The remaining validity of a proof that is due for renewal.
 pub(crate) const OLD: Millis = Millis(3_600_000);
 
-pub(crate) fn asks_for_proofs(seed: u64) -> bool {
+pub(crate) fn requires_proofs(seed: u64) -> bool {
     Rng::of(seed, "proofs").chance(400)
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn draw_limits(seed: u64) -> Option<HealthLimits> {
         quarantines: rng.small(1, 12),
         withholds_outliers: false,
     };
-    (asks_for_proofs(seed) && rng.chance(700)).then_some(limits)
+    (requires_proofs(seed) && rng.chance(700)).then_some(limits)
 }
 
 pub(crate) fn jobs_demand(seed: u64) -> bool {
@@ -42,11 +42,11 @@ pub(crate) fn demand(rng: &mut Rng, spec: &mut JobSpec) {
 }
 
 pub(crate) fn is_on(seed: u64) -> bool {
-    asks_for_proofs(seed) && Rng::of(seed, "shown").chance(600)
+    requires_proofs(seed) && Rng::of(seed, "shown").chance(600)
 }
 
 /// In half of the runs with peer proofs, hosts are dishonest or broken.
-pub(crate) fn spoilt_permille(seed: u64) -> u64 {
+pub(crate) fn corrupt_permille(seed: u64) -> u64 {
     let mut rng = Rng::of(seed, "spoilt");
     if is_on(seed) && rng.chance(500) { rng.range(50, 500) } else { 0 }
 }

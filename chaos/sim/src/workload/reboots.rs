@@ -77,7 +77,7 @@ impl Reboots {
 
 impl World {
     pub(crate) fn has_reboots(&self) -> bool {
-        self.reboots.is_on && self.knobs.tells_causes && !self.knobs.has_drivers
+        self.reboots.is_on && self.knobs.records_causes && !self.knobs.has_drivers
     }
 
     pub(crate) fn plan_reboots(&mut self) {

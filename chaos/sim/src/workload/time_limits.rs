@@ -33,8 +33,8 @@ pub(crate) fn refusal(rng: &mut Rng) -> Cause {
 
 /// Draws lease and loan terms of 50 to 150 % of the initial ones. A lease must outlast one lost
 /// response: a real site also refuses shorter ones.
-fn change_terms(rng: &mut Rng, first: &Terms, ask_every: Millis) -> Command {
-    let shortest = Millis(ask_every.0 * 5 / 2);
+fn change_terms(rng: &mut Rng, first: &Terms, report_every: Millis) -> Command {
+    let shortest = Millis(report_every.0 * 5 / 2);
     let terms = TermsChange {
         node_lease: Some(vary(rng, first.node_lease).max(shortest)),
         loan_term: Some(vary(rng, first.loan_term)),
@@ -50,7 +50,7 @@ fn vary(rng: &mut Rng, term: Millis) -> Millis {
 /// Draws new terms, or a new time limit for a job that has not ended.
 pub(crate) fn change(rng: &mut Rng, state: &State, knobs: &Knobs) -> Option<Command> {
     if rng.chance(250) {
-        return Some(change_terms(rng, &knobs.terms, knobs.ask_every));
+        return Some(change_terms(rng, &knobs.terms, knobs.report_every));
     }
     let job_max = knobs.job_max;
     let open: Vec<_> = state.jobs.values().filter(|job| !job.has_ended()).collect();

@@ -15,7 +15,7 @@ const RECENT_JOBS: usize = 6;
 
 impl World {
     pub(super) fn draw_workflow(&mut self, site: usize, spec: &mut JobSpec) {
-        let rng = &mut self.chance_workflows;
+        let rng = &mut self.rng_workflows;
         let known = &self.sites[site].client.jobs;
         let count = if known.is_empty() { 0 } else { [0, 0, 1, 1, 2, 3][rng.index(6)] };
         for _ in 0..count {

@@ -13,7 +13,7 @@ use super::{Duty, Event, World};
 /// A connection closes after it has received nothing for this long.
 const IDLE: Millis = Millis(10_000);
 /// Interval at which a controller proposes its new address again, in milliseconds.
-const TELL_EVERY: u64 = 500;
+const PROPOSE_EVERY: u64 = 500;
 
 fn pair(one: usize, other: usize) -> (usize, usize) {
     (one.min(other), one.max(other))
@@ -53,18 +53,18 @@ impl World {
         self.note(|world| {
             format!("{} is now at {}", world.sites[site].name, world.address_of(site))
         });
-        self.tell_address(site);
+        self.propose_address(site);
     }
 
     /// Proposes the site's new address, and retries until it is committed.
-    pub(crate) fn tell_address(&mut self, site: usize) {
+    pub(crate) fn propose_address(&mut self, site: usize) {
         let id = ControllerId(1);
         let address = self.address_of(site);
         let known = self.sites[site].log.latest().controllers.get(&id);
         if known.is_some_and(|it| it.address == address) {
             return;
         }
-        self.schedule_in(TELL_EVERY, Event::TellAddress { site });
+        self.schedule_in(PROPOSE_EVERY, Event::ProposeAddress { site });
         self.propose_at_leader(site, Command::MoveController(MoveController { id, address }));
     }
 

@@ -31,14 +31,14 @@ pub(crate) enum Operation {
     Reserve,
     Limit,
     SwitchOff,
-    SayOff {
+    DeclareFenced {
         node: usize,
         suspicion: Revision,
     },
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum SubmitWish {
+pub(crate) enum ClientRequest {
     Submit(JobSubmit),
     Cancel(JobId),
 }
@@ -48,9 +48,9 @@ pub(crate) enum SubmitWish {
 pub(crate) struct Client {
     pub(crate) machine: MachineId,
     /// Unanswered requests.
-    pub(crate) wishes: BTreeMap<u64, SubmitWish>,
+    pub(crate) pending: BTreeMap<u64, ClientRequest>,
     pub(crate) calls: BTreeMap<CallId, u64>,
-    pub(crate) last_wish: u64,
+    pub(crate) last_request: u64,
     pub(crate) target: usize,
     /// Jobs whose submission was acknowledged.
     pub(crate) jobs: Vec<JobId>,
@@ -60,15 +60,15 @@ impl Client {
     pub(crate) fn new(machine: MachineId) -> Self {
         Self {
             machine,
-            wishes: BTreeMap::new(),
+            pending: BTreeMap::new(),
             calls: BTreeMap::new(),
-            last_wish: 0,
+            last_request: 0,
             target: 0,
             jobs: Vec::new(),
         }
     }
 
     pub(crate) fn is_served(&self) -> bool {
-        self.wishes.is_empty()
+        self.pending.is_empty()
     }
 }

@@ -13,7 +13,7 @@ use crate::machine::log::Ticket;
 
 /// The content of a request to a controller.
 #[derive(Debug, Clone)]
-pub(crate) enum Ask {
+pub(crate) enum RequestKind {
     Node(Box<NodeReport>),
     Peer(Box<PeerReport>),
     Submit(Box<JobSubmit>),
@@ -36,7 +36,7 @@ pub(crate) enum Stage {
 pub(crate) struct Request {
     pub(crate) from: MachineId,
     pub(crate) call: CallId,
-    pub(crate) ask: Ask,
+    pub(crate) kind: RequestKind,
     pub(crate) stage: Stage,
     /// The commit index when the request arrived.
     pub(crate) read: usize,
@@ -66,12 +66,12 @@ pub(crate) struct Controller {
     pub(crate) machine: MachineId,
     pub(crate) is_up: bool,
     /// Increases with every change of role. Events of an earlier generation are ignored.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     /// Entries applied here.
     pub(crate) applied: usize,
     /// Its own copy of the state; none to read the log's.
     pub(crate) own: Option<State>,
-    pub(crate) reign: Option<LeaderTerm>,
+    pub(crate) leadership: Option<LeaderTerm>,
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) last_request: u64,
     pub(crate) targets: BTreeMap<SiteId, Target>,
@@ -83,10 +83,10 @@ impl Controller {
         Self {
             machine,
             is_up: true,
-            life: 0,
+            generation: 0,
             applied: 0,
             own,
-            reign: None,
+            leadership: None,
             requests: BTreeMap::new(),
             last_request: 0,
             targets: BTreeMap::new(),
@@ -95,12 +95,12 @@ impl Controller {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.reign.is_some()
+        self.leadership.is_some()
     }
 
     pub(crate) fn forget_all(&mut self) -> usize {
-        self.life += 1;
-        self.reign = None;
+        self.generation += 1;
+        self.leadership = None;
         self.applies = false;
         let questions = self.requests.len();
         self.requests.clear();

@@ -9,12 +9,12 @@ use super::{CtlRef, Duty, Event, NodeRef, World};
 
 impl World {
     /// Injects one fault and schedules the next of its kind.
-    pub(crate) fn strike(&mut self, kind: FaultKind) {
+    pub(crate) fn inject_fault(&mut self, kind: FaultKind) {
         if self.healing {
             return;
         }
         let mean = self.knobs.fault_every(kind);
-        let next = self.chance_faults.range(mean / 4, mean * 2);
+        let next = self.rng_faults.range(mean / 4, mean * 2);
         self.schedule_in(next, Event::Fault(kind));
         self.faults += 1;
         match kind {
@@ -26,13 +26,13 @@ impl World {
             }
             FaultKind::CrashController => {
                 let at = self.some_controller();
-                let down = self.chance_faults.skewed(50, 5_000);
+                let down = self.rng_faults.skewed(50, 5_000);
                 self.take_down(at, down);
             }
             FaultKind::CrashSite => self.crash_site(),
             FaultKind::SuspendController => {
                 let at = self.some_controller();
-                let span = self.chance_faults.skewed(100, 8_000);
+                let span = self.rng_faults.skewed(100, 8_000);
                 self.suspend(self.machine_of(at), span);
             }
             FaultKind::SuspendNode => {
@@ -52,7 +52,7 @@ impl World {
             }
             FaultKind::CrashAgent => {
                 let at = self.some_node();
-                let down = self.chance_faults.skewed(50, 6_000);
+                let down = self.rng_faults.skewed(50, 6_000);
                 self.mark(Mark::AgentsCrashed);
                 self.crash_agent(at, Millis(down));
             }
@@ -62,27 +62,27 @@ impl World {
     }
 
     fn some_site(&mut self) -> usize {
-        self.chance_faults.index(self.sites.len())
+        self.rng_faults.index(self.sites.len())
     }
 
     fn some_controller(&mut self) -> CtlRef {
         let site = self.some_site();
-        let ctl = self.chance_faults.index(self.sites[site].controllers.len());
+        let ctl = self.rng_faults.index(self.sites[site].controllers.len());
         // Prefer leaders: their faults have the most effect.
-        let leader = self.sites[site].log.leader.filter(|_| self.chance_faults.chance(500));
+        let leader = self.sites[site].log.leader.filter(|_| self.rng_faults.chance(500));
         CtlRef { site, ctl: leader.unwrap_or(ctl) }
     }
 
     fn some_node(&mut self) -> NodeRef {
         let site = self.some_site();
-        let node = self.chance_faults.index(self.sites[site].nodes.len());
+        let node = self.rng_faults.index(self.sites[site].nodes.len());
         let at = NodeRef { site, node };
         // Prefer nodes that run processes.
         let busy: Vec<NodeRef> = self.busy_nodes();
-        if busy.is_empty() || self.chance_faults.chance(300) {
+        if busy.is_empty() || self.rng_faults.chance(300) {
             return at;
         }
-        busy[self.chance_faults.index(busy.len())]
+        busy[self.rng_faults.index(busy.len())]
     }
 
     fn busy_nodes(&self) -> Vec<NodeRef> {
@@ -101,16 +101,16 @@ impl World {
     }
 
     fn span_up_to(&mut self, most: u64) -> u64 {
-        let is_long = self.chance_faults.chance(400);
+        let is_long = self.rng_faults.chance(400);
         if is_long {
-            self.chance_faults.range(most / 4, most)
+            self.rng_faults.range(most / 4, most)
         } else {
-            self.chance_faults.skewed(100, most)
+            self.rng_faults.skewed(100, most)
         }
     }
 
     fn cut(&mut self, from: u64, to: u64, span: u64) {
-        let one_way = self.chance_faults.below(3);
+        let one_way = self.rng_faults.below(3);
         if one_way > 0 {
             self.mark(Mark::CutsOneWay);
         }
@@ -129,19 +129,19 @@ impl World {
         let at = self.some_node();
         let node = self.node(at).machine;
         let mut controllers = 0;
-        let all = self.chance_faults.chance(500) || self.knobs.is_tight;
+        let all = self.rng_faults.chance(500) || self.knobs.is_tight;
         let machines: Vec<MachineId> =
             self.sites[at.site].controllers.iter().map(|it| it.machine).collect();
         for machine in machines {
-            if all || self.chance_faults.chance(700) {
+            if all || self.rng_faults.chance(700) {
                 controllers |= machine.bit();
             }
         }
         let lease = self.knobs.terms.node_lease.0;
         // Only a lease that expires tests whether the leader waits long enough.
-        let runs_out = self.knobs.is_tight && self.chance_faults.chance(700);
+        let runs_out = self.knobs.is_tight && self.rng_faults.chance(700);
         let span = if runs_out {
-            self.chance_faults.range(lease + lease / 4, lease * 2)
+            self.rng_faults.range(lease + lease / 4, lease * 2)
         } else {
             self.span_of_leases()
         };
@@ -158,11 +158,11 @@ impl World {
         self.mark(Mark::CutsSite);
         let any = self.some_site();
         let one = if self.knobs.is_spilling { 0 } else { any };
-        let step = 1 + self.chance_faults.index(self.sites.len() - 1);
+        let step = 1 + self.rng_faults.index(self.sites.len() - 1);
         let other = (one + step) % self.sites.len();
         let term = self.knobs.terms.loan_term.0;
-        let span = if self.knobs.is_spilling && self.chance_faults.chance(500) {
-            self.chance_faults.range(term, term * 3)
+        let span = if self.knobs.is_spilling && self.rng_faults.chance(500) {
+            self.rng_faults.range(term, term * 3)
         } else {
             self.span_up_to(term * 3)
         };
@@ -188,14 +188,14 @@ impl World {
     pub(crate) fn depose(&mut self, site: usize) {
         let Some(leader) = self.sites[site].log.leader.take() else { return };
         let at = CtlRef { site, ctl: leader };
-        let life = self.controller(at).life;
-        let unaware = if self.chance_faults.chance(300) {
-            self.chance_faults.range(2_000, 15_000)
+        let generation = self.controller(at).generation;
+        let unaware = if self.rng_faults.chance(300) {
+            self.rng_faults.range(2_000, 15_000)
         } else {
-            self.chance_faults.skewed(1, 4_000)
+            self.rng_faults.skewed(1, 4_000)
         };
-        self.schedule_in(unaware, Event::Aware { at, life });
-        let gap = self.chance_faults.range(50, 1_000);
+        self.schedule_in(unaware, Event::StepDown { at, generation });
+        let gap = self.rng_faults.range(50, 1_000);
         self.schedule_in(gap, Event::Elect { site });
     }
 
@@ -214,9 +214,9 @@ impl World {
             return;
         }
         self.mark(Mark::Elections);
-        let at = CtlRef { site, ctl: alive[self.chance_log.index(alive.len())] };
+        let at = CtlRef { site, ctl: alive[self.rng_log.index(alive.len())] };
         let in_flight = self.sites[site].log.in_flight();
-        let survivors = self.chance_log.index(in_flight + 1);
+        let survivors = self.rng_log.index(in_flight + 1);
         self.coverage.add(Mark::ProposalsVanished, (in_flight - survivors) as u64);
         for it in self.sites[site].log.cut(survivors) {
             self.sites[site].log.commit(it);
@@ -224,8 +224,8 @@ impl World {
         }
         // The elected member lags by the commits that it had not received yet.
         let committed = self.sites[site].log.committed();
-        let behind = if self.chance_log.chance(200) { 40 } else { 4 };
-        let behind = self.chance_log.index(behind);
+        let behind = if self.rng_log.chance(200) { 40 } else { 4 };
+        let behind = self.rng_log.index(behind);
         self.catch_up(at, committed.saturating_sub(behind));
         let log = &mut self.sites[site].log;
         log.term += 1;
@@ -249,9 +249,9 @@ impl World {
     fn crash_site(&mut self) {
         self.mark(Mark::SitesDark);
         let site = self.some_site();
-        let down = self.chance_faults.skewed(100, self.knobs.terms.loan_term.0 * 2);
+        let down = self.rng_faults.skewed(100, self.knobs.terms.loan_term.0 * 2);
         for ctl in 0..self.sites[site].controllers.len() {
-            let more = self.chance_faults.below(500);
+            let more = self.rng_faults.below(500);
             self.take_down(CtlRef { site, ctl }, down + more);
         }
     }
@@ -296,7 +296,7 @@ impl World {
         self.mark(Mark::NodesRebooted);
         let at = self.some_node();
         if !self.is_suspended(self.node(at).machine) {
-            let down = self.chance_faults.skewed(200, 8_000);
+            let down = self.rng_faults.skewed(200, 8_000);
             self.lose_power(at, Millis(down));
         }
     }
@@ -305,16 +305,16 @@ impl World {
     pub(crate) fn lose_power(&mut self, at: NodeRef, down: Millis) {
         self.reboots.count_boot(at);
         let machine = self.node(at).machine;
-        self.vanish_processes(at);
+        self.lose_processes(at);
         self.crash_agent(at, down);
-        self.machines[machine.0].clock.restart(&mut self.chance_faults);
+        self.machines[machine.0].clock.restart(&mut self.rng_faults);
     }
 
     fn burst(&mut self) {
-        self.network.loss_permille = self.chance_faults.range(0, 300);
-        self.network.copy_permille = self.chance_faults.range(0, 300);
-        self.network.slow_permille = self.chance_faults.range(0, 300);
-        let span = self.chance_faults.skewed(200, 8_000);
+        self.network.loss_permille = self.rng_faults.range(0, 300);
+        self.network.copy_permille = self.rng_faults.range(0, 300);
+        self.network.slow_permille = self.rng_faults.range(0, 300);
+        let span = self.rng_faults.skewed(200, 8_000);
         self.schedule_in(span, Event::EndBurst);
     }
 
@@ -332,7 +332,7 @@ impl World {
         self.network.cuts.clear();
         self.network.bad.clear();
         self.calm_network();
-        self.end_sickness();
+        self.repair_all_gpus();
         for machine in (0..self.machines.len()).map(MachineId) {
             if self.is_suspended(machine) {
                 self.machines[machine.0].suspended_until = Some(self.now);
@@ -343,10 +343,10 @@ impl World {
             for node in 0..self.sites[site].nodes.len() {
                 let at = NodeRef { site, node };
                 self.node_mut(at).paused_until = None;
-                self.schedule_in(50, Event::Rise(at));
+                self.schedule_in(50, Event::StartAgent(at));
                 // Events deferred by a pause still wait for the pause's original end.
-                let life = self.node(at).life;
-                self.schedule_in(60, Event::Tend { at, life });
+                let generation = self.node(at).generation;
+                self.schedule_in(60, Event::PollHealth { at, generation });
             }
             for ctl in 0..self.sites[site].controllers.len() {
                 self.controller_returns(CtlRef { site, ctl });

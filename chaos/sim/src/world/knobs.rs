@@ -52,8 +52,8 @@ impl FaultKind {
 pub(crate) struct Knobs {
     pub(crate) sites: usize,
     pub(crate) terms: Terms,
-    pub(crate) ask_every: Millis,
-    pub(crate) ask_peer_every: Millis,
+    pub(crate) report_every: Millis,
+    pub(crate) peer_report_every: Millis,
     pub(crate) poll_every: Millis,
     /// Agents and leaders act on changes at once, not only at their next turn.
     pub(crate) prompt: bool,
@@ -97,7 +97,7 @@ pub(crate) struct Knobs {
     /// None if the sites have the version before there were costs.
     pub(crate) costs: Option<costs::CostHabits>,
     /// The sites run jobs only on proven GPUs, and GPUs fail.
-    pub(crate) asks_for_proofs: bool,
+    pub(crate) requires_proofs: bool,
     /// The limits on concurrent burn-ins. None if the sites' version has no such limits.
     pub(crate) limits: Option<HealthLimits>,
     /// Jobs have proof requirements.
@@ -105,17 +105,17 @@ pub(crate) struct Knobs {
     /// Most sites send proofs for the GPUs that they grant, and verify those that they receive.
     pub(crate) shows_proofs: bool,
     /// The share of a host's proofs that are corrupted.
-    pub(crate) spoilt_permille: u64,
+    pub(crate) corrupt_permille: u64,
     /// The sites have the version with preemption.
     pub(crate) preempts: bool,
     /// The sites have the version that also accounts for preemptions already in progress.
     pub(crate) weighs_together: bool,
     /// Jobs require node attributes or a common rack, and loans may carry that.
-    pub(crate) asks_of_nodes: bool,
+    pub(crate) has_node_attributes: bool,
     /// Nodes have CPU and memory, jobs request them, and loans may carry them.
-    pub(crate) lends_beside: bool,
+    pub(crate) lends_cpu_and_memory: bool,
     /// The sites record why attempts ended, and some jobs reach their time limits.
-    pub(crate) tells_causes: bool,
+    pub(crate) records_causes: bool,
     /// Most sites support job features, and some gangs have a driver.
     pub(crate) has_drivers: bool,
     /// Jobs depend on earlier jobs and name reservations.
@@ -141,19 +141,23 @@ impl Knobs {
         let rng = &mut Rng::of(seed, "knobs");
         let node_lease = rng.range(2_000, 5_000);
         let loan_term = rng.range(node_lease + 3_000, 15_000);
-        let ask_every = rng.range(node_lease / 5, node_lease * 2 / 5);
+        let report_every = rng.range(node_lease / 5, node_lease * 2 / 5);
         let ask_peer = rng.range(loan_term / 12, loan_term / 5);
         // Ranges from realistic to so early that a healthy node is suspected half of the time.
         let is_hasty = rng.chance(120);
         let asks = if is_hasty { 12..20 } else { 21..50 };
         let is_tight = rng.chance(150);
         let (node_lease, loan_term) = stretched(is_tight, node_lease, loan_term);
-        let suspect_node = ask_every * rng.range(asks.start, asks.end) / 10;
+        let suspect_node = report_every * rng.range(asks.start, asks.end) / 10;
         let suspect_peer = ask_peer * rng.range(asks.start, asks.end) / 10;
         let terms = Terms {
             node_lease: Millis(node_lease),
             loan_term: Millis(loan_term),
-            suspect_node_after: Millis(if is_tight { ask_every + 8 } else { suspect_node + 250 }),
+            suspect_node_after: Millis(if is_tight {
+                report_every + 8
+            } else {
+                suspect_node + 250
+            }),
             suspect_peer_after: Millis(if is_tight { ask_peer + 8 } else { suspect_peer + 250 }),
             grant_idle: Millis(rng.range(1_000, 6_000)),
             grant_term: Millis(rng.range(5_000, 30_000)),
@@ -167,8 +171,8 @@ impl Knobs {
         Self {
             sites: if rng.chance(600) { 2 } else { 3 },
             terms,
-            ask_every: Millis(ask_every),
-            ask_peer_every: Millis(ask_peer),
+            report_every: Millis(report_every),
+            peer_report_every: Millis(ask_peer),
             poll_every: Millis(if is_tight { 4 } else { rng.range(200, 800) }),
             prompt: rng.chance(700),
             patient: is_tight || rng.chance(700),
@@ -198,16 +202,16 @@ impl Knobs {
             accounts: accounts::QuotaHabits::draw(seed),
             costs: costs::CostHabits::draw(seed),
             reservations: reservations::ReservationHabits::draw(seed),
-            asks_for_proofs: proofs::asks_for_proofs(seed),
+            requires_proofs: proofs::requires_proofs(seed),
             preempts: draw_preempts(seed),
             limits: proofs::draw_limits(seed),
             demands: proofs::jobs_demand(seed),
             shows_proofs: proofs::is_on(seed),
-            spoilt_permille: proofs::spoilt_permille(seed),
+            corrupt_permille: proofs::corrupt_permille(seed),
             weighs_together: Rng::of(seed, "sites").chance(500),
-            asks_of_nodes: Rng::of(seed, "needs").chance(300),
-            lends_beside: Rng::of(seed, "beside").chance(350),
-            tells_causes: time_limits::is_on(seed),
+            has_node_attributes: Rng::of(seed, "needs").chance(300),
+            lends_cpu_and_memory: Rng::of(seed, "beside").chance(350),
+            records_causes: time_limits::is_on(seed),
             has_drivers: time_limits::is_on(seed) && Rng::of(seed, "drivers").chance(400),
             has_workflows: time_limits::is_on(seed) && Rng::of(seed, "workflows").chance(250),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
@@ -234,8 +238,8 @@ impl Knobs {
         Self {
             sites: script.scenario.sites.len(),
             terms,
-            ask_every: Millis(lease.0 / 6),
-            ask_peer_every: Millis(loan.0 / 12),
+            report_every: Millis(lease.0 / 6),
+            peer_report_every: Millis(loan.0 / 12),
             poll_every: Millis(500),
             prompt: true,
             patient: true,
@@ -259,16 +263,16 @@ impl Knobs {
             accounts: None,
             costs: None,
             reservations: None,
-            asks_for_proofs: false,
+            requires_proofs: false,
             preempts: false,
             limits: None,
             demands: false,
             shows_proofs: false,
-            spoilt_permille: 0,
+            corrupt_permille: 0,
             weighs_together: true,
-            asks_of_nodes: false,
-            lends_beside: false,
-            tells_causes: false,
+            has_node_attributes: false,
+            lends_cpu_and_memory: false,
+            records_causes: false,
             has_drivers: false,
             has_workflows: false,
             shares_specs: true,

@@ -11,19 +11,19 @@ const ASKED_MAX: usize = 8;
 
 /// The deadlines that a node has received, on its machine's clock.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Cover {
+pub(crate) struct LeaseDeadlines {
     asked: BTreeMap<HeartbeatSeq, Instant>,
     obeyed: Revision,
     until: BTreeMap<LeaseId, Instant>,
 }
 
-impl Cover {
+impl LeaseDeadlines {
     /// A new agent process does not know its predecessor's reports. Granted deadlines stay valid.
-    pub(crate) fn forget_questions(&mut self) {
+    pub(crate) fn forget_reports(&mut self) {
         self.asked.clear();
     }
 
-    pub(crate) fn ask(&mut self, question: HeartbeatSeq, now: Instant) {
+    pub(crate) fn record_report(&mut self, question: HeartbeatSeq, now: Instant) {
         self.asked.insert(question, now);
         while self.asked.len() > ASKED_MAX {
             self.asked.pop_first();
@@ -31,7 +31,7 @@ impl Cover {
     }
 
     /// Records orders that the agent has applied. A lease without a new term retains its deadline.
-    pub(crate) fn hear(&mut self, orders: &NodeOrders) {
+    pub(crate) fn record_orders(&mut self, orders: &NodeOrders) {
         if orders.hold || orders.revision < self.obeyed {
             return;
         }

@@ -185,7 +185,7 @@ pub(crate) fn open(bytes: &[u8]) -> Result<Frames<'_>, String> {
 }
 
 /// Checks that the caller may call the method on a process of that role.
-pub(crate) fn let_in(
+pub(crate) fn authorize(
     method: Method,
     caller: &Identity,
     site: &SiteId,

@@ -10,7 +10,7 @@ use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts};
 
-use super::lease_deadlines::Cover;
+use super::lease_deadlines::LeaseDeadlines;
 use super::network::MachineId;
 use super::process::Process;
 use crate::machine::clock::Time;
@@ -26,7 +26,7 @@ pub(crate) struct Node {
     pub(crate) gpus: Vec<GpuInfo>,
     pub(crate) incarnation: Incarnation,
     /// Increases at each start and crash of the agent. Events of an earlier generation are ignored.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     /// None while the agent is down.
     pub(crate) runner: Option<Runner>,
     /// The controller that it reports to.
@@ -36,15 +36,15 @@ pub(crate) struct Node {
     pub(crate) paused_until: Option<Time>,
     pub(crate) processes: BTreeMap<LeaseId, Process>,
     /// The deadlines that the site has granted to the processes.
-    pub(crate) cover: Cover,
+    pub(crate) deadlines: LeaseDeadlines,
     /// The processes outlive the crashed agent.
-    pub(crate) are_kept: bool,
+    pub(crate) outlive_agent: bool,
     /// Results on disk, until the agent deletes them.
     pub(crate) durable: BTreeMap<LeaseId, AttemptReport>,
     /// The agent's view of its GPUs.
     pub(crate) health: Health,
     /// The GPUs that are really faulty.
-    pub(crate) sick: BTreeSet<GpuIndex>,
+    pub(crate) faulty: BTreeSet<GpuIndex>,
     /// Its agent is of a release without permits.
     pub(crate) is_old: bool,
     /// Its agent is of a release without job features.
@@ -65,17 +65,17 @@ impl Node {
             all_gpus: gpus.clone(),
             gpus,
             incarnation: Incarnation(0),
-            life: 0,
+            generation: 0,
             runner: None,
             target: 0,
             misses: 0,
             paused_until: None,
             processes: BTreeMap::new(),
-            cover: Cover::default(),
-            are_kept: false,
+            deadlines: LeaseDeadlines::default(),
+            outlive_agent: false,
             durable: BTreeMap::new(),
             health: Health::new(Instant::ZERO, []),
-            sick: BTreeSet::new(),
+            faulty: BTreeSet::new(),
             is_old: false,
             lacks_features: false,
         }

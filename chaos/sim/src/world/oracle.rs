@@ -39,7 +39,7 @@ impl Truth {
     }
 
     /// True if `code` is a correct exit code for the attempt.
-    pub(crate) fn could_say(&self, code: i32) -> bool {
+    pub(crate) fn allows_exit_code(&self, code: i32) -> bool {
         if self.has_driver {
             return self.first_node.and_then(|first| self.exits.get(&first)) == Some(&code);
         }
@@ -69,7 +69,7 @@ pub(crate) struct Oracle {
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
     /// The GPUs with a pending burn-in request, and the time of the request.
-    pub(crate) wished: BTreeMap<(NodeRef, GpuIndex), Time>,
+    pub(crate) burn_in_requests: BTreeMap<(NodeRef, GpuIndex), Time>,
     /// Nodes that were removed from their site at some time. Their unreported results and their
     /// burn-in requests were discarded with them.
     pub(crate) retired: BTreeSet<NodeRef>,
@@ -86,7 +86,7 @@ pub(crate) fn has_exited(report: &AttemptReport) -> bool {
 }
 
 /// Adds a margin for message delay and clock drift.
-pub(crate) fn with_room(span: Millis) -> Millis {
+pub(crate) fn with_margin(span: Millis) -> Millis {
     Millis(span.0 * 103 / 100 + 3_000)
 }
 

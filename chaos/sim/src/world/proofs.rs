@@ -11,8 +11,8 @@ pub(crate) fn signature(site: &SiteId, node: &NodeId) -> Blob {
 
 /// Backdates a proof, as if its agent had signed it that much earlier.
 pub(crate) fn make_older(proof: &mut SignedProof, by: Millis) {
-    if let Ok(mut said) = HealthProof::decode(&proof.body.0) {
-        said.passed_at = Timestamp(said.passed_at.0.saturating_sub(by.0));
-        proof.body = Blob(said.encode());
+    if let Ok(mut decoded) = HealthProof::decode(&proof.body.0) {
+        decoded.passed_at = Timestamp(decoded.passed_at.0.saturating_sub(by.0));
+        proof.body = Blob(decoded.encode());
     }
 }

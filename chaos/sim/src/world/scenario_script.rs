@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chaos_scenario::fault::{Deed, Fault, LinkFault, MachineFault, Side, Target, Which};
+use chaos_scenario::fault::{Fault, FaultAction, LinkFault, MachineFault, Side, Target, Which};
 use chaos_scenario::history::{AttemptTrace, History, Injected, JobEnd, RunTime, Submission};
 use chaos_scenario::scenario::{Load, Scenario, SiteShape, calm_at};
 use gpu_agent_core::KnownAttempt;
@@ -52,9 +52,9 @@ pub(crate) struct Script {
 
 /// The key of a fault that the simulator does not support.
 fn unknown(fault: &Fault) -> Option<&'static str> {
-    let deed = fault.deed()?;
-    let is_known = match deed {
-        Deed::Machine(kind, _) => matches!(
+    let action = fault.action()?;
+    let is_known = match action {
+        FaultAction::Machine(kind, _) => matches!(
             kind,
             MachineFault::Kill
                 | MachineFault::Stop
@@ -62,10 +62,13 @@ fn unknown(fault: &Fault) -> Option<&'static str> {
                 | MachineFault::Freeze
                 | MachineFault::PowerOff
         ),
-        Deed::Cut(_) | Deed::Link(_) => true,
-        Deed::Disk(_) | Deed::Clock(_) | Deed::Gpu(_) | Deed::NewNodes(_) => false,
+        FaultAction::Cut(_) | FaultAction::Link(_) => true,
+        FaultAction::Disk(_)
+        | FaultAction::Clock(_)
+        | FaultAction::Gpu(_)
+        | FaultAction::NewNodes(_) => false,
     };
-    (!is_known).then(|| deed.key())
+    (!is_known).then(|| action.key())
 }
 
 impl Script {
@@ -222,10 +225,10 @@ impl World {
         };
         self.faults += 1;
         let lasts = fault.lasts.0;
-        let hit = match fault.deed() {
-            Some(Deed::Machine(kind, target)) => self.hit(kind, target, lasts),
-            Some(Deed::Cut(cut)) => self.cut_sides(&cut.from, &cut.to, cut.one_way, lasts),
-            Some(Deed::Link(link)) => self.degrade(link, lasts),
+        let hit = match fault.action() {
+            Some(FaultAction::Machine(kind, target)) => self.hit(kind, target, lasts),
+            Some(FaultAction::Cut(cut)) => self.cut_sides(&cut.from, &cut.to, cut.one_way, lasts),
+            Some(FaultAction::Link(link)) => self.degrade(link, lasts),
             _ => Vec::new(),
         };
         self.note(|_| format!("{fault}: {}", hit.join(", ")));
@@ -288,7 +291,7 @@ impl World {
                 continue;
             }
             if kind == MachineFault::PowerOff {
-                self.vanish_processes(at);
+                self.lose_processes(at);
             }
             self.crash_agent(at, lasts);
         }

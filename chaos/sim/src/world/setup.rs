@@ -45,11 +45,11 @@ pub(crate) fn populate(world: &mut World) {
     for site in 0..count {
         world.schedule_in(5, Event::Elect { site });
         for node in 0..world.sites[site].nodes.len() {
-            let at = world.chance.skewed(1, 3_000);
-            world.schedule_in(at, Event::Rise(NodeRef { site, node }));
+            let at = world.rng.skewed(1, 3_000);
+            world.schedule_in(at, Event::StartAgent(NodeRef { site, node }));
         }
         for peer in (0..count).filter(|peer| *peer != site) {
-            let at = world.chance_work.skewed(1, 6_000);
+            let at = world.rng_work.skewed(1, 6_000);
             let operation = Operation::Join { peer };
             world.schedule_in(at, Event::Operate { site, operation });
         }
@@ -57,18 +57,18 @@ pub(crate) fn populate(world: &mut World) {
     for kind in FaultKind::ALL.iter().copied() {
         let every = world.knobs.fault_every(kind);
         if every > 0 {
-            let at = world.chance_faults.range(500, 2_000 + every);
+            let at = world.rng_faults.range(500, 2_000 + every);
             world.schedule_in(at, Event::Fault(kind));
         }
     }
     world.plan_work();
-    let sicken_at = world.chance_health.range(1_000, 12_000);
-    world.schedule_in(sicken_at, Event::Sicken);
+    let fail_at = world.rng_health.range(1_000, 12_000);
+    world.schedule_in(fail_at, Event::FailGpu);
     world.begin_moves();
     world.plan_retirements();
     if world.knobs.limits.is_some() {
-        let want_at = world.chance_burn_ins.range(500, 6_000);
-        world.schedule_in(want_at, Event::Want);
+        let want_at = world.rng_burn_ins.range(500, 6_000);
+        world.schedule_in(want_at, Event::RequestBurnIn);
     }
     let heal_at = world.knobs.heal_at;
     world.schedule(heal_at, Event::Heal);
@@ -97,7 +97,7 @@ pub(crate) fn populate_script(world: &mut World) {
     for site in 0..count {
         world.schedule_in(5, Event::Elect { site });
         for node in 0..world.sites[site].nodes.len() {
-            world.schedule_in(10, Event::Rise(NodeRef { site, node }));
+            world.schedule_in(10, Event::StartAgent(NodeRef { site, node }));
         }
         for peer in (0..count).filter(|peer| *peer != site) {
             let operation = Operation::Join { peer };
@@ -109,13 +109,13 @@ pub(crate) fn populate_script(world: &mut World) {
     world.schedule(heal_at, Event::Heal);
 }
 
-fn add_machine(world: &mut World, who: Identity, duty: Duty) -> MachineId {
-    let mut clock = Clock::draw(&mut world.chance);
+fn add_machine(world: &mut World, identity: Identity, duty: Duty) -> MachineId {
+    let mut clock = Clock::draw(&mut world.rng);
     if world.knobs.is_tight {
         // The worst case: the controller that waits is fast, and the lease holder is slow.
         clock = clock.at_end(matches!(duty, Duty::Controller(_)));
     }
-    world.machines.push(Machine { who, duty, clock, suspended_until: None });
+    world.machines.push(Machine { identity, duty, clock, suspended_until: None });
     MachineId(world.machines.len() - 1)
 }
 
@@ -123,29 +123,29 @@ fn add_controllers(world: &mut World, index: usize, count: usize) -> Vec<Control
     let own = world.knobs.own_states.then(State::default);
     let controllers = (0..count).map(|ctl| {
         let number = u64::try_from(ctl + 1).unwrap_or(1);
-        let who = Identity::Controller { site: site_name(index), id: ControllerId(number) };
+        let identity = Identity::Controller { site: site_name(index), id: ControllerId(number) };
         let at = CtlRef { site: index, ctl };
-        Controller::new(add_machine(world, who, Duty::Controller(at)), own.clone())
+        Controller::new(add_machine(world, identity, Duty::Controller(at)), own.clone())
     });
     controllers.collect()
 }
 
 fn draw_country(world: &mut World, index: usize) -> Country {
-    let at = world.chance.index(COUNTRIES.len());
+    let at = world.rng.index(COUNTRIES.len());
     country(COUNTRIES[if index == 0 { 0 } else { at }])
 }
 
 fn add_site(world: &mut World, index: usize) {
     let home = draw_country(world, index);
     let controllers = add_controllers(world, index, CONTROLLERS);
-    let per_node = [2, 4, 8][world.chance.index(3)];
+    let per_node = [2, 4, 8][world.rng.index(3)];
     let per_node = if world.knobs.is_spilling && index == 0 { 2 } else { per_node };
-    let mixed = world.chance.chance(300);
+    let mixed = world.rng.chance(300);
     let most = if world.knobs.is_spilling && index == 0 { 2 } else { 5 };
-    let count = usize::try_from(world.chance.range(2, most)).unwrap_or(2);
+    let count = usize::try_from(world.rng.range(2, most)).unwrap_or(2);
     let nodes = (0..count).map(|node| {
         add_node(world, NodeRef { site: index, node }, per_node, |world| {
-            classes()[usize::from(mixed && world.chance.chance(400))].clone()
+            classes()[usize::from(mixed && world.rng.chance(400))].clone()
         })
     });
     let nodes = nodes.collect();
@@ -160,8 +160,8 @@ fn add_node(
 ) -> Node {
     let id = NodeId::new(&format!("n{:02}", at.node));
     let id = id.expect("a name made of a letter and digits");
-    let who = Identity::Agent { site: site_name(at.site), node: id.clone() };
-    let machine = add_machine(world, who, Duty::Node(at));
+    let identity = Identity::Agent { site: site_name(at.site), node: id.clone() };
+    let machine = add_machine(world, identity, Duty::Node(at));
     let class = class(world);
     let gpus = (0..gpus).map(|gpu| GpuInfo {
         index: GpuIndex(gpu),
@@ -170,11 +170,11 @@ fn add_node(
         memory_mib: 1_024,
     });
     let mut facts = NodeFacts::default();
-    if world.knobs.asks_of_nodes {
+    if world.knobs.has_node_attributes {
         facts = node_attributes::facts(at.node);
     }
-    if world.knobs.lends_beside {
-        facts = node_attributes::with_beside(facts);
+    if world.knobs.lends_cpu_and_memory {
+        facts = node_attributes::with_cpu_and_memory(facts);
     }
     Node::new(id, machine, gpus.collect(), facts)
 }
@@ -188,8 +188,8 @@ fn finish_site(
 ) {
     let name = site_name(index);
     let user = UserId::new("tenant").expect("a constant that keeps the rules of names");
-    let who = Identity::User { site: name.clone(), user };
-    let machine = add_machine(world, who, Duty::Client(index));
+    let identity = Identity::User { site: name.clone(), user };
+    let machine = add_machine(world, identity, Duty::Client(index));
     let client = Client::new(machine);
     world.sites.push(Site { name, country, log: Log::new(), controllers, nodes, client });
 }
@@ -198,11 +198,11 @@ fn lend_rules(world: &mut World, index: usize) -> Vec<LendRule> {
     if let Some(script) = &world.script {
         return script.lend(index);
     }
-    match world.chance.below(10) {
+    match world.rng.below(10) {
         // One rule for each peer, and perhaps none for some.
         0..3 => {
             let peers = (0..world.knobs.sites).filter(|peer| *peer != index).collect::<Vec<_>>();
-            let some: Vec<usize> = peers.into_iter().filter(|_| world.chance.chance(800)).collect();
+            let some: Vec<usize> = peers.into_iter().filter(|_| world.rng.chance(800)).collect();
             some.into_iter().map(|peer| draw_lend_rule(world, Some(site_name(peer)))).collect()
         }
         _ => vec![draw_lend_rule(world, None)],
@@ -213,8 +213,8 @@ fn draw_lend_rule(world: &mut World, to: Option<SiteId>) -> LendRule {
     LendRule {
         to,
         class: None,
-        gpus_max: GpuCount(world.chance.small(if world.knobs.is_spilling { 8 } else { 2 }, 24)),
-        keep_free: GpuCount(if world.chance.chance(700) { 0 } else { world.chance.small(1, 4) }),
+        gpus_max: GpuCount(world.rng.small(if world.knobs.is_spilling { 8 } else { 2 }, 24)),
+        keep_free: GpuCount(if world.rng.chance(700) { 0 } else { world.rng.small(1, 4) }),
     }
 }
 
@@ -238,11 +238,11 @@ fn found_site(world: &mut World, index: usize) {
     if world.knobs.accounts.is_some() {
         let version = ClusterVersion::QUEUEING;
         world.append_directly(index, Command::SetVersion(SetVersion { version }));
-        for set in accounts::found(&mut world.chance_queue) {
+        for set in accounts::found(&mut world.rng_queue) {
             world.append_directly(index, set);
         }
     }
-    if world.knobs.asks_for_proofs {
+    if world.knobs.requires_proofs {
         raise_to(world, index, ClusterVersion::HEALTH);
         let trust = SetTrust { trust: Trust::Proven };
         world.append_directly(index, Command::SetTrust(trust));
@@ -254,40 +254,40 @@ fn found_site(world: &mut World, index: usize) {
         raise_to(world, index, ClusterVersion::BURN_INS);
         world.append_directly(index, Command::SetHealthLimits(SetHealthLimits { limits }));
         for node in 0..nodes.len() {
-            let is_old = world.chance_burn_ins.chance(150);
+            let is_old = world.rng_burn_ins.chance(150);
             world.node_mut(NodeRef { site: index, node }).is_old = is_old;
         }
     }
-    if world.knobs.weighs_together || world.knobs.asks_of_nodes {
+    if world.knobs.weighs_together || world.knobs.has_node_attributes {
         raise_to(world, index, ClusterVersion::SITES);
     }
     // Sometimes a peer has the previous version.
-    if world.knobs.costs.is_some() && (index == 0 || world.chance_costs.chance(800)) {
+    if world.knobs.costs.is_some() && (index == 0 || world.rng_costs.chance(800)) {
         raise_to(world, index, ClusterVersion::SITES);
-        for said in costs::found(&mut world.chance_costs) {
+        for said in costs::found(&mut world.rng_costs) {
             world.append_directly(index, said);
         }
     }
     if world.knobs.reservations.is_some() || world.knobs.demands {
         raise_to(world, index, ClusterVersion::DEMANDS);
     }
-    if world.knobs.lends_beside {
+    if world.knobs.lends_cpu_and_memory {
         // While either side has the previous version, a loan carries only GPUs.
-        let is_new = world.chance_beside.chance(900);
+        let is_new = world.rng_beside.chance(900);
         let version = if is_new { ClusterVersion::DEMANDS } else { ClusterVersion::SITES };
         raise_to(world, index, version);
     }
     // Sometimes a peer has the previous version.
-    if world.knobs.shows_proofs && world.chance_shown.chance(850) {
+    if world.knobs.shows_proofs && world.rng_shown.chance(850) {
         raise_to(world, index, ClusterVersion::PEER_PROOFS);
     }
-    if world.knobs.tells_causes {
+    if world.knobs.records_causes {
         raise_to(world, index, ClusterVersion::ENDINGS);
     }
-    if world.knobs.shares_specs && world.chance_endings.chance(850) {
+    if world.knobs.shares_specs && world.rng_endings.chance(850) {
         raise_to(world, index, ClusterVersion::ENDINGS);
     }
-    if world.knobs.has_drivers && world.chance_drivers.chance(850) {
+    if world.knobs.has_drivers && world.rng_drivers.chance(850) {
         raise_to(world, index, ClusterVersion::FEATURES);
     }
     if world.knobs.has_workflows || world.has_reboots() {

@@ -111,7 +111,7 @@ impl DiskFiles {
     }
 
     /// Fails if the disk accepts no new files or bytes.
-    pub(super) fn check_room(&self) -> io::Result<()> {
+    pub(super) fn check_space(&self) -> io::Result<()> {
         match self.trouble {
             Some(DiskTrouble::Full) => Err(error(Errno::NOSPC)),
             Some(DiskTrouble::Failing) => Err(error(Errno::IO)),
@@ -130,7 +130,7 @@ impl DiskFiles {
         let old_length = file.metadata()?.len();
         let end = offset + data.len() as u64;
         if end > old_length || self.trouble == Some(DiskTrouble::Failing) {
-            self.check_room()?;
+            self.check_space()?;
         }
         let kept = usize::try_from(old_length.min(end).saturating_sub(offset)).unwrap_or_default();
         let mut old = vec![0; kept];

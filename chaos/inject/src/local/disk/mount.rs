@@ -58,7 +58,7 @@ impl DiskMount {
         make: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<fs::Metadata> {
         let mut files = lock(&self.0);
-        files.check_room()?;
+        files.check_space()?;
         make(&files.place(folder.0, name)?)?;
         files.added(folder.0, name)
     }
@@ -383,7 +383,7 @@ impl Filesystem for DiskMount {
         let files = lock(&self.0);
         let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         let done = files
-            .check_room()
+            .check_space()
             .and_then(|()| files.file(handle.0))
             .and_then(|file| Ok(fallocate(&*file, flags, offset, length)?));
         answer(reply, done);
@@ -394,7 +394,7 @@ impl Filesystem for DiskMount {
         let Ok(all) = files.path(ROOT).and_then(|path| Ok(statvfs(path)?)) else {
             return reply.error(Errno::EIO);
         };
-        let has_space = files.check_room().is_ok();
+        let has_space = files.check_space().is_ok();
         let [size, fragment] =
             [all.f_bsize, all.f_frsize].map(|size| u32::try_from(size).unwrap_or_default());
         reply.statfs(

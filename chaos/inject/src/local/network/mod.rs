@@ -37,11 +37,11 @@ pub(crate) struct Network {
 pub(crate) fn call(line: &str) -> anyhow::Result<()> {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
-    let said = Command::new(program).args(words).output().with_context(|| {
+    let output = Command::new(program).args(words).output().with_context(|| {
         format!("cannot run `{program}`: install the packages iproute2 and util-linux")
     })?;
-    if !said.status.success() {
-        let why = String::from_utf8_lossy(&said.stderr);
+    if !output.status.success() {
+        let why = String::from_utf8_lossy(&output.stderr);
         bail!("`{line}` does not work, and without it there is no run: {}", why.trim());
     }
     Ok(())
@@ -108,7 +108,7 @@ impl Network {
     /// All processes of a machine.
     pub(crate) fn processes(machine: &str) -> Vec<i32> {
         let listed = Command::new("ip").args(["netns", "pids", machine]).output();
-        let text = listed.map(|said| String::from_utf8_lossy(&said.stdout).into_owned());
+        let text = listed.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         text.unwrap_or_default().lines().filter_map(|pid| pid.trim().parse().ok()).collect()
     }
 

@@ -9,7 +9,7 @@ use chaos_scenario::judge::{Breach, Checked, Judgement, Recovery, Verdict, count
 
 const STYLE: &str = include_str!("style.css");
 /// The number of breaches of one promise that are shown in full.
-const TOLD_MAX: usize = 3;
+const SHOWN_MAX: usize = 3;
 
 /// The content of a page other than the history.
 pub(crate) struct PageFacts<'a> {
@@ -86,10 +86,10 @@ fn breaches(page: &mut String, history: &History, checks: &[Checked]) {
     for check in checks.iter().filter(|check| !check.broken.is_empty()) {
         let count = check.broken.len();
         let _ = writeln!(page, "<section><h2>Broken: {}</h2>", escape(check.what));
-        for breach in check.broken.iter().take(TOLD_MAX) {
+        for breach in check.broken.iter().take(SHOWN_MAX) {
             write_counterexample(page, history, breach);
         }
-        if let Some(more) = count.checked_sub(TOLD_MAX).filter(|more| *more > 0) {
+        if let Some(more) = count.checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
             let _ = writeln!(page, "<p>And {more} more like these.</p>");
         }
         page.push_str("</section>\n");
