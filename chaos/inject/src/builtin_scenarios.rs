@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_whose_value_is_commented_out_is_refused() {
+    fn a_limit_with_a_commented_out_value_is_refused() {
         let scenario = "\
 about: x
 sites:

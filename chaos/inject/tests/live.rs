@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// One controller and one node on the loopback of a network of its own. `$1` is where the programs are.
+/// One controller and one node on a private loopback. `$1` is the folder of the programs.
 const SITE: &str = r#"
 set -e
 export PATH="$1:$PATH" SPILLWAY_CONFIG="$2/config.toml" XDG_STATE_HOME="$2"

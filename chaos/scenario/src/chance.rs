@@ -5,7 +5,7 @@
 pub struct Chance(u64);
 
 impl Chance {
-    /// The numbered stream of a seed. Streams are independent: draws from one do not affect another.
+    /// The numbered stream of a seed. Draws from one stream do not affect another.
     #[must_use]
     pub fn of(seed: u64, stream: u64) -> Self {
         let mut it = Self(seed ^ stream.wrapping_mul(0xd134_2543_de82_ef95));

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! # Invariants
-//! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and all
-//!   randomness is drawn from `rng::Rng`.
+//! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
+//!   all randomness is drawn from `rng::Rng`.
 //! * Every message between machines is serialized to bytes.
 //! * A machine reads only its own clock and its own memory.
 //! * A simulation counts only if it finds known bugs: `chaos/mutants` holds them.

@@ -1,4 +1,4 @@
-//! Machines: controllers with the log that they share, and nodes with their agents, supervisors and GPUs.
+//! Machines: controllers with their shared log, and nodes with their agents, supervisors and GPUs.
 
 pub(crate) mod clock;
 mod controller;

@@ -1,5 +1,5 @@
-//! The actions of tenants and operators. A tenant repeats a request until it is answered; an operator
-//! repeats a command until it has taken effect.
+//! The actions of tenants and operators. A tenant repeats a request until it is answered; an
+//! operator repeats a command until it has taken effect.
 
 pub(crate) mod accounts;
 pub(crate) mod costs;

@@ -1,4 +1,4 @@
-//! A fixed set of seeds has no violation, and runs are deterministic. More seeds: `sim --seeds A..B`.
+//! A fixed set of seeds has no violation, and runs are deterministic. More: `sim --seeds A..B`.
 
 use chaos_sim::{Coverage, Mark, run};
 

@@ -1,4 +1,4 @@
-//! `chaos mutants`: builds the real programs with one known bug at a time, which a scenario must find.
+//! `chaos mutants`: builds the programs with one known bug at a time, which a scenario must find.
 
 use std::env;
 use std::fs;
@@ -67,8 +67,8 @@ fn run(command: &mut Command, what: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds in a mount namespace, with overlays on the source and the build output. Little is rebuilt,
-/// and no trace of the bug remains, however the build ends.
+/// Builds in a mount namespace, with overlays on the source and the build output. Little is
+/// rebuilt, and no trace of the bug remains, however the build ends.
 const BUILD_ON_LAYERS: &str = r#"
 set -e
 layer() { # folder, name

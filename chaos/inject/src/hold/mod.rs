@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   operator ── ssh ──▶ chaos hold ─┬─ 1. a record in /run with the data needed to undo the fault
-//!                                   ├─ 2. two keepers: each undoes it on time, even if all else dies
+//!                                   ├─ 2. two keepers: each undoes it on time, independently
 //!                                   └─ 3. the fault
 //! ```
 //!

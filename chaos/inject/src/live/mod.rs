@@ -1,7 +1,7 @@
 //! A game day: faults on live sites, which have other users.
 //!
 //! ```text
-//!   survey ─▶ plan (shown, checked on each machine) ─▶ yes? ─┬─ load and faults ─▶ chaos hold, on each machine
+//!   survey ─▶ plan (shown, checked on each machine) ─▶ yes? ─┬─ load and faults ─▶ chaos hold
 //!                                                            └─ watch ─▶ halt
 //! ```
 
@@ -58,7 +58,7 @@ pub(crate) struct LiveArgs {
 }
 
 impl LiveArgs {
-    /// Refuses the flags for live sites elsewhere, so that a local run is not mistaken for a live one.
+    /// Refuses the live flags elsewhere, so that a local run is not mistaken for a live one.
     pub(crate) fn check_unused(&self) -> anyhow::Result<()> {
         if self.context.is_empty() && !self.dry_run && !self.yes {
             return Ok(());
@@ -356,7 +356,7 @@ impl LiveRun<'_> {
         Ok(())
     }
 
-    /// Injects a fault on its machines in parallel. Returns those that were hit, and the last error.
+    /// Injects a fault on its machines in parallel. Returns the machines hit and the last error.
     fn strike(
         &self,
         nth: u32,

@@ -83,7 +83,7 @@ impl Holder {
         Ok(Self { child, lines })
     }
 
-    /// The next line. Fails if the process exits first, or is silent for `wait` plus `RESPONSE_TIMEOUT`.
+    /// The next line. Fails if the process exits, or is silent for `wait` plus the timeout.
     pub(super) fn next(&mut self, wait: Duration) -> anyhow::Result<String> {
         match self.lines.recv_timeout(wait + RESPONSE_TIMEOUT) {
             Ok(line) => Ok(line),

@@ -207,7 +207,7 @@ pub(super) fn machines(site: &str, sites: &LiveSites) -> Vec<Victim> {
     here.select(&Target { site: site.to_owned(), which: Which::All }, &BTreeSet::new())
 }
 
-/// Counts the controllers that are hit directly, or that share a machine with a node that is cut off.
+/// Counts the controllers that are hit directly or share a machine with a node that is cut off.
 fn controllers_hit(site: &LiveSite, held: &[LiveFault], name: &str) -> usize {
     let hit = site.controllers.iter().filter(|controller| {
         held.iter().filter(|planned| !planned.is_between_sites).any(|planned| {
@@ -221,7 +221,7 @@ fn controllers_hit(site: &LiveSite, held: &[LiveFault], name: &str) -> usize {
     hit.count()
 }
 
-/// The first limit that the faults together would exceed. `held` has the active faults and the new one.
+/// The first limit that the faults would exceed. `held` has the active faults and the new one.
 pub(super) fn exceeded<'a>(
     limits: &LiveLimits,
     held: &[LiveFault],

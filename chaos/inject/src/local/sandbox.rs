@@ -1,4 +1,4 @@
-//! The sandbox of a run: its processes, mounts and networks are removed when it ends, however it ends.
+//! The sandbox of a run: its processes, mounts and networks are removed however the run ends.
 //!
 //! ```text
 //!   chaos run ─▶ setpriv ─▶ unshare ─▶ chaos init (process 1 in there) ─▶ chaos run --caged

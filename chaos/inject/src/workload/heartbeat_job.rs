@@ -1,4 +1,4 @@
-//! The job of a run: it writes a heartbeat a hundred times a second, and an end mark unless it is killed.
+//! The job of a run: it writes 100 heartbeats a second, and an end mark unless it is killed.
 
 use std::env;
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ pub(crate) fn now() -> RunTime {
     seconds.unwrap_or_default() * 1_000 + nanos.unwrap_or_default() / 1_000_000
 }
 
-/// Identifies the machine by its network namespace, regardless of the node name that its agent uses.
+/// Identifies the machine by its network namespace, regardless of its agent's node name.
 fn machine() -> String {
     fs::read_link("/proc/self/ns/net").map(|it| it.display().to_string()).unwrap_or_default()
 }

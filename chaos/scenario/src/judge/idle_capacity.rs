@@ -1,4 +1,4 @@
-//! Finds jobs that wait although GPUs are free for them, from the record of which attempts ran where.
+//! Finds jobs that wait although GPUs are free for them, from the records of the attempts.
 //!
 //! A wait counts against a promise only while nothing else explains it: no other fault, and no
 //! earlier job of the same site that also waits.

@@ -106,7 +106,7 @@ fn all_gpus(state: &State) -> impl Iterator<Item = &Gpu> {
     state.nodes.values().flat_map(|node| &node.gpus)
 }
 
-/// Every running burn-in has a permit. An agent that is not executing is exempt: it cannot stop one.
+/// Every running burn-in has a permit. A paused or dead agent is exempt: it cannot stop one.
 fn permits_hold(world: &World, site: usize, after: &State) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for ((at, _), it) in &world.oracle.burning {

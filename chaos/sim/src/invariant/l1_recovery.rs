@@ -1,6 +1,6 @@
-//! L1: when faults stop, every job ends and every grant is returned, within a bounded time.
-//! Source: the design, promise L1. Services are cancelled when faults stop. Jobs that no site could
-//! ever run may wait indefinitely, so they are cancelled a while later, and reservations are deleted.
+//! L1: when faults stop, every job ends and every grant is returned, within a bounded time. Source:
+//! the design, promise L1. Services are cancelled when faults stop. Jobs that no site could ever
+//! run may wait indefinitely, so they are cancelled a while later, and reservations are deleted.
 
 use std::collections::BTreeMap;
 

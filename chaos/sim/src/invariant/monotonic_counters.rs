@@ -1,5 +1,5 @@
-//! Monotonic counters never decrease: incarnations, epochs, id counters, and the peer revisions that
-//! were recorded and applied. Source: the invariants documented at these fields in
+//! Monotonic counters never decrease: incarnations, epochs, id counters, and the peer revisions
+//! that were recorded and applied. Source: the invariants documented at these fields in
 //! `federation-core`.
 
 use federation_core::State;

@@ -12,7 +12,8 @@ pub(crate) fn on_stop(world: &World, at: NodeRef, lease: LeaseId) -> BrokenPrope
         return BrokenProperties::new();
     };
     let is_over = record.part(&world.node(at).id).is_none_or(|part| part.outcome.is_some());
-    // Healing upgrades an agent without a restart, so it may still receive the answer to a report without features.
+    // Healing upgrades an agent without a restart, so it may still receive the answer to a report
+    // without features.
     let was_unsupported = world.healing
         && driver_gangs::is_downgraded(world.node(at).generation)
         && record.spec.features().next().is_some();

@@ -1,5 +1,6 @@
 //! A gang's nodes meet its requirements, at home and at peers: each has the requested attributes,
-//! and they share a rack if required. Source: decisions 0015 and 0004. The rule is reimplemented here.
+//! and they share a rack if required. Source: decisions 0015 and 0004. The rule is reimplemented
+//! here.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! S2: an acknowledged submission is committed and ends, and its recorded end is accurate. An exit
-//! status is one that a process really had. A fenced, stopped or lost job is not recorded as finished.
-//! Source: the design, promise S2; the prototype's "finished job that never did".
+//! status is one that a process really had. A fenced, stopped or lost job is not recorded as
+//! finished. Source: the design, promise S2; the prototype's "finished job that never did".
 
 use std::ops::Bound::Included;
 

@@ -1,7 +1,7 @@
 //! S6: quota holds federation-wide, also during partitions. No plan takes an account or its
-//! ancestors past their limits, with usage recounted from the jobs. An account never executes on more
-//! GPUs, at all sites together, than its home counts. Source: the design, promise S6; Kueue's phantom
-//! quota, where a manager and its workers count separately.
+//! ancestors past their limits, with usage recounted from the jobs. An account never executes on
+//! more GPUs, at all sites together, than its home counts. Source: the design, promise S6; Kueue's
+//! phantom quota, where a manager and its workers count separately.
 
 use std::collections::BTreeMap;
 

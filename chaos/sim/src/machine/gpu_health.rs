@@ -54,7 +54,7 @@ impl World {
             self.knobs.limits.is_some() && self.rng_burn_ins.chance(500) && !is_resumed;
         let node = self.node_mut(at);
         let mut kept = node.health.kept(now);
-        // The monotonic clock restarts with the machine, so a proof's age comes from the wall clock.
+        // The monotonic clock restarts with the machine, so a proof's age uses the wall clock.
         for kept in &mut kept {
             let decoded = kept.proof.as_ref().and_then(|it| HealthProof::decode(&it.body.0).ok());
             kept.valid_for = decoded

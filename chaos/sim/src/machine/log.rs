@@ -106,7 +106,7 @@ impl Log {
         self.in_flight.pop_front_if(|it| it.commit_at <= now)
     }
 
-    /// At a change of leaders: returns the first `survivors` proposals in flight and drops the rest.
+    /// At a change of leaders: returns the first `survivors` proposals in flight, drops the rest.
     pub(crate) fn cut(&mut self, survivors: usize) -> Vec<InFlight> {
         let kept = self.in_flight.drain(..survivors.min(self.in_flight.len())).collect();
         self.in_flight.clear();

@@ -279,8 +279,8 @@ impl World {
         }
     }
 
-    /// Crashes the agent. Results on disk survive. Its processes usually do too; the exception models
-    /// supervisors of a release whose attempts end with their agent.
+    /// Crashes the agent. Results on disk survive. Its processes usually do too; the exception
+    /// models supervisors of a release whose attempts end with their agent.
     pub(crate) fn crash_agent(&mut self, at: NodeRef, down: Millis) {
         self.note(|world| format!("{} loses its agent", world.node_name(at)));
         let node = self.node_mut(at);

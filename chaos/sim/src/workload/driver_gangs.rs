@@ -1,4 +1,4 @@
-//! Gangs that start on, or end with, their first node, in worlds that have them.
+//! Gangs that start on, or end with, their first node, in the runs that enable them.
 
 use specs::job::JobSpec;
 

@@ -1,5 +1,6 @@
-//! Nodes that are removed from their site while their agent still reports, and enrolled again later.
-//! They use a single-node token, or a multi-node token that other machines of the same name also hold.
+//! Nodes that are removed from their site while their agent still reports, and enrolled again
+//! later. They use a single-node token, or a multi-node token that other machines of the same name
+//! also hold.
 
 use federation_core::{
     AcceptNode, Command, DrainNode, DrainNote, EnrolNode, IssueNodesToken, IssueToken, RemoveNode,
@@ -14,7 +15,7 @@ use crate::world::client::Operation;
 use crate::world::coverage::Mark;
 use crate::world::{CtlRef, Event, NodeRef, World};
 
-/// The share of worlds, in thousandths.
+/// The share of runs, in thousandths.
 const WORLDS: u64 = 250;
 /// The share of these, in thousandths, with tokens for many nodes.
 const SHARED: u64 = 500;

@@ -13,7 +13,7 @@ use crate::world::coverage::Mark;
 use crate::world::rng::Rng;
 use crate::world::{CtlRef, Event, NodeRef, World};
 
-/// The share of worlds, in thousandths, among those whose sites have recent versions.
+/// The share of runs, in thousandths, among the runs with recent site versions.
 const WORLDS: u64 = 500;
 /// The share of reboot commands that fail, in thousandths.
 const FAILURES: u64 = 100;

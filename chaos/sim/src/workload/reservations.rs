@@ -28,8 +28,8 @@ impl ReservationHabits {
     }
 }
 
-/// Draws a command that creates a reservation, starting now or soon, or deletes one. `state` may lag
-/// behind the log.
+/// Draws a command that creates a reservation, starting now or soon, or deletes one. `state` may
+/// lag behind the log.
 pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Command> {
     let all: Vec<&ReservationName> = state.reservations.keys().collect();
     if rng.chance(200) && !all.is_empty() {

@@ -1,4 +1,4 @@
-//! Jobs that depend on earlier jobs or name a reservation, in worlds that have them.
+//! Jobs that depend on earlier jobs or name a reservation, in the runs that enable them.
 
 use federation_core::{AdmitDependentJobs, AdmitJobs, Command, ResolvedDependency, State};
 use specs::dependency::{Condition, Dependency};

@@ -33,8 +33,8 @@ impl World {
         }
     }
 
-    /// Changes one site's address, provided that all sites know each other's. Two sites that move at
-    /// the same time could not find each other.
+    /// Changes one site's address, provided that all sites know each other's. Two sites that move
+    /// at the same time could not find each other.
     pub(crate) fn some_site_moves(&mut self) {
         let Some(every) = self.moves.every.filter(|_| !self.healing) else { return };
         let next = self.moves.rng.range(every / 2, every * 2);

@@ -1,4 +1,4 @@
-//! Fault injection. Each seed draws which kinds occur and how often. A quarter of the seeds has none.
+//! Fault injection. Each seed draws which kinds occur and how often. About a quarter draws none.
 
 use specs::unit::Millis;
 

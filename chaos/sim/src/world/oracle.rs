@@ -28,7 +28,7 @@ pub(crate) struct Truth {
     pub(crate) first_node: Option<NodeRef>,
     /// Exit codes of the parts that exited.
     pub(crate) exits: BTreeMap<NodeRef, i32>,
-    /// The site has committed that a part failed because of a lost node, so the attempt did not finish.
+    /// The site has committed that a part failed because of a lost node: nothing was finished.
     pub(crate) is_lost: bool,
 }
 

@@ -91,7 +91,7 @@ impl DiskFiles {
         }
     }
 
-    /// Opens a file for reading and writing if possible: the journal reads data before it is overwritten.
+    /// Opens a file read-write if possible: the journal reads data before it is overwritten.
     pub(super) fn open(&mut self, inode: u64) -> io::Result<u64> {
         let path = self.path(inode)?;
         let both = File::options().read(true).write(true).open(path);

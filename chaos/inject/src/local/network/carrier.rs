@@ -104,7 +104,7 @@ struct Round {
     wake: Arc<OwnedFd>,
     chance: Chance,
     late: BinaryHeap<Reverse<LatePacket>>,
-    /// The latest arrival time for each pair. Its packets arrive in order unless a rule reorders them.
+    /// The latest arrival time for each pair. Packets arrive in order unless a rule reorders them.
     last_due: BTreeMap<(usize, usize), u64>,
     carried: u64,
 }
