@@ -66,12 +66,14 @@ enum ChaosCommand {
         scenario: String,
     },
     /// Put known bugs into real programs, and see whether scenarios find them: exit code 1 if one is not found
+    #[command(hide = true)]
     Mutants(mutants::MutantArgs),
     /// Break the same sites for hours: exit code 1 if anything breaks, or grows without need
     Soak(soak::SoakArgs),
     /// Undo all faults on live sites at once: of runs that began here, and of this machine
     Halt(live::HaltArgs),
     /// Break another system in the same ways, and show both
+    #[command(hide = true)]
     Compare(compare::CompareArgs),
     /// Make a fault on this machine, and undo it
     #[command(hide = true)]
