@@ -20,21 +20,16 @@
 //! Deliberately absent: what any of it means (`federation-core`).
 
 mod backup;
-mod config;
 mod connected;
-mod disk;
-mod doctor;
+mod data_dir;
 mod error;
 mod fellow;
 mod leader;
 mod link_faults;
 mod locks;
 mod lost_agents;
-mod mark;
 mod metrics;
-mod outputs;
 mod peer;
-mod preflight;
 mod pulse;
 pub mod raft;
 mod recovery;
@@ -43,7 +38,6 @@ mod renewal;
 mod restore;
 mod serve;
 mod service;
-mod setup;
 mod shared;
 mod submit_lane;
 mod timings;
@@ -51,18 +45,18 @@ mod trouble;
 mod whereabouts;
 
 pub use backup::{Backup, BackupMeta, BackupWriter, read_backup};
-pub use config::{
+pub use data_dir::doctor::{Finding, Findings, Level, certificate, examine, room};
+pub use data_dir::file_system::disk_name;
+pub use data_dir::layout::{
     ADMIN, InitOptions, Initialised, Joining, NewAdmin, address_of, check_init, discard_member,
     init, is_home_of, new_admin, pending_member, prepare_member, stage_init, write_member,
 };
-pub use disk::disk_name;
-pub use doctor::{Finding, Findings, Level, certificate, examine, room};
+pub use data_dir::staging::Staged;
+pub use data_dir::startup_check::check_startup;
 pub use error::ControllerError;
 pub use federation_core::KNOWN;
-pub use preflight::check_startup;
 pub use restore::{PendingRestore, RestoreOptions, RestoredSite};
 pub use serve::{METRICS_FILE, Ready, Reload, serve};
-pub use setup::Staged;
 pub use submit_lane::SubmitLane;
 
 /// A runtime for a controller, and for what asks controllers.

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use specs::id::NodeId;
 use specs::unit::Millis;
 
-use crate::config::write_durably;
+use crate::data_dir::layout::write_durably;
 use crate::shared::Shared;
 
 /// From where the agents came last.

@@ -20,10 +20,11 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{JobState, NodeState};
 use specs::wire::node::RebootPhase;
 
+use crate::data_dir::file_system;
+use crate::recovery;
 use crate::service::link_errors;
 use crate::shared::Shared;
 use crate::trouble::Counterpart;
-use crate::{disk, recovery};
 
 /// The uses of a GPU. One that is drained, suspected or unfit does nothing, and takes nothing new.
 const GPU_USES: [&str; 7] =
@@ -143,7 +144,7 @@ fn raft(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
         let help = "Since a whole backup was last read from this controller.";
         gauges.one("spillway_backup_age_seconds", help, now.minus(backup).0 / 1_000)?;
     }
-    if let Some(free) = disk::free_bytes(&shared.about.dir) {
+    if let Some(free) = file_system::free_bytes(&shared.about.dir) {
         let help = "What may still be written to this controller's disk.";
         gauges.one("spillway_disk_free_bytes", help, free)?;
     }

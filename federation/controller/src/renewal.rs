@@ -9,7 +9,7 @@ use fabric_quic::pki::{Authority, Credentials, PkiError};
 use fabric_quic::renew::is_due;
 use specs::unit::{Millis, Timestamp};
 
-use crate::config::{CREDENTIALS, DataDir};
+use crate::data_dir::layout::{CREDENTIALS, DataDir};
 use crate::shared::Shared;
 
 /// How often it is looked at: a clock may step.

@@ -13,12 +13,12 @@ use specs::id::{ControllerId, Revision, SiteId, UserId};
 use specs::unit::Timestamp;
 
 use crate::backup::{Backup, read_backup};
-use crate::config::{
+use crate::data_dir::layout::{
     ADMIN, CREDENTIALS, address_of, config_text, pki, request_id, save_credentials,
 };
+use crate::data_dir::staging::{Setup, Staged};
 use crate::error::ControllerError;
 use crate::raft;
-use crate::setup::{Setup, Staged};
 
 /// How to found the group again.
 #[derive(Debug, Clone)]

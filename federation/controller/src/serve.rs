@@ -20,15 +20,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Backups;
-use crate::config::{Config, DataDir, make_private, pki, write_durably};
 use crate::connected::Connected;
-use crate::disk::{self, FreeSpaceHistory};
+use crate::data_dir::file_system::{self, FreeSpaceHistory};
+use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
+use crate::data_dir::log_owner::DirOwner;
+use crate::data_dir::task_outputs::KeptOutputs;
 use crate::error::ControllerError;
 use crate::leader;
 use crate::lost_agents;
-use crate::mark::DirOwner;
 use crate::metrics;
-use crate::outputs::KeptOutputs;
 use crate::pulse::{self, Pulse};
 use crate::raft::{CutLog, RaftConfig, RaftNode};
 use crate::removed;
@@ -199,7 +199,7 @@ async fn bind_metrics(address: SocketAddr) -> Result<TcpListener, ControllerErro
 /// Starts what looks after the controller itself.
 fn look_after(shared: &Arc<Shared>, started: Config) -> Reload {
     let env = &shared.env;
-    env.spawn(disk::follow(shared.clone()));
+    env.spawn(file_system::follow(shared.clone()));
     env.spawn(output::tend(shared.clone()));
     env.spawn(removed::watch(shared.clone()));
     env.spawn(pulse::watch(shared.clone(), stop_at_once));

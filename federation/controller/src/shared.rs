@@ -15,11 +15,11 @@ use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Backups;
-use crate::config::Settings;
 use crate::connected::Connected;
-use crate::disk::FreeSpaceHistory;
+use crate::data_dir::file_system::FreeSpaceHistory;
+use crate::data_dir::layout::Settings;
+use crate::data_dir::task_outputs::KeptOutputs;
 use crate::locks::lock;
-use crate::outputs::KeptOutputs;
 use crate::peer::PeerLine;
 use crate::pulse::Pulse;
 use crate::raft::{Committed, ProposeError, RaftNode};

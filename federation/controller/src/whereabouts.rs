@@ -15,7 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::ControllerMove;
 use specs::wire::method::Method;
 
-use crate::config::{Config, write_durably};
+use crate::data_dir::layout::{Config, write_durably};
 use crate::error::ControllerError;
 use crate::fellow::{call_fellow, fellows};
 use crate::service::{ClientRequest, answer_or_forward};

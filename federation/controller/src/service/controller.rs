@@ -18,7 +18,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use crate::disk::disk_name;
+use crate::data_dir::file_system::disk_name;
 use crate::fellow::{ReachedControllers, call_fellow};
 use crate::locks::lock;
 use crate::raft::{Member, MembersWithout, REACHABLE_SPAN};
@@ -60,7 +60,7 @@ pub(crate) fn status(shared: &Shared) -> Bytes {
     let raft = shared.group.metrics();
     let state = shared.group.state();
     let leader = shared.group.leadership().borrow().leader.clone();
-    let free = crate::disk::free_bytes(&shared.about.dir);
+    let free = crate::data_dir::file_system::free_bytes(&shared.about.dir);
     encode(&ControllerStatus {
         id: shared.id,
         site: shared.site.clone(),

@@ -17,7 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::output::{NodeOutput, OutputTail};
 use specs::wire::peer::PeerLogs;
 
-use crate::disk::free_bytes;
+use crate::data_dir::file_system::free_bytes;
 use crate::fellow::{call_fellow, fellows};
 use crate::peer::call_peer;
 use crate::service::lookup::unread;

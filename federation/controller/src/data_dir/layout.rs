@@ -18,8 +18,6 @@
 //! DIR/wal/ snapshots/     the log
 //! ```
 
-mod file;
-
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -37,10 +35,10 @@ use specs::id::{ControllerId, Country, RequestId, SiteId, UserId};
 use specs::site::{LendRule, SiteSpec, Terms, Trust};
 use specs::wire::client::ControllerAdded;
 
+use crate::data_dir::staging::{Setup, Staged, check_unoccupied};
 use crate::error::ControllerError;
-use crate::setup::{Setup, Staged, check_unoccupied};
 
-pub(crate) use file::{CONFIG_FILE, Config, Settings, config_text};
+pub(crate) use crate::data_dir::config_file::{CONFIG_FILE, Config, Settings, config_text};
 
 /// Name of the first user of a site.
 pub const ADMIN: &str = "admin";

@@ -8,9 +8,9 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use specs::unit::{Millis, Timestamp};
 
-use crate::config::DataDir;
-use crate::disk::{self, FileSystemKind};
-use crate::mark;
+use crate::data_dir::file_system::{self, FileSystemKind};
+use crate::data_dir::layout::DataDir;
+use crate::data_dir::log_owner;
 use crate::raft::{self, Look};
 use crate::removed;
 
@@ -164,7 +164,7 @@ fn secrets(to: &mut Findings, dir: &Path) {
 }
 
 fn owner(to: &mut Findings, dir: &Path) {
-    match mark::look(dir) {
+    match log_owner::look(dir) {
         Ok(Some(owner)) => to.ok("ownership", format!("the log is that of {owner}")),
         Ok(None) => to.ok("ownership", "there is no log yet"),
         Err(error) => to.bad("ownership", error.to_string(), &error.fault().hint),
@@ -247,7 +247,7 @@ fn log(to: &mut Findings, look: &Look) {
 
 fn file_system(to: &mut Findings, env: &Env, dir: &Path) {
     let advice = "keep the directory on a local disk";
-    match disk::kind(dir) {
+    match file_system::kind(dir) {
         Ok(FileSystemKind::Usual) => to.ok("file system", "of a disk"),
         Ok(FileSystemKind::Volatile(name)) => {
             let detail = format!("{name}: it may not outlive a restart of the machine");
@@ -259,11 +259,11 @@ fn file_system(to: &mut Findings, env: &Env, dir: &Path) {
         }
         Err(error) => to.warn("file system", format!("unknown: {error}"), advice),
     }
-    if let Some(free) = disk::free_bytes(dir) {
+    if let Some(free) = file_system::free_bytes(dir) {
         room(to, free);
     }
     let advice = "use a faster disk, and share it with fewer";
-    match disk::sync_times(env, dir, SYNCS) {
+    match file_system::sync_times(env, dir, SYNCS) {
         Ok(times) => {
             let middle = times.middle;
             let longest = times.longest;

@@ -9,10 +9,13 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use specs::fault::FaultCode;
 
-use crate::config::{CONFIG_FILE, Config, DataDir};
+use crate::data_dir::layout::{CONFIG_FILE, Config, DataDir};
+use crate::data_dir::log_owner;
 use crate::error::ControllerError;
+use crate::raft;
+use crate::removed;
 use crate::serve::METRICS_FILE;
-use crate::{mark, raft, removed, whereabouts};
+use crate::whereabouts;
 
 /// Checks `controller.toml`, the keys, the owner of the log and the addresses. Returns a description of the
 /// controller that would start. Needs a runtime for its sockets.
@@ -23,7 +26,7 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     Config::read_strictly(dir)?;
     let data_dir = DataDir::load(env, dir)?;
     let name = format!("{} of {}", data_dir.id, data_dir.site);
-    if let Some(owner) = mark::look(dir)?.filter(|owner| *owner != name) {
+    if let Some(owner) = log_owner::look(dir)?.filter(|owner| *owner != name) {
         let what = format!("the log in {} is that of {owner}, not of {name}", dir.display());
         return Err(ControllerError::new(FaultCode::Conflict, what)
             .hint("put the directory back that belongs here"));

@@ -17,7 +17,7 @@ use fabric_daemon::private;
 use federation_wal::LOCK_FILE;
 use specs::fault::FaultCode;
 
-use crate::config::{CONFIG_FILE, JOINING_DIR};
+use crate::data_dir::layout::{CONFIG_FILE, JOINING_DIR};
 use crate::error::ControllerError;
 
 /// Exists while the directory is incomplete.

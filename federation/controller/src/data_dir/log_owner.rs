@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, SiteId};
 
-use crate::config::write_durably;
+use crate::data_dir::layout::write_durably;
 use crate::error::ControllerError;
 
 const INNER: &str = "owner";

@@ -14,8 +14,8 @@ use specs::jobfile::{self, Format, JobFileError, read_settings_as};
 use specs::site::each_address;
 use specs::unit::Millis;
 
+use crate::data_dir::staging::MARKER;
 use crate::error::ControllerError;
-use crate::setup::MARKER;
 
 pub(crate) const CONFIG_FILE: &str = "controller.toml";
 const LATE_DAYS: u64 = 365;

@@ -1,0 +1,11 @@
+//! The data directory of a controller: its layout, its creation, its checks, and the files that are
+//! stored next to the log.
+
+mod config_file;
+pub(crate) mod doctor;
+pub(crate) mod file_system;
+pub(crate) mod layout;
+pub(crate) mod log_owner;
+pub(crate) mod staging;
+pub(crate) mod startup_check;
+pub(crate) mod task_outputs;
