@@ -17,13 +17,13 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
-use crate::fellow::call_agent;
 use crate::locks::lock;
-use crate::peer::{call_peer, keep_linked};
 use crate::raft::{Applied, MembersWithout};
+use crate::reachability::controller_calls::call_agent;
+use crate::reachability::peer_calls::{call_peer, keep_linked};
+use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::recovery;
 use crate::shared::{LeaderTerm, Shared};
-use crate::trouble::{Counterpart, lasts};
 
 /// The leader looks at the state at least this often.
 const TICK: Millis = Millis(250);

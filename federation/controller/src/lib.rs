@@ -20,20 +20,15 @@
 //! Deliberately absent: what any of it means (`federation-core`).
 
 mod backup;
-mod connected;
 mod data_dir;
 mod error;
-mod fellow;
 mod leader;
-mod link_faults;
 mod locks;
-mod lost_agents;
 mod metrics;
-mod peer;
 mod pulse;
 pub mod raft;
+mod reachability;
 mod recovery;
-mod removed;
 mod renewal;
 mod restore;
 mod serve;
@@ -41,8 +36,6 @@ mod service;
 mod shared;
 mod submit_lane;
 mod timings;
-mod trouble;
-mod whereabouts;
 
 pub use backup::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, examine, room};

@@ -21,10 +21,10 @@ use specs::wire::client::{JobState, NodeState};
 use specs::wire::node::RebootPhase;
 
 use crate::data_dir::file_system;
+use crate::reachability::protocol_alarms::Counterpart;
 use crate::recovery;
 use crate::service::link_errors;
 use crate::shared::Shared;
-use crate::trouble::Counterpart;
 
 /// The uses of a GPU. One that is drained, suspected or unfit does nothing, and takes nothing new.
 const GPU_USES: [&str; 7] =

@@ -16,7 +16,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::method::Method;
 use specs::wire::peer::PeerWakeup;
 
-use crate::peer::{call_peer, connect};
+use crate::reachability::peer_calls::{call_peer, connect};
 use crate::shared::Shared;
 use notice::RecoveryNotice;
 

@@ -20,24 +20,24 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::Backups;
-use crate::connected::Connected;
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
 use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
 use crate::data_dir::log_owner::DirOwner;
 use crate::data_dir::task_outputs::KeptOutputs;
 use crate::error::ControllerError;
 use crate::leader;
-use crate::lost_agents;
 use crate::metrics;
 use crate::pulse::{self, Pulse};
 use crate::raft::{CutLog, RaftConfig, RaftNode};
-use crate::removed;
+use crate::reachability::advertised_address;
+use crate::reachability::agent_redial;
+use crate::reachability::connections::Connected;
+use crate::reachability::protocol_alarms::Troubles;
+use crate::reachability::removal_check;
 use crate::renewal::{self, Until};
 use crate::service::{ControllerService, output};
 use crate::shared::{About, Shared};
 use crate::timings::Timings;
-use crate::trouble::Troubles;
-use crate::whereabouts;
 
 /// Where `/metrics` is served is written to this file of the controller's directory.
 pub const METRICS_FILE: &str = "metrics.addr";
@@ -90,7 +90,7 @@ fn enter(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), ControllerE
     let mut home = DataDir::load(env, dir)?;
     make_private(dir);
     renewal::at_start(env, &mut home).map_err(|error| pki(&error))?;
-    let (address, was) = whereabouts::settle(dir, &home.config)?;
+    let (address, was) = advertised_address::settle(dir, &home.config)?;
     if let Err(error) = specs::address::check_list(&address) {
         tracing::warn!(%error, "an address in `advertise` is unusable; correct controller.toml");
     }
@@ -153,9 +153,9 @@ pub async fn serve(
     front.open(shared.clone());
     env.spawn(leader::effects(shared.clone(), applied));
     env.spawn(leader::run(shared.clone()));
-    env.spawn(whereabouts::tell(shared.clone()));
+    env.spawn(advertised_address::tell(shared.clone()));
     env.spawn(renewal::tend(shared.clone(), home.credentials.clone()));
-    lost_agents::begin(&shared, was);
+    agent_redial::begin(&shared, was);
     let scraped = shared.clone();
     env.spawn(async move {
         if let Err(error) = metrics::serve(scraped, listener).await {
@@ -176,7 +176,7 @@ pub async fn serve(
     shutdown.await;
     tracing::info!("stopping");
     systemd::stopping();
-    lost_agents::keep(&shared);
+    agent_redial::keep(&shared);
     shared.group.shutdown().await;
     endpoint.shutdown("the controller stops").await;
     Ok(())
@@ -201,7 +201,7 @@ fn look_after(shared: &Arc<Shared>, started: Config) -> Reload {
     let env = &shared.env;
     env.spawn(file_system::follow(shared.clone()));
     env.spawn(output::tend(shared.clone()));
-    env.spawn(removed::watch(shared.clone()));
+    env.spawn(removal_check::watch(shared.clone()));
     env.spawn(pulse::watch(shared.clone(), stop_at_once));
     pulse::guard(shared, stop_at_once);
     let running = Arc::downgrade(shared);

@@ -12,7 +12,7 @@ use crate::data_dir::file_system::{self, FileSystemKind};
 use crate::data_dir::layout::DataDir;
 use crate::data_dir::log_owner;
 use crate::raft::{self, Look};
-use crate::removed;
+use crate::reachability::removal_check;
 
 /// Syncs that are timed.
 const SYNCS: u32 = 50;
@@ -97,7 +97,7 @@ pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
     if let Some(home) = &home {
         certificate(&mut to, home.credentials.not_after(), env.clock.wall());
     }
-    if dir.join(removed::FILE).exists() {
+    if dir.join(removal_check::FILE).exists() {
         let advice = "stop it, keep its `archive` if another lacks it, and remove its directory";
         to.bad("membership", "it was removed from its site and takes part in nothing", advice);
     }

@@ -13,9 +13,9 @@ use crate::data_dir::layout::{CONFIG_FILE, Config, DataDir};
 use crate::data_dir::log_owner;
 use crate::error::ControllerError;
 use crate::raft;
-use crate::removed;
+use crate::reachability::advertised_address;
+use crate::reachability::removal_check;
 use crate::serve::METRICS_FILE;
-use crate::whereabouts;
 
 /// Checks `controller.toml`, the keys, the owner of the log and the addresses. Returns a description of the
 /// controller that would start. Needs a runtime for its sockets.
@@ -31,7 +31,7 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
         return Err(ControllerError::new(FaultCode::Conflict, what)
             .hint("put the directory back that belongs here"));
     }
-    if dir.join(removed::FILE).exists() {
+    if dir.join(removal_check::FILE).exists() {
         let what = format!("controller {name} was removed from its site");
         return Err(ControllerError::new(FaultCode::Conflict, what)
             .hint("`federation controller add` prepares a new one in an empty directory"));
@@ -39,13 +39,13 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     let holder = raft::holder(&dir.join("wal"));
     let is_running = holder.map_err(|error| ControllerError::file("read", dir, error))?.is_some();
     let config = &data_dir.config;
-    let held = whereabouts::last_listen(dir).filter(|_| is_running);
+    let held = advertised_address::last_listen(dir).filter(|_| is_running);
     let bound = env.sockets.bind(probe_address(config.listen, held));
     bound.map_err(|error| cannot_bind(dir, "listen", config.listen, &error))?;
     let held = last_metrics(dir).filter(|_| is_running);
     let bound = TcpListener::bind(probe_address(config.metrics, held));
     bound.map_err(|error| cannot_bind(dir, "metrics", config.metrics, &error))?;
-    Ok(format!("controller {name} at {}", whereabouts::preview(dir, config)))
+    Ok(format!("controller {name} at {}", advertised_address::preview(dir, config)))
 }
 
 /// The running controller releases its port at the restart, so only the IP address is tried in that case.

@@ -10,9 +10,9 @@ use specs::gpu::{GpuHealth, GpuReport, GpuState, HealthProof, ProofSummary, Sign
 use specs::id::{GpuIndex, NodeId};
 use specs::wire::agent::{Inventory, NodeOrders, NodeReport};
 
+use crate::reachability::protocol_alarms::Counterpart;
 use crate::service::{ClientRequest, decode, encode, peer, signatures, site};
 use crate::shared::Shared;
-use crate::trouble::Counterpart;
 
 /// Answers an agent's question: confirms that this controller leads after it came, agrees on what
 /// it brings, and reads the orders after that.

@@ -19,9 +19,9 @@ use specs::wire::client::{
 use specs::wire::method::Method;
 
 use crate::data_dir::file_system::disk_name;
-use crate::fellow::{ReachedControllers, call_fellow};
 use crate::locks::lock;
 use crate::raft::{Member, MembersWithout, REACHABLE_SPAN};
+use crate::reachability::controller_calls::{ReachedControllers, call_fellow};
 use crate::service::{ClientRequest, decode, encode, malformed, upgrade};
 use crate::shared::Shared;
 

@@ -13,8 +13,8 @@ use specs::unit::Millis;
 use specs::wire::agent::{NodeRelay, UnreachedController};
 use specs::wire::method::{Method, Plane};
 
-use crate::fellow::call_fellow;
 use crate::raft::Leadership;
+use crate::reachability::controller_calls::call_fellow;
 use crate::service::{ClientRequest, Forwarded, answer, decode};
 use crate::shared::Shared;
 

@@ -14,8 +14,8 @@ use specs::wire::client::JobLogs;
 use specs::wire::method::Method;
 use specs::wire::peer::PeerLogs;
 
-use crate::fellow::call_agent;
-use crate::peer::call_peer;
+use crate::reachability::controller_calls::call_agent;
+use crate::reachability::peer_calls::call_peer;
 use crate::service::lookup::{not_here, unread};
 use crate::service::peer::asking_site;
 use crate::service::{ClientRequest, decode, encode, output};

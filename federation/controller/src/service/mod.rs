@@ -18,8 +18,8 @@ use specs::unit::Millis;
 use specs::wire::client::{StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Plane};
 
-use crate::connected::Connected;
-use crate::fellow;
+use crate::reachability::connections::Connected;
+use crate::reachability::controller_calls;
 use crate::shared::Shared;
 
 mod agent;
@@ -109,13 +109,13 @@ impl Service for ControllerService {
         Box::pin(async move {
             let shared = self.shared()?;
             if request.method == Method::PassOn {
-                return fellow::answer(shared, &request.body, request.deadline).await;
+                return controller_calls::answer(shared, &request.body, request.deadline).await;
             }
             if request.method == Method::OutputKeep || request.method == Method::OutputRead {
                 return output::for_fellow(shared, request.method, &request.body).await;
             }
             if request.method == Method::Reach {
-                return fellow::answer_reach(shared).await;
+                return controller_calls::answer_reach(shared).await;
             }
             if request.method.plane() == Plane::Raft && request.method != Method::Forward {
                 return shared.group.handle_call(request.method, request.body).await;

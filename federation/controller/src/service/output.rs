@@ -18,8 +18,8 @@ use specs::wire::output::{NodeOutput, OutputTail};
 use specs::wire::peer::PeerLogs;
 
 use crate::data_dir::file_system::free_bytes;
-use crate::fellow::{call_fellow, fellows};
-use crate::peer::call_peer;
+use crate::reachability::controller_calls::{call_fellow, fellows};
+use crate::reachability::peer_calls::call_peer;
 use crate::service::lookup::unread;
 use crate::service::peer::asking_site;
 use crate::service::{ClientRequest, decode, encode, malformed};

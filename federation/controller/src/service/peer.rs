@@ -10,10 +10,10 @@ use specs::wire::client::Empty;
 use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
+use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::recovery;
 use crate::service::{ClientRequest, decode, encode, signatures};
 use crate::shared::Shared;
-use crate::trouble::{Counterpart, lasts};
 
 /// The site that asks, by its certificate.
 pub(crate) fn asking_site(asked: &ClientRequest) -> Result<&SiteId, Fault> {

@@ -15,7 +15,7 @@ use specs::wire::client::{LinkError, SiteProbe, SiteProbed};
 use specs::wire::method::Method;
 use specs::wire::peer::{DialResult, PROBE_BYTES_MAX, PeerProbe, PeerProbed};
 
-use crate::peer::connect;
+use crate::reachability::peer_calls::connect;
 use crate::service::peer::asking_site;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;

@@ -25,9 +25,9 @@ use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use tokio::sync::Notify;
 
-use crate::fellow::{PassOn, fellows, pass_on};
-use crate::link_faults::{FaultStep, LinkFaults};
 use crate::locks::lock;
+use crate::reachability::controller_calls::{PassOn, fellows, pass_on};
+use crate::reachability::peer_link_faults::{FaultStep, LinkFaults};
 use crate::recovery::notice::PeerRecovery;
 use crate::shared::Shared;
 

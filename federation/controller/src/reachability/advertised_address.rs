@@ -17,7 +17,7 @@ use specs::wire::method::Method;
 
 use crate::data_dir::layout::{Config, write_durably};
 use crate::error::ControllerError;
-use crate::fellow::{call_fellow, fellows};
+use crate::reachability::controller_calls::{call_fellow, fellows};
 use crate::service::{ClientRequest, answer_or_forward};
 use crate::shared::Shared;
 

@@ -14,7 +14,7 @@ use specs::unit::Millis;
 use specs::wire::client::Empty;
 use specs::wire::method::{Method, Plane};
 
-use crate::peer::call_directly;
+use crate::reachability::peer_calls::call_directly;
 use crate::shared::Shared;
 
 specs::message! {

@@ -8,7 +8,7 @@ use specs::unit::Millis;
 use specs::wire::client::{ControllerStatus, Empty};
 use specs::wire::method::Method;
 
-use crate::fellow::{call_fellow, fellows};
+use crate::reachability::controller_calls::{call_fellow, fellows};
 use crate::shared::Shared;
 
 /// Lies in the directory of a controller that knows that it was removed.

@@ -1,0 +1,11 @@
+//! Connections to agents, peers and the other controllers: calls over them, addresses, and records
+//! of failures.
+
+pub(crate) mod advertised_address;
+pub(crate) mod agent_redial;
+pub(crate) mod connections;
+pub(crate) mod controller_calls;
+pub(crate) mod peer_calls;
+pub(crate) mod peer_link_faults;
+pub(crate) mod protocol_alarms;
+pub(crate) mod removal_check;
