@@ -17,12 +17,12 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
+use crate::backup::recovery;
 use crate::locks::lock;
 use crate::raft::{Applied, MembersWithout};
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
-use crate::recovery;
 use crate::shared::{LeaderTerm, Shared};
 
 /// The leader looks at the state at least this often.

@@ -28,16 +28,15 @@ mod metrics;
 mod pulse;
 pub mod raft;
 mod reachability;
-mod recovery;
 mod renewal;
-mod restore;
 mod serve;
 mod service;
 mod shared;
 mod submit_lane;
 mod timings;
 
-pub use backup::{Backup, BackupMeta, BackupWriter, read_backup};
+pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
+pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, examine, room};
 pub use data_dir::file_system::disk_name;
 pub use data_dir::layout::{
@@ -48,7 +47,6 @@ pub use data_dir::staging::Staged;
 pub use data_dir::startup_check::check_startup;
 pub use error::ControllerError;
 pub use federation_core::KNOWN;
-pub use restore::{PendingRestore, RestoreOptions, RestoredSite};
 pub use serve::{METRICS_FILE, Ready, Reload, serve};
 pub use submit_lane::SubmitLane;
 

@@ -20,9 +20,9 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{JobState, NodeState};
 use specs::wire::node::RebootPhase;
 
+use crate::backup::recovery;
 use crate::data_dir::file_system;
 use crate::reachability::protocol_alarms::Counterpart;
-use crate::recovery;
 use crate::service::link_errors;
 use crate::shared::Shared;
 

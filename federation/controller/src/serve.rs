@@ -19,7 +19,7 @@ use specs::unit::Millis;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
-use crate::backup::Backups;
+use crate::backup::file::Backups;
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
 use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
 use crate::data_dir::log_owner::DirOwner;

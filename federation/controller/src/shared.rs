@@ -14,7 +14,7 @@ use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, watch};
 
-use crate::backup::Backups;
+use crate::backup::file::Backups;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::KeptOutputs;

@@ -25,10 +25,10 @@ use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use tokio::sync::Notify;
 
+use crate::backup::recovery_notice::PeerRecovery;
 use crate::locks::lock;
 use crate::reachability::controller_calls::{PassOn, fellows, pass_on};
 use crate::reachability::peer_link_faults::{FaultStep, LinkFaults};
-use crate::recovery::notice::PeerRecovery;
 use crate::shared::Shared;
 
 /// How long one controller may take to answer a call that does not wait for news.

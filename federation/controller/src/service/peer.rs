@@ -10,8 +10,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
+use crate::backup::recovery;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
-use crate::recovery;
 use crate::service::{ClientRequest, decode, encode, signatures};
 use crate::shared::Shared;
 

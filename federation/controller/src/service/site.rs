@@ -19,7 +19,7 @@ use specs::wire::client::{
 use specs::wire::listing::{GpuList, Page};
 use specs::wire::method::Method;
 
-use crate::recovery;
+use crate::backup::recovery;
 use crate::service::client::user;
 use crate::service::pages::{Room, fill, page_of, place};
 use crate::service::probe::link_errors;

@@ -3,8 +3,6 @@
 //! A recovering site sends no reports, so its peers suspect it. It sends notices instead, which
 //! explain the silence and change nothing else.
 
-pub(crate) mod notice;
-
 use std::sync::Arc;
 
 use fabric_quic::pool::CONTROL;
@@ -16,9 +14,9 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::method::Method;
 use specs::wire::peer::PeerWakeup;
 
+use crate::backup::recovery_notice::RecoveryNotice;
 use crate::reachability::peer_calls::{call_peer, connect};
 use crate::shared::Shared;
-use notice::RecoveryNotice;
 
 /// The expected end of this site's recovery: none without one, zero on a follower.
 pub(crate) fn own_end(shared: &Shared, state: &State) -> Option<Timestamp> {

@@ -12,7 +12,7 @@ use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId, UserId};
 use specs::unit::Timestamp;
 
-use crate::backup::{Backup, read_backup};
+use crate::backup::file::{Backup, read_backup};
 use crate::data_dir::layout::{
     ADMIN, CREDENTIALS, address_of, config_text, pki, request_id, save_credentials,
 };
