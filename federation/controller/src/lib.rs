@@ -20,15 +20,15 @@
 //! Deliberately absent: what any of it means (`federation-core`).
 
 mod backup;
+mod certificate_renewal;
 mod data_dir;
 mod error;
 mod leader;
 mod locks;
 mod metrics;
-mod pulse;
+mod progress_watchdog;
 pub mod raft;
 mod reachability;
-mod renewal;
 mod serve;
 mod service;
 mod shared;

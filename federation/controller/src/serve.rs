@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::file::Backups;
+use crate::certificate_renewal::{self, Until};
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
 use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
 use crate::data_dir::log_owner::DirOwner;
@@ -27,14 +28,13 @@ use crate::data_dir::task_outputs::KeptOutputs;
 use crate::error::ControllerError;
 use crate::leader;
 use crate::metrics;
-use crate::pulse::{self, Pulse};
+use crate::progress_watchdog::{self, Pulse};
 use crate::raft::{CutLog, RaftConfig, RaftNode};
 use crate::reachability::advertised_address;
 use crate::reachability::agent_redial;
 use crate::reachability::connections::Connected;
 use crate::reachability::protocol_alarms::Troubles;
 use crate::reachability::removal_check;
-use crate::renewal::{self, Until};
 use crate::service::{ControllerService, output};
 use crate::shared::{About, Shared};
 use crate::timings::Timings;
@@ -89,7 +89,7 @@ fn keep_apart(env: Env) -> Result<(Env, Bulkhead), ControllerError> {
 fn enter(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), ControllerError> {
     let mut home = DataDir::load(env, dir)?;
     make_private(dir);
-    renewal::at_start(env, &mut home).map_err(|error| pki(&error))?;
+    certificate_renewal::at_start(env, &mut home).map_err(|error| pki(&error))?;
     let (address, was) = advertised_address::settle(dir, &home.config)?;
     if let Err(error) = specs::address::check_list(&address) {
         tracing::warn!(%error, "an address in `advertise` is unusable; correct controller.toml");
@@ -154,7 +154,7 @@ pub async fn serve(
     env.spawn(leader::effects(shared.clone(), applied));
     env.spawn(leader::run(shared.clone()));
     env.spawn(advertised_address::tell(shared.clone()));
-    env.spawn(renewal::tend(shared.clone(), home.credentials.clone()));
+    env.spawn(certificate_renewal::tend(shared.clone(), home.credentials.clone()));
     agent_redial::begin(&shared, was);
     let scraped = shared.clone();
     env.spawn(async move {
@@ -202,8 +202,8 @@ fn look_after(shared: &Arc<Shared>, started: Config) -> Reload {
     env.spawn(file_system::follow(shared.clone()));
     env.spawn(output::tend(shared.clone()));
     env.spawn(removal_check::watch(shared.clone()));
-    env.spawn(pulse::watch(shared.clone(), stop_at_once));
-    pulse::guard(shared, stop_at_once);
+    env.spawn(progress_watchdog::watch(shared.clone(), stop_at_once));
+    progress_watchdog::guard(shared, stop_at_once);
     let running = Arc::downgrade(shared);
     Reload(Arc::new(move || {
         if let Some(shared) = running.upgrade() {

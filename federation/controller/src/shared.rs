@@ -15,16 +15,16 @@ use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, watch};
 
 use crate::backup::file::Backups;
+use crate::certificate_renewal::Until;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::KeptOutputs;
 use crate::locks::lock;
-use crate::pulse::Pulse;
+use crate::progress_watchdog::Pulse;
 use crate::raft::{Committed, ProposeError, RaftNode};
 use crate::reachability::connections::Connected;
 use crate::reachability::peer_calls::PeerLine;
 use crate::reachability::protocol_alarms::Troubles;
-use crate::renewal::Until;
 use crate::timings::Timings;
 
 /// How long a leader that was just elected may take to confirm it.

@@ -56,7 +56,7 @@ use super::marker;
 use super::snapshot::Snapshots;
 use super::state_machine::Raft;
 use super::types::{LogId, Membership, Types, Vote};
-use super::version::BUILD;
+use super::version_gate::BUILD;
 use super::wire::{TailRequest, TailResponse, get_id, put_id};
 
 /// How often the others are asked.

@@ -28,7 +28,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use specs::codec::Message;
 use tokio::sync::{Notify, oneshot};
 
-use super::memory::{LogMemory, MemoryError};
+use super::log_contents::{LogMemory, MemoryError};
 use super::record::{CheckpointRecord, CommittedRecord, LogRecord, TruncateRecord, encode_append};
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire::put_id;

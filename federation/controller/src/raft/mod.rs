@@ -23,34 +23,34 @@
 
 mod abstain;
 mod archive;
-mod asker;
-mod audit;
 mod config;
+mod disk_watchdog;
 mod divergence;
+mod divergence_audit;
 mod links;
+mod log_contents;
 mod log_store;
 mod marker;
+mod member_calls;
 mod members;
-mod memory;
 mod network;
 mod node;
 mod offline;
 #[doc(hidden)]
 pub mod probe;
 mod propose;
-mod raise;
+mod raise_version;
 mod record;
 mod serve;
 mod snapshot;
+mod snapshot_trigger;
 mod start;
 mod state_machine;
 #[cfg(test)]
 mod tests;
-mod trigger;
 mod types;
 mod verify;
-mod version;
-mod watchdog;
+mod version_gate;
 mod wire;
 
 pub use archive::ArchiveView;
@@ -64,9 +64,9 @@ pub use node::{FoundError, Leadership, RaftMetricsView, RaftNode};
 pub(crate) use offline::holder;
 pub use offline::{Look, SnapshotLook, found_with, look};
 pub use propose::{Committed, ProposeError};
-pub use raise::{MemberVersion, MemberVersions, RaiseError};
+pub use raise_version::{MemberVersion, MemberVersions, RaiseError};
 pub use snapshot::Threads;
 pub use start::{StartError, Storage};
 pub use state_machine::Applied;
 pub use types::OnFatal;
-pub use version::BUILD;
+pub use version_gate::BUILD;

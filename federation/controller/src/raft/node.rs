@@ -20,8 +20,8 @@ use specs::unit::Millis;
 use specs::wire::method::Method;
 use tokio::sync::watch;
 
-use super::asker::Asker;
 use super::config::COMMAND_MAX_BYTES;
+use super::member_calls::Asker;
 use super::members::{self, Member};
 use super::propose::{Committed, ProposeError, Proposer};
 use super::serve::{MemberParts, Server};

@@ -13,7 +13,7 @@ use openraft::impls::BasicNode;
 use specs::codec::Message;
 use specs::id::ControllerId;
 
-use super::memory::LogMemory;
+use super::log_contents::LogMemory;
 use super::record::LogRecord;
 use super::snapshot::{Snapshots, TransferLimit, newest_in};
 use super::start::{StartError, Storage};

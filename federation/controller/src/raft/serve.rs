@@ -18,13 +18,13 @@ use tokio::sync::{Mutex, watch};
 
 use super::abstain::{VoteGuard, tail_of};
 use super::archive::Archive;
-use super::archive::answer::answer;
-use super::audit::Audit;
+use super::archive::serve::answer;
+use super::divergence_audit::Audit;
 use super::log_store::LogStore;
 use super::snapshot::{FileId, Image, Incoming, Offer, SNAPSHOT_MAX_BYTES, Snapshots, is_full};
 use super::state_machine::Raft;
 use super::types::{Types, Vote};
-use super::version::Gate;
+use super::version_gate::Gate;
 use super::wire::{
     AppendRequest, AppendResponse, SnapshotAck, SnapshotPiece, TailRequest, TransferResponse,
     WireTransferRequest, WireVote, WireVoteRequest, WireVoteResponse, get_id, put_id,

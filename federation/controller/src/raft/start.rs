@@ -21,24 +21,24 @@ use super::abstain::{TailRecovery, VoteGuard};
 use super::archive::Archive;
 use super::archive::fetch::watch_archive;
 use super::archive::store::FILE_BYTES;
-use super::asker::Asker;
-use super::audit::Audit;
 use super::config::{CutLog, RaftConfig};
+use super::disk_watchdog::{Limits, watch_disk};
 use super::divergence::watch_divergence;
+use super::divergence_audit::Audit;
 use super::links::Links;
 use super::log_store::{LogStore, OpenStoreError, ReplayError};
 use super::marker;
+use super::member_calls::Asker;
 use super::network::Network;
 use super::node::{Leadership, NodeInner, RaftNode};
 use super::propose::Proposer;
 use super::serve::{MemberParts, Server};
 use super::snapshot::{SnapshotContent, SnapshotError, Snapshots, Threads, TransferLimit};
+use super::snapshot_trigger::watch_snapshots;
 use super::state_machine::{Applied, Outputs, Raft, StateMachine};
-use super::trigger::watch_snapshots;
 use super::types::{OnFatal, Types};
 use super::verify::Windows;
-use super::version::{self, Gate};
-use super::watchdog::{Limits, watch_disk};
+use super::version_gate::{self, Gate};
 
 /// The advice about a member whose disk cannot be trusted.
 const REPLACE: &str = "do not delete anything here and start it again: add a controller with a \
@@ -353,7 +353,7 @@ async fn watch_room(env: Env, group: Weak<NodeInner>) {
 /// Looks at what version was noted beside the log, before anything is opened.
 fn check_noted(known: Versions, disk: &dyn Disk) -> Result<ClusterVersion, StartError> {
     let failed = |source| StartError::Log(OpenError::Disk { doing: "list a directory", source });
-    let found = version::noted(disk).map_err(failed)?;
+    let found = version_gate::noted(disk).map_err(failed)?;
     if found > known.newest { Err(StartError::Version { found, known }) } else { Ok(found) }
 }
 

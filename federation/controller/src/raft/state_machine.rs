@@ -29,7 +29,7 @@ use super::types::{
     SnapshotMeta, StoredMembership, Types,
 };
 use super::verify::Windows;
-use super::version::Gate;
+use super::version_gate::Gate;
 
 pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, openraft::BasicNode, Image>;
 

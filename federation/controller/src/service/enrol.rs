@@ -18,8 +18,8 @@ use specs::wire::client::{Empty, NodeEnroll, NodesEnroll, TokenRemove, TokenView
 use specs::wire::join::{EnrolAccept, EnrolRequest};
 use specs::wire::method::Method;
 
+use crate::service::invitation::{addresses, digest, issue, key_of, token_id};
 use crate::service::quota::check_version;
-use crate::service::token::{addresses, digest, issue, key_of, token_id};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 

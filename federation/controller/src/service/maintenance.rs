@@ -12,11 +12,11 @@ use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
 use specs::wire::node::{NameQuery, NewName, NodeReboot, NodeRename};
 
-use crate::service::client::user;
 use crate::service::enrol::LIVES_APART;
+use crate::service::invitation::token_id;
+use crate::service::job::user;
 use crate::service::quota::check_version;
 use crate::service::site::{REASON_BYTES_MAX, check_deadline, no_node};
-use crate::service::token::token_id;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 

@@ -25,12 +25,13 @@ use crate::shared::Shared;
 mod agent;
 mod backup;
 mod burn_in;
-mod check;
-mod client;
 mod controller;
 mod dependencies;
 mod enrol;
 mod forward;
+mod invitation;
+mod job;
+mod job_check;
 mod job_status;
 mod listing;
 mod logs;
@@ -39,7 +40,7 @@ mod maintenance;
 pub(crate) mod output;
 mod pages;
 mod peer;
-mod probe;
+mod peer_probe;
 mod quota;
 mod renew;
 mod reserve;
@@ -48,7 +49,6 @@ mod signals;
 mod signatures;
 mod site;
 mod submit;
-mod token;
 mod upgrade;
 
 /// A request, however it came here.
@@ -102,7 +102,7 @@ impl ControllerService {
 }
 
 pub(crate) use forward::answer_or_forward;
-pub(crate) use probe::{link_errors, remark};
+pub(crate) use peer_probe::{link_errors, remark};
 
 impl Service for ControllerService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
@@ -146,7 +146,7 @@ impl Service for ControllerService {
         Box::pin(async move {
             let Ok(shared) = self.shared() else { return };
             if request.method == Method::JobSubmit {
-                submit::lane(shared, &client::user(&request.caller), lane).await;
+                submit::lane(shared, &job::user(&request.caller), lane).await;
             } else {
                 shared.group.handle_lane(lane).await;
             }
@@ -226,14 +226,14 @@ async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, F
         Method::PeerLogs => logs::for_peer(shared, &asked).await,
         Method::NodeOutput => output::from_agent(shared, &asked).await,
         Method::PeerOutput => output::from_peer(shared, &asked).await,
-        Method::PeerProbe | Method::SiteProbe => probe::answer(shared, &asked).await,
+        Method::PeerProbe | Method::SiteProbe => peer_probe::answer(shared, &asked).await,
         Method::CertificateRenew => renew::renew(shared, &asked),
         Method::JobSubmit => submit::submit(shared, &asked).await,
-        Method::JobSet | Method::JobCancel => client::change(shared, &asked).await,
+        Method::JobSet | Method::JobCancel => job::change(shared, &asked).await,
         Method::JobList => listing::list_any(shared, &asked).await,
         Method::JobCount => listing::count(shared, &asked).await,
         Method::JobStatus => job_status::answer(shared, &asked).await,
-        Method::JobShow => client::show_any(shared, &asked).await,
+        Method::JobShow => job::show_any(shared, &asked).await,
         Method::NodeList
         | Method::GpuList
         | Method::SiteList
@@ -244,9 +244,9 @@ async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, F
         | Method::ReservationList
         | Method::TokenList
         | Method::HealthLimitsShow => read(shared, &asked, &shared.confirm().await?),
-        Method::JobWait => client::wait(shared, &asked).await,
-        Method::JobWhy => client::why_not(shared, &asked).await,
-        Method::JobCheck => check::check(shared, &asked).await,
+        Method::JobWait => job::wait(shared, &asked).await,
+        Method::JobWhy => job::why_not(shared, &asked).await,
+        Method::JobCheck => job_check::check(shared, &asked).await,
         Method::JobLogs => logs::for_client(shared, &asked).await,
         Method::NodeDrain | Method::NodeRemove => site::change_node(shared, &asked).await,
         Method::NodeReboot => maintenance::reboot(shared, &asked).await,
@@ -261,7 +261,7 @@ async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, F
             enrol::answer(shared, &asked).await
         }
         Method::JoinRedeem | Method::SiteInvite | Method::SiteJoin => {
-            token::answer(shared, &asked).await
+            invitation::answer(shared, &asked).await
         }
         Method::ControllerList => controller::list(shared).await,
         Method::ControllerAdd | Method::ControllerRemove => {
@@ -311,7 +311,7 @@ fn read(shared: &Arc<Shared>, asked: &ClientRequest, state: &State) -> Result<By
     if method == Method::JobList {
         listing::list(shared, asked, state)
     } else if method == Method::JobShow {
-        client::show(shared, asked, state)
+        job::show(shared, asked, state)
     } else if method == Method::NodeList {
         site::nodes(shared, asked, state)
     } else if method == Method::GpuList {

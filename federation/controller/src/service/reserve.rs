@@ -16,7 +16,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use crate::service::client::user;
+use crate::service::job::user;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;

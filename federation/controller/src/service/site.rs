@@ -20,9 +20,9 @@ use specs::wire::listing::{GpuList, Page};
 use specs::wire::method::Method;
 
 use crate::backup::recovery;
-use crate::service::client::user;
+use crate::service::job::user;
 use crate::service::pages::{Room, fill, page_of, place};
-use crate::service::probe::link_errors;
+use crate::service::peer_probe::link_errors;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;

@@ -40,7 +40,7 @@ fn stamp(shared: &Shared) -> JobId {
 
 /// Checks, stamps and agrees on a submission. Acknowledged means durable on a majority.
 pub(crate) async fn submit(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let submitter = super::client::user(&asked.caller);
+    let submitter = super::job::user(&asked.caller);
     let it: JobSubmit = decode(asked)?;
     let remark = account_remark(&shared.group.state(), &it.spec);
     let outcome = admit(shared, &submitter, vec![it]).await.pop();

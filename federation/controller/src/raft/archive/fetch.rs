@@ -13,7 +13,7 @@ use specs::unit::Millis;
 use specs::wire::method::Method;
 
 use super::ArchiveView;
-use super::answer::{LISTED_BYTES, PIECE_JOBS};
+use super::serve::{LISTED_BYTES, PIECE_JOBS};
 use super::store::ArchivedRecord;
 use crate::raft::members::Member;
 use crate::raft::node::{NodeInner, RaftNode};

@@ -12,9 +12,9 @@
 //!   not on disk is taken out again when the log is read again.
 //! * A record has the same number on every member.
 
-pub(crate) mod answer;
-mod bound;
 pub(crate) mod fetch;
+mod retention;
+pub(crate) mod serve;
 pub(crate) mod store;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@
 //! * A file of an earlier life is only read, and cut to what is whole in it.
 //! * In memory a job costs 32 bytes: its place and a hash of its name by its number, its number by
 //!   its id.
-//! * Jobs that were dropped to keep the site's bound ([`super::bound`]) are neither held nor
+//! * Jobs that were dropped to keep the site's bound ([`super::retention`]) are neither held nor
 //!   missing.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use federation_wal::{Disk, DiskFile};
 use specs::codec::Message;
 use specs::id::JobId;
 
-use super::bound::{self, Files};
+use super::retention::{self, Files};
 
 const MARK: u32 = u32::from_le_bytes(*b"arch");
 const HEAD_BYTES: usize = 40;
@@ -135,7 +135,7 @@ impl Store {
             first_missing: 1,
         };
         let mut names = store.disk.list()?;
-        store.dropped = bound::said(&names);
+        store.dropped = retention::said(&names);
         names.retain(|name| name.ends_with(SUFFIX));
         names.sort_unstable();
         for name in names {

@@ -1,11 +1,11 @@
 //! Tests of the parts; whole groups are tried in `tests/raft_group`.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
+mod backpressure;
 mod golden;
-mod machine;
 mod restart;
-mod room;
 mod snapshots;
+mod state_machine;
 mod suite;
 
 use std::sync::Arc;

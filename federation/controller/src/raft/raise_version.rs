@@ -12,7 +12,7 @@ use specs::wire::method::Method;
 use super::members::Member;
 use super::node::RaftNode;
 use super::propose::ProposeError;
-use super::version::BUILD;
+use super::version_gate::BUILD;
 use super::wire::{TailRequest, TailResponse};
 
 /// How long a member may take to say what it knows.

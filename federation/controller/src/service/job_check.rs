@@ -9,7 +9,7 @@ use specs::id::RequestId;
 use specs::wire::client::QueueWhy;
 use specs::wire::listing::{JobCheck, JobChecked};
 
-use crate::service::client::user;
+use crate::service::job::user;
 use crate::service::{ClientRequest, decode, dependencies, encode, submit};
 use crate::shared::Shared;
 
