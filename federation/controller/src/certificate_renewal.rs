@@ -1,4 +1,4 @@
-//! This controller's certificate: made new by the site's own authority, which each controller has.
+//! Renews this controller's certificate with the site's authority, whose key every controller has.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use specs::unit::{Millis, Timestamp};
 use crate::data_dir::layout::{CREDENTIALS, DataDir};
 use crate::shared::Shared;
 
-/// How often it is looked at: a clock may step.
-const LOOK_EVERY: Millis = Millis(10_000);
-/// After a failure.
-const AGAIN_AFTER: Millis = Millis(600_000);
+/// The expiry is polled, because the wall clock may step.
+const CHECK_INTERVAL: Millis = Millis(10_000);
+/// The delay after a failed renewal.
+const RETRY_DELAY: Millis = Millis(600_000);
 
-/// When the certificate ends, for those who ask.
+/// The expiry time of the current certificate, for status reports and metrics.
 #[derive(Debug)]
-pub(crate) struct Until(AtomicU64);
+pub(crate) struct CertificateExpiry(AtomicU64);
 
-impl Until {
+impl CertificateExpiry {
     pub(crate) fn new(until: Timestamp) -> Self {
         Self(AtomicU64::new(until.0))
     }
@@ -39,28 +39,28 @@ fn renewed(env: &Env, own: &Credentials, authority: &Authority) -> Result<Creden
     own.with_certificate(&authority.reissue(env, own.certificate())?)
 }
 
-/// What cannot be kept is made again at the next start.
-fn keep(own: &Credentials, dir: &Path) {
+/// Saves the certificate. If that fails, the next start renews it again.
+fn save(own: &Credentials, dir: &Path) {
     if let Err(error) = own.save_certificate(&dir.join("identity"), CREDENTIALS) {
         tracing::warn!(%error, "the renewed certificate is not kept");
     }
 }
 
-/// At the start, also after the certificate has ended.
-pub(crate) fn at_start(env: &Env, home: &mut DataDir) -> Result<(), PkiError> {
-    if is_due(home.credentials.not_after(), env.clock.wall()) {
-        home.credentials = renewed(env, &home.credentials, &home.authority)?;
-        keep(&home.credentials, &home.dir);
+/// Renews the certificate at startup if it is due, even if it has expired.
+pub(crate) fn at_start(env: &Env, data_dir: &mut DataDir) -> Result<(), PkiError> {
+    if is_due(data_dir.credentials.not_after(), env.clock.wall()) {
+        data_dir.credentials = renewed(env, &data_dir.credentials, &data_dir.authority)?;
+        save(&data_dir.credentials, &data_dir.dir);
         tracing::info!("the certificate is renewed");
     }
     Ok(())
 }
 
-/// As long as the controller runs.
-pub(crate) async fn tend(shared: Arc<Shared>, mut own: Credentials) {
-    let dir: PathBuf = shared.about.dir.clone();
+/// Renews the certificate whenever it is due.
+pub(crate) async fn run(shared: Arc<Shared>, mut own: Credentials) {
+    let dir: PathBuf = shared.local.dir.clone();
     loop {
-        shared.env.sleep(LOOK_EVERY).await;
+        shared.env.sleep(CHECK_INTERVAL).await;
         if !is_due(own.not_after(), shared.env.clock.wall()) {
             continue;
         }
@@ -71,14 +71,14 @@ pub(crate) async fn tend(shared: Arc<Shared>, mut own: Credentials) {
         });
         match used {
             Ok(new) => {
-                keep(&new, &dir);
-                shared.about.certificate_until.set(new.not_after());
+                save(&new, &dir);
+                shared.local.certificate_until.set(new.not_after());
                 own = new;
                 tracing::info!("the certificate is renewed");
             }
             Err(error) => {
                 tracing::error!(error, "the certificate is not renewed");
-                shared.env.sleep(AGAIN_AFTER).await;
+                shared.env.sleep(RETRY_DELAY).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Errors that end a verb of this crate before it began.
+//! The error type of this crate's entry points.
 
 use std::error::Error;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use specs::fault::{Fault, FaultCode};
 
-/// A failure with the code, the words and the hint that a user sees.
+/// A failure with the code, message and hint that the user sees.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.message)]
 pub struct ControllerError(Fault);
@@ -30,9 +30,9 @@ impl ControllerError {
         Self::because(&format!("cannot {doing} {}", path.display()), &error)
     }
 
-    /// The attempted action, and all that stood in its way.
-    pub(crate) fn because(what: &str, error: &(dyn Error + 'static)) -> Self {
-        let mut text = what.to_owned();
+    /// An error whose message is the attempted action followed by the chain of causes.
+    pub(crate) fn because(action: &str, error: &(dyn Error + 'static)) -> Self {
+        let mut text = action.to_owned();
         let mut code = FaultCode::Internal;
         let mut cause = Some(error);
         while let Some(error) = cause {

@@ -1,5 +1,5 @@
-//! The leader's tasks: it plans, watches, asks peers and keeps the group's members as agreed. Each
-//! reign has a memory of its own and ends with it.
+//! The leader's tasks: planning, monitoring, reporting to peers and reconciling the Raft
+//! membership. The in-memory state of a leader lasts for one term.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -25,38 +25,38 @@ use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::shared::{LeaderTerm, Shared};
 
-/// The leader looks at the state at least this often.
+/// The leader polls the state at least this often.
 const TICK: Millis = Millis(250);
-/// Between two plans lies as much time as the last one took, within these bounds: a burst of changes makes one plan, and a
-/// single change waits for nothing.
+/// The pause between two plans equals the duration of the last plan, within these bounds. A burst
+/// of changes then results in one plan, and a single change is planned at once.
 const PLAN_GAP_MIN: Millis = Millis(2);
 const PLAN_GAP_MAX: Millis = Millis(20);
-/// A host asks a home at least this often.
-const ASK_PEER: Millis = Millis(1_000);
-/// At most this often.
-const ASK_GAP: Millis = Millis(20);
-/// While another controller leads, this one prepares for its own reign this often.
-const PREPARE: Millis = Millis(1_000);
-/// The group's members are compared with what is agreed this often.
-const RECONCILE: Millis = Millis(1_000);
-/// A leader that could not confirm that it leads tries again after this long.
-const CONFIRM_AGAIN: Millis = Millis(50);
-/// How long a nudge may take.
-const NUDGE_SPAN: Millis = Millis(2_000);
+/// A host reports to a home at least this often.
+const REPORT_INTERVAL: Millis = Millis(1_000);
+/// A host reports to a home at most this often.
+const REPORT_GAP: Millis = Millis(20);
+/// A follower updates its standby indexes this often.
+const STANDBY_INTERVAL: Millis = Millis(1_000);
+/// The Raft membership is reconciled with the committed list of controllers this often.
+const RECONCILE_INTERVAL: Millis = Millis(1_000);
+/// The delay after a failed confirmation of leadership.
+const CONFIRM_RETRY_DELAY: Millis = Millis(50);
+/// The timeout of a wakeup call to an agent.
+const WAKEUP_TIMEOUT: Millis = Millis(2_000);
 /// Alarms of one kind are logged at most this often.
 const ALARM_GAP: Millis = Millis(30_000);
 
-/// Follows the group's leadership for ever.
+/// Runs the leader's tasks whenever this controller leads.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut leadership = shared.group.leadership();
     let mut standby = Standby::default();
     loop {
         let now = leadership.borrow_and_update().clone();
         if now.own {
-            standby = reign(&shared, now.term, standby).await;
+            standby = lead(&shared, now.term, standby).await;
         }
         loop {
-            match shared.env.timeout(PREPARE, leadership.changed()).await {
+            match shared.env.timeout(STANDBY_INTERVAL, leadership.changed()).await {
                 Ok(Ok(())) => break,
                 Ok(Err(_closed)) => return,
                 Err(_elapsed) => standby.follow(&shared.group.state()),
@@ -65,8 +65,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// One reign, from the first confirmation to the loss of leadership. Returns the indexes for the next one.
-async fn reign(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
+/// Leads for one term, from the first confirmation to the loss of leadership. Returns the indexes
+/// for the next term.
+async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
     let mut leadership = shared.group.leadership();
     while let Err(fault) = shared.confirm().await {
         tracing::debug!(%fault, term, "the reign has not begun yet");
@@ -74,15 +75,15 @@ async fn reign(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         if !now.own || now.term != term {
             return standby;
         }
-        let _ = shared.env.timeout(CONFIRM_AGAIN, leadership.changed()).await;
+        let _ = shared.env.timeout(CONFIRM_RETRY_DELAY, leadership.changed()).await;
     }
     let reign = federation_core::reign(&shared.group.state(), term);
     let leader = Leader::new(shared.env.clock.now(), reign)
         .prepared(standby)
         .archiving(shared.settings().retention);
-    shared.troubles.clear();
-    *lock(&shared.reign) = Some(LeaderTerm { term, since: shared.env.clock.now(), leader });
-    shared.office.send_replace(term);
+    shared.alarms.clear();
+    *lock(&shared.leading) = Some(LeaderTerm { term, since: shared.env.clock.now(), leader });
+    shared.active_term.send_replace(term);
     tracing::info!(term, "leading");
     let lost = async {
         loop {
@@ -95,22 +96,22 @@ async fn reign(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
     tokio::select! {
         () = lost => {}
         () = plan_loop(shared) => {}
-        () = ask_loops(shared, term) => {}
+        () = report_loops(shared, term) => {}
         () = member_loop(shared) => {}
     }
-    let ended = lock(&shared.reign).take_if(|reign| reign.term == term);
+    let ended = lock(&shared.leading).take_if(|leading| leading.term == term);
     if ended.is_some() {
-        shared.office.send_replace(0);
+        shared.active_term.send_replace(0);
     }
     tracing::info!(term, "the lead is over");
-    ended.map(|reign| reign.leader.into_standby()).unwrap_or_default()
+    ended.map(|leading| leading.leader.into_standby()).unwrap_or_default()
 }
 
 async fn plan_loop(shared: &Arc<Shared>) {
     let mut alarmed: Vec<(Discriminant<Alarm>, Instant)> = Vec::new();
     let mut progress = JobProgress::new(&shared.group.state());
     loop {
-        shared.pulse.beat();
+        shared.progress.beat();
         let begun = shared.env.clock.now();
         let state = shared.group.state();
         let at = shared.env.clock.wall();
@@ -125,10 +126,10 @@ async fn plan_loop(shared: &Arc<Shared>) {
             alarmed.retain(|(_, last)| now.since(*last) < ALARM_GAP);
             if alarmed.iter().all(|(known, _)| *known != kind) {
                 alarmed.push((kind, now));
-                raise(&alarm);
+                log_alarm(&alarm);
             }
         }
-        // One that the site's version refuses would hold up all others.
+        // A command that the site's version does not allow would block all others.
         let (commands, early): (Vec<Command>, Vec<Command>) =
             commands.into_iter().partition(|it| it.since() <= state.version);
         if !early.is_empty() {
@@ -139,7 +140,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
         }
         if shared.with_leader(|leader, _| leader.waits_anew()) == Ok(true) {
             for peer in state.peers.keys() {
-                nudge_peer(shared, peer.clone());
+                wake_peer(shared, peer.clone());
             }
         }
         let spent = shared.env.clock.now().since(begun);
@@ -150,7 +151,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
     }
 }
 
-fn raise(alarm: &Alarm) {
+fn log_alarm(alarm: &Alarm) {
     match alarm {
         Alarm::ReleasesHeld { heard, nodes } => tracing::warn!(
             heard,
@@ -175,8 +176,8 @@ fn raise(alarm: &Alarm) {
     }
 }
 
-/// Keeps one asking loop for each peer.
-async fn ask_loops(shared: &Arc<Shared>, term: u64) {
+/// Runs one report loop for each peer.
+async fn report_loops(shared: &Arc<Shared>, term: u64) {
     let mut loops: BTreeMap<SiteId, tokio::sync::oneshot::Sender<()>> = BTreeMap::new();
     loop {
         let state = shared.group.state();
@@ -194,43 +195,43 @@ async fn ask_loops(shared: &Arc<Shared>, term: u64) {
             let env = shared.env.clone();
             env.spawn(async move {
                 tokio::select! {
-                    // Ends when the sender is dropped, with the reign or with the peering.
+                    // The sender is dropped when the term or the peering ends.
                     _ = stopped => {}
-                    () = ask_loop(&shared, term, &peer) => {}
+                    () = report_loop(&shared, term, &peer) => {}
                 }
             });
         }
-        shared.env.sleep(ASK_PEER).await;
+        shared.env.sleep(REPORT_INTERVAL).await;
     }
 }
 
-/// As a host: asks a home what it wants, again and again.
-async fn ask_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
-    let line = shared.peer_line(peer);
+/// Reports to a home repeatedly, as its host, and applies its orders.
+async fn report_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
+    let link = shared.peer_link(peer);
     loop {
-        // A peer that suspects as soon as this site does has heard it twice by then.
+        // A peer with the same suspicion timeout receives two reports before it expires.
         let suspected = shared.group.state().terms().suspect_peer_after;
-        let span = ASK_PEER.min(Millis(suspected.0 * 2 / 5));
-        match ask_once(shared, term, peer).await {
+        let span = REPORT_INTERVAL.min(Millis(suspected.0 * 2 / 5));
+        match report_once(shared, term, peer).await {
             Ok(true) => {}
             Ok(false) => {
-                let _ = shared.env.timeout(span, line.bell.notified()).await;
+                let _ = shared.env.timeout(span, link.wakeup.notified()).await;
             }
             Err(fault) => {
                 tracing::debug!(%peer, %fault, "the peer did not answer");
                 shared.env.sleep(span).await;
             }
         }
-        shared.env.sleep(ASK_GAP).await;
+        shared.env.sleep(REPORT_GAP).await;
     }
 }
 
-/// One question to a home. True if its orders changed something, so that it is told at once.
-async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool, Fault> {
+/// Sends one report to a home. Returns true if the next report is due at once, because the orders
+/// changed something.
+async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool, Fault> {
     keep_linked(shared, peer);
     let state = shared.confirm().await?;
-    let in_reign = |shared: &Shared| lock(&shared.reign).as_ref().is_some_and(|it| it.term == term);
-    if !in_reign(shared) {
+    if !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
     let Some(report) = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))? else {
@@ -249,22 +250,22 @@ async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool
     let now = shared.env.clock.now();
     let home = Counterpart::Home(peer.clone());
     match &orders {
-        Ok(_) => shared.troubles.end(&home),
+        Ok(_) => shared.alarms.end(&home),
         Err(fault) if lasts(fault) => {
             let what = format!("asked what it wants of this site, {peer} gives: {fault}");
-            shared.troubles.raise(now, home, what);
+            shared.alarms.raise(now, home, what);
         }
         Err(_) => {}
     }
     let orders = orders?;
-    if orders.home != *peer || !in_reign(shared) {
+    if orders.home != *peer || !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
     let state = shared.group.state();
     let at = shared.env.clock.wall();
     let commands =
         shared.with_leader(|leader, now| leader.handle_peer_orders(now, at, &state, &orders))?;
-    // Proofs that the home asked to be shown are shown at once.
+    // Proofs that the home has requested are sent at once.
     let is_to_show = shared.with_leader(|leader, _| leader.is_to_show(peer))?;
     let changed = !commands.is_empty() || is_to_show;
     shared.propose_all(&commands).await?;
@@ -272,15 +273,19 @@ async fn ask_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool
     Ok(changed)
 }
 
-/// A controller that another was added to replace goes as soon as that one votes.
+fn leads_in(shared: &Shared, term: u64) -> bool {
+    lock(&shared.leading).as_ref().is_some_and(|leading| leading.term == term)
+}
+
+/// Removes each replaced controller as soon as its replacement is a voter.
 async fn remove_replaced(shared: &Arc<Shared>, state: &State) {
     let members = shared.group.members();
-    let votes = |id| members.iter().any(|it| it.id == id && it.voter && it.is_reachable());
     for new in state.controllers.values() {
         let Some(old) = new.replaces.filter(|old| state.controllers.contains(old)) else {
             continue;
         };
-        if !votes(new.id) || !MembersWithout::of(&members, old).can_agree() {
+        let is_voting = members.iter().any(|it| it.id == new.id && it.voter && it.is_reachable());
+        if !is_voting || !MembersWithout::of(&members, old).can_agree() {
             continue;
         }
         tracing::info!(%old, new = %new.id, "a controller is replaced");
@@ -302,15 +307,16 @@ async fn member_loop(shared: &Arc<Shared>) {
         {
             tracing::debug!(%error, "the group's members could not be changed");
         }
-        let _ = shared.env.timeout(RECONCILE, shared.members.notified()).await;
+        let _ = shared.env.timeout(RECONCILE_INTERVAL, shared.members.notified()).await;
     }
 }
 
-/// Carries out effects, on every controller: keys only, so that losing one costs time.
+/// Executes effects, on every controller. An effect is only a key, so a lost one only causes a
+/// delay.
 pub(crate) async fn effects(shared: Arc<Shared>, mut applied: mpsc::UnboundedReceiver<Applied>) {
     while let Some(batch) = applied.recv().await {
         shared.applied.send_replace(batch.revision);
-        let leads = lock(&shared.reign).is_some();
+        let leads = lock(&shared.leading).is_some();
         for effect in batch.effects {
             match effect {
                 Effect::SyncTrust => trust_peers(&shared),
@@ -321,12 +327,12 @@ pub(crate) async fn effects(shared: Arc<Shared>, mut applied: mpsc::UnboundedRec
                     shared.env.spawn(async move {
                         let method = Method::NodeNudge;
                         let body = Wakeup {}.encode();
-                        let _ = call_agent(&task, &node, method, body, NUDGE_SPAN).await;
+                        let _ = call_agent(&task, &node, method, body, WAKEUP_TIMEOUT).await;
                     });
                 }
                 Effect::SyncPeer(peer) if leads => {
-                    shared.peer_line(&peer).bell.notify_one();
-                    nudge_peer(&shared, peer);
+                    shared.peer_link(&peer).wakeup.notify_one();
+                    wake_peer(&shared, peer);
                 }
                 Effect::Plan | Effect::SyncMembers | Effect::SyncNode(_) | Effect::SyncPeer(_) => {}
             }
@@ -334,7 +340,7 @@ pub(crate) async fn effects(shared: Arc<Shared>, mut applied: mpsc::UnboundedRec
     }
 }
 
-fn nudge_peer(shared: &Arc<Shared>, peer: SiteId) {
+fn wake_peer(shared: &Arc<Shared>, peer: SiteId) {
     let task = shared.clone();
     shared.env.spawn(async move {
         let body = PeerWakeup { recovers_for: None }.encode();
@@ -342,7 +348,7 @@ fn nudge_peer(shared: &Arc<Shared>, peer: SiteId) {
     });
 }
 
-/// Trusts exactly the authorities that the site has agreed on.
+/// Makes the trust store contain exactly the authorities in the committed state.
 pub(crate) fn trust_peers(shared: &Shared) {
     let state = shared.group.state();
     for peer in state.peers.values() {

@@ -1,23 +1,23 @@
-//! The controller of a site: the shell around `federation-core`. It keeps the site's log with
-//! openraft, answers users, agents and peers, and runs the leader's loop.
+//! The controller of a site: the shell around `federation-core`. It replicates the site's log with
+//! openraft, serves users, agents and peers, and runs the leader's loop.
 //!
 //! ```text
 //!            fabric-quic ──▶ service ──▶ Leader (core) ──commands──▶ raft ──▶ apply (core)
 //!   users, agents, peers        ▲                                     │          │
 //!                               └──────── orders, reports, views ◀────┴─ State ◀─┘
 //!                                                                        │ effects
-//!                                                       leader: plan, ask, nudge ◀┘
+//!                                                       leader: plan, call, wake ◀┘
 //! ```
 //!
 //! # Invariants
 //! * Only `raft/` names openraft.
 //! * Nothing is acknowledged before it is durable on a majority.
-//! * Agents and peers are answered only by a leader that confirmed, after the question came, that
-//!   it leads, and from a state read after that.
-//! * Settings that are certain to be equal on all controllers are in the log; `controller.toml`
-//!   says only who this process is.
+//! * Only a leader answers agents and peers. It confirms its leadership after the request has
+//!   arrived, and reads the state after that.
+//! * Settings that must be equal on all controllers are in the log. `controller.toml` configures
+//!   only this process.
 //!
-//! Deliberately absent: what any of it means (`federation-core`).
+//! Deliberately absent: the meaning of commands and state (`federation-core`).
 
 mod backup;
 mod certificate_renewal;
@@ -50,17 +50,18 @@ pub use federation_core::KNOWN;
 pub use serve::{METRICS_FILE, Ready, Reload, serve};
 pub use submit_lane::SubmitLane;
 
-/// A runtime for a controller, and for what asks controllers.
+/// Builds the runtime for a controller or for a client of controllers.
 ///
 /// # Errors
-/// The system grants no threads.
+/// The threads cannot be created.
 pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     let threads = worker_threads();
     tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()
 }
 
-/// A thread for every second core. The log writes on a thread of its own, and a submission is a chain of
-/// short steps: of more threads each sleeps between two of them, and to wake one costs as much as a step.
+/// One thread for every two cores. The log has its own writer thread, and a submission is a chain
+/// of short steps. With more threads, each would sleep between steps, and a wakeup costs as much as
+/// a step.
 fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)
 }

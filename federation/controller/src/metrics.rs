@@ -1,5 +1,5 @@
-//! `/metrics`: gauges read from the state when they are asked for, so that nothing is kept twice.
-//! A metric's name, its unit and its meaning stand here and nowhere else.
+//! `/metrics`: gauges that are computed from the state on each scrape, so that nothing is stored
+//! twice. The name, unit and meaning of each gauge are defined only here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,15 +26,15 @@ use crate::reachability::protocol_alarms::Counterpart;
 use crate::service::link_errors;
 use crate::shared::Shared;
 
-/// The uses of a GPU. One that is drained, suspected or unfit does nothing, and takes nothing new.
+/// The usage states of a GPU. A drained, suspected or unfit GPU is idle and accepts no new job.
 const GPU_USES: [&str; 7] =
     ["allocated", "granted", "loaned", "free", "drained", "suspected", "unfit"];
 
-/// A leader without a majority's word for longer leads nobody.
+/// A leader that a majority has not acknowledged for this long is not reported as leader.
 const BACKED_WITHIN: Millis = Millis(5_000);
 
-/// Serves `/metrics` until the process ends. Plain HTTP: it only tells, and by default only the
-/// loopback interface.
+/// Serves `/metrics` until the process ends. Plain HTTP suffices: the endpoint is read-only, and by
+/// default bound to the loopback interface.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     listener: tokio::net::TcpListener,
@@ -75,7 +75,7 @@ impl Gauges {
         self.0.register(Box::new(gauge))
     }
 
-    /// Spans with a label each, in seconds.
+    /// Registers durations in seconds, each with one label.
     fn spans(
         &self,
         name: &str,
@@ -122,7 +122,7 @@ fn gather(shared: &Shared) -> prometheus::Result<String> {
 
 fn raft(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
     let raft = shared.group.metrics();
-    // One that is cut off takes itself for the leader for a while.
+    // A partitioned leader still considers itself the leader for a while.
     let is_alone = shared.group.members().iter().filter(|it| it.voter).count() <= 1;
     let is_backed = is_alone || shared.group.heard().is_some_and(|span| span < BACKED_WITHIN);
     let help = "1 on the controller that leads its site, with most others behind it.";
@@ -144,15 +144,15 @@ fn raft(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
         let help = "Since a whole backup was last read from this controller.";
         gauges.one("spillway_backup_age_seconds", help, now.minus(backup).0 / 1_000)?;
     }
-    if let Some(free) = file_system::free_bytes(&shared.about.dir) {
+    if let Some(free) = file_system::free_bytes(&shared.local.dir) {
         let help = "What may still be written to this controller's disk.";
         gauges.one("spillway_disk_free_bytes", help, free)?;
     }
     let help = "For how long this leader has planned nothing; 0 if its work goes on.";
-    let still = shared.pulse.still_for().0 / 1_000;
+    let still = shared.progress.stalled_for().0 / 1_000;
     gauges.one("spillway_leader_still_seconds", help, still)?;
     let help = "When this controller's certificate ends; it renews itself at half of its life.";
-    let ends = shared.about.certificate_until.get().0 / 1_000;
+    let ends = shared.local.certificate_until.get().0 / 1_000;
     gauges.one("spillway_certificate_expires_timestamp_seconds", help, ends)?;
     let revision = shared.group.state().revision.0;
     gauges.one("spillway_state_revision", "Commands applied since the site's founding.", revision)
@@ -192,7 +192,7 @@ fn gpus(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<(
             *by_use.entry((gpu.info.class.to_string(), usage)).or_default() += 1;
         }
     }
-    // None is a number, too.
+    // Export zero for the unused states of each class.
     let classes: BTreeSet<String> = by_use.keys().map(|(class, _)| class.clone()).collect();
     for class in classes {
         shared.timings.expect_class(&class);
@@ -253,14 +253,16 @@ fn compared(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
     let Some(counts) = counts else { return Ok(()) };
     let help = "GPUs whose burn-ins are compared with those of their make; on the leader only.";
     gauges.one("spillway_gpus_compared", help, counts.all as u64)?;
-    let by_lag = |(warnings, faults): (usize, usize)| {
-        [("warning", warnings), ("fault", faults)].map(|(lag, it)| ([lag.into()], it as u64))
-    };
     let help = "GPUs that are behind others of their make, by how far; on the leader only.";
     gauges.many("spillway_gpus_behind", help, ["lag"], by_lag(counts.behind))?;
     let help = "GPUs that compute something else than others of their make: a fault where a clear \
                 majority says so, or else a warning; on the leader only.";
     gauges.many("spillway_gpus_differing", help, ["lag"], by_lag(counts.differing))
+}
+
+fn by_lag(counts: (usize, usize)) -> [([String; 1], u64); 2] {
+    let (warnings, faults) = counts;
+    [(["warning".into()], warnings as u64), (["fault".into()], faults as u64)]
 }
 
 fn nodes(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
@@ -270,7 +272,8 @@ fn nodes(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
     by_state.insert("unsound", 0);
     let mut not_ready = Vec::new();
     for view in views {
-        // Nobody misses a drained node, and a silent one may say that it stops.
+        // A drained node is reported as draining in any case. A silent node is reported as silent,
+        // even if its agent announced a stop.
         let state = match view.state {
             _ if view.draining => NodeState::Draining.as_str(),
             NodeState::Ready | NodeState::Draining if !view.unsound.is_empty() => "unsound",
@@ -321,13 +324,13 @@ fn reboots(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Resul
 
 fn refusals(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let now = shared.env.clock.now();
-    let refused = shared.troubles.current(now).into_iter().map(|other| match other {
+    let refused = shared.alarms.current(now).into_iter().map(|other| match other {
         Counterpart::Node(node) => ([node.to_string(), String::new()], 1),
         Counterpart::Home(peer) | Counterpart::Host(peer) => ([String::new(), peer.to_string()], 1),
     });
     let help = "1 for each node or peer whose exchanges with this site are being refused.";
     gauges.many("spillway_exchange_failing", help, ["node", "peer"], refused)?;
-    let unknown = shared.troubles.unknown_nodes(now).into_iter();
+    let unknown = shared.alarms.unknown_nodes(now).into_iter();
     let unknown = unknown.filter(|node| !state.nodes.contains(node));
     let help = "1 for each agent that reports although its node is not enrolled.";
     let values = unknown.map(|node| ([node.to_string()], 1));
@@ -366,7 +369,7 @@ fn peers(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
             .filter_map(|view| view.heard.map(|age| (view.site.to_string(), age)))
             .collect();
         let help = "Since the peer was last heard; on the leader only.";
-        // The name that the first release gave it.
+        // The metric's name in the first release.
         let millis = ages.iter().map(|(peer, age)| ([peer.clone()], age.0));
         gauges.many("spillway_peer_heard_age_milliseconds", help, ["peer"], millis)?;
         gauges.spans("spillway_peer_heard_age_seconds", help, "peer", ages)?;
@@ -387,8 +390,8 @@ fn peers(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
     )?;
     let help = "Reports and orders that one side refused of the other or could not read, and would \
                 again; counted since the start.";
-    let refused = shared.troubles.times();
-    // The name that the first release gave it.
+    let refused = shared.alarms.times();
+    // The metric's name in the first release.
     gauges.one("spillway_exchanges_refused", help, refused)?;
     let counter = IntCounter::new("spillway_exchanges_refused_total", help)?;
     counter.inc_by(refused);

@@ -1,4 +1,4 @@
-//! A controller's process: binds, recovers its log, serves until it is told to stop.
+//! The controller process: binds its sockets, recovers its log, and serves until shutdown.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,7 +12,7 @@ use fabric_quic::env::{Bulkhead, Env, abort_because};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
 use federation_core::{Command, FoundSite, SetTrust, State};
-use specs::fault::{Fault, FaultCode};
+use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::site::SiteSpec;
 use specs::unit::Millis;
@@ -20,35 +20,35 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
 use crate::backup::file::Backups;
-use crate::certificate_renewal::{self, Until};
+use crate::certificate_renewal::{self, CertificateExpiry};
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
 use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
 use crate::data_dir::log_owner::DirOwner;
-use crate::data_dir::task_outputs::KeptOutputs;
+use crate::data_dir::task_outputs::TaskOutputs;
 use crate::error::ControllerError;
 use crate::leader;
 use crate::metrics;
-use crate::progress_watchdog::{self, Pulse};
+use crate::progress_watchdog::{self, ProgressCounters};
 use crate::raft::{CutLog, RaftConfig, RaftNode};
 use crate::reachability::advertised_address;
 use crate::reachability::agent_redial;
-use crate::reachability::connections::Connected;
-use crate::reachability::protocol_alarms::Troubles;
+use crate::reachability::connections::Connections;
+use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::removal_check;
 use crate::service::{ControllerService, output};
-use crate::shared::{About, Shared};
+use crate::shared::{LocalInfo, Shared};
 use crate::timings::Timings;
 
-/// Where `/metrics` is served is written to this file of the controller's directory.
+/// The file in the data directory that holds the address of `/metrics`.
 pub const METRICS_FILE: &str = "metrics.addr";
-/// Under which addresses names were reached last.
+/// The file that caches the last working addresses of host names.
 const NAMES_FILE: &str = "addresses";
-/// How often a log that was never used is looked at.
-const MARK_SPAN: Millis = Millis(50);
-/// The founding is tried again after this long.
-const FOUND_AGAIN: Millis = Millis(20);
+/// How often an empty log is checked for its first entry.
+const MARK_USED_INTERVAL: Millis = Millis(50);
+/// The delay after a failed attempt to found the site.
+const FOUND_RETRY_DELAY: Millis = Millis(20);
 
-/// Has a running controller read its configuration again.
+/// Makes a running controller reload its configuration.
 #[derive(Clone)]
 pub struct Reload(Arc<dyn Fn() + Send + Sync>);
 
@@ -68,41 +68,43 @@ pub struct Ready {
     pub metrics: SocketAddr,
 }
 
-/// Has the kernel give this process its memory in small pages. A huge one is cleared at once when it
-/// is first touched, for milliseconds on a virtual machine, and all that the thread serves waits.
-/// Holds for the whole process; one that cannot have it is only slower.
-fn take_small_pages() {
+/// Disables transparent huge pages for the whole process. The kernel zeroes a huge page on first
+/// touch, which takes milliseconds on a virtual machine and blocks the thread. A failure only costs
+/// latency.
+fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "huge pages stay on");
     }
 }
 
-/// Gives those who connect threads of their own.
-fn keep_apart(env: Env) -> Result<(Env, Bulkhead), ControllerError> {
+/// Adds separate threads for incoming connections.
+fn add_bulkhead(env: Env) -> Result<(Env, Bulkhead), ControllerError> {
     Bulkhead::add(env, crate::worker_threads()).map_err(|error| {
         ControllerError::new(FaultCode::Internal, format!("cannot start threads: {error}"))
     })
 }
 
-/// Reads the directory and mends what time has done to it; also tells where others reached it before.
-fn enter(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), ControllerError> {
-    let mut home = DataDir::load(env, dir)?;
+/// Loads the data directory, and updates its permissions, its certificate and the advertised
+/// address. Also returns the previous address if it has changed.
+fn load_data_dir(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), ControllerError> {
+    let mut data_dir = DataDir::load(env, dir)?;
     make_private(dir);
-    certificate_renewal::at_start(env, &mut home).map_err(|error| pki(&error))?;
-    let (address, was) = advertised_address::settle(dir, &home.config)?;
+    certificate_renewal::at_start(env, &mut data_dir).map_err(|error| pki(&error))?;
+    let (address, old_address) = advertised_address::settle(dir, &data_dir.config)?;
     if let Err(error) = specs::address::check_list(&address) {
         tracing::warn!(%error, "an address in `advertise` is unusable; correct controller.toml");
     }
-    home.config.advertise = address;
-    Ok((home, was))
+    data_dir.config.advertise = address;
+    Ok((data_dir, old_address))
 }
 
-/// Runs the controller of a directory until `shutdown` ends, then hands over and stops. It is what
-/// its process is for: it sets how the process gets memory.
+/// Runs the controller of a data directory until `shutdown` completes, then transfers leadership
+/// and stops. It changes the memory settings of the whole process.
 ///
 /// # Errors
-/// A directory that is none, or in use; a port in use; a log that cannot be trusted.
+/// The directory is not a data directory or is in use, a port is in use, or the log is not
+/// trustworthy.
 pub async fn serve(
     env: Env,
     dir: &Path,
@@ -110,79 +112,82 @@ pub async fn serve(
     ready: impl FnOnce(&Ready),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ControllerError> {
-    take_small_pages();
-    let (env, _bulkhead) = keep_apart(env)?;
-    let (home, was) = enter(&env, dir)?;
+    disable_huge_pages();
+    let (env, _bulkhead) = add_bulkhead(env)?;
+    let (data_dir, old_address) = load_data_dir(&env, dir)?;
     let trust = Arc::new(TrustStore::new());
     trust
-        .trust(&home.site, home.authority.certificate())
+        .trust(&data_dir.site, data_dir.authority.certificate())
         .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
-    let front = Arc::new(ControllerService::default());
+    let service = Arc::new(ControllerService::default());
     let config = EndpointConfig {
-        listen: home.config.listen,
-        credentials: Some(home.credentials.clone()),
+        listen: data_dir.config.listen,
+        credentials: Some(data_dir.credentials.clone()),
         trust: trust.clone(),
     };
-    let endpoint = Endpoint::bind(&env, config, front.clone()).map_err(|it| cannot_listen(&it))?;
+    let endpoint =
+        Endpoint::bind(&env, config, service.clone()).map_err(|it| cannot_listen(&it))?;
     endpoint.keep_names_in(&dir.join(NAMES_FILE));
-    let listener = bind_metrics(home.config.metrics).await?;
-    let metrics_address = listener.local_addr().unwrap_or(home.config.metrics);
+    let listener = bind_metrics(data_dir.config.metrics).await?;
+    let metrics_address = listener.local_addr().unwrap_or(data_dir.config.metrics);
     write_metrics_address(dir, metrics_address);
 
-    let mark = DirOwner::check(&env, dir, &home.site, home.id)?;
+    let log_owner = DirOwner::check(&env, dir, &data_dir.site, data_dir.id)?;
     let pool = Pool::new(endpoint.clone());
-    let on_fatal = Arc::new(|why: &str| stop_at_once(why));
-    let raft = RaftConfig { cut_log, ..RaftConfig::new(home.id, home.dir.clone()) };
+    let on_fatal = Arc::new(|why: &str| abort(why));
+    let raft = RaftConfig { cut_log, ..RaftConfig::new(data_dir.id, data_dir.dir.clone()) };
     let (group, applied) =
-        RaftNode::start(&env, raft, home.site.clone(), pool.clone(), on_fatal).await.map_err(
+        RaftNode::start(&env, raft, data_dir.site.clone(), pool.clone(), on_fatal).await.map_err(
             |error| ControllerError::new(error.code(), error.to_string()).hint(error.hint()),
         )?;
-    let checked = mark.check_content(group.is_empty()).and_then(|()| check_site(&home, &group));
+    let checked =
+        log_owner.check_content(group.is_empty()).and_then(|()| check_site(&data_dir, &group));
     if let Err(error) = checked {
-        // Or its end would be taken for a failure, and end the process with less to say.
+        // Otherwise the end of the Raft node would count as a failure, and abort the process with a
+        // less helpful message.
         group.shutdown().await;
         return Err(error);
     }
-    if !mark.is_used() {
-        env.spawn(mark_used(env.clone(), group.clone(), mark));
+    if !log_owner.is_used() {
+        env.spawn(mark_used(env.clone(), group.clone(), log_owner));
     }
     let timings = Timings::new()
         .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
-    let shared = assemble(&env, &home, trust, pool, group, (front.connections(), timings));
+    let shared = assemble(&env, &data_dir, trust, pool, group, service.connections(), timings);
     leader::trust_peers(&shared);
-    front.open(shared.clone());
+    service.open(shared.clone());
     env.spawn(leader::effects(shared.clone(), applied));
     env.spawn(leader::run(shared.clone()));
-    env.spawn(advertised_address::tell(shared.clone()));
-    env.spawn(certificate_renewal::tend(shared.clone(), home.credentials.clone()));
-    agent_redial::begin(&shared, was);
+    env.spawn(advertised_address::announce(shared.clone()));
+    env.spawn(certificate_renewal::run(shared.clone(), data_dir.credentials.clone()));
+    agent_redial::start(&shared, old_address);
     let scraped = shared.clone();
     env.spawn(async move {
         if let Err(error) = metrics::serve(scraped, listener).await {
             tracing::error!(%error, "metrics are no longer served");
         }
     });
-    if let Some(spec) = &home.founding {
-        env.spawn(found(shared.clone(), spec.clone(), home.config.advertise.clone()));
+    if let Some(spec) = &data_dir.founding {
+        env.spawn(found(shared.clone(), spec.clone(), data_dir.config.advertise.clone()));
     }
-    let reload = look_after(&shared, home.config.clone());
+    let reload = start_maintenance(&shared, data_dir.config.clone());
     ready(&Ready {
         reload,
-        site: home.site.clone(),
-        id: home.id,
+        site: data_dir.site.clone(),
+        id: data_dir.id,
         address: endpoint.local_address(),
         metrics: metrics_address,
     });
     shutdown.await;
     tracing::info!("stopping");
     systemd::stopping();
-    agent_redial::keep(&shared);
+    agent_redial::save_addresses(&shared);
     shared.group.shutdown().await;
     endpoint.shutdown("the controller stops").await;
     Ok(())
 }
 
-/// The disk may be full, and the log has room of its own.
+/// A failure is not fatal: the disk may be full while the log still has preallocated space.
 fn write_metrics_address(dir: &Path, address: SocketAddr) {
     if let Err(error) = write_durably(&dir.join(METRICS_FILE), format!("{address}\n").as_bytes()) {
         tracing::warn!(%error, "where metrics are served is not written down");
@@ -196,14 +201,14 @@ async fn bind_metrics(address: SocketAddr) -> Result<TcpListener, ControllerErro
     })
 }
 
-/// Starts what looks after the controller itself.
-fn look_after(shared: &Arc<Shared>, started: Config) -> Reload {
+/// Starts the tasks that maintain and monitor the controller itself.
+fn start_maintenance(shared: &Arc<Shared>, started: Config) -> Reload {
     let env = &shared.env;
-    env.spawn(file_system::follow(shared.clone()));
-    env.spawn(output::tend(shared.clone()));
+    env.spawn(file_system::sample_free_space(shared.clone()));
+    env.spawn(output::sweep_periodically(shared.clone()));
     env.spawn(removal_check::watch(shared.clone()));
-    env.spawn(progress_watchdog::watch(shared.clone(), stop_at_once));
-    progress_watchdog::guard(shared, stop_at_once);
+    env.spawn(progress_watchdog::watch(shared.clone(), abort));
+    progress_watchdog::guard(shared, abort);
     let running = Arc::downgrade(shared);
     Reload(Arc::new(move || {
         if let Some(shared) = running.upgrade() {
@@ -222,15 +227,15 @@ fn cannot_listen(error: &BindError) -> ControllerError {
     ControllerError::new(FaultCode::Conflict, format!("{error}{why}")).hint(hint)
 }
 
-/// Keys of one site and the state of another come of a mix-up.
-fn check_site(home: &DataDir, group: &RaftNode) -> Result<(), ControllerError> {
+/// Rejects a directory that has the keys of one site and the log of another.
+fn check_site(data_dir: &DataDir, group: &RaftNode) -> Result<(), ControllerError> {
     let state = group.state();
     match state.own() {
-        Some(site) if *site != home.site => {
+        Some(site) if *site != data_dir.site => {
             let what = format!(
                 "{} holds the log of site {site} and the keys of {}",
-                home.dir.display(),
-                home.site
+                data_dir.dir.display(),
+                data_dir.site
             );
             let hint = "put the directory back that belongs here; nothing was changed";
             Err(ControllerError::new(FaultCode::Conflict, what).hint(hint))
@@ -239,69 +244,70 @@ fn check_site(home: &DataDir, group: &RaftNode) -> Result<(), ControllerError> {
     }
 }
 
-/// Remembers that the log was used, as soon as it is.
-async fn mark_used(env: Env, group: RaftNode, mut mark: DirOwner) {
+/// Marks the log as used as soon as it is not empty.
+async fn mark_used(env: Env, group: RaftNode, mut log_owner: DirOwner) {
     while group.is_empty() {
-        env.sleep(MARK_SPAN).await;
+        env.sleep(MARK_USED_INTERVAL).await;
     }
-    if let Err(error) = mark.set_used() {
+    if let Err(error) = log_owner.set_used() {
         tracing::warn!(%error, "it is not noted that the log is in use");
     }
 }
 
 fn assemble(
     env: &Env,
-    home: &DataDir,
+    data_dir: &DataDir,
     trust: Arc<TrustStore>,
     pool: Pool,
     group: RaftNode,
-    (connected, timings): (Arc<Connected>, Timings),
+    connected: Arc<Connections>,
+    timings: Timings,
 ) -> Arc<Shared> {
-    let settings = home.config.settings();
+    let settings = data_dir.config.settings();
     group.keep_archive_to(settings.archive_bytes);
     Arc::new(Shared {
         env: env.clone(),
-        site: home.site.clone(),
-        id: home.id,
-        authority: home.authority.clone(),
+        site: data_dir.site.clone(),
+        id: data_dir.id,
+        authority: data_dir.authority.clone(),
         trust,
         pool,
         group,
-        reign: Mutex::new(None),
+        leading: Mutex::new(None),
         connected,
         plan: Notify::new(),
         members: Notify::new(),
-        office: watch::Sender::new(0),
+        active_term: watch::Sender::new(0),
         peers: Mutex::new(BTreeMap::new()),
         applied: watch::Sender::new(Revision(0)),
         settings: Mutex::new(settings),
-        pulse: Pulse::default(),
-        pace: FreeSpaceHistory::default(),
-        about: About {
-            dir: home.dir.clone(),
-            address: home.config.advertise.clone(),
-            certificate_until: Until::new(home.credentials.not_after()),
+        progress: ProgressCounters::default(),
+        free_space: FreeSpaceHistory::default(),
+        local: LocalInfo {
+            dir: data_dir.dir.clone(),
+            address: data_dir.config.advertise.clone(),
+            certificate_until: CertificateExpiry::new(data_dir.credentials.not_after()),
         },
-        troubles: Troubles::default(),
-        backups: Backups::of(&home.dir),
+        alarms: ProtocolAlarms::default(),
+        backups: Backups::of(&data_dir.dir),
         timings,
-        outputs: KeptOutputs::below(&home.dir),
+        outputs: TaskOutputs::below(&data_dir.dir),
     })
 }
 
-/// A disk that fails, or a log entry that cannot be understood, ends the process: nothing that
-/// was promised may rest on it.
-fn stop_at_once(why: &str) {
+/// Aborts the process after a disk failure or an undecodable log entry: no acknowledgement may
+/// depend on either.
+fn abort(why: &str) {
     abort_because(why);
 }
 
-/// The founding controller makes the group and puts the site's settings into its log; repeated
-/// after any interruption it changes nothing. A site begins with the newest version: it has no earlier
-/// release to go back to.
+/// Initializes the Raft group and commits the site's settings. It is idempotent, so it can be
+/// repeated after any interruption. A new site starts at the newest version, because it has no
+/// earlier release to roll back to.
 async fn found(shared: Arc<Shared>, spec: Arc<SiteSpec>, address: String) {
     loop {
         if is_founded(&shared.group.state(), &spec) {
-            DataDir::forget_founding(&shared.about.dir);
+            DataDir::forget_founding(&shared.local.dir);
             return;
         }
         if shared.group.is_empty()
@@ -313,7 +319,7 @@ async fn found(shared: Arc<Shared>, spec: Arc<SiteSpec>, address: String) {
             Ok(()) => tracing::info!(site = %shared.site, "founded"),
             Err(why) => {
                 tracing::debug!(why, "the founding is tried again");
-                shared.env.sleep(FOUND_AGAIN).await;
+                shared.env.sleep(FOUND_RETRY_DELAY).await;
             }
         }
     }
@@ -328,12 +334,11 @@ async fn found_once(
     spec: &Arc<SiteSpec>,
     address: &str,
 ) -> Result<(), String> {
-    let said = |fault: Fault| fault.to_string();
     if shared.group.state().site.is_none() {
-        // The trust is of a later version than the one that a log begins with.
+        // The trust setting needs a later version than the one at which a log starts.
         let spec = Arc::new(SiteSpec { trust: None, ..(**spec).clone() });
         let command = FoundSite { spec, address: address.to_owned() };
-        shared.propose(Command::FoundSite(command)).await.map_err(said)?;
+        shared.propose(Command::FoundSite(command)).await.map_err(|fault| fault.to_string())?;
     }
     let Some(trust) = spec.trust else { return Ok(()) };
     loop {
@@ -344,14 +349,17 @@ async fn found_once(
         let raised = shared.group.raise_version(version.next()).await;
         raised.map_err(|error| error.to_string())?;
     }
-    shared.propose(Command::SetTrust(SetTrust { trust })).await.map_err(said)?;
+    shared
+        .propose(Command::SetTrust(SetTrust { trust }))
+        .await
+        .map_err(|fault| fault.to_string())?;
     Ok(())
 }
 
-/// Reads `controller.toml` again and heeds what can change while the controller runs. A file that makes no
-/// sense changes nothing.
+/// Reloads `controller.toml` and applies the settings that can change at run time. An invalid file
+/// changes nothing.
 fn reload(shared: &Shared, started: &Config) {
-    let config = match Config::read(&shared.about.dir) {
+    let config = match Config::read(&shared.local.dir) {
         Ok(config) => config,
         Err(error) => {
             let error = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");

@@ -15,22 +15,22 @@ use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, watch};
 
 use crate::backup::file::Backups;
-use crate::certificate_renewal::Until;
+use crate::certificate_renewal::CertificateExpiry;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
-use crate::data_dir::task_outputs::KeptOutputs;
+use crate::data_dir::task_outputs::TaskOutputs;
 use crate::locks::lock;
-use crate::progress_watchdog::Pulse;
+use crate::progress_watchdog::ProgressCounters;
 use crate::raft::{Committed, ProposeError, RaftNode};
-use crate::reachability::connections::Connected;
-use crate::reachability::peer_calls::PeerLine;
-use crate::reachability::protocol_alarms::Troubles;
+use crate::reachability::connections::Connections;
+use crate::reachability::peer_calls::PeerLink;
+use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::timings::Timings;
 
-/// How long a leader that was just elected may take to confirm it.
-const OFFICE_SPAN: Millis = Millis(2_000);
+/// How long a newly elected leader may take to confirm its leadership.
+const ACTIVATION_TIMEOUT: Millis = Millis(2_000);
 
-/// A reign of this controller, and what its leader remembers.
+/// One term in which this controller leads, with the leader's in-memory state.
 pub(crate) struct LeaderTerm {
     pub(crate) term: u64,
     pub(crate) since: Instant,
@@ -47,35 +47,35 @@ pub(crate) struct Shared {
     pub(crate) pool: Pool,
     pub(crate) group: RaftNode,
     /// Present while this controller leads.
-    pub(crate) reign: Mutex<Option<LeaderTerm>>,
+    pub(crate) leading: Mutex<Option<LeaderTerm>>,
     /// The agents and peers that are connected to this controller.
-    pub(crate) connected: Arc<Connected>,
+    pub(crate) connected: Arc<Connections>,
     /// Wakes the leader's loop.
     pub(crate) plan: Notify,
     /// Wakes the reconciliation of the group's members.
     pub(crate) members: Notify,
-    /// The term in which this controller has taken office; zero while it does not lead.
-    pub(crate) office: watch::Sender<u64>,
-    pub(crate) peers: Mutex<BTreeMap<SiteId, Arc<PeerLine>>>,
+    /// The term in which this controller is the active leader; zero while it does not lead.
+    pub(crate) active_term: watch::Sender<u64>,
+    pub(crate) peers: Mutex<BTreeMap<SiteId, Arc<PeerLink>>>,
     /// The revision that was last applied here.
     pub(crate) applied: watch::Sender<Revision>,
     pub(crate) settings: Mutex<Settings>,
-    pub(crate) pulse: Pulse,
-    pub(crate) pace: FreeSpaceHistory,
-    pub(crate) about: About,
-    pub(crate) troubles: Troubles,
-    /// States that are held still while they are read in pieces.
+    pub(crate) progress: ProgressCounters,
+    pub(crate) free_space: FreeSpaceHistory,
+    pub(crate) local: LocalInfo,
+    pub(crate) alarms: ProtocolAlarms,
+    /// The states that are held for backups in progress.
     pub(crate) backups: Backups,
     pub(crate) timings: Timings,
-    pub(crate) outputs: KeptOutputs,
+    pub(crate) outputs: TaskOutputs,
 }
 
-/// A controller's statement of itself.
-pub(crate) struct About {
+/// Facts about this controller that do not come from the log.
+pub(crate) struct LocalInfo {
     pub(crate) dir: PathBuf,
-    /// Where others reach it.
+    /// The advertised address.
     pub(crate) address: String,
-    pub(crate) certificate_until: Until,
+    pub(crate) certificate_until: CertificateExpiry,
 }
 
 impl Shared {
@@ -83,15 +83,15 @@ impl Shared {
         *lock(&self.settings)
     }
 
-    /// Heeds other settings from now on.
+    /// Applies new settings.
     pub(crate) fn set(&self, settings: Settings) {
         *lock(&self.settings) = settings;
         self.group.keep_archive_to(settings.archive_bytes);
-        // Who does not lead takes them up with its next reign.
+        // A follower applies them when it next becomes the leader.
         let _ = self.with_leader(|leader, _| leader.keep_ended(settings.retention));
     }
 
-    /// Reads or changes the leader's memory. The time is taken under the lock.
+    /// Calls `f` with the leader's in-memory state. The clock is read under the lock.
     ///
     /// # Errors
     /// This controller does not lead.
@@ -99,23 +99,23 @@ impl Shared {
         &self,
         f: impl FnOnce(&mut Leader, Instant) -> T,
     ) -> Result<T, Fault> {
-        let mut reign = lock(&self.reign);
-        let reign = reign.as_mut().ok_or_else(|| self.not_leader())?;
-        Ok(f(&mut reign.leader, self.env.clock.now()))
+        let mut leading = lock(&self.leading);
+        let leading = leading.as_mut().ok_or_else(|| self.not_leader())?;
+        Ok(f(&mut leading.leader, self.env.clock.now()))
     }
 
-    /// A view with the leader's memory beside it, if this controller leads.
+    /// Calls `f` with the leader's in-memory state and the time, or with `None` on a follower.
     pub(crate) fn with_view<T>(&self, f: impl FnOnce(Option<(&Leader, Instant)>) -> T) -> T {
-        let reign = lock(&self.reign);
-        f(reign.as_ref().map(|reign| (&reign.leader, self.env.clock.now())))
+        let leading = lock(&self.leading);
+        f(leading.as_ref().map(|leading| (&leading.leader, self.env.clock.now())))
     }
 
-    /// The refusal of one who does not lead, with the leader's address if it is known.
+    /// The `NotLeader` fault, with the leader's address if it is known.
     pub(crate) fn not_leader(&self) -> Fault {
         let leader = self.group.leadership().borrow().leader.clone();
         let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
         match leader {
-            // An earlier release reads the first address alone.
+            // An earlier release reads only the first address.
             Some((id, address)) if id != self.id => {
                 fault.with_hint(format!("leader={address} controller={id}"))
             }
@@ -123,7 +123,7 @@ impl Shared {
         }
     }
 
-    /// Agrees on a command.
+    /// Commits a command and returns its reply.
     pub(crate) async fn propose(&self, command: Command) -> Result<Reply, Fault> {
         match self.agree(&[command]).await?.pop() {
             Some(Committed { reply: Reply::Refused(fault), .. }) => Err(fault),
@@ -132,8 +132,8 @@ impl Shared {
         }
     }
 
-    /// Agrees on commands, in their order. Fails with the first that is refused; the others have
-    /// taken effect all the same.
+    /// Commits commands in order. Fails with the first refusal; the other commands still take
+    /// effect.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<(), Fault> {
         for committed in self.agree(commands).await? {
             if let Reply::Refused(fault) = committed.reply {
@@ -143,7 +143,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Agrees on commands, in their order. As many outcomes as commands.
+    /// Commits commands in order, and returns one outcome for each.
     pub(crate) async fn agree(&self, commands: &[Command]) -> Result<Vec<Committed>, Fault> {
         if commands.is_empty() {
             return Ok(Vec::new());
@@ -156,7 +156,7 @@ impl Shared {
         committed.map_err(|error| self.propose_fault(error))
     }
 
-    /// The agreed state, confirmed by this leader after the call.
+    /// Confirms the leadership, and returns a state that includes all commits before the call.
     pub(crate) async fn confirm(&self) -> Result<State, Fault> {
         self.group.confirm().await.map_err(|error| self.propose_fault(error))
     }
@@ -182,31 +182,31 @@ impl Shared {
         }
     }
 
-    /// Waits until this controller, if it was just elected, has taken office: until then it would refuse
-    /// requests although no other controller can answer them. Returns at once if it does not lead.
-    pub(crate) async fn in_office(&self) {
+    /// Waits until a newly elected leader is active. Until then it would refuse requests that no
+    /// other controller can answer. Returns at once on a follower.
+    pub(crate) async fn wait_until_active(&self) {
         let mut leadership = self.group.leadership();
-        let mut office = self.office.subscribe();
+        let mut active_term = self.active_term.subscribe();
         let taken = async {
             loop {
                 let now = leadership.borrow_and_update().clone();
-                if !now.own || *office.borrow_and_update() == now.term {
+                if !now.own || *active_term.borrow_and_update() == now.term {
                     return;
                 }
                 let changed = tokio::select! {
                     changed = leadership.changed() => changed,
-                    changed = office.changed() => changed,
+                    changed = active_term.changed() => changed,
                 };
                 if changed.is_err() {
                     return;
                 }
             }
         };
-        let _ = self.env.timeout(OFFICE_SPAN, taken).await;
+        let _ = self.env.timeout(ACTIVATION_TIMEOUT, taken).await;
     }
 
-    /// This controller's memory of a peer.
-    pub(crate) fn peer_line(&self, peer: &SiteId) -> Arc<PeerLine> {
+    /// This controller's in-memory record of a peer.
+    pub(crate) fn peer_link(&self, peer: &SiteId) -> Arc<PeerLink> {
         lock(&self.peers).entry(peer.clone()).or_default().clone()
     }
 }

@@ -1,4 +1,4 @@
-//! The user's side of a lane of submissions: many under way at a time over one stream.
+//! The client side of a submission lane: many concurrent submissions over one stream.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};
 use specs::wire::method::Method;
 use tokio::sync::oneshot;
 
-/// Submits jobs to the leader of a site. Shared by as many tasks as there are.
+/// Submits jobs to the leader of a site. Any number of tasks may share it.
 pub struct SubmitLane {
     sender: LaneSender,
     waiting: Arc<Mutex<Waiting>>,
@@ -27,8 +27,8 @@ struct Waiting {
 }
 
 impl SubmitLane {
-    /// Opens a lane to a controller. One that does not lead refuses each submission, with the
-    /// leader's address as a hint.
+    /// Opens a lane to a controller. A follower refuses each submission, with the leader's address
+    /// as a hint.
     ///
     /// # Errors
     /// As [`Connection::open_lane`].
@@ -39,13 +39,12 @@ impl SubmitLane {
         Ok(Self { sender, waiting })
     }
 
-    /// Submits a job. There is no deadline: drop the future to give up.
+    /// Submits a job. There is no deadline: drop the future to cancel.
     ///
     /// # Errors
-    /// A refusal; or [`FaultCode::OutcomeUnknown`] when the lane ends before the answer, and then
-    /// the same request may be repeated on another.
+    /// A refusal, or [`FaultCode::OutcomeUnknown`] if the lane ends before the answer. In that case
+    /// the same request may be repeated on another lane.
     pub async fn submit(&self, submit: JobSubmit) -> Result<JobSubmitted, Fault> {
-        let unknown = || Fault::new(FaultCode::OutcomeUnknown, "the lane ended before the answer");
         let (answer, answered) = oneshot::channel();
         let number = {
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -58,8 +57,8 @@ impl SubmitLane {
             number
         };
         let frame = SubmitFrame { number, submit }.encode();
-        self.sender.send(frame).await.map_err(|_| unknown())?;
-        let SubmitAnswer { submitted, fault, .. } = answered.await.map_err(|_| unknown())?;
+        self.sender.send(frame).await.map_err(|_| lane_ended())?;
+        let SubmitAnswer { submitted, fault, .. } = answered.await.map_err(|_| lane_ended())?;
         match (submitted, fault) {
             (Some(submitted), _) => Ok(submitted),
             (None, Some(fault)) => Err(fault),
@@ -68,13 +67,17 @@ impl SubmitLane {
     }
 }
 
+fn lane_ended() -> Fault {
+    Fault::new(FaultCode::OutcomeUnknown, "the lane ended before the answer")
+}
+
 async fn receive(mut receiver: LaneReceiver, waiting: Arc<Mutex<Waiting>>) {
     while let Some(frame) = receiver.recv().await {
         let Ok(answer) = SubmitAnswer::decode(&frame) else { break };
         let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(asker) = waiting.answers.remove(&answer.number) {
-            // Nobody listens if the asker gave up.
-            let _ = asker.send(answer);
+        if let Some(caller) = waiting.answers.remove(&answer.number) {
+            // The receiver is gone if the caller has cancelled.
+            let _ = caller.send(answer);
         }
     }
     let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,5 @@
-//! Counts and timings of this controller since its start. Only who leads counts, so that a sum over a
-//! site's controllers has each job and each commit once.
+//! Counters and histograms since the start of this controller. Only the leader counts, so that a
+//! sum over a site's controllers includes each job and each commit once.
 
 use federation_core::JobEvent;
 use prometheus::proto::MetricFamily;
@@ -106,7 +106,8 @@ impl Timings {
         }
     }
 
-    /// What can be counted under these names begins at zero: what is not there yet cannot be seen to grow.
+    /// Creates the series of a class with value zero: an increase cannot be seen in a series that
+    /// did not exist before.
     pub(crate) fn expect_class(&self, class: &str) {
         self.queue_wait.with_label_values(&[class]);
     }

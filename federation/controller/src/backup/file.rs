@@ -1,4 +1,4 @@
-//! A site's state in one file, which a new group can be founded on.
+//! The backup file: a site's state, from which a new Raft group can be founded.
 //!
 //! ```text
 //!  magic 8 | format u32 | meta length u32 | CRC32C of the 16 bytes before and of meta u32 | meta
@@ -7,8 +7,8 @@
 //!                                                                       (numbers little-endian)
 //! ```
 //!
-//! A file is written under another name, synced, and only then gets its own: it is whole or not
-//! there. It holds no key of the site, but tells all that its users can see.
+//! The file is written under a temporary name, synced and then renamed, so it is complete or
+//! absent. It contains no key of the site, but all data that the site's users can see.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -29,38 +29,38 @@ use crate::error::ControllerError;
 use crate::locks::lock;
 
 const MAGIC: &[u8; 8] = b"spwbkup\n";
-/// In a controller's directory: when a whole backup was read last, in milliseconds since 1970; and on the
-/// next line on which disk it lies.
+/// The file in the data directory that records the last complete backup: its time in milliseconds
+/// since 1970, and on the next line the disk that holds it.
 const LAST_FILE: &str = "backup-at";
 /// The only format there is.
 const FORMAT: u32 = 1;
 const META_BYTES_MAX: u32 = 1 << 20;
 /// A chunk of state is at most as long as its longest record.
 const FRAME_BYTES_MAX: u32 = 64 << 20;
-/// Backups that one controller holds for readers at a time.
+/// The limit of concurrent backups on one controller.
 const OPEN_MAX: usize = 4;
-/// One that is not read from for this long is let go.
+/// An open backup is dropped after this long without a read.
 const IDLE_MAX: Millis = Millis(60_000);
-/// Pieces that wait for their reader.
+/// Pieces that are encoded ahead of the reader.
 const AHEAD: usize = 4;
 
 specs::message! {
-    /// The heading of a backup.
+    /// The header of a backup.
     pub struct BackupMeta {
         1 => site: SiteId,
         2 => revision: Revision,
-        /// When the state was held still, by the clock of the controller.
+        /// When the state was captured, by the controller's clock.
         3 => at: Timestamp,
         4 => controller: ControllerId,
         /// SHA-256 of the authority's certificate.
         5 => authority: Blob,
         /// The version of the controller's program.
         6 => version: String,
-        /// The others were not asked whether the state is the newest.
+        /// The state was read without confirming that it is the newest.
         7 => stale: bool,
     }
 
-    /// A chunk of state, as the core gives it.
+    /// A chunk of state, as the core produces it.
     pub struct Frame {
         1 => table: u32,
         2 => records: u32,
@@ -69,7 +69,7 @@ specs::message! {
 }
 
 impl BackupMeta {
-    /// The heading from the answer of the controller that holds the state.
+    /// Builds the header from the answer of the controller that holds the state.
     #[must_use]
     pub fn of(opened: &BackupOpened, stale: bool) -> Self {
         Self {
@@ -94,7 +94,7 @@ pub struct Backup {
     pub chunks: u64,
 }
 
-/// Writes a backup. Dropped before its end, it leaves nothing.
+/// Writes a backup. If it is dropped before [`BackupWriter::finish`], it leaves no file.
 pub struct BackupWriter {
     path: PathBuf,
     draft: PathBuf,
@@ -107,26 +107,29 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a file. One of that name stays as it is until the new one is whole.
+    /// Starts a backup. An existing file at `path` is unchanged until the new one is complete.
     ///
     /// # Errors
-    /// There is one and `replaces` is false, or the directory cannot be written.
+    /// The file exists and `replaces` is false, or the directory cannot be written.
     pub fn create(path: &Path, meta: &BackupMeta, replaces: bool) -> Result<Self, ControllerError> {
         Self::check(path, replaces)?;
         let mut name = std::ffi::OsString::from(".");
         name.push(path.file_name().unwrap_or_default());
         name.push(".unfinished");
         let draft = path.with_file_name(name);
-        let failed = |error| ControllerError::file("write", path, error);
         match fs::remove_file(&draft) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(ControllerError::file("write", path, error));
+            }
             Ok(()) | Err(_) => {}
         }
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft);
         let mut writer = Self {
             path: path.to_owned(),
             draft,
-            file: BufWriter::new(file.map_err(failed)?),
+            file: BufWriter::new(
+                file.map_err(|error| ControllerError::file("write", path, error))?,
+            ),
             crc: 0,
             frames: 0,
             bytes: 0,
@@ -145,25 +148,25 @@ impl BackupWriter {
         Ok(writer)
     }
 
-    /// Checks that a backup can get this name, before anything is asked of anyone.
+    /// Checks that a backup can be written to `path`, before any controller is contacted.
     ///
     /// # Errors
     /// As [`BackupWriter::create`].
     pub fn check(path: &Path, replaces: bool) -> Result<(), ControllerError> {
         if path.file_name().is_none() {
-            let what = format!("{} is not the name of a file", path.display());
-            return Err(ControllerError::new(FaultCode::InvalidArgument, what));
+            let message = format!("{} is not the name of a file", path.display());
+            return Err(ControllerError::new(FaultCode::InvalidArgument, message));
         }
         match fs::symlink_metadata(path) {
-            Ok(facts) if facts.is_file() && replaces => Ok(()),
-            Ok(facts) if facts.is_file() => {
-                let what = format!("there is a file {} already", path.display());
-                Err(ControllerError::new(FaultCode::Conflict, what)
+            Ok(metadata) if metadata.is_file() && replaces => Ok(()),
+            Ok(metadata) if metadata.is_file() => {
+                let message = format!("there is a file {} already", path.display());
+                Err(ControllerError::new(FaultCode::Conflict, message)
                     .hint("choose another name, or add --force; nothing was changed"))
             }
             Ok(_) => {
-                let what = format!("{} is not a file", path.display());
-                Err(ControllerError::new(FaultCode::Conflict, what).hint("choose another name"))
+                let message = format!("{} is not a file", path.display());
+                Err(ControllerError::new(FaultCode::Conflict, message).hint("choose another name"))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(ControllerError::file("write", path, error)),
@@ -176,7 +179,7 @@ impl BackupWriter {
         written.map_err(|error| ControllerError::file("write", &self.path, error))
     }
 
-    /// Adds what a controller gave.
+    /// Appends a piece that was received from a controller.
     ///
     /// # Errors
     /// It cannot be written, or is too long to be a piece.
@@ -184,8 +187,8 @@ impl BackupWriter {
         let length =
             u32::try_from(piece.len()).ok().filter(|it| (1..=FRAME_BYTES_MAX).contains(it));
         let Some(length) = length else {
-            let what = format!("a piece of {} bytes is none of a backup", piece.len());
-            return Err(ControllerError::new(FaultCode::VersionMismatch, what));
+            let message = format!("a piece of {} bytes is none of a backup", piece.len());
+            return Err(ControllerError::new(FaultCode::VersionMismatch, message));
         };
         self.crc = crc32c::crc32c_append(self.crc, piece);
         self.frames += 1;
@@ -195,10 +198,10 @@ impl BackupWriter {
         self.put(piece)
     }
 
-    /// Makes the file durable and gives it its name. Returns its size.
+    /// Syncs the file and moves it to its final name. Returns its size.
     ///
     /// # Errors
-    /// The disk refuses, or another file has got the name meanwhile.
+    /// An IO error, or another file has taken the name in the meantime.
     pub fn finish(mut self) -> Result<u64, ControllerError> {
         let mut end = 0u32.to_le_bytes().to_vec();
         end.extend_from_slice(&self.crc.to_le_bytes());
@@ -206,23 +209,23 @@ impl BackupWriter {
         let crc = crc32c::crc32c(&end);
         end.extend_from_slice(&crc.to_le_bytes());
         self.put(&end)?;
-        let name = || -> io::Result<()> {
-            self.file.flush()?;
-            self.file.get_ref().sync_all()?;
-            if self.replaces {
-                fs::rename(&self.draft, &self.path)?;
-            } else {
-                // Unlike a rename, this does not take the place of a file.
-                fs::hard_link(&self.draft, &self.path)?;
-                fs::remove_file(&self.draft)?;
-            }
-            let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
-            File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-        };
-        let mut name = name;
-        name().map_err(|error| ControllerError::file("write", &self.path, error))?;
+        self.publish().map_err(|error| ControllerError::file("write", &self.path, error))?;
         self.is_done = true;
         Ok(self.bytes)
+    }
+
+    fn publish(&mut self) -> io::Result<()> {
+        self.file.flush()?;
+        self.file.get_ref().sync_all()?;
+        if self.replaces {
+            fs::rename(&self.draft, &self.path)?;
+        } else {
+            // Unlike a rename, a link does not replace an existing file.
+            fs::hard_link(&self.draft, &self.path)?;
+            fs::remove_file(&self.draft)?;
+        }
+        let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
+        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
 
@@ -234,7 +237,7 @@ impl Drop for BackupWriter {
     }
 }
 
-/// Why a file is not a backup, or no longer one.
+/// Why a file is not a valid backup.
 #[derive(Debug, thiserror::Error)]
 enum Flaw {
     #[error("it does not begin like a backup")]
@@ -259,13 +262,13 @@ struct BackupReader {
 
 impl BackupReader {
     fn flawed(&self, flaw: &Flaw) -> ControllerError {
-        let what = format!("{} is not a usable backup: {flaw}", self.path.display());
+        let message = format!("{} is not a usable backup: {flaw}", self.path.display());
         let hint = match flaw {
             Flaw::Magic => "name a file that `federation backup` wrote",
             Flaw::Format(_) | Flaw::Content(_) => "use the version of `federation` that wrote it",
             Flaw::Short(_) | Flaw::Checksum(_) | Flaw::Rest(_) => "use another copy of it",
         };
-        ControllerError::new(FaultCode::InvalidArgument, what).hint(hint)
+        ControllerError::new(FaultCode::InvalidArgument, message).hint(hint)
     }
 
     fn take(&mut self, bytes: &mut [u8]) -> Result<(), ControllerError> {
@@ -275,7 +278,7 @@ impl BackupReader {
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                let length = fs::metadata(&self.path).map_or(self.at, |facts| facts.len());
+                let length = fs::metadata(&self.path).map_or(self.at, |metadata| metadata.len());
                 Err(self.flawed(&Flaw::Short(length)))
             }
             Err(error) => Err(ControllerError::file("read", &self.path, error)),
@@ -300,18 +303,12 @@ impl BackupReader {
     fn meta(&mut self) -> Result<BackupMeta, ControllerError> {
         let mut head = [0; 16];
         let begun = self.take(&mut head);
-        let Some((magic, numbers)) = head.split_first_chunk::<8>() else {
-            return Err(self.flawed(&Flaw::Magic));
-        };
-        if magic != MAGIC {
+        if !head.starts_with(MAGIC) {
             return Err(self.flawed(&Flaw::Magic));
         }
         begun?;
-        let number = |at: usize| {
-            numbers.get(at..at + 4).and_then(|it| it.try_into().ok()).map_or(0, u32::from_le_bytes)
-        };
-        let format = number(0);
-        let length = number(4);
+        let format = u32::from_le_bytes([head[8], head[9], head[10], head[11]]);
+        let length = u32::from_le_bytes([head[12], head[13], head[14], head[15]]);
         if format != FORMAT {
             return Err(self.flawed(&Flaw::Format(format)));
         }
@@ -328,11 +325,11 @@ impl BackupReader {
         let mut running = 0;
         let mut frames = 0u64;
         loop {
-            let place = self.at;
+            let offset = self.at;
             let length = self.u32()?;
             let crc = self.u32()?;
             if length == 0 {
-                self.end(crc, running, frames, place)?;
+                self.end(crc, running, frames, offset)?;
                 let state = builder.finish();
                 let state =
                     state.map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
@@ -345,7 +342,7 @@ impl BackupReader {
             let data = self.bytes(length, FRAME_BYTES_MAX)?;
             running = crc32c::crc32c_append(running, &data);
             if crc != running {
-                return Err(self.flawed(&Flaw::Checksum(place)));
+                return Err(self.flawed(&Flaw::Checksum(offset)));
             }
             frames += 1;
             let frame = Frame::decode(&data)
@@ -358,14 +355,14 @@ impl BackupReader {
     }
 
     fn end(&mut self, crc: u32, running: u32, frames: u64, at: u64) -> Result<(), ControllerError> {
-        let mut said = [0; 8];
-        self.take(&mut said)?;
+        let mut frame_count = [0; 8];
+        self.take(&mut frame_count)?;
         let mut end = 0u32.to_le_bytes().to_vec();
         end.extend_from_slice(&crc.to_le_bytes());
-        end.extend_from_slice(&said);
+        end.extend_from_slice(&frame_count);
         if self.u32()? != crc32c::crc32c(&end)
             || crc != running
-            || u64::from_le_bytes(said) != frames
+            || u64::from_le_bytes(frame_count) != frames
         {
             return Err(self.flawed(&Flaw::Checksum(at)));
         }
@@ -377,10 +374,10 @@ impl BackupReader {
     }
 }
 
-/// Reads a backup, all of it, and verifies it.
+/// Reads and verifies a whole backup.
 ///
 /// # Errors
-/// It cannot be read, or is not whole.
+/// The file cannot be read, or is damaged or incomplete.
 pub fn read_backup(path: &Path) -> Result<Backup, ControllerError> {
     let file = File::open(path).map_err(|error| {
         let code = if error.kind() == io::ErrorKind::NotFound {
@@ -401,33 +398,33 @@ pub fn read_backup(path: &Path) -> Result<Backup, ControllerError> {
 pub(crate) struct Backups {
     open: Mutex<BTreeMap<u64, OpenBackup>>,
     last: Mutex<LastBackup>,
-    /// Tells of the last one after a restart.
+    /// Persists `last` across restarts.
     file: PathBuf,
 }
 
 /// The last whole backup that was read from a controller.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastBackup {
-    /// When; zero if that is not known.
+    /// The time of the backup; zero if unknown.
     pub(crate) at: Timestamp,
-    /// Where it lies ([`crate::disk_name`]).
+    /// The disk that holds it ([`crate::disk_name`]).
     pub(crate) disk: String,
 }
 
 struct OpenBackup {
     touched: Instant,
-    /// All of it was read; the last piece may be asked for again.
+    /// The last piece has been read. It may be requested again.
     is_done: bool,
     reading: std::sync::Arc<tokio::sync::Mutex<Reading>>,
 }
 
-/// One reader's place.
+/// The position of one reader.
 struct Reading {
-    /// None after the last one: a thread that dies must not pass for the end.
+    /// `None` follows the last piece, so that a dead thread is not mistaken for the end.
     pieces: mpsc::Receiver<Option<Vec<u8>>>,
     /// The next piece's number.
     next: u64,
-    /// The one before it, which may be asked for again.
+    /// The previous piece, which may be requested again.
     last: Option<BackupPiece>,
 }
 
@@ -447,12 +444,12 @@ impl Backups {
     }
 
     pub(crate) fn note(&self, at: Timestamp, disk: String) {
-        // Without it a restart forgets when that was, and no more.
+        // A failed write only means that a restart forgets the last backup.
         let _ = fs::write(&self.file, format!("{}\n{disk}\n", at.0));
         *lock(&self.last) = LastBackup { at, disk };
     }
 
-    /// Holds a state, under the number given.
+    /// Holds a state for reading under `number`.
     pub(crate) fn open(&self, number: u64, state: State, now: Instant) -> Result<(), Fault> {
         let mut open = lock(&self.open);
         open.retain(|_, it| now.since(it.touched) < IDLE_MAX);
@@ -461,19 +458,8 @@ impl Backups {
             return Err(Fault::new(FaultCode::Busy, message));
         }
         let (sender, pieces) = mpsc::channel(AHEAD);
-        let walk = move || {
-            for chunk in state.chunks() {
-                let table = u32::from(chunk.table);
-                let bytes = Blob(chunk.bytes);
-                let frame = Frame { table, records: chunk.records, bytes };
-                // Nobody reads on.
-                if sender.blocking_send(Some(frame.encode())).is_err() {
-                    return;
-                }
-            }
-            let _ = sender.blocking_send(None);
-        };
-        let started = std::thread::Builder::new().name("backup".to_owned()).spawn(walk);
+        let thread = std::thread::Builder::new().name("backup".to_owned());
+        let started = thread.spawn(move || encode_pieces(&state, &sender));
         started.map_err(|error| {
             Fault::new(FaultCode::Busy, format!("there is no thread for a backup: {error}"))
         })?;
@@ -483,17 +469,13 @@ impl Backups {
         Ok(())
     }
 
-    /// One piece; with the last, the state is let go.
+    /// Returns one piece. The state is released with the last one.
     pub(crate) async fn read(
         &self,
         number: u64,
         piece: u64,
         now: Instant,
     ) -> Result<BackupPiece, Fault> {
-        let gone = || {
-            let message = "this controller does not hold that backup any more";
-            Fault::new(FaultCode::NotFound, message).with_hint("begin the backup again")
-        };
         let reading = {
             let mut open = lock(&self.open);
             let found = open.get_mut(&number).ok_or_else(gone)?;
@@ -519,4 +501,21 @@ impl Backups {
         reading.last = Some(answer.clone());
         Ok(answer)
     }
+}
+
+fn encode_pieces(state: &State, sender: &mpsc::Sender<Option<Vec<u8>>>) {
+    for chunk in state.chunks() {
+        let table = u32::from(chunk.table);
+        let frame = Frame { table, records: chunk.records, bytes: Blob(chunk.bytes) };
+        if sender.blocking_send(Some(frame.encode())).is_err() {
+            // The reader is gone.
+            return;
+        }
+    }
+    let _ = sender.blocking_send(None);
+}
+
+fn gone() -> Fault {
+    let message = "this controller does not hold that backup any more";
+    Fault::new(FaultCode::NotFound, message).with_hint("begin the backup again")
 }

@@ -27,7 +27,7 @@ pub(crate) fn own_end(shared: &Shared, state: &State) -> Option<Timestamp> {
 
 /// The expected end of a peer's recovery. Only the leader receives notices.
 pub(crate) fn peer_end(shared: &Shared, peer: &SiteId) -> Option<Timestamp> {
-    shared.peer_line(peer).recovery.ends_at(shared.env.clock.now())
+    shared.peer_link(peer).recovery.ends_at(shared.env.clock.now())
 }
 
 /// Sends a notice to the peer if this site recovers.
@@ -46,7 +46,7 @@ pub(crate) fn receive(shared: &Arc<Shared>, peer: &SiteId, left: Millis) {
     let is_first = peer_end(shared, peer).is_none();
     let notice =
         RecoveryNotice { received: shared.env.clock.now(), ends_at: from_now(shared, left) };
-    shared.peer_line(peer).recovery.set(notice);
+    shared.peer_link(peer).recovery.set(notice);
     if !is_first {
         return;
     }

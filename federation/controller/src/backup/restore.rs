@@ -1,5 +1,6 @@
-//! Founds a site's group again from a backup: a directory of a controller whose id was never used,
-//! alone in its group, with the state of the backup made fit for a world that has gone on.
+//! Founds a site's Raft group again from a backup. It creates the data directory of a single
+//! controller with an unused id, and adjusts the state for the time that has passed since the
+//! backup.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,7 @@ pub struct PendingRestore {
     setup: Setup,
 }
 
-/// What a restore did.
+/// The result of a restore.
 #[derive(Debug)]
 pub struct RestoredSite {
     pub site: SiteId,
@@ -56,7 +57,7 @@ pub struct RestoredSite {
     pub at: Timestamp,
     /// Jobs that are placed again, though they may have run since.
     pub again: u32,
-    /// Jobs that nobody can know about any more.
+    /// Jobs whose outcome can no longer be determined.
     pub lost: u32,
     pub guests: u32,
 }
@@ -65,7 +66,7 @@ impl PendingRestore {
     /// Checks the directory, the backup and the authority's key.
     ///
     /// # Errors
-    /// The directory is in use, the backup is not whole, or the key is another site's.
+    /// The directory is in use, the backup is damaged, or the key belongs to another site.
     pub fn check(env: &Env, options: RestoreOptions) -> Result<Self, ControllerError> {
         let address = address_of(options.listen, options.advertise.as_deref())?;
         let backup = read_backup(&options.file)?;
@@ -73,29 +74,29 @@ impl PendingRestore {
         let authority = load_authority(env, &options.authority)?;
         let digest = env.crypto.sha256(authority.certificate());
         if backup.meta.authority.0 != digest {
-            let what = format!(
+            let message = format!(
                 "the key in {} is of {}'s authority, and the backup is of another: that of {}",
                 options.authority.display(),
                 authority.site(),
                 backup.meta.site
             );
             let hint = "name the directory of any controller that the site had: --authority DIR";
-            return Err(ControllerError::new(FaultCode::Conflict, what).hint(hint));
+            return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
         }
         if backup.state.own() != Some(&backup.meta.site) {
-            let what = format!("{} holds no founded site", options.file.display());
-            return Err(ControllerError::new(FaultCode::InvalidArgument, what));
+            let message = format!("{} holds no founded site", options.file.display());
+            return Err(ControllerError::new(FaultCode::InvalidArgument, message));
         }
         Ok(Self { options, address, authority, backup, setup })
     }
 
-    /// Where the site's controllers were when the backup was made.
+    /// The addresses of the site's controllers at the time of the backup.
     #[must_use]
     pub fn old_addresses(&self) -> Vec<String> {
         self.backup.state.controllers.values().map(|it| it.address.clone()).collect()
     }
 
-    /// Credentials with which they can be asked whether they are still there.
+    /// Credentials for checking whether the old controllers are still running.
     ///
     /// # Errors
     /// The environment cannot make a key.
@@ -109,10 +110,10 @@ impl PendingRestore {
         Identity::User { site: self.backup.meta.site.clone(), user }
     }
 
-    /// Writes the directory, up to the last step.
+    /// Writes the directory, except for the final commit.
     ///
     /// # Errors
-    /// The disk refuses; the directory is then empty again.
+    /// An IO error; the directory is then empty again.
     pub fn stage(mut self, env: &Env) -> Result<Staged<RestoredSite>, ControllerError> {
         self.setup.begin()?;
         let options = &self.options;

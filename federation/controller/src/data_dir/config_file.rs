@@ -34,12 +34,12 @@ pub(crate) struct Config {
     settings: Settings,
 }
 
-/// The part of `controller.toml` that is heeded while the controller runs.
+/// The part of `controller.toml` that can be reloaded at run time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// Which ended jobs stay in the state while this controller leads.
     pub(crate) retention: Retention,
-    /// For how long after its end a certificate is renewed.
+    /// How long after its expiry a certificate can still be renewed.
     pub(crate) late_renewal: Millis,
     /// How much of the archive stays on this controller's disk.
     pub(crate) archive_bytes: u64,
@@ -60,30 +60,31 @@ struct RawConfig {
     certificates: Certificates,
 }
 
-/// Which ended jobs stay in the site's state while this controller leads; the others go into the
-/// archive.
+/// Which ended jobs stay in the site's state while this controller leads. The others are archived.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EndedJobs {
-    /// How many, the newest.
+    /// The number of most recently ended jobs that stay.
     keep: Option<u64>,
-    /// None goes sooner after its end. Requests repeated later are taken for new ones.
+    /// The minimum time that an ended job stays. A request that is repeated later counts as a new
+    /// one.
     min_age_seconds: Option<u64>,
-    /// How much of the archive stays on this controller's disk, the newest; all if nothing is said.
+    /// The size limit of the archive on this controller's disk, which retains the newest jobs.
+    /// Unlimited by default.
     archive_max_mib: Option<u64>,
 }
 
-/// How agents and users come back whose certificates have ended.
+/// The renewal of expired certificates of agents and users.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Certificates {
-    /// For how long after its end a certificate is renewed; a year if nothing is said.
+    /// How long after its expiry a certificate can still be renewed. One year by default.
     renew_late_days: Option<u32>,
 }
 
 impl Config {
-    /// Reads the file. One usable address in `advertise` is enough: earlier releases wrote the list unchecked,
-    /// and such a controller works.
+    /// Reads the file. One usable address in `advertise` is enough: earlier releases wrote the list
+    /// unchecked, and such a controller works.
     pub(crate) fn read(dir: &Path) -> Result<Self, ControllerError> {
         read_file(dir, RawConfig::convert)
     }
@@ -101,7 +102,7 @@ impl Config {
         self.settings
     }
 
-    /// Which of the settings that are heeded at a start alone differ.
+    /// The keys that differ from `other` and take effect only at a restart.
     pub(crate) fn needs_start(&self, other: &Self) -> Vec<&'static str> {
         let changed = [
             ("site", self.site != other.site),
@@ -156,15 +157,15 @@ fn read_file(
 fn unreadable(dir: &Path, error: io::Error) -> ControllerError {
     let path = dir.join(CONFIG_FILE);
     if error.kind() == ErrorKind::InvalidData {
-        let what = format!("cannot read {}: {error}", path.display());
-        return ControllerError::new(FaultCode::InvalidArgument, what);
+        let message = format!("cannot read {}: {error}", path.display());
+        return ControllerError::new(FaultCode::InvalidArgument, message);
     }
     if error.kind() != ErrorKind::NotFound {
         return ControllerError::file("read", &path, error);
     }
     if dir.join(MARKER).exists() {
-        let what = format!("the setup of {} has not finished", dir.display());
-        return ControllerError::new(FaultCode::NotFound, what)
+        let message = format!("the setup of {} has not finished", dir.display());
+        return ControllerError::new(FaultCode::NotFound, message)
             .hint("run the interrupted `init`, `controller add` or `restore` again");
     }
     if dir.join("identity").is_dir() {
@@ -173,8 +174,8 @@ fn unreadable(dir: &Path, error: io::Error) -> ControllerError {
                 "put it back from a copy, or write it again: it needs `site`, `id` and `listen`",
             );
     }
-    let what = format!("{} is not a controller's directory", dir.display());
-    ControllerError::new(FaultCode::NotFound, what)
+    let message = format!("{} is not a controller's directory", dir.display());
+    ControllerError::new(FaultCode::NotFound, message)
         .hint("make one with `federation init` or `federation controller add`")
 }
 
@@ -204,10 +205,10 @@ impl RawConfig {
             return Err(invalid("ended_jobs.archive_max_mib", reason)
                 .with_hint("leave it out to keep every ended job"));
         }
-        let usual = Retention::default();
+        let default = Retention::default();
         let retention = Retention {
-            jobs: keep.map_or(usual.jobs, |jobs| usize::try_from(jobs).unwrap_or(usize::MAX)),
-            age_min: min_age_seconds.map_or(usual.age_min, |s| Millis(s.saturating_mul(1_000))),
+            jobs: keep.map_or(default.jobs, |jobs| usize::try_from(jobs).unwrap_or(usize::MAX)),
+            age_min: min_age_seconds.map_or(default.age_min, |s| Millis(s.saturating_mul(1_000))),
         };
         let days = self.certificates.renew_late_days.map_or(LATE_DAYS, u64::from);
         Ok(Settings {

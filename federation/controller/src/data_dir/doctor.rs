@@ -1,5 +1,5 @@
-//! Looks at a controller's directory, and says what is wrong with it and what to do. Changes
-//! nothing; a controller may run in it.
+//! Diagnoses a data directory for `federation doctor`. It changes nothing, and the controller may
+//! be running.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,18 +16,18 @@ use crate::reachability::removal_check;
 
 /// Syncs that are timed.
 const SYNCS: u32 = 50;
-/// A disk whose middle sync takes longer makes every command take as long.
+/// The limit of the median sync latency. Every command waits for a sync.
 const SYNC_GOOD: Millis = Millis(10);
-/// A sync that takes longer can cost an election.
+/// A longer sync can cause an election.
 const SYNC_BAD: Millis = Millis(500);
-/// Less room than this is used up by two segments of the log and a snapshot.
-const ROOM_GOOD: u64 = 1 << 30;
+/// Two log segments and a snapshot can use up less free space than this.
+const FREE_BYTES_GOOD: u64 = 1 << 30;
 /// A segment of the log.
-const ROOM_BAD: u64 = 128 << 20;
-/// A certificate that ends sooner should have been renewed: a third of its life.
+const FREE_BYTES_BAD: u64 = 128 << 20;
+/// A third of a certificate's lifetime. With less time left it should have been renewed.
 const CERTIFICATE_GOOD: Millis = Millis(30 * 24 * 3_600_000);
 
-/// How bad something is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Ok,
@@ -35,11 +35,11 @@ pub enum Level {
     Bad,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub level: Level,
-    /// A few words that stay the same.
+    /// The stable name of the check.
     pub check: &'static str,
     /// A directory, a controller, or the site.
     pub place: String,
@@ -83,126 +83,139 @@ impl Findings {
 /// Examines a controller's directory.
 #[must_use]
 pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
-    let mut to = Findings::of(dir.display().to_string());
-    let home = match DataDir::load(env, dir) {
-        Ok(home) => {
-            to.ok("configuration", format!("controller {} of {}", home.id, home.site));
-            Some(home)
+    let mut findings = Findings::of(dir.display().to_string());
+    let data_dir = match DataDir::load(env, dir) {
+        Ok(data_dir) => {
+            findings
+                .ok("configuration", format!("controller {} of {}", data_dir.id, data_dir.site));
+            Some(data_dir)
         }
         Err(error) => {
-            to.bad("configuration", error.to_string(), &error.fault().hint);
+            findings.bad("configuration", error.to_string(), &error.fault().hint);
             None
         }
     };
-    if let Some(home) = &home {
-        certificate(&mut to, home.credentials.not_after(), env.clock.wall());
+    if let Some(data_dir) = &data_dir {
+        certificate(&mut findings, data_dir.credentials.not_after(), env.clock.wall());
     }
     if dir.join(removal_check::FILE).exists() {
         let advice = "stop it, keep its `archive` if another lacks it, and remove its directory";
-        to.bad("membership", "it was removed from its site and takes part in nothing", advice);
+        findings.bad(
+            "membership",
+            "it was removed from its site and takes part in nothing",
+            advice,
+        );
     }
-    secrets(&mut to, dir);
-    owner(&mut to, dir);
+    secrets(&mut findings, dir);
+    owner(&mut findings, dir);
     match raft::look(dir) {
-        Ok(look) => member(&mut to, &look, home.as_ref()),
+        Ok(look) => member(&mut findings, &look, data_dir.as_ref()),
         Err(error) => {
-            to.bad("log", format!("it cannot be read: {error}"), "check the disk and its rights");
+            findings.bad(
+                "log",
+                format!("it cannot be read: {error}"),
+                "check the disk and its rights",
+            );
         }
     }
-    file_system(&mut to, env, dir);
-    to.found
+    file_system(&mut findings, env, dir);
+    findings.found
 }
 
-/// How long a certificate is still good.
-pub fn certificate(to: &mut Findings, until: Timestamp, now: Timestamp) {
+/// Checks the remaining lifetime of a certificate.
+pub fn certificate(findings: &mut Findings, until: Timestamp, now: Timestamp) {
     let name = "certificate";
     let left = Millis(until.minus(now).0);
     let days = left.0 / (24 * 3_600_000);
     if left == Millis::ZERO {
         let advice =
             "start the controller: it renews its certificate; compare its clock with others";
-        to.bad(name, "it has expired: no other controller accepts it", advice);
+        findings.bad(name, "it has expired: no other controller accepts it", advice);
     } else if left < CERTIFICATE_GOOD {
         let advice =
             "it renews itself at half of its life: see what `federation serve` says, and its clock";
-        to.warn(name, format!("it expires in {days} days"), advice);
+        findings.warn(name, format!("it expires in {days} days"), advice);
     } else {
-        to.ok(name, format!("good for {days} days"));
+        findings.ok(name, format!("good for {days} days"));
     }
 }
 
-/// How much room is left.
-pub fn room(to: &mut Findings, free: u64) {
+/// Checks the free disk space.
+pub fn room(findings: &mut Findings, free: u64) {
     let mib = free >> 20;
     let advice = "make room on the disk: without it the controller agrees on nothing";
     match free {
-        ROOM_GOOD.. => to.ok("free space", format!("{mib} MiB")),
-        ROOM_BAD.. => to.warn("free space", format!("only {mib} MiB"), advice),
-        _ => to.bad("free space", format!("only {mib} MiB"), advice),
+        FREE_BYTES_GOOD.. => findings.ok("free space", format!("{mib} MiB")),
+        FREE_BYTES_BAD.. => findings.warn("free space", format!("only {mib} MiB"), advice),
+        _ => findings.bad("free space", format!("only {mib} MiB"), advice),
     }
 }
 
-/// Keys must be readable by their owner alone.
-fn secrets(to: &mut Findings, dir: &Path) {
+/// Checks that keys are readable only by their owner.
+fn secrets(findings: &mut Findings, dir: &Path) {
     let mut open = Vec::new();
     for part in ["authority", "identity", "admin"] {
         for entry in fs::read_dir(dir.join(part)).into_iter().flatten().flatten() {
             let path = entry.path();
             let is_key = path.extension().is_some_and(|ending| ending == "key");
-            let mode = entry.metadata().map_or(0, |facts| facts.permissions().mode());
+            let mode = entry.metadata().map_or(0, |metadata| metadata.permissions().mode());
             if is_key && mode & 0o077 != 0 {
                 open.push(path.display().to_string());
             }
         }
     }
     if open.is_empty() {
-        to.ok("secrets", "readable by their owner alone");
+        findings.ok("secrets", "readable by their owner alone");
     } else {
         let detail = format!("others may read {}", open.join(", "));
-        to.bad("secrets", detail, "take the rights away: `chmod 600`; consider the keys known");
+        findings.bad(
+            "secrets",
+            detail,
+            "take the rights away: `chmod 600`; consider the keys known",
+        );
     }
 }
 
-fn owner(to: &mut Findings, dir: &Path) {
+fn owner(findings: &mut Findings, dir: &Path) {
     match log_owner::look(dir) {
-        Ok(Some(owner)) => to.ok("ownership", format!("the log is that of {owner}")),
-        Ok(None) => to.ok("ownership", "there is no log yet"),
-        Err(error) => to.bad("ownership", error.to_string(), &error.fault().hint),
+        Ok(Some(owner)) => findings.ok("ownership", format!("the log is that of {owner}")),
+        Ok(None) => findings.ok("ownership", "there is no log yet"),
+        Err(error) => findings.bad("ownership", error.to_string(), &error.fault().hint),
     }
 }
 
-fn member(to: &mut Findings, look: &Look, home: Option<&DataDir>) {
+fn member(findings: &mut Findings, look: &Look, data_dir: Option<&DataDir>) {
     match &look.held_by {
-        Some(process) => to.ok("process", format!("process {process} runs in it")),
-        None => to.ok("process", "none runs in it"),
+        Some(process) => findings.ok("process", format!("process {process} runs in it")),
+        None => findings.ok("process", "none runs in it"),
     }
-    log(to, look);
+    log(findings, look);
     for note in &look.notes {
         let detail = format!("the controller left a note: {note}");
-        to.warn("notes", detail, "read the file of that name beside the log");
+        findings.warn("notes", detail, "read the file of that name beside the log");
     }
     let Some((name, read)) = &look.snapshot else {
-        to.ok("snapshot", "there is none yet");
+        findings.ok("snapshot", "there is none yet");
         if look.purged.is_some() {
-            to.bad("snapshot", "the log begins after a snapshot that is not there", REPLACE);
+            findings.bad("snapshot", "the log begins after a snapshot that is not there", REPLACE);
         }
         return;
     };
     let snapshot = match read {
         Ok(snapshot) => snapshot,
         Err(why) => {
-            to.bad("snapshot", format!("{name} is of no use: {why}"), REPLACE);
+            findings.bad("snapshot", format!("{name} is of no use: {why}"), REPLACE);
             return;
         }
     };
     let mib = snapshot.bytes >> 20;
-    to.ok("snapshot", format!("{name}: up to entry {}, {mib} MiB", snapshot.index));
+    findings.ok("snapshot", format!("{name}: up to entry {}, {mib} MiB", snapshot.index));
     let site = snapshot.state.own().cloned();
-    if let (Some(home), Some(site)) = (home, site)
-        && site != home.site
+    if let (Some(data_dir), Some(site)) = (data_dir, site)
+        && site != data_dir.site
     {
-        let detail = format!("the snapshot is of site {site}, the directory of {}", home.site);
-        to.bad("snapshot", detail, "put the directory back that belongs here");
+        let detail = format!("the snapshot is of site {site}, the directory of {}", data_dir.site);
+        findings.bad("snapshot", detail, "put the directory back that belongs here");
     }
     match look.purged {
         Some(purged) if purged > snapshot.index => {
@@ -210,26 +223,26 @@ fn member(to: &mut Findings, look: &Look, home: Option<&DataDir>) {
                 "the log begins after entry {purged}, and the snapshot ends at {}",
                 snapshot.index
             );
-            to.bad("log and snapshot", detail, REPLACE);
+            findings.bad("log and snapshot", detail, REPLACE);
         }
-        Some(_) | None => to.ok("log and snapshot", "they fit together"),
+        Some(_) | None => findings.ok("log and snapshot", "they fit together"),
     }
 }
 
 const REPLACE: &str = "do not delete anything: `federation controller replace` puts another \
                        controller with a new id in its place";
 
-fn log(to: &mut Findings, look: &Look) {
+fn log(findings: &mut Findings, look: &Look) {
     let Some(report) = &look.log else {
-        to.ok("log", "there is none yet");
+        findings.ok("log", "there is none yet");
         return;
     };
     if let Some(damage) = &report.damage {
-        to.bad("log", damage.to_string(), REPLACE);
+        findings.bad("log", damage.to_string(), REPLACE);
         return;
     }
     if let Some(why) = &look.nonsense {
-        to.bad("log", format!("it makes no sense: {why}"), REPLACE);
+        findings.bad("log", format!("it makes no sense: {why}"), REPLACE);
         return;
     }
     let segments = report.segments.len();
@@ -238,42 +251,44 @@ fn log(to: &mut Findings, look: &Look) {
         || "no entries".to_owned(),
         |(first, last)| format!("entries {first} to {last}"),
     );
-    to.ok("log", format!("{segments} segments, {mib} MiB, {entries}"));
+    findings.ok("log", format!("{segments} segments, {mib} MiB, {entries}"));
     if report.torn_tail.is_some() && look.held_by.is_none() {
         let detail = "its end was never acknowledged, and is cut off at the next start";
-        to.ok("log", detail);
+        findings.ok("log", detail);
     }
 }
 
-fn file_system(to: &mut Findings, env: &Env, dir: &Path) {
+fn file_system(findings: &mut Findings, env: &Env, dir: &Path) {
     let advice = "keep the directory on a local disk";
     match file_system::kind(dir) {
-        Ok(FileSystemKind::Usual) => to.ok("file system", "of a disk"),
+        Ok(FileSystemKind::Usual) => findings.ok("file system", "of a disk"),
         Ok(FileSystemKind::Volatile(name)) => {
             let detail = format!("{name}: it may not outlive a restart of the machine");
-            to.warn("file system", detail, advice);
+            findings.warn("file system", detail, advice);
         }
         Ok(FileSystemKind::Remote(name)) => {
             let detail = format!("{name}: what it says of syncs and locks may not be true");
-            to.warn("file system", detail, advice);
+            findings.warn("file system", detail, advice);
         }
-        Err(error) => to.warn("file system", format!("unknown: {error}"), advice),
+        Err(error) => findings.warn("file system", format!("unknown: {error}"), advice),
     }
     if let Some(free) = file_system::free_bytes(dir) {
-        room(to, free);
+        room(findings, free);
     }
     let advice = "use a faster disk, and share it with fewer";
     match file_system::sync_times(env, dir, SYNCS) {
         Ok(times) => {
-            let middle = times.middle;
+            let median = times.median;
             let longest = times.longest;
-            let detail = format!("{middle} ms, at most {longest} ms, of {SYNCS}");
-            if longest >= SYNC_BAD || middle > SYNC_GOOD {
-                to.warn("sync latency", detail, advice);
+            let detail = format!("{median} ms, at most {longest} ms, of {SYNCS}");
+            if longest >= SYNC_BAD || median > SYNC_GOOD {
+                findings.warn("sync latency", detail, advice);
             } else {
-                to.ok("sync latency", detail);
+                findings.ok("sync latency", detail);
             }
         }
-        Err(error) => to.bad("sync latency", format!("it cannot be written: {error}"), advice),
+        Err(error) => {
+            findings.bad("sync latency", format!("it cannot be written: {error}"), advice)
+        }
     }
 }

@@ -1,25 +1,25 @@
-//! A controller's directory: what belongs to this process. Settings that must be equal everywhere
-//! are in the log, not here.
+//! The layout of a data directory, and its creation for a new site or a new member. Settings that
+//! must be equal on all controllers are in the log, not here.
 //!
 //! ```text
-//! DIR/controller.toml     who I am, where I listen, how long ended jobs stay; written last
-//! DIR/unfinished-setup    in place of `controller.toml` until the directory is complete; see `setup`
+//! DIR/controller.toml     identity, addresses, retention of ended jobs; written last
+//! DIR/unfinished-setup    replaces `controller.toml` until the directory is complete (`staging`)
 //! DIR/identity/           certificate and key of this controller
 //! DIR/authority/          the site's signing key, mode 0600
 //! DIR/admin/              credentials of the first user (founding controller only)
 //! DIR/founding.pb         the site's settings until they are in the log
-//! DIR/agents              from where agents came last
-//! DIR/addresses           under which addresses names were reached last
-//! DIR/reached-at          where others reached this controller when it last ran
-//! DIR/backup-at           when a whole backup was read from here last
-//! DIR/joining/            what a controller needs that waits to be taken in
-//! DIR/log-owner           which log belongs here; see `mark`
-//! DIR/removed             this controller was taken out of its site, and knows it
+//! DIR/agents              the last source addresses of agents
+//! DIR/addresses           the last working addresses of host names
+//! DIR/reached-at          the advertised address at the last start
+//! DIR/backup-at           the time of the last complete backup from this controller
+//! DIR/joining/            the key and the request of a pending `controller add`
+//! DIR/log-owner           the identity of the log that belongs here (`log_owner`)
+//! DIR/removed             exists once this controller has learned of its removal
 //! DIR/wal/ snapshots/     the log
 //! ```
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub const ADMIN: &str = "admin";
 /// Name of a controller's credentials within `identity/`.
 pub(crate) const CREDENTIALS: &str = "controller";
 const FOUNDING_FILE: &str = "founding.pb";
-/// The files of a controller that is about to be taken in.
+/// The files of a controller whose addition to the site is pending.
 pub(crate) const JOINING_DIR: &str = "joining";
 /// In [`JOINING_DIR`]: the id of the request, and the address that it names.
 const REQUEST_FILE: &str = "request";
@@ -55,10 +55,10 @@ const REQUEST_FILE: &str = "request";
 pub struct InitOptions {
     pub site: SiteId,
     pub listen: SocketAddr,
-    /// Where others reach this controller; `listen` if none is given.
+    /// The address at which others reach this controller; `listen` by default.
     pub advertise: Option<String>,
     pub dir: PathBuf,
-    /// Where `/metrics` is served; a free port of the loopback interface if none is given.
+    /// The address of `/metrics`; a free loopback port by default.
     pub metrics: Option<SocketAddr>,
     pub country: Country,
     pub terms: Terms,
@@ -76,7 +76,7 @@ pub struct Initialised {
     pub address: String,
 }
 
-/// A controller's directory, read.
+/// The loaded contents of a data directory.
 pub(crate) struct DataDir {
     pub(crate) dir: PathBuf,
     pub(crate) config: Config,
@@ -88,11 +88,10 @@ pub(crate) struct DataDir {
     pub(crate) founding: Option<Arc<SiteSpec>>,
 }
 
-/// Founds a site: makes its authority, this controller's identity and the first user's.
+/// Founds a site: creates its authority and the identities of this controller and the first user.
 ///
 /// # Errors
-/// A directory that holds anything, or one that cannot be written. Nothing of an earlier site is
-/// ever overwritten.
+/// The directory is not empty or cannot be written. Files of an earlier site are never overwritten.
 pub fn init(env: &Env, options: &InitOptions) -> Result<Initialised, ControllerError> {
     stage_init(env, options)?.commit()
 }
@@ -143,22 +142,23 @@ pub fn stage_init(
 /// A new administrator of a site.
 pub struct NewAdmin {
     pub site: SiteId,
-    /// Where the controller is reached in whose directory the authority was.
+    /// The address of the controller whose directory held the authority.
     pub address: String,
     pub credentials: Credentials,
 }
 
-/// Makes an administrator's credentials with the authority in a controller's directory: whoever can read
-/// it rules the site anyway.
+/// Issues an administrator's credentials with the authority in a data directory. Read access to
+/// that directory already implies full control of the site.
 ///
 /// # Errors
-/// The directory is no controller's, or cannot be read.
+/// The directory is not a data directory, or cannot be read.
 pub fn new_admin(env: &Env, dir: &Path) -> Result<NewAdmin, ControllerError> {
-    let home = DataDir::load(env, dir)?;
+    let data_dir = DataDir::load(env, dir)?;
     let user = UserId::new(ADMIN).expect("a constant that keeps the rules of names");
-    let identity = Identity::User { site: home.site.clone(), user };
-    let credentials = home.authority.credentials(env, &identity).map_err(|error| pki(&error))?;
-    Ok(NewAdmin { site: home.site, address: home.config.advertise, credentials })
+    let identity = Identity::User { site: data_dir.site.clone(), user };
+    let credentials =
+        data_dir.authority.credentials(env, &identity).map_err(|error| pki(&error))?;
+    Ok(NewAdmin { site: data_dir.site, address: data_dir.config.advertise, credentials })
 }
 
 /// True if the directory is that of the controller with this id.
@@ -167,7 +167,7 @@ pub fn is_home_of(dir: &Path, id: ControllerId) -> bool {
     Config::read(dir).is_ok_and(|config| config.id == id)
 }
 
-/// Makes what a controller keeps its owner's alone: earlier releases left it to the umask.
+/// Restricts the data directory to its owner. Earlier releases left the permissions to the umask.
 pub(crate) fn make_private(dir: &Path) {
     let mut left = vec![dir.to_path_buf()];
     while let Some(path) = left.pop() {
@@ -189,17 +189,17 @@ pub(crate) fn make_private(dir: &Path) {
     }
 }
 
-/// A controller's key and its request to be taken in, kept in its directory until it is: whoever
-/// repeats an addition that was interrupted gets the same controller.
+/// The key and the request id of a joining controller. They are stored in its directory until it
+/// has been added, so that repeating an interrupted addition adds the same controller.
 pub struct Joining {
     pub key: KeyRequest,
     pub request: RequestId,
 }
 
-/// Makes a directory ready to become a member's, or goes on where an earlier try was interrupted.
+/// Prepares the directory of a new member, or resumes an interrupted attempt.
 ///
 /// # Errors
-/// It holds something else, or cannot be written.
+/// The directory has other contents, or cannot be written.
 pub fn prepare_member(
     env: &Env,
     dir: &Path,
@@ -215,15 +215,15 @@ pub fn prepare_member(
         let text = text.map_err(|error| ControllerError::file("read", &file, error))?;
         let (request, known) = text.trim_end().split_once('\n').unwrap_or_default();
         if known != address {
-            let what = format!("{} holds a pending request for {known}", dir.display());
-            return Err(ControllerError::new(FaultCode::Conflict, what)
+            let message = format!("{} holds a pending request for {known}", dir.display());
+            return Err(ControllerError::new(FaultCode::Conflict, message)
                 .hint("use that address, or choose an empty directory"));
         }
         let request = request_id(request)?;
         let key = KeyRequest::load(env, &pending, CREDENTIALS).map_err(|error| pki(&error))?;
         return Ok(Joining { key, request });
     }
-    // A try that ended before its request was written has asked for nothing.
+    // An attempt that ended before it wrote its request has not contacted the site.
     let key = KeyRequest::create(env).map_err(|error| pki(&error))?;
     key.save(&pending, CREDENTIALS).map_err(|error| pki(&error))?;
     let random: [u8; 16] = env.random_bytes();
@@ -232,7 +232,8 @@ pub fn prepare_member(
     Ok(Joining { key, request })
 }
 
-/// The address for which [`prepare_member`] has prepared the directory, if that addition is unfinished.
+/// The address for which [`prepare_member`] has prepared the directory, if that addition is
+/// unfinished.
 #[must_use]
 pub fn pending_member(dir: &Path) -> Option<String> {
     if dir.join(CONFIG_FILE).exists() {
@@ -248,7 +249,7 @@ pub fn pending_member(dir: &Path) -> Option<String> {
 /// The directory cannot be written.
 pub fn discard_member(dir: &Path) -> Result<(), ControllerError> {
     let pending = dir.join(JOINING_DIR);
-    // The request goes first: it must never exist without its key.
+    // Delete the request first: it must never exist without its key.
     let removed = fs::remove_file(pending.join(REQUEST_FILE));
     let removed = removed.and_then(|()| fs::remove_dir_all(&pending));
     removed.map_err(|error| ControllerError::file("remove", &pending, error))
@@ -259,7 +260,7 @@ pub(crate) fn request_id(text: &str) -> Result<RequestId, ControllerError> {
         .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))
 }
 
-/// Writes the directory of a controller that a site has taken in.
+/// Writes the data directory of a controller that a site has added.
 ///
 /// # Errors
 /// As [`init`].
@@ -293,7 +294,7 @@ impl DataDir {
         let config = Config::read(dir)?;
         let credentials = Credentials::load(env, &dir.join("identity"), CREDENTIALS);
         let authority = Authority::load(env, &dir.join("authority"));
-        let home = Self {
+        let data_dir = Self {
             dir: dir.to_path_buf(),
             site: config.site.clone(),
             id: config.id,
@@ -302,11 +303,11 @@ impl DataDir {
             founding: founding(&dir.join(FOUNDING_FILE))?,
             config,
         };
-        home.check()?;
-        Ok(home)
+        data_dir.check()?;
+        Ok(data_dir)
     }
 
-    /// The parts of a directory must be of one controller.
+    /// Checks that all parts of the directory belong to the same controller.
     fn check(&self) -> Result<(), ControllerError> {
         let own = Identity::Controller { site: self.site.clone(), id: self.id };
         let found = self.credentials.identity();
@@ -318,14 +319,15 @@ impl DataDir {
             return Ok(());
         };
         let dir = self.dir.display();
-        let what = format!("{dir} is mixed up: {CONFIG_FILE} is that of {own}, and {other}");
+        let message = format!("{dir} is mixed up: {CONFIG_FILE} is that of {own}, and {other}");
         let hint = "undo any change to `site` and `id`, or put the directory back as it was; nothing was changed";
-        Err(ControllerError::new(FaultCode::Conflict, what).hint(hint))
+        Err(ControllerError::new(FaultCode::Conflict, message).hint(hint))
     }
 
-    /// The site's settings are in the log, and this directory never founds it again.
+    /// Deletes the founding settings once they are in the log, so that this directory never founds
+    /// the site again.
     pub(crate) fn forget_founding(dir: &Path) {
-        // A rest of it is looked at again at the next start.
+        // If this fails, the next start tries again.
         let _ = fs::remove_file(dir.join(FOUNDING_FILE));
     }
 }
@@ -363,14 +365,14 @@ pub(crate) fn save_credentials(
 /// Other machines could not connect to it.
 pub fn address_of(listen: SocketAddr, advertise: Option<&str>) -> Result<String, ControllerError> {
     if listen.port() == 0 {
-        let what = "a controller needs a port that stays the same";
+        let message = "a controller needs a port that stays the same";
         return Err(
-            ControllerError::new(FaultCode::InvalidArgument, what).hint("name one in --listen")
+            ControllerError::new(FaultCode::InvalidArgument, message).hint("name one in --listen")
         );
     }
     if advertise.is_none() && listen.ip().is_unspecified() {
-        let what = format!("{listen} says nothing of where others reach this controller");
-        return Err(ControllerError::new(FaultCode::InvalidArgument, what)
+        let message = format!("{listen} says nothing of where others reach this controller");
+        return Err(ControllerError::new(FaultCode::InvalidArgument, message)
             .hint("add --advertise HOST:PORT"));
     }
     let advertised = advertise.map_or_else(|| listen.to_string(), str::to_owned);
@@ -380,13 +382,17 @@ pub fn address_of(listen: SocketAddr, advertise: Option<&str>) -> Result<String,
     Ok(advertised)
 }
 
-/// Whole or not at all: a temporary file, synced, renamed, and the directory synced.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), ControllerError> {
-    let failed = |error| ControllerError::file("write", path, error);
+    replace_file(path, bytes).map_err(|error| ControllerError::file("write", path, error))
+}
+
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    let mut file = fs::File::create(&temporary).map_err(failed)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&temporary, path).map_err(failed)?;
-    let parent = path.parent().unwrap_or(Path::new("."));
-    fs::File::open(parent).and_then(|dir| dir.sync_all()).map_err(failed)
+    let mut file = fs::File::create(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }

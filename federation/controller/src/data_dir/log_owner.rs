@@ -1,9 +1,9 @@
-//! Ties a controller's log to its directory, so that neither is used with another. A member that
-//! lost its log and came back under its old id could vote twice, and help to lose what it had
-//! acknowledged; no other member could tell.
+//! Binds a log to its data directory, so that neither is used with another. A member that lost its
+//! log and returned under its old id could vote twice, and acknowledged entries could be lost. No
+//! other member could detect that.
 //!
 //! ```text
-//! DIR/wal/owner     whose log this is: site, id, and a number drawn at random
+//! DIR/wal/owner     the owner of this log: site, controller id, and a random number
 //! DIR/log-owner     the same, and whether the log was ever used; written after the first
 //! ```
 
@@ -26,14 +26,20 @@ const OUTER: &str = "log-owner";
 struct DirOwnerRecord {
     site: String,
     id: String,
-    /// Tells this log from any other of the same controller.
+    /// Distinguishes this log from any other of the same controller.
     log: String,
-    /// Something was agreed on or voted for.
+    /// The log has held an entry or a vote.
     #[serde(default)]
     used: bool,
 }
 
-/// A directory whose log is its own.
+impl DirOwnerRecord {
+    fn controller_id(&self) -> ControllerId {
+        self.id.parse().unwrap_or_default()
+    }
+}
+
+/// A data directory whose log is known to belong to it.
 #[derive(Debug)]
 pub(crate) struct DirOwner {
     dir: PathBuf,
@@ -41,7 +47,7 @@ pub(crate) struct DirOwner {
 }
 
 impl DirOwner {
-    /// Checks that the log in a controller's directory is its own, or takes an empty one.
+    /// Checks that the log in a data directory belongs to it, or claims a log without an owner.
     pub(crate) fn check(
         env: &Env,
         dir: &Path,
@@ -51,16 +57,17 @@ impl DirOwner {
         let wal = dir.join("wal");
         let inner = read(&wal.join(INNER))?;
         let outer = read(&dir.join(OUTER))?;
-        let is_own = |it: &DirOwnerRecord| it.site == site.as_str() && it.id == id.to_string();
-        if let Some(other) = inner.iter().chain(&outer).find(|it| !is_own(it)) {
-            let what = format!(
+        let mut records = inner.iter().chain(&outer);
+        if let Some(other) = records.find(|it| it.site != site.as_str() || it.id != id.to_string())
+        {
+            let message = format!(
                 "the log in {} is that of controller {} of {}, not of {id} of {site}",
                 wal.display(),
                 other.id,
                 other.site
             );
             let hint = "put the directory back that belongs here; nothing was changed";
-            return Err(ControllerError::new(FaultCode::Conflict, what).hint(hint));
+            return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
         }
         let owner = match (inner, outer) {
             (Some(inner), Some(outer)) if inner.log == outer.log => outer,
@@ -85,11 +92,11 @@ impl DirOwner {
         Ok(Self { dir: dir.to_owned(), owner })
     }
 
-    /// Checks what the log turned out to hold.
+    /// Rejects a log that is empty although it has been used.
     pub(crate) fn check_content(&self, is_empty: bool) -> Result<(), ControllerError> {
         if is_empty && self.owner.used {
             let wal = self.dir.join("wal");
-            return Err(gone(&wal, self.owner.id.parse().unwrap_or_default(), "is empty"));
+            return Err(gone(&wal, self.owner.controller_id(), "is empty"));
         }
         Ok(())
     }
@@ -98,22 +105,22 @@ impl DirOwner {
         self.owner.used
     }
 
-    /// Remembers that the log holds something.
+    /// Records that the log has been used.
     pub(crate) fn set_used(&mut self) -> Result<(), ControllerError> {
         self.owner.used = true;
         save(&self.dir.join(OUTER), &self.owner)
     }
 }
 
-/// The owner of the log in a directory, for one who only looks: an error as at a start.
+/// The owner of the log in a directory. Writes nothing, and fails as a start would for a missing or
+/// replaced log.
 pub(crate) fn look(dir: &Path) -> Result<Option<String>, ControllerError> {
     let inner = read(&dir.join("wal").join(INNER))?;
     let outer = read(&dir.join(OUTER))?;
-    let id = |it: &DirOwnerRecord| it.id.parse().unwrap_or_default();
     match (inner, outer) {
-        (None, Some(outer)) => Err(gone(&dir.join("wal"), id(&outer), "is gone")),
+        (None, Some(outer)) => Err(gone(&dir.join("wal"), outer.controller_id(), "is gone")),
         (Some(inner), Some(outer)) if inner.log != outer.log => {
-            Err(gone(&dir.join("wal"), id(&outer), "is not the one that belongs here"))
+            Err(gone(&dir.join("wal"), outer.controller_id(), "is not the one that belongs here"))
         }
         (Some(owner), _) => Ok(Some(format!("{} of {}", owner.id, owner.site))),
         (None, None) => Ok(None),
@@ -121,13 +128,13 @@ pub(crate) fn look(dir: &Path) -> Result<Option<String>, ControllerError> {
 }
 
 fn gone(wal: &Path, id: ControllerId, how: &str) -> ControllerError {
-    let what = format!("the log of controller {id} in {} {how}", wal.display());
+    let message = format!("the log of controller {id} in {} {how}", wal.display());
     let hint = format!(
         "put it back, or give {id} up: a controller without its log must not come back under its \
          id. Elsewhere: `federation controller replace {id} --dir NEW …`; if no majority is left, \
          `federation restore`"
     );
-    ControllerError::new(FaultCode::Conflict, what).hint(hint)
+    ControllerError::new(FaultCode::Conflict, message).hint(hint)
 }
 
 fn read(path: &Path) -> Result<Option<DirOwnerRecord>, ControllerError> {
@@ -137,8 +144,8 @@ fn read(path: &Path) -> Result<Option<DirOwnerRecord>, ControllerError> {
         Err(error) => return Err(ControllerError::file("read", path, error)),
     };
     let owner = toml::from_str(&text).map_err(|error| {
-        let what = format!("{} is not valid: {error}", path.display());
-        ControllerError::new(FaultCode::InvalidArgument, what)
+        let message = format!("{} is not valid: {error}", path.display());
+        ControllerError::new(FaultCode::InvalidArgument, message)
     })?;
     Ok(Some(owner))
 }
@@ -166,9 +173,9 @@ mod tests {
         for dir in [&one, &two] {
             fs::create_dir(dir).unwrap();
         }
-        let mut mark = check(&one, "berlin", 1).unwrap();
-        assert!(mark.check_content(true).is_ok(), "nothing was agreed on yet");
-        mark.set_used().unwrap();
+        let mut owner = check(&one, "berlin", 1).unwrap();
+        assert!(owner.check_content(true).is_ok(), "nothing was agreed on yet");
+        owner.set_used().unwrap();
         let again = check(&one, "berlin", 1).unwrap();
         assert!(again.check_content(false).is_ok());
         assert!(again.check_content(true).is_err(), "its files were removed");

@@ -1,11 +1,11 @@
-//! Creates a controller's directory completely or not at all: for `init`, `controller add` and `restore`.
+//! Creates a data directory atomically, for `init`, `controller add` and `restore`.
 //!
-//! The directory may be a mount point, so it cannot be renamed into place. Instead a marker file is created
-//! first, and renamed to `controller.toml` last.
+//! The directory may be a mount point, so it cannot be renamed into place. Instead a marker file is
+//! created first, and renamed to `controller.toml` last.
 //!
 //! # Invariants
-//! * The marker and `controller.toml` never exist together. Files are only ever deleted beside a marker, so
-//!   never from a directory in which a controller has run.
+//! * The marker and `controller.toml` never exist together. Files are only deleted while the marker
+//!   exists, so never from a directory in which a controller has run.
 //! * The marker is deleted after the files that it covers.
 
 use std::ffi::OsStr;
@@ -22,14 +22,15 @@ use crate::error::ControllerError;
 
 /// Exists while the directory is incomplete.
 pub(crate) const MARKER: &str = "unfinished-setup";
-/// All that a setup writes beside the marker.
+/// All entries that a setup writes besides the marker.
 const PARTS: [&str; 8] =
     ["authority", "identity", "admin", "wal", "snapshots", ARCHIVE, "founding.pb", "founding.tmp"];
 const ARCHIVE: &str = "archive";
-/// Entries that do not make a directory occupied: a new file system's, and a pending `controller add`.
+/// Entries that do not make a directory occupied: that of a new file system, and that of a pending
+/// `controller add`.
 const IGNORED: [&str; 2] = ["lost+found", JOINING_DIR];
 
-/// Exclusive access to a directory that is to become a controller's. Dropping it undoes what was written.
+/// Exclusive access to a future data directory. Dropping it deletes the written files.
 pub(crate) struct Setup {
     dir: PathBuf,
     /// Holds the lock against other setups.
@@ -38,7 +39,7 @@ pub(crate) struct Setup {
     is_writing: bool,
 }
 
-/// A directory that lacks only its `controller.toml`. Dropping it undoes what was written.
+/// A directory that lacks only its `controller.toml`. Dropping it deletes the written files.
 #[must_use = "the directory is removed unless it is committed"]
 pub struct Staged<T> {
     setup: Setup,
@@ -51,10 +52,10 @@ impl<T> Staged<T> {
         &self.outcome
     }
 
-    /// Makes the directory a controller's, in one atomic step.
+    /// Turns the directory into a data directory, in one atomic step.
     ///
     /// # Errors
-    /// The disk refuses; the directory is then as it was before the setup.
+    /// An IO error; the directory is then as it was before the setup.
     pub fn commit(mut self) -> Result<T, ControllerError> {
         let path = self.setup.dir.join(CONFIG_FILE);
         let committed = self.setup.commit(&self.config);
@@ -71,8 +72,8 @@ impl Setup {
         let handle = File::open(dir).map_err(|error| ControllerError::file("read", dir, error))?;
         // Some network file systems cannot lock a directory. That alone is no reason to refuse.
         if matches!(handle.try_lock(), Err(TryLockError::WouldBlock)) {
-            let what = format!("another command is setting up {}", dir.display());
-            return Err(ControllerError::new(FaultCode::Conflict, what)
+            let message = format!("another command is setting up {}", dir.display());
+            return Err(ControllerError::new(FaultCode::Conflict, message)
                 .hint("wait until it has finished; nothing was changed"));
         }
         check_unoccupied(dir)?;
@@ -132,11 +133,11 @@ pub(crate) fn check_unoccupied(dir: &Path) -> Result<(), ControllerError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(ControllerError::file("read", dir, error)),
     };
-    let shown = dir.display();
+    let path_text = dir.display();
     if dir.join(CONFIG_FILE).exists() {
-        let what = format!("{shown} belongs to a controller");
-        return Err(ControllerError::new(FaultCode::Conflict, what).hint(format!(
-            "`federation serve --dir {shown}` runs it; for another one choose an empty directory"
+        let message = format!("{path_text} belongs to a controller");
+        return Err(ControllerError::new(FaultCode::Conflict, message).hint(format!(
+            "`federation serve --dir {path_text}` runs it; for another one choose an empty directory"
         )));
     }
     let has_marker = dir.join(MARKER).exists();
@@ -144,7 +145,7 @@ pub(crate) fn check_unoccupied(dir: &Path) -> Result<(), ControllerError> {
     if is_free && !has_archived_jobs(dir) {
         return Ok(());
     }
-    Err(ControllerError::new(FaultCode::Conflict, format!("{shown} is not empty"))
+    Err(ControllerError::new(FaultCode::Conflict, format!("{path_text} is not empty"))
         .hint("choose an empty directory; nothing was changed"))
 }
 

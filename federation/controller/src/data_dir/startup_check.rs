@@ -1,5 +1,5 @@
-//! `federation serve --check`: finds what would keep a controller from starting with its configuration.
-//! It writes nothing, and the controller may be running.
+//! `federation serve --check`: finds problems that would prevent a controller from starting with
+//! its configuration. It writes nothing, and the controller may be running.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -27,13 +27,13 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     let data_dir = DataDir::load(env, dir)?;
     let name = format!("{} of {}", data_dir.id, data_dir.site);
     if let Some(owner) = log_owner::look(dir)?.filter(|owner| *owner != name) {
-        let what = format!("the log in {} is that of {owner}, not of {name}", dir.display());
-        return Err(ControllerError::new(FaultCode::Conflict, what)
+        let message = format!("the log in {} is that of {owner}, not of {name}", dir.display());
+        return Err(ControllerError::new(FaultCode::Conflict, message)
             .hint("put the directory back that belongs here"));
     }
     if dir.join(removal_check::FILE).exists() {
-        let what = format!("controller {name} was removed from its site");
-        return Err(ControllerError::new(FaultCode::Conflict, what)
+        let message = format!("controller {name} was removed from its site");
+        return Err(ControllerError::new(FaultCode::Conflict, message)
             .hint("`federation controller add` prepares a new one in an empty directory"));
     }
     let holder = raft::holder(&dir.join("wal"));

@@ -1,12 +1,13 @@
-//! The last that tasks wrote, kept by the controllers of the job's home: beside the site's log, and not in it.
+//! The tails of task output. The controllers of a job's home store them next to the log, not in it.
 //!
 //! ```text
-//!   attempt ends ─▶ its agent ─▶ a controller of the node's site ─▶ one of the job's home ─▶ a majority there
-//!   `job logs` ─▶ the node; if it does not answer, or has nothing any more ─▶ any controller that kept it
+//!   attempt ends ─▶ agent ─▶ a controller of its site ─▶ one of the job's home ─▶ a majority there
+//!   `job logs` ─▶ the node; if that is unreachable or has no output ─▶ any controller with a copy
 //! ```
 //!
-//! A file for each message of an agent, `outputs/<job>.<epoch>.<node>.<first>`, an [`OutputTail`]. Old ones go first, after a
-//! week or when there are too many; no file is written where the log itself may soon need the room.
+//! Each message of an agent becomes one file, `outputs/<job>.<epoch>.<node>.<first>`, which holds an
+//! [`OutputTail`]. Files are deleted after a week, or oldest first when there are too many. No file
+//! is written if the log may soon need the space.
 
 use std::fs;
 use std::io;
@@ -24,41 +25,41 @@ use specs::wire::output::{OutputPiece, OutputTail};
 use specs::wire::peer::PeerLogs;
 use tokio::sync::Semaphore;
 
-/// How long output is kept, as on its node.
-const KEPT_SPAN: Millis = Millis(7 * 24 * 3_600_000);
-/// Bytes that one controller keeps, and files.
+/// How long output is retained, as on its node.
+const RETENTION: Millis = Millis(7 * 24 * 3_600_000);
+/// The limits of the stored bytes and files on one controller.
 const TOTAL_BYTES_MAX: u64 = 4 << 30;
 const FILES_MAX: usize = 200_000;
-/// With less room on the disk than this, nothing is kept.
+/// With less free space than this, no output is stored.
 const FREE_BYTES_MIN: u64 = 2 << 30;
-/// About what a file takes beside its content.
+/// The approximate overhead of a file.
 const FILE_BYTES: u64 = 4_096;
-/// Messages that are written at a time.
+/// The limit of concurrent writes.
 const INTAKE_MAX: usize = 16;
 const DRAFT_ENDING: &str = "tmp";
 
-/// Output that this controller keeps.
+/// The task output that this controller stores.
 #[derive(Debug)]
-pub(crate) struct KeptOutputs {
+pub(crate) struct TaskOutputs {
     dir: PathBuf,
-    /// Bytes that were kept at the last look, and since.
+    /// The bytes found by the last sweep, plus those written since.
     used: AtomicU64,
     drafts: AtomicU64,
-    /// A site whose jobs all end at once must not take the memory of its controllers.
+    /// Bounds the controller's memory when all jobs of a site end at once.
     pub(crate) intake: Semaphore,
-    /// Held by the one who removes what is old.
+    /// Held during a sweep.
     sweeping: Mutex<()>,
 }
 
 /// A file, as a sweep finds it.
-struct KeptFile {
+struct StoredFile {
     path: PathBuf,
     written_at: SystemTime,
     bytes: u64,
 }
 
-/// The place of a stream among all of a node's part of an attempt.
-fn place(task: u32, stream: LogStream) -> u64 {
+/// The index of a stream among all streams of an attempt on one node.
+fn stream_index(task: u32, stream: LogStream) -> u64 {
     u64::from(task) * 2 + u64::from(stream == LogStream::Stderr)
 }
 
@@ -66,8 +67,8 @@ fn end_of(piece: &OutputPiece) -> u64 {
     piece.offset + u64::try_from(piece.data.0.len()).unwrap_or(0)
 }
 
-impl KeptOutputs {
-    /// Opens what is kept below a controller's directory.
+impl TaskOutputs {
+    /// Opens the store in a data directory.
     pub(crate) fn below(dir: &Path) -> Self {
         Self {
             dir: dir.join("outputs"),
@@ -78,24 +79,24 @@ impl KeptOutputs {
         }
     }
 
-    fn path(&self, (job, epoch, node): (JobId, Epoch, &NodeId), first: u64) -> PathBuf {
+    fn path(&self, job: JobId, epoch: Epoch, node: &NodeId, first: u64) -> PathBuf {
         self.dir.join(format!("{job}.{}.{node}.{first}", epoch.0))
     }
 
-    /// Keeps the pieces of one message, on a disk with so many free bytes.
+    /// Stores the pieces of one message. `free` is the free space of the disk, in bytes.
     ///
     /// # Errors
-    /// `StorageFull` if the disk has little room, and any other error of the disk.
+    /// `StorageFull` if the disk has little free space, or any IO error.
     pub(crate) fn keep(&self, tail: &OutputTail, free: Option<u64>) -> io::Result<()> {
         if free.is_some_and(|free| free < FREE_BYTES_MIN) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let Some(first) = tail.pieces.first() else { return Ok(()) };
         fs::create_dir_all(&self.dir)?;
-        let of = (tail.job, tail.epoch, &tail.node);
-        let path = self.path(of, place(first.task, first.stream));
+        let path =
+            self.path(tail.job, tail.epoch, &tail.node, stream_index(first.task, first.stream));
         if read(&path).is_some_and(|known| is_longer(&known, tail)) {
-            // The node has lost some of it since, as by a loss of power.
+            // The node has lost output since the first message, for example in a power loss.
             return Ok(());
         }
         let draft = self.draft();
@@ -104,7 +105,7 @@ impl KeptOutputs {
         fs::rename(draft, path)?;
         let written = FILE_BYTES + u64::try_from(bytes.len()).unwrap_or(0);
         if self.used.fetch_add(written, Ordering::Relaxed) > TOTAL_BYTES_MAX {
-            // It is kept, whatever becomes of the others.
+            // The file is stored even if the sweep fails.
             let _ = self.sweep();
         }
         Ok(())
@@ -115,17 +116,19 @@ impl KeptOutputs {
         self.dir.join(format!("{number}.{DRAFT_ENDING}"))
     }
 
-    /// The answer of the node, had it been asked; none if nothing was kept.
-    pub(crate) fn read(&self, asked: &PeerLogs) -> Option<LogChunk> {
-        let of = (asked.job, asked.epoch, &asked.node);
-        let places = (0..=place(asked.task, asked.stream)).rev();
-        // The message with the nearest beginning has it, if any does.
-        let tail = places.map(|first| self.path(of, first)).find_map(|path| read(&path))?;
-        let is_asked = |it: &&OutputPiece| (it.task, it.stream) == (asked.task, asked.stream);
-        Some(part_of(tail.pieces.iter().find(is_asked)?, asked))
+    /// Answers a request as the node would; `None` if no output is stored.
+    pub(crate) fn read(&self, request: &PeerLogs) -> Option<LogChunk> {
+        let indexes = (0..=stream_index(request.task, request.stream)).rev();
+        // Only the message with the nearest first index can contain the stream.
+        let mut paths =
+            indexes.map(|first| self.path(request.job, request.epoch, &request.node, first));
+        let tail = paths.find_map(|path| read(&path))?;
+        let piece =
+            tail.pieces.iter().find(|it| it.task == request.task && it.stream == request.stream)?;
+        Some(part_of(piece, request))
     }
 
-    /// Removes what is old, and of the rest the oldest if there is too much.
+    /// Deletes expired files, and the oldest others if a limit is exceeded.
     pub(crate) fn sweep(&self) -> io::Result<()> {
         self.sweep_to(TOTAL_BYTES_MAX, FILES_MAX)
     }
@@ -134,26 +137,27 @@ impl KeptOutputs {
         let Ok(_held) = self.sweeping.try_lock() else { return Ok(()) };
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)?.flatten() {
-            // Another one may be renamed meanwhile.
-            let Ok(facts) = entry.metadata() else { continue };
-            let written_at = facts.modified().unwrap_or(SystemTime::UNIX_EPOCH);
-            let bytes = FILE_BYTES + facts.blocks() * 512;
-            files.push(KeptFile { path: entry.path(), written_at, bytes });
+            // A temporary file may have been renamed in the meantime.
+            let Ok(metadata) = entry.metadata() else { continue };
+            let written_at = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
+            let bytes = FILE_BYTES + metadata.blocks() * 512;
+            files.push(StoredFile { path: entry.path(), written_at, bytes });
         }
         files.sort_by_key(|it| it.written_at);
         let mut bytes = files.iter().map(|it| it.bytes).sum::<u64>();
         let mut count = files.len();
-        // With some room to spare, or the next file would need another sweep.
+        // Delete down to 90 % of the limits, or the next file would need another sweep.
         let is_full = bytes > bytes_max || count > files_max;
         let bytes_max = bytes_max / 10 * 9;
         let files_max = files_max / 10 * 9;
         for file in files {
-            // A clock that was set back makes nothing old.
+            // A file from the future, after the clock was set back, has age zero.
             let age = file.written_at.elapsed().unwrap_or_default();
             let is_too_much = is_full && (bytes > bytes_max || count > files_max);
-            if is_too_much || age.as_millis() > u128::from(KEPT_SPAN.0) {
+            if is_too_much || age.as_millis() > u128::from(RETENTION.0) {
                 fs::remove_file(&file.path)?;
-                (bytes, count) = (bytes - file.bytes, count - 1);
+                bytes -= file.bytes;
+                count -= 1;
             }
         }
         self.used.store(bytes, Ordering::Relaxed);
@@ -165,29 +169,29 @@ fn read(path: &Path) -> Option<OutputTail> {
     OutputTail::decode(&fs::read(path).ok()?).ok()
 }
 
-/// True if a stream that is known goes further than what comes now.
-fn is_longer(known: &OutputTail, now: &OutputTail) -> bool {
-    let ends = |it: &OutputPiece| (it.task, it.stream, end_of(it));
-    let later = |(task, stream, end): (u32, LogStream, u64)| {
-        known.pieces.iter().map(ends).any(|it| it.0 == task && it.1 == stream && it.2 > end)
-    };
-    now.pieces.iter().map(ends).any(later)
+/// True if any stream is longer in the stored tail than in the received one.
+fn is_longer(stored: &OutputTail, received: &OutputTail) -> bool {
+    received.pieces.iter().any(|new| {
+        let mut same =
+            stored.pieces.iter().filter(|old| old.task == new.task && old.stream == new.stream);
+        same.any(|old| end_of(old) > end_of(new))
+    })
 }
 
-/// What is asked for of a piece, with offsets in all that the task wrote.
-fn part_of(piece: &OutputPiece, asked: &PeerLogs) -> LogChunk {
+/// The requested part of a piece. Offsets count from the start of the task's output.
+fn part_of(piece: &OutputPiece, request: &PeerLogs) -> LogChunk {
     let data = &piece.data.0;
-    let skipped = match asked.tail_lines {
-        0 => asked.offset.saturating_sub(piece.offset).try_into().unwrap_or(usize::MAX),
+    let skipped = match request.tail_lines {
+        0 => request.offset.saturating_sub(piece.offset).try_into().unwrap_or(usize::MAX),
         lines => last_lines(data, lines),
     };
     let rest = data.get(skipped..).unwrap_or_default();
-    let len = rest.len().min(usize::try_from(asked.max_bytes).unwrap_or(usize::MAX));
+    let len = rest.len().min(usize::try_from(request.max_bytes).unwrap_or(usize::MAX));
     let offset = piece.offset + u64::try_from(data.len() - rest.len()).unwrap_or(0);
     LogChunk { offset, data: Blob(rest[..len].to_vec()), end: len == rest.len() }
 }
 
-/// Where the last lines begin. The last byte ends a line and begins none.
+/// The offset of the last `lines` lines. A final newline does not start a line.
 fn last_lines(data: &[u8], lines: u32) -> usize {
     let ends = data.iter().enumerate().rev().skip(1).filter(|(_, byte)| **byte == b'\n');
     let before = usize::try_from(lines).unwrap_or(usize::MAX).saturating_sub(1);
@@ -200,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(offset: u64, max_bytes: u32, tail_lines: u32) -> PeerLogs {
+    fn request(offset: u64, max_bytes: u32, tail_lines: u32) -> PeerLogs {
         PeerLogs {
             job: JobId(7),
             epoch: Epoch(1),
@@ -223,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_is_read_as_from_its_node() {
+    fn stored_output_is_read_as_from_its_node() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs = KeptOutputs::below(dir.path());
-        assert!(outputs.read(&asked(0, 99, 0)).is_none());
+        let outputs = TaskOutputs::below(dir.path());
+        assert!(outputs.read(&request(0, 99, 0)).is_none());
         outputs.keep(&tail(7, "one\ntwo\nthree\n"), None).unwrap();
         let read = |offset, max, lines| {
-            let chunk = outputs.read(&asked(offset, max, lines)).unwrap();
+            let chunk = outputs.read(&request(offset, max, lines)).unwrap();
             (chunk.offset, String::from_utf8(chunk.data.0).unwrap(), chunk.end)
         };
         assert_eq!(
@@ -246,18 +250,18 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_has_lost_since_is_not_lost_here() {
+    fn a_shorter_tail_does_not_replace_a_longer_one() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs = KeptOutputs::below(dir.path());
+        let outputs = TaskOutputs::below(dir.path());
         outputs.keep(&tail(7, "all of it"), None).unwrap();
         outputs.keep(&tail(7, "all"), None).unwrap();
-        assert_eq!(outputs.read(&asked(0, 99, 0)).unwrap().data.0, b"all of it");
+        assert_eq!(outputs.read(&request(0, 99, 0)).unwrap().data.0, b"all of it");
     }
 
     #[test]
-    fn a_stream_is_found_in_whichever_message_it_came() {
+    fn a_stream_is_found_in_any_message() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs = KeptOutputs::below(dir.path());
+        let outputs = TaskOutputs::below(dir.path());
         let piece = |task, stream, text: &str| OutputPiece {
             task,
             stream,
@@ -271,7 +275,7 @@ mod tests {
             outputs.keep(&OutputTail { pieces, ..tail(7, "") }, None).unwrap();
         }
         let of = |task, stream| {
-            let chunk = outputs.read(&PeerLogs { task, stream, ..asked(0, 99, 0) });
+            let chunk = outputs.read(&PeerLogs { task, stream, ..request(0, 99, 0) });
             chunk.map(|it| String::from_utf8(it.data.0).unwrap())
         };
         let found = [of(0, out), of(0, err), of(1, out), of(1, err), of(2, out)];
@@ -280,15 +284,15 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_first_when_there_is_too_much() {
+    fn the_oldest_file_is_deleted_first_over_a_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let outputs = KeptOutputs::below(dir.path());
+        let outputs = TaskOutputs::below(dir.path());
         for job in [7, 8, 9] {
             outputs.keep(&tail(job, &"x".repeat(1_000)), None).unwrap();
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         let is_there =
-            |job| outputs.read(&PeerLogs { job: JobId(job), ..asked(0, 99, 0) }).is_some();
+            |job| outputs.read(&PeerLogs { job: JobId(job), ..request(0, 99, 0) }).is_some();
         outputs.sweep_to(u64::MAX, 3).unwrap();
         assert!(is_there(7));
         outputs.sweep_to(20_000, 10).unwrap();

@@ -1,5 +1,5 @@
-//! Where others reach this controller, and how its site learns of a change: the controller tells it at
-//! every start.
+//! The advertised address of this controller. The controller announces it at every start, so that
+//! its site learns of a change.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,24 +17,24 @@ use specs::wire::method::Method;
 
 use crate::data_dir::layout::{Config, write_durably};
 use crate::error::ControllerError;
-use crate::reachability::controller_calls::{call_fellow, fellows};
+use crate::reachability::controller_calls::{call_controller, other_controllers};
 use crate::service::{ClientRequest, answer_or_forward};
 use crate::shared::Shared;
 
-/// What the controller last listened on and advertised, and where that was.
+/// Stores the [`OwnAddresses`] of the last start.
 const FILE: &str = "reached-at";
-/// A site that has not agreed is told again after this long.
-const AGAIN: Millis = Millis(1_000);
-/// How long one try may take.
-const TELL_SPAN: Millis = Millis(5_000);
-/// A controller that its leader has not called for so long may have lost its place.
+/// The delay before an unconfirmed announcement is repeated.
+const RETRY_DELAY: Millis = Millis(1_000);
+/// The timeout of one announcement.
+const ANNOUNCE_TIMEOUT: Millis = Millis(5_000);
+/// After this long without a call from the leader, the controller may have been displaced.
 const SILENCE: Millis = Millis(2_000);
-/// A refusal counts for so long if no leader repeats it: several elections.
+/// A refusal expires after this long, several elections, unless a leader repeats it.
 const REFUSED_FOR: Millis = Millis(10_000);
-/// It is said again after this long.
-const SAY_AGAIN: Millis = Millis(600_000);
+/// The interval at which a refusal is logged.
+const LOG_INTERVAL: Millis = Millis(600_000);
 
-/// What `controller.toml` said, and what followed from it.
+/// The addresses in `controller.toml`, and the effective address that results from them.
 #[derive(Debug, PartialEq, Eq)]
 struct OwnAddresses {
     listen: String,
@@ -48,8 +48,8 @@ impl OwnAddresses {
         Some(Self { listen: lines.next()?, advertise: lines.next()?, address: lines.next()? })
     }
 
-    /// Founding a site writes `listen` into `advertise`, too. Where only `listen` was changed since, the
-    /// address follows.
+    /// Founding a site also writes `listen` into `advertise`. If only `listen` has changed since,
+    /// the effective address follows it.
     fn next(last: Option<&Self>, listen: &str, advertise: &str, is_unspecified: bool) -> Self {
         let address = match last {
             Some(last) if last.advertise != advertise => advertise,
@@ -61,7 +61,7 @@ impl OwnAddresses {
     }
 }
 
-/// Where others reach the controller of a directory, and where it was before if that was elsewhere.
+/// Determines and stores the effective address. Also returns the previous one if it differs.
 ///
 /// # Errors
 /// The directory cannot be written.
@@ -76,8 +76,8 @@ pub(crate) fn settle(
         let text = format!("{}\n{}\n{}\n", now.listen, now.advertise, now.address);
         write_durably(&file, text.as_bytes())?;
     }
-    let was = last.map(|last| last.address).filter(|was| *was != now.address);
-    Ok((now.address, was))
+    let previous = last.map(|last| last.address).filter(|previous| *previous != now.address);
+    Ok((now.address, previous))
 }
 
 /// The address that [`settle`] would return; writes nothing.
@@ -99,39 +99,42 @@ fn resolve(last: Option<&OwnAddresses>, config: &Config) -> OwnAddresses {
     OwnAddresses::next(last, &config.listen.to_string(), &config.advertise, is_unspecified)
 }
 
-/// Tells the site at each start until it has agreed, and again whenever the leader is silent: it may have another
-/// process for this controller, which runs from a copy of the directory. Both would vote as one member, and two
-/// leaders could be elected at once; so the one that the leader does not reach stands aside.
-pub(crate) async fn tell(shared: Arc<Shared>) {
+/// Announces the address at each start until the site has committed it, and again whenever the
+/// leader is silent. The leader may be connected to another process with this controller's id,
+/// which runs from a copy of the directory. Both would vote as one member, and two leaders could be
+/// elected at once. So the process that the leader does not reach stops participating.
+pub(crate) async fn announce(shared: Arc<Shared>) {
     let mut is_settled = false;
-    let mut said_at = None;
+    let mut logged_at = None;
     let mut refused_at = None;
     loop {
         let state = shared.group.state();
         let known = state.controllers.get(&shared.id).map(|it| it.address.clone());
         let is_led = shared.group.heard().is_some_and(|heard| heard < SILENCE);
-        let is_known = known.as_ref() == Some(&shared.about.address);
-        let can_tell = known.is_some() && state.version >= ClusterVersion::ENDINGS;
-        if can_tell && !(is_settled && is_known && is_led) {
-            match tell_once(&shared).await {
+        let is_known = known.as_ref() == Some(&shared.local.address);
+        let can_announce = known.is_some() && state.version >= ClusterVersion::ENDINGS;
+        if can_announce && !(is_settled && is_known && is_led) {
+            match announce_once(&shared).await {
                 Ok(()) => {
-                    (is_settled, refused_at) = (true, None);
+                    is_settled = true;
+                    refused_at = None;
                     shared.group.set_displaced(false);
                 }
                 Err(fault) if fault.code == FaultCode::Forbidden => {
                     shared.group.set_displaced(true);
                     let now = shared.env.clock.now();
                     refused_at = Some(now);
-                    if said_at.is_none_or(|said| now.since(said) >= SAY_AGAIN) {
-                        said_at = Some(now);
-                        say_displaced(&shared, &fault);
+                    if logged_at.is_none_or(|logged| now.since(logged) >= LOG_INTERVAL) {
+                        logged_at = Some(now);
+                        log_displaced(&shared, &fault);
                     }
                 }
-                // It was removed, and asks about that by itself.
+                // This controller was removed; `removal_check` detects that.
                 Err(fault) if fault.code == FaultCode::NotFound => return,
                 Err(fault) => {
                     tracing::debug!(%fault, "nobody confirms where this controller is");
-                    // The leader that refused is gone, and the others may need this vote for a new one.
+                    // The leader that refused is gone, and the others may need this vote to elect a
+                    // new one.
                     let now = shared.env.clock.now();
                     if refused_at.is_some_and(|refused| now.since(refused) >= REFUSED_FOR) {
                         refused_at = None;
@@ -140,40 +143,40 @@ pub(crate) async fn tell(shared: Arc<Shared>) {
                 }
             }
         }
-        shared.env.sleep(AGAIN).await;
+        shared.env.sleep(RETRY_DELAY).await;
     }
 }
 
-fn say_displaced(shared: &Shared, fault: &Fault) {
+fn log_displaced(shared: &Shared, fault: &Fault) {
     tracing::error!(
-        dir = %shared.about.dir.display(),
+        dir = %shared.local.dir.display(),
         "{}, and this is another process for it: a copy of its directory, or the original of one. It takes part in \
          nothing; stop one of them, and remove its directory",
         fault.message
     );
 }
 
-async fn tell_once(shared: &Arc<Shared>) -> Result<(), Fault> {
-    let address = shared.about.address.clone();
+async fn announce_once(shared: &Arc<Shared>) -> Result<(), Fault> {
+    let address = shared.local.address.clone();
     let method = Method::ControllerMove;
     let body = ControllerMove { id: shared.id, address }.encode();
-    let asked = ClientRequest {
+    let request = ClientRequest {
         caller: Identity::Controller { site: shared.site.clone(), id: shared.id },
         method,
         body: Bytes::from(body.clone()),
         exporter: [0; 32],
-        deadline: TELL_SPAN,
+        deadline: ANNOUNCE_TIMEOUT,
         call: None,
     };
-    let mut fault = match answer_or_forward(shared, asked).await {
+    let mut fault = match answer_or_forward(shared, request).await {
         Ok(_) => return Ok(()),
         Err(fault) if fault.code == FaultCode::Forbidden => return Err(fault),
         Err(fault) => fault,
     };
-    // One that is out of its leader's reach does not hear who leads; the others do.
-    for (id, address) in fellows(shared) {
-        let call = (method, body.clone());
-        match call_fellow(shared, (id, &address), method, call, TELL_SPAN).await {
+    // A controller that the leader cannot reach does not know the leader, but the others do.
+    for other in other_controllers(shared) {
+        match call_controller(shared, &other, method, method, body.clone(), ANNOUNCE_TIMEOUT).await
+        {
             Ok(_) => return Ok(()),
             Err(error) => fault = error.into_fault(),
         }

@@ -1,6 +1,6 @@
-//! The connections of agents and of peers' controllers to this one, whoever dialed them: either end of a
-//! connection may call. They are registered from the moment that the socket is open, which is before the
-//! controller itself is up.
+//! The registry of connections with agents and with the controllers of peers. Either end of a
+//! connection may call, regardless of which one dialed. Connections are registered as soon as the
+//! socket is open, which is before the controller is ready.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use specs::id::{NodeId, SiteId};
 
 use crate::locks::lock;
 
-/// One end of a connection, as far as the registry looks at it.
+/// The part of a connection that the registry uses.
 pub(crate) trait ConnectionEnd: Clone {
     fn id(&self) -> u64;
     fn is_closed(&self) -> bool;
@@ -28,8 +28,8 @@ impl ConnectionEnd for Connection {
     }
 }
 
-/// Every connection of everyone. An agent may have several, for example while it replaces one, or when it
-/// knows this controller under two addresses; two sites, when both dialed.
+/// All connections, by remote party. An agent has several while it replaces one, or if it knows
+/// this controller under two addresses. A peer has several if both sites dialed.
 #[derive(Debug)]
 pub(crate) struct ConnectionRegister<K, C = Connection> {
     all: Mutex<BTreeMap<K, Vec<C>>>,
@@ -43,51 +43,52 @@ impl<K, C> Default for ConnectionRegister<K, C> {
 
 impl<K: Ord + Clone, C: ConnectionEnd> ConnectionRegister<K, C> {
     /// The newest connection that is up.
-    pub(crate) fn get(&self, whom: &K) -> Option<C> {
-        self.list(whom).pop()
+    pub(crate) fn get(&self, party: &K) -> Option<C> {
+        self.list(party).pop()
     }
 
     /// The connections that are up, the newest last.
-    pub(crate) fn list(&self, whom: &K) -> Vec<C> {
+    pub(crate) fn list(&self, party: &K) -> Vec<C> {
         let all = lock(&self.all);
-        let connections = all.get(whom).into_iter().flatten().filter(|it| !it.is_closed());
+        let connections = all.get(party).into_iter().flatten().filter(|it| !it.is_closed());
         let mut connections: Vec<C> = connections.cloned().collect();
         connections.sort_by_key(ConnectionEnd::id);
         connections
     }
 
-    /// One connection of everyone that is connected.
+    /// The newest open connection of each party.
     pub(crate) fn all(&self) -> Vec<(K, C)> {
         let all = lock(&self.all);
-        let newest = |ends: &Vec<C>| {
-            ends.iter().filter(|it| !it.is_closed()).max_by_key(|it| it.id()).cloned()
-        };
-        all.iter().filter_map(|(whom, ends)| Some((whom.clone(), newest(ends)?))).collect()
+        all.iter().filter_map(|(party, ends)| Some((party.clone(), Self::newest(ends)?))).collect()
     }
 
-    fn add(&self, whom: &K, connection: &C) {
-        lock(&self.all).entry(whom.clone()).or_default().push(connection.clone());
+    fn newest(ends: &[C]) -> Option<C> {
+        ends.iter().filter(|end| !end.is_closed()).max_by_key(|end| end.id()).cloned()
     }
 
-    fn remove(&self, whom: &K, id: u64) {
+    fn add(&self, party: &K, connection: &C) {
+        lock(&self.all).entry(party.clone()).or_default().push(connection.clone());
+    }
+
+    fn remove(&self, party: &K, id: u64) {
         let mut all = lock(&self.all);
-        let Some(connections) = all.get_mut(whom) else { return };
+        let Some(connections) = all.get_mut(party) else { return };
         connections.retain(|it| it.id() != id);
         if connections.is_empty() {
-            all.remove(whom);
+            all.remove(party);
         }
     }
 }
 
-/// All that are connected.
+/// The connected agents and peers.
 #[derive(Debug, Default)]
-pub(crate) struct Connected {
+pub(crate) struct Connections {
     pub(crate) agents: ConnectionRegister<NodeId>,
     /// Controllers of other sites.
     pub(crate) peers: ConnectionRegister<SiteId>,
 }
 
-impl Connected {
+impl Connections {
     pub(crate) fn connected(&self, connection: &Connection) {
         match connection.peer() {
             Identity::Agent { node, .. } => self.agents.add(node, connection),

@@ -1,5 +1,5 @@
-//! Calls to the other controllers of the site, and through them to agents and peers that this one
-//! does not reach.
+//! Calls to the other controllers of the site, and calls that they relay to agents and peers that
+//! this controller cannot reach.
 
 use bytes::Bytes;
 use fabric_quic::connection::{CallError, CallOptions};
@@ -18,7 +18,7 @@ use crate::reachability::peer_calls::call_directly;
 use crate::shared::Shared;
 
 specs::message! {
-    /// A call that a fellow controller is to make. Exactly one of `node` and `peer` is there.
+    /// A call for another controller to relay. Exactly one of `node` and `peer` is set.
     pub struct PassOn {
         1 => method: Method,
         2 => body: Blob,
@@ -30,64 +30,68 @@ specs::message! {
 }
 
 specs::message! {
-    /// The controllers of the site that one reaches.
+    /// The controllers of the site that the answering controller reaches.
     pub struct ReachedControllers {
         1 => controllers: Vec<ControllerId>,
     }
 }
 
-/// How long the others may take to answer one who is asked whom it reaches.
-const REACH_SPAN: Millis = Millis(3_000);
+/// How long a reachability check waits for the other controllers.
+const REACH_TIMEOUT: Millis = Millis(3_000);
 
-/// Tells whom this controller reaches, by a look at each.
+/// Another controller of this site.
+#[derive(Debug, Clone)]
+pub(crate) struct OtherController {
+    pub(crate) id: ControllerId,
+    pub(crate) address: String,
+}
+
+/// Probes each other controller, and reports the ones that answer.
 pub(crate) async fn answer_reach(shared: &Shared) -> Result<Bytes, Fault> {
-    let fellows = fellows(shared);
-    let look = |(id, address): &(ControllerId, String)| {
-        let id = *id;
-        let address = address.clone();
-        async move {
-            let expect = Expect::Member { site: shared.site.clone(), id };
-            let dialed = shared.pool.get(&address, &expect, class_of(Method::Reach));
-            let connection = shared.env.timeout(REACH_SPAN, dialed).await.ok()?.ok()?;
-            let status = (Method::ControllerStatus, Empty {}.encode());
-            let answer = connection.call(status.0, status.1, Some(REACH_SPAN)).await;
-            answer.is_ok().then_some(id)
-        }
-    };
-    let asked = futures::future::join_all(fellows.iter().map(look));
-    let asked = shared.env.timeout(REACH_SPAN, asked).await.unwrap_or_default();
-    let controllers = asked.into_iter().flatten().collect();
+    let others = other_controllers(shared);
+    let probes = futures::future::join_all(others.iter().map(|other| probe(shared, other)));
+    let reached = shared.env.timeout(REACH_TIMEOUT, probes).await.unwrap_or_default();
+    let controllers = reached.into_iter().flatten().collect();
     Ok(ReachedControllers { controllers }.encode().into())
 }
 
-/// Calls one controller of the site.
-pub(crate) async fn call_fellow(
-    shared: &Shared,
-    (id, address): (ControllerId, &str),
-    carried: Method,
-    (method, body): (Method, Vec<u8>),
-    span: Millis,
-) -> Result<Bytes, CallError> {
-    let expect = Expect::Member { site: shared.site.clone(), id };
-    let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
-    shared.pool.call(address, &expect, class_of(carried), method, body, options).await
+async fn probe(shared: &Shared, other: &OtherController) -> Option<ControllerId> {
+    let expect = Expect::Member { site: shared.site.clone(), id: other.id };
+    let dialed = shared.pool.get(&other.address, &expect, class_of(Method::Reach));
+    let connection = shared.env.timeout(REACH_TIMEOUT, dialed).await.ok()?.ok()?;
+    let answer =
+        connection.call(Method::ControllerStatus, Empty {}.encode(), Some(REACH_TIMEOUT)).await;
+    answer.is_ok().then_some(other.id)
 }
 
-/// Has one fellow controller make a call.
-pub(crate) async fn pass_on(
+/// Calls `method` on another controller. `carried` selects the class of the connection: it is the
+/// method of the inner request if the call wraps one.
+pub(crate) async fn call_controller(
     shared: &Shared,
-    fellow: (ControllerId, &str),
+    other: &OtherController,
+    carried: Method,
+    method: Method,
+    body: Vec<u8>,
+    span: Millis,
+) -> Result<Bytes, CallError> {
+    let expect = Expect::Member { site: shared.site.clone(), id: other.id };
+    let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
+    shared.pool.call(&other.address, &expect, class_of(carried), method, body, options).await
+}
+
+/// Relays a call through another controller.
+pub(crate) async fn relay(
+    shared: &Shared,
+    through: &OtherController,
     message: &PassOn,
     span: Millis,
 ) -> Result<Bytes, CallError> {
-    let call = (Method::PassOn, message.encode());
-    call_fellow(shared, fellow, message.method, call, span).await
+    call_controller(shared, through, message.method, Method::PassOn, message.encode(), span).await
 }
 
-/// The other controllers of the site, with their addresses.
-pub(crate) fn fellows(shared: &Shared) -> Vec<(ControllerId, String)> {
-    let members = shared.group.members().into_iter();
-    members.filter(|it| it.id != shared.id).map(|it| (it.id, it.address)).collect()
+pub(crate) fn other_controllers(shared: &Shared) -> Vec<OtherController> {
+    let others = shared.group.members().into_iter().filter(|member| member.id != shared.id);
+    others.map(|member| OtherController { id: member.id, address: member.address }).collect()
 }
 
 /// Calls the agent of a node, through whichever controllers it is connected to.
@@ -104,15 +108,13 @@ pub(crate) async fn call_agent(
         Err(CallError::Fault(fault)) => return Err(fault),
     };
     let message = PassOn { method, body: Blob(body), node: Some(node.clone()), peer: None };
-    let fellows = fellows(shared);
-    let mut calls: FuturesUnordered<_> = fellows
-        .iter()
-        .map(|(id, address)| pass_on(shared, (*id, address.as_str()), &message, span))
-        .collect();
+    let others = other_controllers(shared);
+    let mut calls: FuturesUnordered<_> =
+        others.iter().map(|other| relay(shared, other, &message, span)).collect();
     while let Some(outcome) = calls.next().await {
         match outcome {
             Ok(answer) => return Ok(answer),
-            Err(CallError::Fault(fault)) if !is_no_help(&fault) => return Err(fault),
+            Err(CallError::Fault(fault)) if !is_relay_fault(&fault) => return Err(fault),
             Err(CallError::Fault(_) | CallError::Unreachable(_)) => {}
             Err(CallError::Unknown(why)) => last = why,
         }
@@ -120,8 +122,8 @@ pub(crate) async fn call_agent(
     Err(Fault::new(FaultCode::Unreachable, last))
 }
 
-/// True if a fault is the fellow controller's own, and not the answer of the agent.
-fn is_no_help(fault: &Fault) -> bool {
+/// True if a fault comes from the relaying controller, not from the agent.
+fn is_relay_fault(fault: &Fault) -> bool {
     fault.code.is_retryable() || fault.code == FaultCode::Unimplemented
 }
 
@@ -138,19 +140,17 @@ async fn call_connected(
     agent.call(method, body, Some(span)).await
 }
 
-/// Makes a call for a fellow controller, without a further one between.
+/// Relays a call for another controller. It is not relayed a second time.
 pub(crate) async fn answer(shared: &Shared, body: &[u8], span: Millis) -> Result<Bytes, Fault> {
-    let invalid = |why: String| Fault::new(FaultCode::InvalidArgument, why);
-    let it = PassOn::decode(body)
-        .map_err(|error| invalid(format!("the request cannot be read: {error}")))?;
-    let method = it.method;
-    let plane = it.method.plane();
-    if let Some(node) = it.node.filter(|_| plane == Plane::Node) {
-        let called = call_connected(shared, &node, method, it.body.0.into(), span).await;
+    let PassOn { method, body, node, peer } = PassOn::decode(body).map_err(|error| {
+        Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
+    })?;
+    if let Some(node) = node.filter(|_| method.plane() == Plane::Node) {
+        let called = call_connected(shared, &node, method, body.0.into(), span).await;
         return called.map_err(CallError::into_fault);
     }
-    if let Some(peer) = it.peer.filter(|_| plane == Plane::Peer) {
-        return call_directly(shared, &peer, method, it.body.0.into(), span).await;
+    if let Some(peer) = peer.filter(|_| method.plane() == Plane::Peer) {
+        return call_directly(shared, &peer, method, body.0.into(), span).await;
     }
-    Err(invalid(format!("{method} is not passed on")))
+    Err(Fault::new(FaultCode::InvalidArgument, format!("{method} is not passed on")))
 }

@@ -1,12 +1,13 @@
-//! Calls to peers. They go over any connection with one of the peer's controllers, whoever dialed it: it
-//! finds its leader by itself. If this controller has no connection, a fellow controller may.
+//! Calls to peers. A call may use any connection with any controller of the peer, regardless of
+//! which side dialed: that controller forwards it to its leader. If this controller has no
+//! connection, another controller of this site may have one.
 //!
 //! ```text
-//!   the way that worked last ──silence──▶ other connections, and a new one ──silence──▶ each fellow
+//!   last working route ──timeout──▶ other connections, and a new one ──timeout──▶ each relay
 //! ```
 //!
-//! All calls to peers are idempotent: several ways may carry the same one, and the first answer counts.
-//! New connections are made beside the calls, never before one that has a way.
+//! All calls to peers are idempotent: several routes may carry the same call, and the first answer
+//! counts. Connections are dialed in the background; a call that has a route does not wait for one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -27,28 +28,28 @@ use tokio::sync::Notify;
 
 use crate::backup::recovery_notice::PeerRecovery;
 use crate::locks::lock;
-use crate::reachability::controller_calls::{PassOn, fellows, pass_on};
+use crate::reachability::controller_calls::{OtherController, PassOn, other_controllers, relay};
 use crate::reachability::peer_link_faults::{FaultStep, LinkFaults};
 use crate::shared::Shared;
 
-/// How long one controller may take to answer a call that does not wait for news.
+/// The timeout of a call that is not a long poll.
 const ANSWER_MAX: Millis = Millis(2_000);
-/// The shortest silence after which others are asked too: sites may be far apart.
+/// The minimum delay before further routes are tried: sites may be far apart.
 const PATIENCE_MIN: Millis = Millis(500);
-/// The same for output, which takes its time on a slow path; to ask twice makes that worse.
+/// The same delay for task output, which is slow on a slow path. A duplicate call makes that worse.
 const BULK_PATIENCE: Millis = Millis(4_000);
-/// How long output may take to come.
+/// The timeout of a call that carries task output.
 const BULK_MAX: Millis = Millis(25_000);
-/// While calls have another way, a connection of this controller's own is tried for so often.
+/// The interval of background dials while calls have another route.
 const DIAL_GAP: Millis = Millis(10_000);
-/// How long a fellow controller that has no connection looks for one.
-const DIAL_FOR_FELLOW: Millis = Millis(1_500);
+/// How long a relaying controller without a connection tries to dial one.
+const RELAY_DIAL_TIMEOUT: Millis = Millis(1_500);
 
-/// This controller's memory of a peer while it runs.
+/// This controller's in-memory record of a peer.
 #[derive(Default)]
-pub(crate) struct PeerLine {
-    /// Wakes the loop that asks the peer.
-    pub(crate) bell: Notify,
+pub(crate) struct PeerLink {
+    /// Wakes the loop that reports to the peer.
+    pub(crate) wakeup: Notify,
     pub(crate) faults: LinkFaults,
     pub(crate) recovery: PeerRecovery,
     memory: Mutex<PeerMemory>,
@@ -59,11 +60,11 @@ struct PeerMemory {
     pace: Pace,
     /// The connection that answered last.
     favourite: Option<u64>,
-    /// The address at which a connection came up last.
+    /// The address of the last successful dial.
     address: Option<String>,
-    /// The fellow controller through which the peer was reached last, if no connection did.
-    detour: Option<ControllerId>,
-    /// When a connection of a class was last tried for beside the calls.
+    /// The controller that relayed the last call, if no connection of this one carried it.
+    last_relay: Option<ControllerId>,
+    /// The time of the last background dial, by connection class.
     dialed_at: BTreeMap<&'static str, Instant>,
 }
 
@@ -76,15 +77,15 @@ enum Route {
     Through(ControllerId),
 }
 
-/// A connection as far as the choice looks at it.
+/// The properties of a connection that the choice of a route depends on.
 #[derive(Debug, Clone, Copy)]
-struct PeerWay {
+struct PeerConnection {
     id: u64,
-    /// It was made for calls of this class, so that it waits behind no others.
+    /// The connection is dedicated to this class of calls, so they do not queue behind others.
     is_fit: bool,
 }
 
-impl PeerWay {
+impl PeerConnection {
     fn of(connection: &Connection, class: &str) -> Self {
         let is_fit = (connection.class() == WAITS) == (class == WAITS);
         Self { id: connection.id(), is_fit }
@@ -92,23 +93,30 @@ impl PeerWay {
 }
 
 impl PeerMemory {
-    /// Routes in groups: each group is tried after a silence of those before it.
-    fn routes(&self, ways: &[PeerWay], fellows: &[ControllerId]) -> [Vec<Route>; 3] {
-        let mut ways = ways.to_vec();
-        ways.sort_by_key(|way| (way.is_fit, Some(way.id) == self.favourite, way.id));
-        let detour = self.detour.filter(|id| fellows.contains(id));
-        let first = match ways.pop() {
-            Some(way) => Some(Route::Over(way.id)),
-            None => detour.map(Route::Through),
+    /// The routes in groups. A group is tried if the previous groups have not answered in time.
+    fn routes(&self, connections: &[PeerConnection], relays: &[ControllerId]) -> [Vec<Route>; 3] {
+        let mut connections = connections.to_vec();
+        connections.sort_by_key(|connection| {
+            (connection.is_fit, Some(connection.id) == self.favourite, connection.id)
+        });
+        let last_relay = self.last_relay.filter(|id| relays.contains(id));
+        let first = match connections.pop() {
+            Some(connection) => Some(Route::Over(connection.id)),
+            None => last_relay.map(Route::Through),
         };
-        let others = |route: &Route| Some(*route) != first;
-        let mut direct: Vec<Route> = ways.iter().map(|way| Route::Over(way.id)).collect();
+        let mut direct: Vec<Route> =
+            connections.iter().map(|connection| Route::Over(connection.id)).collect();
         direct.push(Route::Dial);
-        let through = fellows.iter().copied().map(Route::Through).filter(others).collect();
+        let through = relays
+            .iter()
+            .copied()
+            .map(Route::Through)
+            .filter(|route| Some(*route) != first)
+            .collect();
         [first.into_iter().collect(), direct, through]
     }
 
-    /// True if a connection of a class is to be tried for now.
+    /// True if a background dial for `class` is due. Records the dial in that case.
     fn is_dial_due(&mut self, now: Instant, class: &'static str) -> bool {
         let last = self.dialed_at.get(class);
         let is_due = last.is_none_or(|last| now.since(*last) >= DIAL_GAP);
@@ -119,7 +127,7 @@ impl PeerMemory {
     }
 }
 
-/// Calls a peer. `wait` is how long it may hold the answer back.
+/// Calls a peer. `wait` is how long the peer may delay its answer.
 pub(crate) async fn call_peer(
     shared: &Shared,
     peer: &SiteId,
@@ -128,19 +136,19 @@ pub(crate) async fn call_peer(
     wait: Millis,
 ) -> Result<Bytes, Fault> {
     let call = Call::new(shared, peer, method, body.into(), wait)?;
-    let answer = call.make(&fellows(shared)).await;
+    let answer = call.make(&other_controllers(shared)).await;
     let clock = &shared.env.clock;
     match &answer {
         Err(fault) if !is_final(fault) => {
             let why = fault.message.clone();
-            call.line.faults.fail(peer, (clock.now(), clock.wall()), FaultStep::Call, why);
+            call.link.faults.fail(peer, clock.now(), clock.wall(), FaultStep::Call, why);
         }
-        Ok(_) | Err(_) => call.line.faults.work(peer, clock.now(), FaultStep::Call),
+        Ok(_) | Err(_) => call.link.faults.recover(peer, clock.now(), FaultStep::Call),
     }
     answer
 }
 
-/// As [`call_peer`], for a fellow controller and without the help of another.
+/// Like [`call_peer`], but on behalf of another controller and without a further relay.
 pub(crate) async fn call_directly(
     shared: &Shared,
     peer: &SiteId,
@@ -151,21 +159,21 @@ pub(crate) async fn call_directly(
     let wait = if is_exchange(method) { Millis::ZERO } else { span };
     let call = Call::new(shared, peer, method, body, wait)?;
     if shared.connected.peers.get(peer).is_none() {
-        let dialed = shared.env.timeout(DIAL_FOR_FELLOW, call.dial(&[])).await;
-        let late = |_| Err(unreachable(format!("this controller has no connection to {peer}")));
-        dialed.unwrap_or_else(late).map_err(CallError::into_fault)?;
+        let dialed = shared.env.timeout(RELAY_DIAL_TIMEOUT, call.dial(&[])).await;
+        let message = format!("this controller has no connection to {peer}");
+        dialed.unwrap_or_else(|_| Err(unreachable(message))).map_err(CallError::into_fault)?;
     }
     call.make(&[]).await
 }
 
-/// Makes the connections that the other side may need and cannot make: a site behind a gateway is reached
-/// over its own alone.
+/// Dials the connections that the peer may need but cannot dial: a site behind a gateway is
+/// reachable only over its outgoing connections.
 pub(crate) fn keep_linked(shared: &Arc<Shared>, peer: &SiteId) {
     let held = shared.connected.peers.list(peer);
-    let line = shared.peer_line(peer);
+    let link = shared.peer_link(peer);
     for class in [CONTROL, WAITS] {
-        let has_one = held.iter().any(|it| PeerWay::of(it, class).is_fit);
-        if !has_one && lock(&line.memory).is_dial_due(shared.env.clock.now(), class) {
+        let has_one = held.iter().any(|it| PeerConnection::of(it, class).is_fit);
+        if !has_one && lock(&link.memory).is_dial_due(shared.env.clock.now(), class) {
             let task = shared.clone();
             let peer = peer.clone();
             shared.env.spawn(async move {
@@ -186,17 +194,17 @@ pub(crate) async fn connect(
     let Some(record) = state.peers.get(peer) else {
         return Err(unreachable(format!("site {peer} is not joined")));
     };
-    let line = shared.peer_line(peer);
+    let link = shared.peer_link(peer);
     let mut addresses = record.addresses.clone();
-    let last = lock(&line.memory).address.clone();
-    // The one that worked last goes first; the others stay in their order.
+    let last = lock(&link.memory).address.clone();
+    // Try the last working address first; the others stay in order.
     addresses.sort_by_key(|address| Some(address) != last.as_ref());
     let expect = Expect::Controller { site: peer.clone() };
     let clock = &shared.env.clock;
     match shared.pool.get_any(&addresses, &expect, class, avoid).await {
         Ok((address, connection)) => {
-            line.faults.work(peer, clock.now(), FaultStep::Dial);
-            lock(&line.memory).address = Some(address);
+            link.faults.recover(peer, clock.now(), FaultStep::Dial);
+            lock(&link.memory).address = Some(address);
             Ok(connection)
         }
         Err(failed) if failed.is_empty() => {
@@ -205,7 +213,7 @@ pub(crate) async fn connect(
         Err(failed) => {
             let why: Vec<String> = failed.iter().map(ToString::to_string).collect();
             let why = why.join("; ");
-            line.faults.fail(peer, (clock.now(), clock.wall()), FaultStep::Dial, why.clone());
+            link.faults.fail(peer, clock.now(), clock.wall(), FaultStep::Dial, why.clone());
             Err(unreachable(why))
         }
     }
@@ -219,25 +227,25 @@ fn is_exchange(method: Method) -> bool {
     method == Method::PeerReport || method == Method::PeerNudge
 }
 
-/// True if every controller of the peer would say the same.
+/// True if every controller of the peer would return the same fault.
 fn is_final(fault: &Fault) -> bool {
     !fault.code.is_retryable() && fault.code != FaultCode::Unimplemented
 }
 
-/// One call, on all of its ways.
+/// One call, over all of its routes.
 struct Call<'a> {
     shared: &'a Shared,
     peer: &'a SiteId,
-    line: Arc<PeerLine>,
+    link: Arc<PeerLink>,
     method: Method,
     body: Bytes,
     wait: Millis,
-    /// The connections that were up when it began.
+    /// The connections that were open when the call began.
     held: Vec<Connection>,
 }
 
-/// The result of one way.
-struct WayResult {
+/// The result of one route.
+struct RouteResult {
     route: Route,
     /// The connection, if it was one of this controller's.
     over: Option<u64>,
@@ -256,21 +264,22 @@ impl<'a> Call<'a> {
         if !shared.group.state().peers.contains(peer) {
             return Err(Fault::new(FaultCode::NotFound, format!("site {peer} is not joined")));
         }
-        let line = shared.peer_line(peer);
+        let link = shared.peer_link(peer);
         let held = shared.connected.peers.list(peer);
-        Ok(Self { shared, peer, line, method, body, wait, held })
+        Ok(Self { shared, peer, link, method, body, wait, held })
     }
 
-    async fn make(&self, fellows: &[(ControllerId, String)]) -> Result<Bytes, Fault> {
+    async fn make(&self, relays: &[OtherController]) -> Result<Bytes, Fault> {
         let clock = &self.shared.env.clock;
-        let ids: Vec<ControllerId> = fellows.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<ControllerId> = relays.iter().map(|relay| relay.id).collect();
         let class = class_of(self.method);
-        let ways: Vec<PeerWay> = self.held.iter().map(|it| PeerWay::of(it, class)).collect();
+        let connections: Vec<PeerConnection> =
+            self.held.iter().map(|it| PeerConnection::of(it, class)).collect();
         let (groups, patience) = {
-            let memory = lock(&self.line.memory);
+            let memory = lock(&self.link.memory);
             let is_bulk = [Method::PeerLogs, Method::PeerOutput].contains(&self.method);
             let least = if is_bulk { BULK_PATIENCE } else { PATIENCE_MIN };
-            (memory.routes(&ways, &ids), memory.pace.patience().max(least))
+            (memory.routes(&connections, &ids), memory.pace.patience().max(least))
         };
         let mut groups = groups.into_iter().filter(|group| !group.is_empty()).peekable();
         let mut calls = FuturesUnordered::new();
@@ -279,42 +288,42 @@ impl<'a> Call<'a> {
         loop {
             while calls.is_empty() || clock.now() >= next_at {
                 let Some(group) = groups.next() else { break };
-                // A controller that has the question may rightly wait before it answers; a dial has
-                // nothing.
+                // A controller that has received the request may delay its answer by `wait`. A dial
+                // alone may not.
                 let is_asked = group.iter().any(|route| *route != Route::Dial);
                 let wait = if is_asked { self.wait } else { Millis::ZERO };
-                calls.extend(group.into_iter().map(|route| self.take(route, fellows)));
+                calls.extend(group.into_iter().map(|route| self.take(route, relays)));
                 next_at = clock.now().after(patience.plus(wait));
             }
             let has_more = groups.peek().is_some();
             tokio::select! {
-                taken = calls.next() => match taken {
-                    None => {
-                        let none = || Fault::new(FaultCode::Unreachable, "no way is known");
-                        return Err(last.unwrap_or_else(none));
-                    }
-                    Some(WayResult { outcome: Ok(answer), route, over, span }) => {
-                        self.settle(route, over, span);
-                        return Ok(answer);
-                    }
-                    Some(WayResult { outcome: Err(CallError::Fault(fault)), .. })
-                        if is_final(&fault) =>
-                    {
-                        return Err(fault);
-                    }
-                    // An error on a way of this controller's own explains more.
-                    Some(WayResult { outcome: Err(error), route, .. }) => {
-                        if last.is_none() || !matches!(route, Route::Through(_)) {
-                            last = Some(error.into_fault());
+                            taken = calls.next() => match taken {
+                                None => {
+            let no_route = Fault::new(FaultCode::Unreachable, "no way is known");
+            return Err(last.unwrap_or(no_route));
+                                }
+                                Some(RouteResult { outcome: Ok(answer), route, over, span }) => {
+                                    self.settle(route, over, span);
+                                    return Ok(answer);
+                                }
+                                Some(RouteResult { outcome: Err(CallError::Fault(fault)), .. })
+                                    if is_final(&fault) =>
+                                {
+                                    return Err(fault);
+                                }
+                                // The error of a direct route is more informative than that of a relay.
+                                Some(RouteResult { outcome: Err(error), route, .. }) => {
+                                    if last.is_none() || !matches!(route, Route::Through(_)) {
+                                        last = Some(error.into_fault());
+                                    }
+                                }
+                            },
+                            () = self.shared.env.sleep(next_at.since(clock.now()).max(Millis(1))), if has_more => {}
                         }
-                    }
-                },
-                () = self.shared.env.sleep(next_at.since(clock.now()).max(Millis(1))), if has_more => {}
-            }
         }
     }
 
-    async fn take(&self, route: Route, fellows: &[(ControllerId, String)]) -> WayResult {
+    async fn take(&self, route: Route, relays: &[OtherController]) -> RouteResult {
         let clock = &self.shared.env.clock;
         let begun = clock.now();
         let (over, outcome) = match route {
@@ -333,11 +342,14 @@ impl<'a> Call<'a> {
                 let method = self.method;
                 let peer = Some(self.peer.clone());
                 let message = PassOn { method, body: Blob(self.body.to_vec()), node: None, peer };
-                let address = fellows.iter().find(|it| it.0 == id).map_or("", |it| &it.1);
-                (None, pass_on(self.shared, (id, address), &message, self.span()).await)
+                let through = relays
+                    .iter()
+                    .find(|relay| relay.id == id)
+                    .expect("routes are made of the same relays");
+                (None, relay(self.shared, through, &message, self.span()).await)
             }
         };
-        WayResult { route, over, span: clock.now().since(begun), outcome }
+        RouteResult { route, over, span: clock.now().since(begun), outcome }
     }
 
     async fn dial(&self, avoid: &[u64]) -> Result<Connection, CallError> {
@@ -354,10 +366,10 @@ impl<'a> Call<'a> {
     }
 
     fn settle(&self, route: Route, over: Option<u64>, span: Millis) {
-        let mut memory = lock(&self.line.memory);
+        let mut memory = lock(&self.link.memory);
         match route {
-            Route::Over(_) | Route::Dial => (memory.favourite, memory.detour) = (over, None),
-            Route::Through(id) => memory.detour = Some(id),
+            Route::Over(_) | Route::Dial => (memory.favourite, memory.last_relay) = (over, None),
+            Route::Through(id) => memory.last_relay = Some(id),
         }
         if is_exchange(self.method) && matches!(route, Route::Over(_)) {
             memory.pace.hear(span);
@@ -374,36 +386,36 @@ mod tests {
     const ONE: ControllerId = ControllerId(1);
     const TWO: ControllerId = ControllerId(2);
 
-    fn ways(ways: &[(u64, bool)]) -> Vec<PeerWay> {
-        ways.iter().map(|(id, is_fit)| PeerWay { id: *id, is_fit: *is_fit }).collect()
+    fn connections(connections: &[(u64, bool)]) -> Vec<PeerConnection> {
+        connections.iter().map(|(id, is_fit)| PeerConnection { id: *id, is_fit: *is_fit }).collect()
     }
 
     #[test]
-    fn calls_go_over_what_is_up_whoever_dialed_and_a_new_connection_is_no_condition() {
+    fn open_connections_are_tried_before_a_dial() {
         let memory = PeerMemory { favourite: Some(7), ..PeerMemory::default() };
-        let up = ways(&[(6, true), (7, true), (8, true), (9, false)]);
+        let up = connections(&[(6, true), (7, true), (8, true), (9, false)]);
         let [first, direct, through] = memory.routes(&up, &[ONE]);
         assert_eq!(first, [Over(7)], "the one that answered last");
         assert_eq!(direct, [Over(9), Over(6), Over(8), Dial]);
         assert_eq!(through, [Through(ONE)]);
-        // Output does not go where reports do, if there is another connection.
-        let [first, ..] = PeerMemory::default().routes(&ways(&[(3, true), (4, false)]), &[]);
+        // Task output does not share a connection with reports if there is another.
+        let [first, ..] = PeerMemory::default().routes(&connections(&[(3, true), (4, false)]), &[]);
         assert_eq!(first, [Over(3)]);
     }
 
     #[test]
-    fn without_a_connection_the_fellow_that_helped_last_goes_before_a_dial() {
+    fn without_a_connection_the_last_relay_is_tried_before_a_dial() {
         let mut memory = PeerMemory::default();
         let expected = [vec![], vec![Dial], vec![Through(ONE), Through(TWO)]];
         assert_eq!(memory.routes(&[], &[ONE, TWO]), expected);
-        memory.detour = Some(TWO);
+        memory.last_relay = Some(TWO);
         let expected = [vec![Through(TWO)], vec![Dial], vec![Through(ONE)]];
         assert_eq!(memory.routes(&[], &[ONE, TWO]), expected);
         assert_eq!(memory.routes(&[], &[ONE])[0], [], "it is no member any more");
     }
 
     #[test]
-    fn a_connection_beside_the_calls_is_tried_for_now_and_then() {
+    fn background_dials_are_rate_limited() {
         let mut memory = PeerMemory::default();
         let now = Instant(50_000);
         assert!(memory.is_dial_due(now, CONTROL) && memory.is_dial_due(now, WAITS));

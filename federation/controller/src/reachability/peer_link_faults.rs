@@ -1,5 +1,4 @@
-//! Why a peer was not reached when that was last tried. Kept after it is over, for the one who asks
-//! later.
+//! The last failure to reach a peer. It is retained after recovery, for later diagnosis.
 
 use std::sync::Mutex;
 
@@ -9,7 +8,7 @@ use specs::wire::client::LinkError;
 
 use crate::locks::lock;
 
-/// A fault that lasts is logged again after this long.
+/// A persistent fault is logged at this interval.
 const LOG_GAP: Millis = Millis(300_000);
 
 /// Where a fault was seen.
@@ -17,7 +16,7 @@ const LOG_GAP: Millis = Millis(300_000);
 pub(crate) enum FaultStep {
     /// No connection could be made.
     Dial,
-    /// No answer came over those that there are.
+    /// No existing connection delivered an answer.
     Call,
 }
 
@@ -30,21 +29,25 @@ struct SeenFault {
     logged_at: Instant,
 }
 
-/// The last fault with one peer, and when it last answered: both directions worked then.
+/// The last fault with one peer, and the time of its last answer, when both directions worked.
 #[derive(Debug, Default)]
-pub(crate) struct LinkFaults(Mutex<Option<SeenFault>>, Mutex<Option<Instant>>);
+pub(crate) struct LinkFaults {
+    last: Mutex<Option<SeenFault>>,
+    answered_at: Mutex<Option<Instant>>,
+}
 
 impl LinkFaults {
     pub(crate) fn fail(
         &self,
         peer: &SiteId,
-        (now, at): (Instant, Timestamp),
+        now: Instant,
+        at: Timestamp,
         step: FaultStep,
         why: String,
     ) {
-        let mut last = lock(&self.0);
+        let mut last = lock(&self.last);
         let known = last.as_ref().filter(|seen| !seen.is_over);
-        // That no connection can be made explains why no answer comes.
+        // A failed dial already explains the missing answer.
         if step == FaultStep::Call && known.is_some_and(|seen| seen.step == FaultStep::Dial) {
             return;
         }
@@ -62,13 +65,13 @@ impl LinkFaults {
         *last = Some(SeenFault { step, why, at, is_over: false, logged_at });
     }
 
-    /// A step worked. An answer ends no fault of dialing: it may have come over a connection that the
-    /// peer made.
-    pub(crate) fn work(&self, peer: &SiteId, now: Instant, step: FaultStep) {
+    /// Records a successful step. An answer does not clear a dial fault: it may have arrived over a
+    /// connection that the peer dialed.
+    pub(crate) fn recover(&self, peer: &SiteId, now: Instant, step: FaultStep) {
         if step == FaultStep::Call {
-            *lock(&self.1) = Some(now);
+            *lock(&self.answered_at) = Some(now);
         }
-        let mut last = lock(&self.0);
+        let mut last = lock(&self.last);
         let open = last.as_mut().filter(|seen| !seen.is_over && seen.step == step);
         if let Some(seen) = open {
             seen.is_over = true;
@@ -77,11 +80,11 @@ impl LinkFaults {
     }
 
     pub(crate) fn answered_at(&self) -> Option<Instant> {
-        *lock(&self.1)
+        *lock(&self.answered_at)
     }
 
     pub(crate) fn view(&self, controller: ControllerId) -> Option<LinkError> {
-        let SeenFault { why, at, is_over, .. } = lock(&self.0).clone()?;
+        let SeenFault { why, at, is_over, .. } = lock(&self.last).clone()?;
         Some(LinkError { inbound: false, why, at, is_over, controller })
     }
 }
@@ -94,18 +97,17 @@ mod tests {
     fn the_last_fault_is_kept_after_it_is_over() {
         let faults = LinkFaults::default();
         let peer = "giga".parse().unwrap();
-        let at = |n| (Instant(n), Timestamp(n));
-        let told = || faults.view(ControllerId(1)).map(|it| (it.why, it.at.0, it.is_over));
-        assert_eq!(told(), None);
-        faults.fail(&peer, at(1), FaultStep::Dial, "no answer in 3 s".into());
-        faults.fail(&peer, at(2), FaultStep::Call, "it was not reached".into());
-        assert_eq!(told(), Some(("no answer in 3 s".into(), 1, false)));
-        faults.work(&peer, Instant(2), FaultStep::Call);
-        assert_eq!(told(), Some(("no answer in 3 s".into(), 1, false)));
-        faults.work(&peer, Instant(2), FaultStep::Dial);
-        assert_eq!(told(), Some(("no answer in 3 s".into(), 1, true)));
-        faults.fail(&peer, at(3), FaultStep::Call, "it is silent".into());
-        assert_eq!(told(), Some(("it is silent".into(), 3, false)));
+        let reported = || faults.view(ControllerId(1)).map(|it| (it.why, it.at.0, it.is_over));
+        assert_eq!(reported(), None);
+        faults.fail(&peer, Instant(1), Timestamp(1), FaultStep::Dial, "no answer in 3 s".into());
+        faults.fail(&peer, Instant(2), Timestamp(2), FaultStep::Call, "it was not reached".into());
+        assert_eq!(reported(), Some(("no answer in 3 s".into(), 1, false)));
+        faults.recover(&peer, Instant(2), FaultStep::Call);
+        assert_eq!(reported(), Some(("no answer in 3 s".into(), 1, false)));
+        faults.recover(&peer, Instant(2), FaultStep::Dial);
+        assert_eq!(reported(), Some(("no answer in 3 s".into(), 1, true)));
+        faults.fail(&peer, Instant(3), Timestamp(3), FaultStep::Call, "it is silent".into());
+        assert_eq!(reported(), Some(("it is silent".into(), 3, false)));
         assert_eq!(faults.answered_at(), Some(Instant(2)));
     }
 }

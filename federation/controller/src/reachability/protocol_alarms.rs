@@ -1,6 +1,5 @@
-//! Refusals of another side, and messages from it that cannot be read. Nothing gets better by asking
-//! again, so it is an alarm: logged, counted, and shown by `doctor`, `site ls`, `node ls` and `job
-//! why`.
+//! Alarms for messages that one side refuses or cannot decode. A retry does not help, so they are
+//! logged, counted, and shown by `doctor`, `site ls`, `node ls` and `job why`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,54 +10,54 @@ use specs::unit::{Instant, Millis};
 
 use crate::locks::lock;
 
-/// The same trouble is logged at most this often.
+/// The same alarm is logged at most this often.
 const LOG_GAP: Millis = Millis(30_000);
 /// A refusal counts as current for this long.
 const CURRENT_FOR: Millis = Millis(60_000);
 /// An unknown node is forgotten after this long without a report. Its agent retries every minute.
 const UNKNOWN_FOR: Millis = Millis(300_000);
-/// Longest text of one.
+/// The limit of an alarm's text, in characters.
 const TEXT_MAX: usize = 512;
 
-/// With whom, and who asked whom.
+/// The other side of an exchange, by its role.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Counterpart {
-    /// A site that this one asks, as its host.
+    /// A site to which this site reports as its host.
     Home(SiteId),
-    /// A site that asks this one, its home.
+    /// A site that reports to this site as its home.
     Host(SiteId),
     Node(NodeId),
 }
 
-struct Trouble {
-    what: String,
+struct ProtocolAlarm {
+    text: String,
     logged_at: Instant,
     seen_at: Instant,
 }
 
-/// The troubles at present, as this controller has seen them.
+/// The open alarms on this controller.
 #[derive(Default)]
-pub(crate) struct Troubles {
-    open: Mutex<BTreeMap<Counterpart, Trouble>>,
+pub(crate) struct ProtocolAlarms {
+    open: Mutex<BTreeMap<Counterpart, ProtocolAlarm>>,
     times: Mutex<u64>,
     /// The last reports of nodes that the site does not have.
     unknown_nodes: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-/// True if a fault says that the same would be refused again. An answer that comes too late for the
-/// state of things is no trouble.
+/// True if the same request would be refused again. A conflict only means that the state has
+/// changed in the meantime.
 pub(crate) fn lasts(fault: &Fault) -> bool {
     !fault.code.is_retryable() && fault.code != FaultCode::Conflict
 }
 
-impl Troubles {
-    pub(crate) fn raise(&self, now: Instant, other: Counterpart, mut what: String) {
-        if let Some((end, _)) = what.char_indices().nth(TEXT_MAX) {
-            what.truncate(end);
+impl ProtocolAlarms {
+    pub(crate) fn raise(&self, now: Instant, other: Counterpart, mut text: String) {
+        if let Some((end, _)) = text.char_indices().nth(TEXT_MAX) {
+            text.truncate(end);
         }
         *lock(&self.times) += 1;
         let mut open = lock(&self.open);
-        let last = open.get(&other).map(|trouble| trouble.logged_at);
+        let last = open.get(&other).map(|alarm| alarm.logged_at);
         let is_due = last.is_none_or(|last| now.since(last) >= LOG_GAP);
         let logged_at = last.filter(|_| !is_due).unwrap_or(now);
         if is_due {
@@ -68,11 +67,11 @@ impl Troubles {
             };
             tracing::warn!(
                 with,
-                why = what,
+                why = text,
                 "an exchange does not work, and asking again does not help"
             );
         }
-        open.insert(other, Trouble { what, logged_at, seen_at: now });
+        open.insert(other, ProtocolAlarm { text, logged_at, seen_at: now });
     }
 
     /// Records a report from a node that the site does not have. Nothing depends on such a node,
@@ -95,36 +94,36 @@ impl Troubles {
     /// The nodes and sites whose last exchange was refused, and recently.
     pub(crate) fn current(&self, now: Instant) -> Vec<Counterpart> {
         let open = lock(&self.open);
-        let recent = open.iter().filter(|(_, trouble)| now.since(trouble.seen_at) < CURRENT_FOR);
+        let recent = open.iter().filter(|(_, alarm)| now.since(alarm.seen_at) < CURRENT_FOR);
         recent.map(|(other, _)| other.clone()).collect()
     }
 
-    /// The exchange works.
+    /// Clears the alarm after a successful exchange.
     pub(crate) fn end(&self, other: &Counterpart) {
         lock(&self.open).remove(other);
     }
 
-    /// Forgets all: another controller leads, and sees for itself.
+    /// Clears all alarms: each term of leadership starts without any.
     pub(crate) fn clear(&self) {
         lock(&self.open).clear();
     }
 
-    /// The trouble with a site, in words; empty if there is none.
+    /// The text of the alarms about a site; empty if there is none.
     pub(crate) fn of_site(&self, site: &SiteId) -> String {
         let open = lock(&self.open);
         let both = [Counterpart::Home(site.clone()), Counterpart::Host(site.clone())];
-        let said: Vec<&str> =
-            both.iter().filter_map(|it| open.get(it)).map(|it| it.what.as_str()).collect();
-        said.join("; ")
+        let texts: Vec<&str> =
+            both.iter().filter_map(|it| open.get(it)).map(|it| it.text.as_str()).collect();
+        texts.join("; ")
     }
 
-    /// The trouble with a node, in words; empty if there is none.
+    /// The text of the alarm about a node; empty if there is none.
     pub(crate) fn of_node(&self, node: &NodeId) -> String {
         let open = lock(&self.open);
-        open.get(&Counterpart::Node(node.clone())).map(|it| it.what.clone()).unwrap_or_default()
+        open.get(&Counterpart::Node(node.clone())).map(|it| it.text.clone()).unwrap_or_default()
     }
 
-    /// How often something was refused or could not be read since the start.
+    /// The number of refused or undecodable messages since the start.
     pub(crate) fn times(&self) -> u64 {
         *lock(&self.times)
     }
@@ -135,41 +134,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trouble_is_told_until_the_exchange_works_again() {
-        let (troubles, site): (_, SiteId) = (Troubles::default(), "giga".parse().unwrap());
-        assert_eq!(troubles.of_site(&site), "");
-        troubles.raise(Instant(1), Counterpart::Home(site.clone()), "it refuses the report".into());
-        troubles.raise(
+    fn an_alarm_is_reported_until_the_exchange_works_again() {
+        let alarms = ProtocolAlarms::default();
+        let site: SiteId = "giga".parse().unwrap();
+        assert_eq!(alarms.of_site(&site), "");
+        alarms.raise(Instant(1), Counterpart::Home(site.clone()), "it refuses the report".into());
+        alarms.raise(
             Instant(2),
             Counterpart::Host(site.clone()),
             "its report cannot be read".into(),
         );
-        assert_eq!(troubles.of_site(&site), "it refuses the report; its report cannot be read");
-        troubles.end(&Counterpart::Home(site.clone()));
-        assert_eq!(troubles.of_site(&site), "its report cannot be read");
-        assert_eq!(troubles.times(), 2, "what is over still counts");
-        troubles.clear();
-        assert_eq!(troubles.of_site(&site), "");
+        assert_eq!(alarms.of_site(&site), "it refuses the report; its report cannot be read");
+        alarms.end(&Counterpart::Home(site.clone()));
+        assert_eq!(alarms.of_site(&site), "its report cannot be read");
+        assert_eq!(alarms.times(), 2, "what is over still counts");
+        alarms.clear();
+        assert_eq!(alarms.of_site(&site), "");
     }
 
     #[test]
     fn a_refusal_is_current_until_it_stops_recurring() {
-        let troubles = Troubles::default();
+        let alarms = ProtocolAlarms::default();
         let node = Counterpart::Node("n1".parse().unwrap());
-        troubles.raise(Instant(0), node.clone(), "its report cannot be read".into());
-        assert_eq!(troubles.current(Instant(1_000)), [node]);
-        assert_eq!(troubles.current(Instant(0).after(CURRENT_FOR)), []);
+        alarms.raise(Instant(0), node.clone(), "its report cannot be read".into());
+        assert_eq!(alarms.current(Instant(1_000)), [node]);
+        assert_eq!(alarms.current(Instant(0).after(CURRENT_FOR)), []);
     }
 
     #[test]
-    fn a_text_of_any_length_is_cut_between_letters() {
-        let (troubles, node): (_, NodeId) = (Troubles::default(), "n1".parse().unwrap());
-        troubles.raise(Instant(1), Counterpart::Node(node.clone()), "ü".repeat(TEXT_MAX + 9));
-        assert_eq!(troubles.of_node(&node).chars().count(), TEXT_MAX);
+    fn a_long_text_is_truncated_at_a_character_boundary() {
+        let alarms = ProtocolAlarms::default();
+        let node: NodeId = "n1".parse().unwrap();
+        alarms.raise(Instant(1), Counterpart::Node(node.clone()), "ü".repeat(TEXT_MAX + 9));
+        assert_eq!(alarms.of_node(&node).chars().count(), TEXT_MAX);
     }
 
     #[test]
-    fn only_what_would_be_refused_again_is_trouble() {
+    fn only_permanent_faults_raise_an_alarm() {
         for (code, expected) in [
             (FaultCode::Internal, true),
             (FaultCode::InvalidArgument, true),

@@ -1,5 +1,5 @@
-//! A controller that was taken out of its site while it was away. Nobody sends it the log any more, so that
-//! it hears of that only if it asks.
+//! Detects that this controller was removed from its site while it was unreachable. It no longer
+//! receives the log, so it has to query the other controllers.
 
 use std::sync::Arc;
 
@@ -8,46 +8,48 @@ use specs::unit::Millis;
 use specs::wire::client::{ControllerStatus, Empty};
 use specs::wire::method::Method;
 
-use crate::reachability::controller_calls::{call_fellow, fellows};
+use crate::reachability::controller_calls::{call_controller, other_controllers};
 use crate::shared::Shared;
 
-/// Lies in the directory of a controller that knows that it was removed.
+/// Exists in the data directory once the controller has learned of its removal.
 pub(crate) const FILE: &str = "removed";
-/// A controller that has heard a leader within this is a member.
+/// A controller that a leader has contacted within this time is still a member.
 const SILENCE: Millis = Millis(5_000);
-const LOOK_EVERY: Millis = Millis(5_000);
-/// It is said again after this long.
-const SAY_AGAIN: Millis = Millis(600_000);
-const ASK_SPAN: Millis = Millis(2_000);
+const CHECK_INTERVAL: Millis = Millis(5_000);
+/// The interval at which the removal is logged.
+const LOG_INTERVAL: Millis = Millis(600_000);
+const CALL_TIMEOUT: Millis = Millis(2_000);
 
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
-        shared.env.sleep(LOOK_EVERY).await;
+        shared.env.sleep(CHECK_INTERVAL).await;
         if shared.group.heard().is_some_and(|heard| heard < SILENCE) || !is_removed(&shared).await {
             continue;
         }
-        // For `doctor --dir`. That it cannot be written changes nothing.
-        let _ = std::fs::write(shared.about.dir.join(FILE), b"");
+        // The file is only for `doctor --dir`, so a failed write is ignored.
+        let _ = std::fs::write(shared.local.dir.join(FILE), b"");
         tracing::error!(
             id = %shared.id,
-            dir = %shared.about.dir.display(),
+            dir = %shared.local.dir.display(),
             "this controller was removed from its site and takes part in nothing: stop it, and remove \
              its directory"
         );
-        shared.env.sleep(SAY_AGAIN).await;
+        shared.env.sleep(LOG_INTERVAL).await;
     }
 }
 
-/// True if a fellow controller that has applied at least as much knows this one no more.
+/// True if another controller that has applied at least as much no longer lists this one.
 async fn is_removed(shared: &Shared) -> bool {
     let method = Method::ControllerStatus;
     let own = shared.group.state().revision;
-    for (id, address) in fellows(shared) {
-        let call = (method, Empty {}.encode());
-        let answer = call_fellow(shared, (id, &address), method, call, ASK_SPAN).await;
-        let status = answer.ok().and_then(|answer| ControllerStatus::decode(&answer).ok());
-        let is_later = |it: &ControllerStatus| !it.agreed.is_empty() && it.revision >= own;
-        if status.filter(is_later).is_some_and(|it| !it.agreed.contains(&shared.id)) {
+    for other in other_controllers(shared) {
+        let answer =
+            call_controller(shared, &other, method, method, Empty {}.encode(), CALL_TIMEOUT).await;
+        if let Some(status) = answer.ok().and_then(|answer| ControllerStatus::decode(&answer).ok())
+            && !status.agreed.is_empty()
+            && status.revision >= own
+            && !status.agreed.contains(&shared.id)
+        {
             return true;
         }
     }

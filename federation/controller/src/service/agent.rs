@@ -1,4 +1,4 @@
-//! Agents ask what is wanted of their nodes.
+//! Handles node reports: an agent sends the state of its node and receives its orders.
 
 use std::sync::Arc;
 
@@ -14,26 +14,26 @@ use crate::reachability::protocol_alarms::Counterpart;
 use crate::service::{ClientRequest, decode, encode, peer, signatures, site};
 use crate::shared::Shared;
 
-/// Answers an agent's question: confirms that this controller leads after it came, agrees on what
-/// it brings, and reads the orders after that.
-pub(crate) async fn report(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let Identity::Agent { node, .. } = &asked.caller else { return answer(shared, asked).await };
-    let answer = answer(shared, asked).await;
+/// Answers a report: confirms leadership after it has arrived, commits the changes that it implies,
+/// and then reads the orders.
+pub(crate) async fn report(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let Identity::Agent { node, .. } = &request.caller else { return answer(shared, request).await };
+    let answer = answer(shared, request).await;
     // A removed or renamed node, or one that was enrolled after the backup of a restored site.
     if answer.as_ref().is_err_and(|fault| fault.code == FaultCode::NotFound) {
         if !shared.group.state().renames.contains(node) {
-            shared.troubles.note_unknown_node(shared.env.clock.now(), node);
+            shared.alarms.note_unknown_node(shared.env.clock.now(), node);
         }
         return answer;
     }
-    peer::told(shared, Counterpart::Node(node.clone()), answer)
+    peer::update_alarm(shared, Counterpart::Node(node.clone()), answer)
 }
 
-async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let mut report: NodeReport = decode(asked)?;
-    let is_own = matches!(&asked.caller, Identity::Agent { node, .. } if *node == report.node);
+async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let mut report: NodeReport = decode(request)?;
+    let is_own = matches!(&request.caller, Identity::Agent { node, .. } if *node == report.node);
     if !is_own {
-        let message = format!("{} may not speak for node {}", asked.caller, report.node);
+        let message = format!("{} may not speak for node {}", request.caller, report.node);
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     check_proofs(shared, &mut report)?;
@@ -57,8 +57,8 @@ async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     Ok(encode(&orders))
 }
 
-/// Adds the key with which the nodes of a gang authenticate each other. It is derived from the site's private key, so every
-/// leader computes the same key and none stores it.
+/// Adds the key with which the nodes of a gang authenticate each other. It is derived from the
+/// site's private key, so every leader computes the same key and none stores it.
 fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
     for order in &mut orders.leases {
         let Some(launch) = order.launch.as_mut().filter(|it| !it.hosts.is_empty()) else {
@@ -72,37 +72,35 @@ fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
     }
 }
 
-/// Takes away every proof that is not the agent's own, or is not of that GPU: what is left is what
-/// its agent's key signed. One that was seen before is not looked at again.
+/// Removes every proof that the node's agent has not signed, or that is for another GPU. A proof
+/// that the leader already has is not verified again.
 fn check_proofs(shared: &Arc<Shared>, report: &mut NodeReport) -> Result<(), Fault> {
     let node = report.node.clone();
     let known = shared.with_leader(|leader, _| {
-        let proof = |it: &GpuReport| leader.proof(&node, it.health.index).cloned();
-        report.health.iter().map(proof).collect::<Vec<_>>()
+        let proofs = report.health.iter().map(|gpu| leader.proof(&node, gpu.health.index).cloned());
+        proofs.collect::<Vec<_>>()
     })?;
-    for (it, known) in report.health.iter_mut().zip(known) {
-        it.passed = passed_as_proven(it);
-        let Some(proof) = it.proof.as_ref().filter(|proof| known.as_ref() != Some(*proof)) else {
+    for (gpu, known) in report.health.iter_mut().zip(known) {
+        gpu.passed = passed_as_proven(gpu);
+        let Some(proof) = gpu.proof.as_ref().filter(|proof| known.as_ref() != Some(*proof)) else {
             continue;
         };
-        if let Err(why) = check_proof(shared, &node, &report.inventory, it.health.index, proof) {
-            tracing::warn!(%node, gpu = %it.health.index, why, "a proof does not hold");
+        if let Err(why) = check_proof(shared, &node, &report.inventory, gpu.health.index, proof) {
+            tracing::warn!(%node, gpu = %gpu.health.index, why, "a proof does not hold");
             let why = format!("its proof does not hold: {why}");
-            it.health = GpuHealth::new(it.health.index, GpuState::Discovered, why);
-            (it.proof, it.passed) = (None, None);
+            gpu.health = GpuHealth::new(gpu.health.index, GpuState::Discovered, why);
+            gpu.proof = None;
+            gpu.passed = None;
         }
     }
     Ok(())
 }
 
-/// What is told beside a proof is what the proof says, or it is not told.
-fn passed_as_proven(it: &GpuReport) -> Option<ProofSummary> {
-    it.passed.filter(|passed| it.proof.as_ref().is_some_and(|it| says(it, passed)))
-}
-
-fn says(proof: &SignedProof, passed: &ProofSummary) -> bool {
-    let said = HealthProof::decode(&proof.body.0);
-    said.is_ok_and(|said| (said.tier, said.passed_at) == (passed.tier, passed.at))
+/// The reported summary of a proof, if it matches the signed proof.
+fn passed_as_proven(gpu: &GpuReport) -> Option<ProofSummary> {
+    let passed = gpu.passed?;
+    let signed = HealthProof::decode(&gpu.proof.as_ref()?.body.0).ok()?;
+    (signed.tier == passed.tier && signed.passed_at == passed.at).then_some(passed)
 }
 
 fn check_proof(
@@ -112,14 +110,25 @@ fn check_proof(
     index: GpuIndex,
     proof: &SignedProof,
 ) -> Result<(), String> {
-    signatures::check((&shared.env, &shared.trust), (&shared.site, node), proof)?;
-    let said = HealthProof::decode(&proof.body.0).map_err(|error| error.to_string())?;
+    signatures::check(&shared.env, &shared.trust, &shared.site, node, proof)?;
+    let statement = HealthProof::decode(&proof.body.0).map_err(|error| error.to_string())?;
     let info = inventory.gpus.iter().find(|gpu| gpu.index == index);
-    let is_same = info.is_some_and(|info| !info.uuid.is_empty() && info.uuid == said.uuid);
-    if said.site != shared.site || said.node != *node || said.index != index || !is_same {
-        return Err(format!("it is of GPU {} ({}) of {}", said.index, said.uuid, said.node));
+    let is_same = info.is_some_and(|info| !info.uuid.is_empty() && info.uuid == statement.uuid);
+    if statement.site != shared.site
+        || statement.node != *node
+        || statement.index != index
+        || !is_same
+    {
+        return Err(format!(
+            "it is of GPU {} ({}) of {}",
+            statement.index, statement.uuid, statement.node
+        ));
     }
-    if said.tier.proves() { Ok(()) } else { Err(format!("{} proves too little", said.tier)) }
+    if statement.tier.proves() {
+        Ok(())
+    } else {
+        Err(format!("{} proves too little", statement.tier))
+    }
 }
 
 #[cfg(test)]
@@ -131,7 +140,7 @@ mod tests {
     use super::*;
 
     fn proof(tier: BurnInTier, passed_at: u64) -> SignedProof {
-        let said = HealthProof {
+        let statement = HealthProof {
             site: "berlin".parse().unwrap(),
             node: "b1".parse().unwrap(),
             index: GpuIndex(0),
@@ -146,12 +155,12 @@ mod tests {
         };
         let signature = Blob::default();
         let certificate = Blob::default();
-        SignedProof { body: Blob(said.encode()), signature, certificate }
+        SignedProof { body: Blob(statement.encode()), signature, certificate }
     }
 
     #[test]
-    fn what_is_told_beside_a_proof_is_taken_in_only_if_the_proof_says_it() {
-        let told = |proof, tier, at| {
+    fn a_summary_is_accepted_only_if_it_matches_its_proof() {
+        let summary = |proof, tier, at| {
             let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
             let passed = Some(ProofSummary { tier, at: Timestamp(at), ago: Millis(5) });
             let due = None;
@@ -160,13 +169,13 @@ mod tests {
         };
         let t2 = BurnInTier::T2;
         let t3 = BurnInTier::T3;
-        let kept = told(Some(proof(t2, 9)), t2, 9);
+        let kept = summary(Some(proof(t2, 9)), t2, 9);
         assert_eq!(kept, Some(ProofSummary { tier: t2, at: Timestamp(9), ago: Millis(5) }));
-        assert_eq!(told(Some(proof(t2, 9)), t3, 9), None, "a better tier than was signed");
-        assert_eq!(told(Some(proof(t2, 9)), t2, 10), None, "a later time than was signed");
-        assert_eq!(told(None, t2, 9), None, "without a proof");
+        assert_eq!(summary(Some(proof(t2, 9)), t3, 9), None, "a better tier than was signed");
+        assert_eq!(summary(Some(proof(t2, 9)), t2, 10), None, "a later time than was signed");
+        assert_eq!(summary(None, t2, 9), None, "without a proof");
         let body = Blob(b"no proof".to_vec());
         let broken = SignedProof { body, ..proof(t2, 9) };
-        assert_eq!(told(Some(broken), t2, 9), None);
+        assert_eq!(summary(Some(broken), t2, 9), None);
     }
 }

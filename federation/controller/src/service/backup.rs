@@ -1,4 +1,4 @@
-//! Users read the whole state, in pieces, while the site goes on.
+//! Serves backups: a user reads the whole state in pieces while the site continues to run.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use specs::wire::method::Method;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Holds a state still, or gives a piece of one.
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::BackupOpen {
-        open(shared, asked).await
+/// Opens a backup, or returns one of its pieces.
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::BackupOpen {
+        open(shared, request).await
     } else {
-        read(shared, asked).await
+        read(shared, request).await
     }
 }
 
-/// Holds the state still. Unless the asker wants any, it is the newest there is.
-async fn open(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let BackupOpen { stale } = decode(asked)?;
+/// Captures the state. It is confirmed to be the newest unless the caller accepts a stale one.
+async fn open(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let BackupOpen { stale } = decode(request)?;
     let heard = shared.group.heard();
     let state = if stale { shared.group.state() } else { shared.confirm().await? };
     let backup = u64::from_be_bytes(shared.env.random_bytes());
@@ -40,8 +40,8 @@ async fn open(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Faul
     }))
 }
 
-async fn read(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let BackupRead { backup, piece, disk } = decode(asked)?;
+async fn read(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let BackupRead { backup, piece, disk } = decode(request)?;
     let piece = shared.backups.read(backup, piece, shared.env.clock.now()).await?;
     if piece.last {
         shared.backups.note(shared.env.clock.wall(), disk);

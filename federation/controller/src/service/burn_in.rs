@@ -1,4 +1,4 @@
-//! Operators want burn-ins, and say how much is tested and taken out of service at once.
+//! Requests for burn-ins, and the limits on how many GPUs are tested or out of service at once.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use specs::wire::method::Method;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::BurnInStart {
-        start(shared, asked).await
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::BurnInStart {
+        start(shared, request).await
     } else {
-        set_limits(shared, asked).await
+        set_limits(shared, request).await
     }
 }
 
-async fn start(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let BurnInStart { node, index, tier } = decode(asked)?;
+async fn start(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let BurnInStart { node, index, tier } = decode(request)?;
     if tier == BurnInTier::T0 {
         let message = "t0 reads counters alone: nothing is burnt in";
         return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint("use t1 to t4"));
@@ -45,9 +45,10 @@ async fn start(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fau
         let message = format!("{node} has {which}, as far as its agent said");
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
-    let is_left = |state| matches!(state, GpuState::Quarantined | GpuState::Rma);
-    let sound =
-        named.iter().filter(|gpu| !gpu.condition.as_ref().is_some_and(|it| is_left(it.state)));
+    let sound = named.iter().filter(|gpu| {
+        let state = gpu.condition.as_ref().map(|condition| condition.state);
+        !matches!(state, Some(GpuState::Quarantined | GpuState::Rma))
+    });
     let gpus: Vec<_> = sound.map(|gpu| gpu.info.index).collect();
     if gpus.is_empty() {
         let message = format!("all that is meant of {node} is quarantined");
@@ -62,11 +63,11 @@ pub(crate) fn limits(state: &State) -> Bytes {
     encode(&limits_view(state))
 }
 
-async fn set_limits(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let limits: HealthLimits = decode(asked)?;
+async fn set_limits(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let limits: HealthLimits = decode(request)?;
     let bounds = [&limits.retests, &limits.admissions, &limits.quarantined];
-    let is_wrong = |unit, value| unit == BoundUnit::Percent && value > 100;
-    let wrong = bounds.into_iter().find(|it| is_wrong(it.unit, it.value));
+    let wrong =
+        bounds.into_iter().find(|bound| bound.unit == BoundUnit::Percent && bound.value > 100);
     if let Some(bound) = wrong {
         let message = format!("{} per cent are more than all", bound.value);
         return Err(Fault::new(FaultCode::InvalidArgument, message));
@@ -96,12 +97,5 @@ async fn set_limits(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes
 }
 
 fn check_version(state: &State) -> Result<(), Fault> {
-    let has = state.version;
-    let needs = ClusterVersion::BURN_INS;
-    if has >= needs {
-        return Ok(());
-    }
-    let message = format!("this needs version {needs} of the site, which has version {has}");
-    let hint = "once all controllers run this release: `federation upgrade finalize`";
-    Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
+    super::quota::check_version(state, "this", ClusterVersion::BURN_INS)
 }

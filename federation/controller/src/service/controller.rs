@@ -1,4 +1,4 @@
-//! Users ask about the controllers of the site, and change which there are.
+//! Lists, adds, moves and removes the site's controllers, and transfers leadership.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use specs::wire::method::Method;
 use crate::data_dir::file_system::disk_name;
 use crate::locks::lock;
 use crate::raft::{Member, MembersWithout, REACHABLE_SPAN};
-use crate::reachability::controller_calls::{ReachedControllers, call_fellow};
+use crate::reachability::controller_calls::{OtherController, ReachedControllers, call_controller};
 use crate::service::{ClientRequest, decode, encode, malformed, upgrade};
 use crate::shared::Shared;
 
-/// How long a controller may take to say whom it reaches.
-const REACH_SPAN: Millis = Millis(4_000);
+/// How long a controller may take to report which others it reaches.
+const REACH_TIMEOUT: Millis = Millis(4_000);
 
 fn members(shared: &Shared) -> Vec<ControllerView> {
     let members = shared.group.members().into_iter().map(|member| ControllerView {
@@ -49,22 +49,22 @@ pub(crate) fn views(shared: &Shared, state: &State) -> Bytes {
     encode(&ControllerViews { term, controllers, last_log, revision })
 }
 
-/// The members, after this controller has made sure that it leads them.
+/// Lists the members after confirming leadership.
 pub(crate) async fn list(shared: &Arc<Shared>) -> Result<Bytes, Fault> {
     let state = shared.confirm().await?;
     Ok(views(shared, &state))
 }
 
-/// This controller, as it sees itself; asks nobody.
+/// The local status of this controller. No other controller is contacted.
 pub(crate) fn status(shared: &Shared) -> Bytes {
     let raft = shared.group.metrics();
     let state = shared.group.state();
     let leader = shared.group.leadership().borrow().leader.clone();
-    let free = crate::data_dir::file_system::free_bytes(&shared.about.dir);
+    let free = crate::data_dir::file_system::free_bytes(&shared.local.dir);
     encode(&ControllerStatus {
         id: shared.id,
         site: shared.site.clone(),
-        address: shared.about.address.clone(),
+        address: shared.local.address.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         at: shared.env.clock.wall(),
         term: raft.term,
@@ -78,17 +78,17 @@ pub(crate) fn status(shared: &Shared) -> Bytes {
         revision: state.revision,
         is_full: raft.is_full,
         heard: shared.group.heard(),
-        certificate_until: shared.about.certificate_until.get(),
+        certificate_until: shared.local.certificate_until.get(),
         members: members(shared),
         agreed: state.controllers.keys().copied().collect(),
         disk_free: free,
-        disk_lasts: free.and_then(|free| shared.pace.lasts(shared.env.clock.now(), free)),
-        still_for: shared.pulse.still_for(),
+        disk_lasts: free.and_then(|free| shared.free_space.lasts(shared.env.clock.now(), free)),
+        still_for: shared.progress.stalled_for(),
         archive_full: shared.group.archive().is_full,
         recovering: state.recovering.is_some(),
         archive_missing: shared.group.archive().missing,
         backup_at: shared.backups.last().at,
-        disk: disk_name(&shared.about.dir),
+        disk: disk_name(&shared.local.dir),
         backup_disk: shared.backups.last().disk,
     })
 }
@@ -99,38 +99,38 @@ fn no_such(id: ControllerId) -> Fault {
     Fault::new(FaultCode::NotFound, message).with_hint(hint)
 }
 
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::ControllerAdd {
-        add(shared, asked).await
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::ControllerAdd {
+        add(shared, request).await
     } else {
-        remove(shared, asked).await
+        remove(shared, request).await
     }
 }
 
-/// Takes in a controller: allots its id, and gives it a certificate and the site's signing key.
-async fn add(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: ControllerAdd = decode(asked)?;
-    address::check_list(&it.address).map_err(|error| {
+/// Adds a controller: allocates its id, and returns its certificate and the site's signing key.
+async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: ControllerAdd = decode(request)?;
+    address::check_list(&args.address).map_err(|error| {
         Fault::new(FaultCode::InvalidArgument, error.to_string()).with_hint(address::HINT)
     })?;
-    if let Some(old) = it.replaces {
-        check_replaced(shared, old, &it).await?;
+    if let Some(old) = args.replaces {
+        check_replaced(shared, old, &args).await?;
     }
     let state = shared.confirm().await?;
-    upgrade::check_build(&state, &it)?;
-    if each_address(&it.address).count() > 1 && state.version < ClusterVersion::ENDINGS {
+    upgrade::check_build(&state, &args)?;
+    if each_address(&args.address).count() > 1 && state.version < ClusterVersion::ENDINGS {
         let message = format!("controllers of version {} have one address each", state.version);
         return Err(Fault::new(FaultCode::VersionMismatch, message)
             .with_hint("raise it with `federation upgrade finalize`"));
     }
-    let vacated = vacate_address(shared, &state, &it).await?;
-    let replaces = it.replaces.filter(|old| Some(*old) != vacated);
-    let command = AddController { request: it.request, address: it.address, replaces };
+    let vacated = vacate_address(shared, &state, &args).await?;
+    let replaces = args.replaces.filter(|old| Some(*old) != vacated);
+    let command = AddController { request: args.request, address: args.address, replaces };
     let Reply::Controller(id) = shared.propose(Command::AddController(command)).await? else {
         return Err(Fault::new(FaultCode::Internal, "the addition was answered strangely"));
     };
     let identity = Identity::Controller { site: shared.site.clone(), id };
-    let certificate = shared.authority.issue(&shared.env, &identity, &it.csr.0);
+    let certificate = shared.authority.issue(&shared.env, &identity, &args.csr.0);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let state = shared.group.state();
@@ -145,25 +145,25 @@ async fn add(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault
     }))
 }
 
-/// Removes the dead controller if its replacement takes over its address, and returns its id. An address that
-/// any other member has is refused.
+/// Removes the dead controller if its replacement takes over its address, and returns its id. An
+/// address that any other member has is refused.
 ///
 /// The replacement gets a new id, and every connection verifies the id in the certificate. It therefore never
 /// receives a message for the old member, or votes in its name.
 async fn vacate_address(
     shared: &Arc<Shared>,
     state: &State,
-    it: &ControllerAdd,
+    args: &ControllerAdd,
 ) -> Result<Option<ControllerId>, Fault> {
-    if state.controllers.values().any(|known| known.request == it.request) {
+    if state.controllers.values().any(|known| known.request == args.request) {
         return Ok(None);
     }
     let mut vacated = None;
     for known in state.controllers.values() {
         let mut addresses = each_address(&known.address);
-        let common = addresses.find(|own| each_address(&it.address).any(|new| new == *own));
+        let common = addresses.find(|own| each_address(&args.address).any(|new| new == *own));
         let Some(common) = common else { continue };
-        if it.replaces != Some(known.id) {
+        if args.replaces != Some(known.id) {
             let message = format!("controller {} has the address `{common}`", known.id);
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(format!(
                 "choose another address; if {0} has lost its disk, use `federation controller replace {0}`",
@@ -185,14 +185,14 @@ async fn vacate_address(
     Ok(Some(old))
 }
 
-/// What is replaced must be there, and must not be at work.
+/// The replaced controller must exist and must not be reachable.
 async fn check_replaced(
     shared: &Arc<Shared>,
     old: ControllerId,
-    it: &ControllerAdd,
+    args: &ControllerAdd,
 ) -> Result<(), Fault> {
     let state = shared.confirm().await?;
-    if state.controllers.values().any(|known| known.request == it.request) {
+    if state.controllers.values().any(|known| known.request == args.request) {
         return Ok(());
     }
     if !state.controllers.contains(&old) {
@@ -203,7 +203,7 @@ async fn check_replaced(
     let members = shared.group.members();
     if members.iter().any(|member| member.id == old && member.is_reachable()) {
         let message = format!("controller {old} answers its leader: it is not dead");
-        // Without a dead one, two cannot agree on anything.
+        // With fewer than three voters, one dead voter leaves no majority.
         let hint = if members.iter().filter(|member| member.voter).count() < 3 {
             "use `federation controller add`, and `remove` once the new one votes"
         } else {
@@ -215,11 +215,11 @@ async fn check_replaced(
     Ok(())
 }
 
-/// A controller tells where it is reached from now on.
-pub(crate) async fn move_to(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let ControllerMove { id, address } = decode(asked)?;
-    if asked.caller != (Identity::Controller { site: shared.site.clone(), id }) {
-        let message = format!("{} may not speak for controller {id}", asked.caller);
+/// Handles a controller's announcement of its address.
+pub(crate) async fn move_to(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let ControllerMove { id, address } = decode(request)?;
+    if request.caller != (Identity::Controller { site: shared.site.clone(), id }) {
+        let message = format!("{} may not speak for controller {id}", request.caller);
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     let state = shared.confirm().await?;
@@ -227,9 +227,9 @@ pub(crate) async fn move_to(shared: &Arc<Shared>, asked: &ClientRequest) -> Resu
     if known.address == address {
         return Ok(encode(&Empty {}));
     }
-    // This leader knows where it is itself.
-    if (id, &address) != (shared.id, &shared.about.address) {
-        check_place(shared, id, &known.address)?;
+    // The leader's own announcement needs no check.
+    if (id, &address) != (shared.id, &shared.local.address) {
+        check_has_moved(shared, id, &known.address)?;
     }
     if state.version < ClusterVersion::ENDINGS {
         let message = format!("the site's version {} keeps addresses as they are", state.version);
@@ -241,8 +241,9 @@ pub(crate) async fn move_to(shared: &Arc<Shared>, asked: &ClientRequest) -> Resu
     Ok(encode(&Empty {}))
 }
 
-/// One that is at work has not moved: whoever says so runs from a copy of its directory.
-fn check_place(shared: &Shared, id: ControllerId, address: &str) -> Result<(), Fault> {
+/// A controller that is reachable at its old address has not moved: the announcement comes from a
+/// copy of its directory.
+fn check_has_moved(shared: &Shared, id: ControllerId, address: &str) -> Result<(), Fault> {
     let members = shared.group.members();
     let known = members.iter().find(|member| member.id == id);
     if known.is_some_and(Member::is_reachable) {
@@ -255,7 +256,7 @@ fn check_place(shared: &Shared, id: ControllerId, address: &str) -> Result<(), F
 /// A new leader has heard from few members yet, so their silence proves nothing.
 fn check_leader_has_listened(shared: &Shared, id: ControllerId) -> Result<(), Fault> {
     let now = shared.env.clock.now();
-    let since = lock(&shared.reign).as_ref().map(|reign| reign.since);
+    let since = lock(&shared.leading).as_ref().map(|leading| leading.since);
     if since.is_none_or(|since| now.since(since) < REACHABLE_SPAN) {
         let message = format!("this leader does not know yet whether controller {id} is at work");
         return Err(Fault::new(FaultCode::Busy, message));
@@ -263,8 +264,8 @@ fn check_leader_has_listened(shared: &Shared, id: ControllerId) -> Result<(), Fa
     Ok(())
 }
 
-async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let ControllerRemove { id } = decode(asked)?;
+async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let ControllerRemove { id } = decode(request)?;
     let state = shared.confirm().await?;
     if !state.controllers.contains(&id) {
         return Err(no_such(id));
@@ -275,7 +276,7 @@ async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     Ok(encode(&Empty {}))
 }
 
-/// The members that stay must be able to agree without the one that goes.
+/// The remaining members must have a reachable majority.
 fn check_majority(members: &[Member], id: ControllerId) -> Result<(), Fault> {
     let votes = members.iter().any(|member| member.id == id && member.voter);
     let left = MembersWithout::of(members, id);
@@ -295,8 +296,8 @@ fn check_majority(members: &[Member], id: ControllerId) -> Result<(), Fault> {
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }
 
-pub(crate) async fn transfer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let ControllerTransfer { to } = decode(asked)?;
+pub(crate) async fn transfer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let ControllerTransfer { to } = decode(request)?;
     shared.confirm().await?;
     if to == Some(shared.id) {
         return Ok(encode(&ControllerTransferred { leader: shared.id, repeated: true }));
@@ -319,23 +320,26 @@ pub(crate) async fn transfer(shared: &Arc<Shared>, asked: &ClientRequest) -> Res
     }
 }
 
-/// One that reaches no majority would be elected by nobody, or lead nobody.
+/// A controller that reaches no majority can neither be elected nor lead.
 async fn check_reach(shared: &Shared, members: &[Member], to: ControllerId) -> Result<(), Fault> {
-    let address = members.iter().find(|it| it.id == to).map_or("", |it| &it.address);
-    let call = (Method::Reach, Vec::new());
-    let answer = call_fellow(shared, (to, address), Method::Reach, call, REACH_SPAN).await;
+    let address = members.iter().find(|it| it.id == to).map(|it| it.address.clone());
+    let target = OtherController { id: to, address: address.unwrap_or_default() };
+    let answer =
+        call_controller(shared, &target, Method::Reach, Method::Reach, Vec::new(), REACH_TIMEOUT)
+            .await;
     let Ok(answer) = answer else {
-        // One of an earlier release does not say; one that is away is found out by the hand-over.
+        // An earlier release lacks the method. If the controller is down, the transfer fails.
         return Ok(());
     };
     let reached =
         ReachedControllers::decode(&answer).map_err(|error| malformed(&error))?.controllers;
-    let voters = || members.iter().filter(|it| it.voter);
-    let lost: Vec<String> = voters()
-        .filter(|it| it.id != to && !reached.contains(&it.id))
-        .map(|it| format!("{} at {}", it.id, it.address))
+    let voters = members.iter().filter(|member| member.voter);
+    let voter_count = voters.clone().count();
+    let lost: Vec<String> = voters
+        .filter(|member| member.id != to && !reached.contains(&member.id))
+        .map(|member| format!("{} at {}", member.id, member.address))
         .collect();
-    if voters().count() - lost.len() > voters().count() / 2 {
+    if voter_count - lost.len() > voter_count / 2 {
         return Ok(());
     }
     let message = format!("{to} cannot lead now: it does not reach {}", lost.join(", "));

@@ -8,7 +8,8 @@ use specs::job::JobSpec;
 use crate::service::lookup;
 use crate::shared::Shared;
 
-/// Most jobs that one job waits for, elements of arrays included. Their ids are one entry of the log.
+/// Most jobs that one job waits for, elements of arrays included. Their ids are one entry of the
+/// log.
 const AWAITED_MAX: usize = 50_000;
 
 /// The state has to be confirmed: it must contain every job whose submission was acknowledged.

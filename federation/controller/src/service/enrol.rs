@@ -1,4 +1,4 @@
-//! Enrolments: tokens that make machines nodes, for one or for many, and what comes of them.
+//! Enrolment: issues, lists, removes and redeems the tokens with which machines become nodes.
 
 use std::sync::Arc;
 
@@ -23,56 +23,57 @@ use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// So often an old machine would have to be started to be taken for a later life of the new one.
-pub(crate) const LIVES_APART: u64 = 1_000_000;
+/// The gap between the incarnations of an old machine and its successor. The old one would have to
+/// restart this often to be mistaken for the new one.
+pub(crate) const INCARNATION_GAP: u64 = 1_000_000;
 /// Most nodes of one token.
 const NODES_MAX: u32 = 100_000;
 
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::NodeEnroll {
-        one(shared, asked).await
-    } else if asked.method == Method::NodesEnroll {
-        many(shared, asked).await
-    } else if asked.method == Method::TokenRemove {
-        remove(shared, asked).await
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::NodeEnroll {
+        one(shared, request).await
+    } else if request.method == Method::NodesEnroll {
+        many(shared, request).await
+    } else if request.method == Method::TokenRemove {
+        remove(shared, request).await
     } else {
-        redeem(shared, asked).await
+        redeem(shared, request).await
     }
 }
 
-async fn one(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodeEnroll { node, ttl } = decode(asked)?;
-    let open = |token, key, expires_at| {
+async fn one(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let NodeEnroll { node, ttl } = decode(request)?;
+    issue(shared, request, TokenKind::Enrol, Some(node.to_string()), ttl, |token, key, expires_at| {
         let kind = AgreedKind::Enrol;
-        let bound = node.to_string();
-        Command::IssueToken(IssueToken { token, kind, key, bound, expires_at })
-    };
-    issue(shared, asked, TokenKind::Enrol, Some(node.to_string()), ttl, open).await
+        Command::IssueToken(IssueToken { token, kind, key, bound: node.to_string(), expires_at })
+    })
+    .await
 }
 
-async fn many(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodesEnroll { names, nodes_max, ttl } = decode(asked)?;
-    let invalid = |message: String| Fault::new(FaultCode::InvalidArgument, message);
-    let names: NodeNames = names.parse().map_err(|error| invalid(format!("{error}")))?;
+async fn many(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let NodesEnroll { names, nodes_max, ttl } = decode(request)?;
+    let names = names
+        .parse::<NodeNames>()
+        .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let nodes_max = match (nodes_max, names.count()) {
         (0, None) => {
             let message = format!("there is no end to the names of `{names}`");
-            return Err(invalid(message).with_hint("say how many nodes may enrol: --count N"));
+            return Err(Fault::new(FaultCode::InvalidArgument, message)
+                .with_hint("say how many nodes may enrol: --count N"));
         }
         (0, Some(count)) => count,
         (nodes_max, _) => nodes_max,
     };
     if nodes_max > NODES_MAX {
         let message = format!("one token enrols {NODES_MAX} nodes at most, and not {nodes_max}");
-        return Err(invalid(message));
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     check_version(&shared.confirm().await?, "a token for many nodes", ClusterVersion::ENDINGS)?;
     let names = names.to_string();
-    let open = |token, key, expires_at| {
-        let names = names.clone();
+    issue(shared, request, TokenKind::Enrol, Some(names.clone()), ttl, |token, key, expires_at| {
         Command::IssueNodesToken(IssueNodesToken { token, key, names, nodes_max, expires_at })
-    };
-    issue(shared, asked, TokenKind::Enrol, Some(names.clone()), ttl, open).await
+    })
+    .await
 }
 
 /// The tokens with which nodes may still enrol.
@@ -93,8 +94,8 @@ pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
     encode(&TokenViews { revision: state.revision, tokens: views.collect() })
 }
 
-async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let TokenRemove { token } = decode(asked)?;
+async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let TokenRemove { token } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "removing a token", ClusterVersion::ENDINGS)?;
     let known = state.tokens.get(&token);
@@ -107,25 +108,25 @@ async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     Ok(encode(&Empty {}))
 }
 
-/// A node redeems an enrolment: it gets a certificate for the key it asked with.
-async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let request: EnrolRequest = decode(asked)?;
+/// Redeems an enrolment token: issues a certificate for the key in the node's request.
+async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: EnrolRequest = decode(request)?;
     let state = shared.confirm().await?;
-    let key = key_of(&state, request.token)?;
+    let key = key_of(&state, args.token)?;
     let crypto = &shared.env.crypto;
-    redeem::check_enrol(crypto, &key, &asked.exporter, &request)?;
-    let identity = Identity::Agent { site: shared.site.clone(), node: request.node.clone() };
-    let certificate = shared.authority.issue(&shared.env, &identity, &request.csr.0);
+    redeem::check_enrol(crypto, &key, &request.exporter, &args)?;
+    let identity = Identity::Agent { site: shared.site.clone(), node: args.node.clone() };
+    let certificate = shared.authority.issue(&shared.env, &identity, &args.csr.0);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
-    let incarnation = first_incarnation(&state, &request.node);
-    shared.propose(accept(shared, &state, &request, incarnation)?).await?;
-    tracing::info!(node = %request.node, "enrolled");
+    let incarnation = first_incarnation(&state, &args.node);
+    shared.propose(accept(shared, &state, &args, incarnation)?).await?;
+    tracing::info!(node = %args.node, "enrolled");
     let accept = redeem::enrol_accept(
         crypto,
         &key,
-        &asked.exporter,
-        &request,
+        &request.exporter,
+        &args,
         &certificate,
         shared.authority.certificate(),
         &addresses(&state),
@@ -133,30 +134,32 @@ async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     Ok(encode(&EnrolAccept { incarnation, ..accept }))
 }
 
-/// After which life those of a new directory come: later than any of an old one, also of a machine that was
-/// taken out and is started again.
+/// The incarnation after which a new agent directory starts. It is above all incarnations of
+/// earlier directories, including that of a removed machine that is started again.
 fn first_incarnation(state: &State, node: &NodeId) -> Incarnation {
     let known = state.nodes.get(node).map(|node| node.incarnation).unwrap_or_default();
-    let is_of_node = |it: &federation_core::Token| {
-        it.kind == AgreedKind::Enrol && it.bound == node.as_str() && !it.used_by.0.is_empty()
-    };
-    if !state.tokens.values().any(is_of_node) {
+    let was_enrolled = state.tokens.values().any(|token| {
+        token.kind == AgreedKind::Enrol
+            && token.bound == node.as_str()
+            && !token.used_by.0.is_empty()
+    });
+    if !was_enrolled {
         return known;
     }
-    Incarnation(known.0.max(state.revision.0).saturating_add(LIVES_APART))
+    Incarnation(known.0.max(state.revision.0).saturating_add(INCARNATION_GAP))
 }
 
 /// The command by which the node uses its token.
 fn accept(
     shared: &Shared,
     state: &State,
-    request: &EnrolRequest,
+    args: &EnrolRequest,
     incarnation: Incarnation,
 ) -> Result<Command, Fault> {
     let before = if state.version < ClusterVersion::ENDINGS { Incarnation(0) } else { incarnation };
-    let token = request.token;
-    let node = request.node.clone();
-    let digest = digest(shared, &request.csr.0);
+    let token = args.token;
+    let node = args.node.clone();
+    let digest = digest(shared, &args.csr.0);
     let at = shared.env.clock.wall();
     let Some(many) = state.tokens.get(&token).filter(|token| token.nodes_max > 0) else {
         return Ok(Command::AcceptNode(AcceptNode { token, node, digest, at, before }));
@@ -171,7 +174,7 @@ fn accept(
     Ok(Command::EnrolNode(EnrolNode { token, member, node, digest, at, before }))
 }
 
-/// Under which it is kept that the node used the token.
+/// The id under which the node's use of a shared token is recorded.
 fn member(shared: &Shared, token: TokenId, node: &NodeId) -> TokenId {
     let text = format!("{token} {node}");
     token_id(shared.env.crypto.sha256(text.as_bytes()))

@@ -1,4 +1,4 @@
-//! Invitations: made for an operator, redeemed by the site that joins.
+//! Invitations: the inviting site issues a token, and the joining site redeems it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{CallId, SiteId, TokenId};
+use specs::id::{CallId, TokenId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{SiteInvite, SiteJoin, SiteJoined, TokenIssued};
 use specs::wire::join::{BUNDLE_VERSION, JoinAccept, JoinRequest, SiteBundle};
@@ -27,24 +27,24 @@ use specs::wire::method::Method;
 use crate::service::{ClientRequest, decode, encode, remark};
 use crate::shared::Shared;
 
-/// Longest life of a token.
+/// The maximum lifetime of a token.
 const TTL_MAX: Millis = Millis(7 * 24 * 3_600_000);
 /// How long one controller of the other site may take to redeem a token.
 const REDEEM_DEADLINE: Millis = Millis(5_000);
-/// How much later each further controller is dialed.
+/// The delay between the dials to successive controllers.
 const STAGGER: Millis = Millis(250);
-/// How long all of them together may take: less than a user's command waits.
+/// The timeout over all controllers. It is shorter than that of the user's command.
 const REDEEM_MAX: Millis = Millis(9_000);
 
 pub(crate) fn addresses(state: &State) -> Vec<String> {
     federation_core::own_addresses(state)
 }
 
-/// Issues a token. `open` makes the command that records its key; the secret is not stored.
-/// A repeated request gets the same token.
+/// Issues a token. `open` builds the command that records its key; the secret is not stored. A
+/// repeated request returns the same token.
 pub(crate) async fn issue(
     shared: &Arc<Shared>,
-    asked: &ClientRequest,
+    request: &ClientRequest,
     kind: TokenKind,
     bound: Option<String>,
     ttl: Millis,
@@ -58,8 +58,8 @@ pub(crate) async fn issue(
     let expires_at = shared.env.clock.wall().plus(Timestamp(ttl.0));
     let mut token =
         redeem::mint(&shared.env, kind, &shared.authority, addresses(&state), expires_at, bound);
-    if let Some(call) = asked.call {
-        derive_from_request(shared, asked, call, &mut token);
+    if let Some(call) = request.call {
+        derive_from_request(shared, request, call, &mut token);
     }
     if !state.tokens.contains(&token.id) {
         let key = redeem::token_key(&shared.env.crypto, &token.secret);
@@ -72,12 +72,12 @@ pub(crate) async fn issue(
 }
 
 /// Derives the token's id and secret from the request and the site's private key. Every leader
-/// computes the same values, and nobody without that key can.
-fn derive_from_request(shared: &Shared, asked: &ClientRequest, call: CallId, token: &mut Token) {
+/// computes the same values, which is impossible without that key.
+fn derive_from_request(shared: &Shared, request: &ClientRequest, call: CallId, token: &mut Token) {
     let crypto = &shared.env.crypto;
     let site_key = crypto.sha256(shared.authority.private_key());
-    let request = format!("token of {call} {} {}\n", asked.method, asked.caller);
-    let seed = crypto.hmac(&site_key, &[request.as_bytes(), &asked.body[..]].concat());
+    let prefix = format!("token of {call} {} {}\n", request.method, request.caller);
+    let seed = crypto.hmac(&site_key, &[prefix.as_bytes(), &request.body[..]].concat());
     token.id = token_id(crypto.hmac(&seed, b"id"));
     token.secret = Secret(crypto.hmac(&seed, b"secret"));
 }
@@ -87,25 +87,25 @@ pub(crate) fn token_id(digest: [u8; 32]) -> TokenId {
     TokenId(u128::from_be_bytes(*id))
 }
 
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::SiteInvite {
-        invite(shared, asked).await
-    } else if asked.method == Method::SiteJoin {
-        join(shared, asked).await
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::SiteInvite {
+        invite(shared, request).await
+    } else if request.method == Method::SiteJoin {
+        join(shared, request).await
     } else {
-        redeem(shared, asked).await
+        redeem(shared, request).await
     }
 }
 
-async fn invite(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteInvite { peer, ttl } = decode(asked)?;
+async fn invite(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SiteInvite { peer, ttl } = decode(request)?;
     let bound = peer.map(|peer| peer.to_string());
-    let open = |token, key, expires_at| {
+    issue(shared, request, TokenKind::Invite, bound.clone(), ttl, |token, key, expires_at| {
         let kind = AgreedKind::Invite;
-        let bound = bound.clone().unwrap_or_default();
+        let bound = bound.unwrap_or_default();
         Command::IssueToken(IssueToken { token, kind, key, bound, expires_at })
-    };
-    issue(shared, asked, TokenKind::Invite, bound.clone(), ttl, open).await
+    })
+    .await
 }
 
 pub(crate) fn key_of(state: &State, token: TokenId) -> Result<redeem::TokenKey, Fault> {
@@ -117,16 +117,16 @@ pub(crate) fn digest(shared: &Shared, bytes: &[u8]) -> Blob {
     Blob(shared.env.crypto.sha256(bytes).to_vec())
 }
 
-/// As the inviter: a site redeems an invitation.
-async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let request: JoinRequest = decode(asked)?;
+/// Handles the redemption of an invitation at the inviting site.
+async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let join_request: JoinRequest = decode(request)?;
     let state = shared.confirm().await?;
-    let key = key_of(&state, request.token)?;
+    let key = key_of(&state, join_request.token)?;
     let crypto = &shared.env.crypto;
-    let theirs = redeem::check_join(crypto, &key, &asked.exporter, &request)?;
+    let theirs = redeem::check_join(crypto, &key, &request.exporter, &join_request)?;
     shared
         .propose(Command::AcceptPeer(AcceptPeer {
-            token: request.token,
+            token: join_request.token,
             digest: digest(shared, &theirs.ca.0),
             peer: record(&theirs)?,
             at: shared.env.clock.wall(),
@@ -134,7 +134,8 @@ async fn redeem(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
         .await?;
     let own = bundle(shared, &shared.group.state())?;
     tracing::info!(peer = %theirs.site, "joined");
-    let accept = redeem::join_accept(crypto, &key, &asked.exporter, &theirs.site, &request, &own);
+    let accept =
+        redeem::join_accept(crypto, &key, &request.exporter, &theirs.site, &join_request, &own);
     Ok(encode(&accept))
 }
 
@@ -163,10 +164,10 @@ fn record(bundle: &SiteBundle) -> Result<PeerRecord, Fault> {
     })
 }
 
-/// As the joiner: redeems an invitation at the site that made it, then agrees on it here. Repeated
-/// or interrupted anywhere, it ends in one peering.
-async fn join(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteJoin { token } = decode(asked)?;
+/// Handles a join at the joining site: redeems the invitation at the inviter, then commits the
+/// peer. It results in one peering, even if it is interrupted or repeated.
+async fn join(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SiteJoin { token } = decode(request)?;
     let token = Token::parse_as(TokenKind::Invite, token.trim()).map_err(|error| {
         Fault::new(FaultCode::TokenInvalid, error.to_string())
             .with_hint("copy the whole token that `federation invite` printed")
@@ -200,15 +201,14 @@ async fn redeem_at(
     let mut last = Fault::new(FaultCode::TokenInvalid, "the token names no address");
     let endpoint = shared.pool.endpoint();
     let expect = Expect::Pin(token.pin);
-    let dial = |(nth, address): (u64, &String)| {
-        let expect = expect.clone();
-        let address = address.clone();
-        async move {
+    let mut dials = FuturesUnordered::new();
+    for (nth, address) in (0..).zip(&token.addresses) {
+        let expect = &expect;
+        dials.push(async move {
             shared.env.sleep(STAGGER.times(nth)).await;
-            endpoint.reach(&address, &expect, CONTROL).await
-        }
-    };
-    let mut dials: FuturesUnordered<_> = (0..).zip(&token.addresses).map(dial).collect();
+            endpoint.reach(address, expect, CONTROL).await
+        });
+    }
     while let Some(dialed) = dials.next().await {
         let connection = match dialed {
             Ok(connection) => connection,
@@ -228,7 +228,7 @@ async fn redeem_at(
     Err(Fault { message, ..last })
 }
 
-/// Why the inviter was not reached, and what to do.
+/// Explains why the inviter was not reached, with a hint.
 fn explain(shared: &Shared, token: &Token, unreached: Unreached) -> Fault {
     let at = unreached.address.map_or_else(|| unreached.name.clone(), |it| it.to_string());
     let other_address = "let it say another one: `--advertise HOST:PORT`";
@@ -293,13 +293,13 @@ async fn redeem_on(
 ) -> Result<SiteBundle, Fault> {
     let crypto = &shared.env.crypto;
     let exporter = connection.exporter();
-    let request = redeem::join_request(crypto, token, &exporter, &shared.authority, own)
+    let join_request = redeem::join_request(crypto, token, &exporter, &shared.authority, own)
         .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
-    let answer = connection.call(Method::JoinRedeem, request.encode(), Some(REDEEM_DEADLINE)).await;
+    let answer =
+        connection.call(Method::JoinRedeem, join_request.encode(), Some(REDEEM_DEADLINE)).await;
     let answer = answer.map_err(CallError::into_fault)?;
-    let untrue = |why: String| Fault::new(FaultCode::TokenInvalid, why);
-    let accept = JoinAccept::decode(&answer).map_err(|error| untrue(error.to_string()))?;
-    let joiner: &SiteId = &own.site;
-    redeem::check_accepted(crypto, token, &exporter, joiner, &request, &accept)
-        .map_err(|error| untrue(error.to_string()))
+    let accept = JoinAccept::decode(&answer)
+        .map_err(|error| Fault::new(FaultCode::TokenInvalid, error.to_string()))?;
+    redeem::check_accepted(crypto, token, &exporter, &own.site, &join_request, &accept)
+        .map_err(|error| Fault::new(FaultCode::TokenInvalid, error.to_string()))
 }

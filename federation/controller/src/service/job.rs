@@ -1,4 +1,4 @@
-//! Users ask about jobs.
+//! Shows, explains, changes, cancels and waits for jobs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use specs::wire::listing::{JobCancel, JobFilter, JobLookup, Page};
 use specs::wire::method::Method;
 
 use crate::service::listing::{self, JobPlace, matching};
-use crate::service::lookup::{self, FoundJob, unread};
-use crate::service::pages::{Room, fill, place};
+use crate::service::lookup::{self, FoundJob, archive_fault};
+use crate::service::pages::{PageBudget, fill, place};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Longest that a question waits for news.
+/// The maximum duration of a long poll.
 const WAIT_MAX: Millis = Millis(30_000);
-/// What is left for the way back, of a question that waits.
+/// The part of a long poll's deadline that is reserved for the answer.
 const MARGIN: Millis = Millis(1_000);
-/// While it waits, it looks at least this often.
-const LOOK_AGAIN: Millis = Millis(250);
+/// A long poll checks the state at least this often.
+const POLL_INTERVAL: Millis = Millis(250);
 
 pub(crate) fn user(caller: &Identity) -> String {
     match caller {
@@ -46,20 +46,20 @@ fn view(shared: &Shared, state: &State, job: &Job) -> JobView {
     shared.with_view(|leader| job_view(state, job, leader))
 }
 
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::JobSet {
-        set(shared, asked).await
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::JobSet {
+        set(shared, request).await
     } else {
-        cancel(shared, asked).await
+        cancel(shared, request).await
     }
 }
 
-/// Cancels jobs, all by one entry of the log.
-async fn cancel(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobCancel = decode(asked)?;
-    check_filter(&it.filter)?;
+/// Cancels jobs, all in one log entry.
+async fn cancel(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobCancel = decode(request)?;
+    check_filter(&args.filter)?;
     let state = shared.confirm().await?;
-    let found = to_cancel(shared, &state, &it).await?;
+    let found = to_cancel(shared, &state, &args).await?;
     let at = shared.env.clock.wall();
     let open: Vec<JobId> =
         found.iter().filter(|it| !it.job.has_ended()).map(|it| it.job.id).collect();
@@ -68,8 +68,8 @@ async fn cancel(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
         let command = CancelJobs { jobs: open, at };
         shared.propose(Command::CancelJobs(command)).await?;
     } else {
-        let cancel = |job| Command::CancelJob(CancelJob { job, at });
-        let commands: Vec<Command> = open.into_iter().map(cancel).collect();
+        let commands: Vec<Command> =
+            open.into_iter().map(|job| Command::CancelJob(CancelJob { job, at })).collect();
         shared.propose_all(&commands).await?;
     }
     let after = shared.group.state();
@@ -81,16 +81,17 @@ async fn cancel(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
     let views = found.iter().map(|it| found_view(shared, &after, it, outlines.of(&it.job)));
     let views = views.map(|view| (Page::default(), view));
     Ok(encode(&JobCancelled {
-        jobs: fill(Room::new(&Page::default(), 0), views).items,
+        jobs: fill(PageBudget::new(&Page::default(), 0), views).items,
         ended_before: u32::try_from(ended_before).unwrap_or(u32::MAX),
         states: count_states(&after, found.iter().map(|it| it.job.as_ref())),
     }))
 }
 
-/// Changes jobs that have not ended, and says who does not obey that.
-async fn set(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobSet = decode(asked)?;
-    if it.time_limit > TIME_LIMIT_MAX {
+/// Changes the time limit of jobs that have not ended. The answer names the agents and sites that
+/// are too old to apply it.
+async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobSet = decode(request)?;
+    if args.time_limit > TIME_LIMIT_MAX {
         return Err(Fault::new(FaultCode::InvalidArgument, "a time limit is at most a year"));
     }
     let state = shared.confirm().await?;
@@ -103,43 +104,42 @@ async fn set(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault
         return Err(Fault::new(FaultCode::Conflict, message)
             .with_hint("once all controllers are upgraded: `federation upgrade finalize`"));
     }
-    let found = lookup::find(shared, &state, &it.text).await?;
+    let found = lookup::find(shared, &state, &args.text).await?;
     let jobs: Vec<JobId> =
         found.iter().filter(|it| !it.job.has_ended()).map(|it| it.job.id).collect();
     if jobs.is_empty() {
-        return Err(Fault::new(FaultCode::Conflict, format!("`{}` has ended", it.text)));
+        return Err(Fault::new(FaultCode::Conflict, format!("`{}` has ended", args.text)));
     }
-    let command = SetTimeLimit { jobs: jobs.clone(), time_limit: it.time_limit };
+    let command = SetTimeLimit { jobs: jobs.clone(), time_limit: args.time_limit };
     shared.propose(Command::SetTimeLimit(command)).await?;
     let state = shared.group.state();
-    let keeps = |who: String| {
-        format!("{who} is of an earlier release: what runs there keeps the limit it began with")
-    };
     let old = shared.with_leader(|leader, _| keep_old_limits(&state, leader, &jobs))?;
-    let remarks = old.into_iter().map(keeps).collect();
+    let note = "is of an earlier release: what runs there keeps the limit it began with";
+    let remarks = old.into_iter().map(|name| format!("{name} {note}")).collect();
     let mut outlines = Outlines::default();
     let views = jobs.iter().filter_map(|id| state.jobs.get(id));
     let views = views.map(|job| listing::view(shared, &state, job, outlines.of(job)));
-    let room = Room::new(&Page::default(), 0);
-    Ok(encode(&JobsSet { jobs: fill(room, views.map(|it| (Page::default(), it))).items, remarks }))
+    let budget = PageBudget::new(&Page::default(), 0);
+    Ok(encode(&JobsSet { jobs: fill(budget, views.map(|it| (Page::default(), it))).items, remarks }))
 }
 
-/// The jobs that are to be cancelled, as they are before. All texts are read before anything is done.
+/// The jobs to cancel, in their current state. All references are resolved before any job is
+/// cancelled.
 async fn to_cancel<'a>(
     shared: &Shared,
     state: &'a State,
-    it: &'a JobCancel,
+    args: &'a JobCancel,
 ) -> Result<Vec<FoundJob<'a>>, Fault> {
     let texts: Vec<&String> =
-        Some(&it.text).filter(|text| !text.is_empty()).into_iter().chain(&it.texts).collect();
-    let filter: &JobFilter = &it.filter;
+        Some(&args.text).filter(|text| !text.is_empty()).into_iter().chain(&args.texts).collect();
+    let filter: &JobFilter = &args.filter;
     if texts.is_empty() {
         if *filter == JobFilter::default() {
             let message = "neither a job nor a filter is given";
             return Err(Fault::new(FaultCode::InvalidArgument, message));
         }
         let mut jobs: Vec<FoundJob<'_>> = matching(state, filter, |job| !job.has_ended())
-            .map(|it| FoundJob::in_state(it.1))
+            .map(|listed| FoundJob::in_state(listed.job))
             .collect();
         jobs.reverse();
         return Ok(jobs);
@@ -166,33 +166,33 @@ async fn to_cancel<'a>(
 }
 
 /// Shows the jobs that a text names, without the archive.
-pub(crate) fn show(shared: &Shared, asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let it: JobLookup = decode(asked)?;
-    show_page(shared, state, &it, &lookup::find_in_state(shared, state, &it.text)?)
+pub(crate) fn show(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let args: JobLookup = decode(request)?;
+    show_page(shared, state, &args, &lookup::find_in_state(shared, state, &args.text)?)
 }
 
 /// Shows the jobs that a text names, in the state or in the archive.
-pub(crate) async fn show_any(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobLookup = decode(asked)?;
+pub(crate) async fn show_any(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobLookup = decode(request)?;
     let state = shared.confirm().await?;
-    let found = lookup::find(shared, &state, &it.text).await?;
-    show_page(shared, &state, &it, &found)
+    let found = lookup::find(shared, &state, &args.text).await?;
+    show_page(shared, &state, &args, &found)
 }
 
 fn show_page(
     shared: &Shared,
     state: &State,
-    it: &JobLookup,
+    args: &JobLookup,
     found: &[FoundJob<'_>],
 ) -> Result<Bytes, Fault> {
-    let after: Option<JobPlace> = place(&it.page.after)?;
+    let after: Option<JobPlace> = place(&args.page.after)?;
     let is_first = after.is_none();
     let mut outlines = Outlines::default();
     let rest = found.iter().filter(|it| after.is_none_or(|after| JobPlace::of(&it.job) > after));
     let rest =
         rest.map(|it| (JobPlace::of(&it.job), found_view(shared, state, it, outlines.of(&it.job))));
-    let page = fill(Room::new(&it.page, it.limit), rest);
-    let first = found.first().filter(|_| is_first && it.spec);
+    let page = fill(PageBudget::new(&args.page, args.limit), rest);
+    let first = found.first().filter(|_| is_first && args.spec);
     let jobs = found.iter().map(|it| it.job.as_ref());
     Ok(encode(&JobViews {
         revision: state.revision,
@@ -201,7 +201,7 @@ fn show_page(
         next: page.next,
         is_filtered: false,
         states: if is_first { count_states(state, jobs) } else { Vec::new() },
-        spec: first.map(|first| told(&first.job, it.values)),
+        spec: first.map(|first| visible_spec(&first.job, args.values)),
     }))
 }
 
@@ -209,9 +209,9 @@ fn found_view(shared: &Shared, state: &State, found: &FoundJob<'_>, spec: Arc<Jo
     JobView { archived: found.archived, ..listing::view(shared, state, &found.job, spec) }
 }
 
-/// All that the job asks for. The values of its environment are told only if they are asked for:
-/// they may be secrets.
-fn told(job: &Job, with_values: bool) -> Arc<JobSpec> {
+/// The job's whole spec. The values of its environment may be secrets, so they are included only on
+/// request.
+fn visible_spec(job: &Job, with_values: bool) -> Arc<JobSpec> {
     let mut spec = job.whole_spec();
     if !with_values {
         Arc::make_mut(&mut spec).env.values_mut().for_each(String::clear);
@@ -219,48 +219,47 @@ fn told(job: &Job, with_values: bool) -> Arc<JobSpec> {
     spec
 }
 
-/// Answers when the job is no longer as the asker knows it, or after the wait.
-pub(crate) async fn wait(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobWait = decode(asked)?;
-    let wait = it.wait.min(asked.deadline.minus(MARGIN)).min(WAIT_MAX);
+/// Answers as soon as the job differs from the state that the caller knows, or after the wait.
+pub(crate) async fn wait(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobWait = decode(request)?;
+    let wait = args.wait.min(request.deadline.minus(MARGIN)).min(WAIT_MAX);
     let until = shared.env.clock.now().after(wait);
     let mut applied = shared.applied.subscribe();
     let mut state = shared.confirm().await?;
     loop {
         applied.borrow_and_update();
-        let Some(job) = state.jobs.get(&it.job) else {
-            let Some(job) = shared.group.archived_job(it.job).await.map_err(|e| unread(&e))? else {
-                return Err(Fault::new(FaultCode::NotFound, format!("there is no job {}", it.job)));
+        let Some(job) = state.jobs.get(&args.job) else {
+            let Some(job) = shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))? else {
+                return Err(Fault::new(FaultCode::NotFound, format!("there is no job {}", args.job)));
             };
             return Ok(encode(&JobView { archived: true, ..view(shared, &state, &job) }));
         };
-        let same_state = it.state.is_none_or(|known| known == job_state(&state, job));
-        let same_epoch = it.epoch.0 == 0 || it.epoch == job.epoch;
-        let news = job.has_ended() || !same_epoch || (it.state.is_some() && !same_state);
+        let same_state = args.state.is_none_or(|known| known == job_state(&state, job));
+        let same_epoch = args.epoch.0 == 0 || args.epoch == job.epoch;
+        let has_changed = job.has_ended() || !same_epoch || (args.state.is_some() && !same_state);
         let left = until.since(shared.env.clock.now());
-        if news || left == Millis::ZERO {
+        if has_changed || left == Millis::ZERO {
             return Ok(encode(&view(shared, &state, job)));
         }
-        let _ = shared.env.timeout(left.min(LOOK_AGAIN), applied.changed()).await;
+        let _ = shared.env.timeout(left.min(POLL_INTERVAL), applied.changed()).await;
         state = shared.group.state();
     }
 }
 
-pub(crate) async fn why_not(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobSelector = decode(asked)?;
+pub(crate) async fn why_not(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobSelector = decode(request)?;
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let found = lookup::find(shared, &state, &it.text).await?;
-    // Of an array, an element that waits says most.
+    let found = lookup::find(shared, &state, &args.text).await?;
+    // For an array, a queued element is the most informative.
     let found = found.iter().find(|it| it.job.is_queued()).or(found.first());
     let found = found.ok_or_else(|| Fault::new(FaultCode::NotFound, "the job is gone"))?;
     let job = found.job.as_ref();
-    let (sites, queue) = shared.with_leader(|leader, now| {
+    let (mut sites, queue) = shared.with_leader(|leader, now| {
         (why(&state, leader, now, job), queue_why(&state, leader, at, job))
     })?;
-    let mut sites = sites;
     for site in &mut sites {
-        let trouble = shared.troubles.of_site(&site.site);
+        let trouble = shared.alarms.of_site(&site.site);
         if !trouble.is_empty() {
             site.constraint = trouble;
             site.change = "see `federation doctor`".into();

@@ -1,4 +1,4 @@
-//! What would become of a job, for a user who has not submitted it.
+//! Predicts how a job would be handled, without submitting it.
 
 use std::sync::Arc;
 
@@ -13,19 +13,19 @@ use crate::service::job::user;
 use crate::service::{ClientRequest, decode, dependencies, encode, submit};
 use crate::shared::Shared;
 
-pub(crate) async fn check(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let JobCheck { spec } = decode(asked)?;
+pub(crate) async fn check(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let JobCheck { spec } = decode(request)?;
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let spec = with_priority(&state, &user(&asked.caller), None, spec);
-    let request = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
-    let request = request.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
-    let refusal = submit::check(shared, &state, &request, &spec).err();
+    let spec = with_priority(&state, &user(&request.caller), None, spec);
+    let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
+    let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
+    let refusal = submit::check(shared, &state, &id, &spec).err();
     if refusal.as_ref().is_some_and(|fault| fault.code == FaultCode::InvalidArgument) {
         let revision = state.revision;
         return Ok(encode(&JobChecked { revision, refusal, sites: Vec::new(), queue: Vec::new() }));
     }
-    let (job, unknown_account) = if_submitted(&state, &spec, &user(&asked.caller), at);
+    let (job, unknown_account) = if_submitted(&state, &spec, &user(&request.caller), at);
     let (sites, mut queue) = shared.with_leader(|leader, now| {
         (why(&state, leader, now, &job), queue_why(&state, leader, at, &job))
     })?;

@@ -9,15 +9,15 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::wire::listing::{JobMatch, JobStatus, JobStatusQuery, JobStatuses};
 
-use crate::service::lookup::{self, unread};
+use crate::service::lookup::{self, archive_fault};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
 /// Most texts of one answer that need a search: each can scan all jobs, and name 10,000 of them.
 const SEARCHES_MAX: usize = 32;
 
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let query: JobStatusQuery = decode(asked)?;
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let query: JobStatusQuery = decode(request)?;
     let state = shared.confirm().await?;
     let ids: Vec<Option<JobId>> = query.texts.iter().map(|text| text.parse().ok()).collect();
     let archived = archived_statuses(shared, &state, &ids).await?;
@@ -54,7 +54,7 @@ async fn archived_statuses(
     }
     let state = state.clone();
     let statuses = shared.group.map_archived(ids, move |job| (job.id, job_status(&state, job)));
-    Ok(statuses.await.map_err(|error| unread(&error))?.into_iter().collect())
+    Ok(statuses.await.map_err(|error| archive_fault(&error))?.into_iter().collect())
 }
 
 async fn search(shared: &Shared, state: &State, text: &str) -> Result<JobMatch, Fault> {

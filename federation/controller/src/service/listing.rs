@@ -1,4 +1,4 @@
-//! Lists jobs: those of the state, the latest first, page by page; or those of the archive.
+//! Lists the jobs in the state or in the archive: the newest first, in pages.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use specs::job::JobSpec;
 use specs::wire::client::{JobList, JobView, JobViews};
 use specs::wire::listing::{JobCount, JobFilter};
 
-use crate::service::lookup::unread;
-use crate::service::pages::{Room, fill, place};
+use crate::service::lookup::archive_fault;
+use crate::service::pages::{PageBudget, fill, place};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Pieces of the archive that are read for one page: a job of the archive has its whole script.
+/// The limit of archive reads for one page: an archived job includes its whole script.
 const PIECES_MAX: u32 = 16;
-/// Most jobs of a piece.
+/// The number of jobs in one archive read.
 const PIECE_JOBS: usize = 1_000;
 
 specs::message! {
-    /// Where a job stands in a listing. Jobs that come and go do not move it.
+    /// The position of a job in a listing. It is stable when other jobs are added or removed.
     #[derive(Copy, PartialOrd, Ord)]
     pub struct JobPlace {
         /// The revision of its admission; in the archive, its number there.
@@ -38,79 +38,87 @@ impl JobPlace {
     }
 }
 
-/// A job whose spec has been read. The leader's memory is locked for one job at a time: others need
-/// it, too.
+/// The view of a job whose spec has been read. The leader's state is locked for one job at a time,
+/// so that other requests are not blocked.
 pub(crate) fn view(shared: &Shared, state: &State, job: &Job, spec: Arc<JobSpec>) -> JobView {
     shared.with_view(|leader| job_view_of(state, job, spec, leader))
 }
 
-/// Jobs of the state that match, the latest first.
+/// A job in a listing.
+pub(crate) struct ListedJob<'a> {
+    place: JobPlace,
+    pub(crate) job: &'a Job,
+    spec: Arc<JobSpec>,
+    /// The number of further array elements that this entry stands for.
+    further: u32,
+}
+
+/// The matching jobs in the state, the newest first.
 pub(crate) fn matching<'a>(
     state: &'a State,
     filter: &'a JobFilter,
-    is_meant: impl Fn(&Job) -> bool,
-) -> impl Iterator<Item = (JobPlace, &'a Job, Arc<JobSpec>)> {
-    let jobs = state.jobs.values().filter(|job| is_meant(job));
+    is_selected: impl Fn(&Job) -> bool,
+) -> impl Iterator<Item = ListedJob<'a>> {
+    let jobs = state.jobs.values().filter(|job| is_selected(job));
     let mut jobs: Vec<(JobPlace, &Job)> = jobs.map(|job| (JobPlace::of(job), job)).collect();
     jobs.sort_unstable_by(|(left, _), (right, _)| right.cmp(left));
     let mut outlines = Outlines::default();
     jobs.into_iter().filter_map(move |(place, job)| {
         let spec = outlines.of(job);
-        matches(state, job, &spec, filter).then_some((place, job, spec))
+        matches(state, job, &spec, filter).then_some(ListedJob { place, job, spec, further: 0 })
     })
 }
 
-pub(crate) fn list(shared: &Shared, asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let it: JobList = decode(asked)?;
-    if it.archived {
+pub(crate) fn list(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let args: JobList = decode(request)?;
+    if args.archived {
         let message = "the archive is not listed without the leader";
         return Err(
             Fault::new(FaultCode::InvalidArgument, message).with_hint("ask without --stale")
         );
     }
-    check_filter(&it.filter)?;
-    let before: Option<JobPlace> = place(&it.page.after)?;
-    let is_meant = |job: &Job| {
-        !(it.active_only && job.has_ended())
+    check_filter(&args.filter)?;
+    let before: Option<JobPlace> = place(&args.page.after)?;
+    let found = matching(state, &args.filter, |job| {
+        !(args.active_only && job.has_ended())
             && before.is_none_or(|before| JobPlace::of(job) < before)
-    };
-    let found = matching(state, &it.filter, is_meant);
-    let found = Folded { jobs: found.peekable(), is_on: it.folded };
-    let found = found.map(|(place, job, spec, further)| {
+    });
+    let found = Folded { jobs: found.peekable(), is_on: args.folded };
+    let found = found.map(|ListedJob { place, job, spec, further }| {
         (place, JobView { further, ..view(shared, state, job, spec) })
     });
-    let mut page = fill(Room::new(&it.page, it.limit), found);
+    let mut page = fill(PageBudget::new(&args.page, args.limit), found);
     page.items.reverse();
     Ok(answer(state, page.items, page.next))
 }
 
-/// Jobs in the order of a listing, the latest first. Of elements of an array that wait one behind the
-/// other only the first is given, if it is on, and how many follow it.
-struct Folded<'a, I: Iterator<Item = ListedJobs<'a>>> {
+/// If `is_on`, folds each run of consecutive queued array elements into its first element.
+struct Folded<I: Iterator> {
     jobs: Peekable<I>,
     is_on: bool,
 }
 
-type ListedJobs<'a> = (JobPlace, &'a Job, Arc<JobSpec>);
-
-impl<'a, I: Iterator<Item = ListedJobs<'a>>> Iterator for Folded<'a, I> {
-    type Item = (JobPlace, &'a Job, Arc<JobSpec>, u32);
+impl<'a, I: Iterator<Item = ListedJob<'a>>> Iterator for Folded<I> {
+    type Item = ListedJob<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut place, mut job, mut spec) = self.jobs.next()?;
-        let mut further = 0;
-        let waits = |job: &Job| job.is_queued() && !job.cancel;
+        let mut first = self.jobs.next()?;
         while self.is_on
-            && waits(job)
-            && let Some(next) = self.jobs.next_if(|(it, next, _)| {
-                it.order == place.order && it.array_index + 1 == place.array_index && waits(next)
+            && is_waiting(first.job)
+            && let Some(next) = self.jobs.next_if(|next| {
+                next.place.order == first.place.order
+                    && next.place.array_index + 1 == first.place.array_index
+                    && is_waiting(next.job)
             })
         {
-            (place, job, spec) = next;
-            further += 1;
+            first = ListedJob { further: first.further + 1, ..next };
         }
-        Some((place, job, spec, further))
+        Some(first)
     }
+}
+
+fn is_waiting(job: &Job) -> bool {
+    job.is_queued() && !job.cancel
 }
 
 fn answer(state: &State, jobs: Vec<JobView>, next: Blob) -> Bytes {
@@ -125,29 +133,29 @@ fn answer(state: &State, jobs: Vec<JobView>, next: Blob) -> Bytes {
     })
 }
 
-/// Lists the state's jobs, or those of the archive.
-pub(crate) async fn list_any(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobList = decode(asked)?;
+/// Lists the jobs in the state or in the archive.
+pub(crate) async fn list_any(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobList = decode(request)?;
     let state = shared.confirm().await?;
-    if !it.archived {
-        return list(shared, asked, &state);
+    if !args.archived {
+        return list(shared, request, &state);
     }
-    check_filter(&it.filter)?;
-    let before: Option<JobPlace> = place(&it.page.after)?;
+    check_filter(&args.filter)?;
+    let before: Option<JobPlace> = place(&args.page.after)?;
     let mut before = before.map_or(u64::MAX, |place| place.order.0);
-    let mut room = Room::new(&it.page, it.limit);
+    let mut budget = PageBudget::new(&args.page, args.limit);
     let mut jobs = Vec::new();
     for _ in 0..PIECES_MAX {
         let found = shared.group.archived_before(before, PIECE_JOBS).await;
-        let found = found.map_err(|error| unread(&error))?;
+        let found = found.map_err(|error| archive_fault(&error))?;
         if found.is_empty() {
             return Ok(answer(&state, jobs, Blob::default()));
         }
         for (number, job) in found {
             let spec = job.spec();
-            if matches(&state, &job, &spec, &it.filter) {
+            if matches(&state, &job, &spec, &args.filter) {
                 let view = JobView { archived: true, ..view(shared, &state, &job, spec) };
-                if !room.takes(&view) {
+                if !budget.try_add(&view) {
                     return Ok(answer(&state, jobs, next_before(before)));
                 }
                 jobs.push(view);
@@ -159,18 +167,18 @@ pub(crate) async fn list_any(shared: &Arc<Shared>, asked: &ClientRequest) -> Res
 }
 
 /// Counts the jobs on all pages of a listing.
-pub(crate) async fn count(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: JobList = decode(asked)?;
-    check_filter(&it.filter)?;
+pub(crate) async fn count(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: JobList = decode(request)?;
+    check_filter(&args.filter)?;
     let state = shared.confirm().await?;
-    if it.archived {
+    if args.archived {
         let archive = shared.group.archive();
         let held = archive.archived.saturating_sub(archive.dropped + archive.missing);
         return Ok(encode(&JobCount {
-            total: (*it.filter == JobFilter::default()).then_some(held),
+            total: (*args.filter == JobFilter::default()).then_some(held),
         }));
     }
-    let jobs = matching(&state, &it.filter, |job| !(it.active_only && job.has_ended()));
+    let jobs = matching(&state, &args.filter, |job| !(args.active_only && job.has_ended()));
     Ok(encode(&JobCount { total: Some(jobs.count() as u64) }))
 }
 

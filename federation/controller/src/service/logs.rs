@@ -1,5 +1,5 @@
-//! Output of tasks: from the node that has it, wherever it is, in pieces with offsets, so that a
-//! reader goes on where it stopped.
+//! Reads task output from the node that has it, at any site. Chunks have offsets, so that a reader
+//! can resume.
 
 use std::sync::Arc;
 
@@ -9,102 +9,107 @@ use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, NodeId, SiteId};
 use specs::unit::Millis;
-use specs::wire::agent::{LogChunk, NodeLogs};
+use specs::wire::agent::{Ending, LogChunk, NodeLogs};
 use specs::wire::client::JobLogs;
 use specs::wire::method::Method;
 use specs::wire::peer::PeerLogs;
 
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::call_peer;
-use crate::service::lookup::{not_here, unread};
-use crate::service::peer::asking_site;
+use crate::service::lookup::{not_here, archive_fault};
+use crate::service::peer::calling_site;
 use crate::service::{ClientRequest, decode, encode, output};
 use crate::shared::Shared;
 
-/// What is left for the way back, of a question that waits.
+/// The part of a long poll's deadline that is reserved for the answer.
 const MARGIN: Millis = Millis(3_000);
-/// Spans are cut to this.
+/// The maximum duration of a long poll.
 const WAIT_MAX: Millis = Millis(20_000);
 
-/// Reads output for a user of this site, at this site or through the one that hosts the attempt.
+/// Reads output for a user of this site, from a local node or through the attempt's host.
 pub(crate) async fn for_client(
     shared: &Arc<Shared>,
-    asked: &ClientRequest,
+    request: &ClientRequest,
 ) -> Result<Bytes, Fault> {
-    let it: JobLogs = decode(asked)?;
+    let args: JobLogs = decode(request)?;
     let state = shared.confirm().await?;
     let archived;
-    let job = match state.jobs.get(&it.job) {
+    let job = match state.jobs.get(&args.job) {
         Some(job) => job,
         None => {
-            let found = shared.group.archived_job(it.job).await.map_err(|e| unread(&e))?;
-            let message = format!("there is no job {}", it.job);
-            let none = || not_here(shared, Fault::new(FaultCode::NotFound, message));
-            archived = found.ok_or_else(none)?;
+            let found = shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))?;
+            archived = found.ok_or_else(|| {
+                not_here(
+                    shared,
+                    Fault::new(FaultCode::NotFound, format!("there is no job {}", args.job)),
+                )
+            })?;
             &archived
         }
     };
-    let attempt = match it.epoch {
+    let attempt = match args.epoch {
         Epoch(0) => with_output(job),
         epoch => job.attempts.iter().find(|attempt| attempt.epoch == epoch),
     };
-    let Some(attempt) = attempt else { return nothing_yet(job, &it) };
-    let wait = it.wait.min(asked.deadline.minus(MARGIN)).min(WAIT_MAX);
-    let node = node_at(&attempt.nodes, it.node_rank)?;
-    let question = NodeLogs {
+    let Some(attempt) = attempt else { return nothing_yet(job, &args) };
+    let wait = args.wait.min(request.deadline.minus(MARGIN)).min(WAIT_MAX);
+    let node = node_at(&attempt.nodes, args.node_rank)?;
+    let query = NodeLogs {
         home: shared.site.clone(),
-        job: it.job,
+        job: args.job,
         epoch: attempt.epoch,
-        task: it.task,
-        stream: it.stream,
-        offset: it.offset,
-        max_bytes: it.max_bytes,
+        task: args.task,
+        stream: args.stream,
+        offset: args.offset,
+        max_bytes: args.max_bytes,
         wait,
-        tail_lines: it.tail_lines,
+        tail_lines: args.tail_lines,
     };
-    let output = if let Some(fault) = silence(&state, &attempt.host, node, it.wait > Millis::ZERO) {
+    let output = if let Some(fault) = silence(&state, &attempt.host, node, args.wait > Millis::ZERO) {
         Err(fault)
     } else if state.is_own(&attempt.host) {
-        from_node(shared, node, &question).await
+        from_node(shared, node, &query).await
     } else {
-        from_peer(shared, &attempt.host, node, &question).await
+        from_peer(shared, &attempt.host, node, &query).await
     };
     match output {
         Err(fault) if attempt.outcome.is_some() => {
             let is_gone = is_gone(&state, &attempt.host, node, &fault);
-            let kept = output::read(shared, at_node(node, &question)).await;
-            // A node that is away for a moment may have more.
-            let misses = |it: &LogChunk| it.offset > question.offset && question.tail_lines == 0;
-            kept.filter(|it| is_gone || !misses(it)).map(|it| encode(&it)).ok_or_else(|| {
-                if !fault.hint.is_empty() {
-                    return fault;
-                }
-                fault.with_hint(
-                    "nothing was kept of it here: it wrote nothing, or was lost with its node",
-                )
-            })
+            let stored = output::read(shared, at_node(node, &query)).await;
+            // If the stored tail starts too late, a node that is only briefly away may have more.
+            if let Some(chunk) = stored
+                && (is_gone || chunk.offset <= query.offset || query.tail_lines != 0)
+            {
+                return Ok(encode(&chunk));
+            }
+            if !fault.hint.is_empty() {
+                return Err(fault);
+            }
+            let hint = "nothing was kept of it here: it wrote nothing, or was lost with its node";
+            Err(fault.with_hint(hint))
         }
         output => output,
     }
 }
 
-/// Why there is no point in asking at all: nobody waits for an answer that will not come.
+/// The fault to return at once if the node or the host is suspected, instead of waiting for a
+/// timeout.
 fn silence(state: &State, host: &SiteId, node: &NodeId, waits: bool) -> Option<Fault> {
-    let (is_silent, who) = if state.is_own(host) {
+    let (is_silent, holder) = if state.is_own(host) {
         let is_silent = state.nodes.get(node).is_some_and(|node| node.suspicion.is_some());
         (is_silent, format!("node {node}"))
     } else {
         let is_silent = state.peers.get(host).is_some_and(|peer| peer.suspicion.is_some());
         (is_silent, format!("site {host}"))
     };
-    let message = format!("{who} has the output, and is silent");
+    let message = format!("{holder} has the output, and is silent");
     let hint = "it can be read when that is heard again; `federation job why` says what becomes of the job";
-    // Who follows the job asks again.
+    // A caller that follows the output retries.
     let code = if waits { FaultCode::Unreachable } else { FaultCode::NotFound };
     is_silent.then(|| Fault::new(code, message).with_hint(hint))
 }
 
-/// True if there is no point in asking again.
+/// True if a retry cannot succeed.
 fn is_gone(state: &State, host: &SiteId, node: &NodeId, fault: &Fault) -> bool {
     let is_silent = if state.is_own(host) {
         state.nodes.get(node).is_none_or(|node| node.suspicion.is_some())
@@ -114,27 +119,26 @@ fn is_gone(state: &State, host: &SiteId, node: &NodeId, fault: &Fault) -> bool {
     is_silent || fault.code == FaultCode::NotFound
 }
 
-/// The attempt a reader means who names none: the one whose result counts, else the last.
+/// The default attempt: the one that exited, otherwise the last.
 fn with_output(job: &Job) -> Option<&Attempt> {
-    let finished = |attempt: &&Attempt| {
-        let outcome = attempt.outcome.as_ref();
-        outcome.is_some_and(|it| it.ending == specs::wire::agent::Ending::Exited)
-    };
-    job.attempts.iter().find(finished).or_else(|| job.attempts.last())
+    let exited = job.attempts.iter().find(|attempt| {
+        attempt.outcome.as_ref().is_some_and(|outcome| outcome.ending == Ending::Exited)
+    });
+    exited.or_else(|| job.attempts.last())
 }
 
-/// A job that has not begun has no output yet; one that ended without beginning never will.
-fn nothing_yet(job: &Job, it: &JobLogs) -> Result<Bytes, Fault> {
+/// The fault for a job without the requested attempt: it has not started, or never will.
+fn nothing_yet(job: &Job, args: &JobLogs) -> Result<Bytes, Fault> {
     match job.phase {
-        JobPhase::Queued(_) if it.epoch == Epoch(0) => {
+        JobPhase::Queued(_) if args.epoch == Epoch(0) => {
             let fault = Fault::new(FaultCode::NotFound, "the job has not started yet");
             Err(fault.with_hint("follow it with `federation job logs -f`"))
         }
-        JobPhase::Ended(_) if it.epoch == Epoch(0) => {
+        JobPhase::Ended(_) if args.epoch == Epoch(0) => {
             Err(Fault::new(FaultCode::NotFound, "the job ended before it started"))
         }
         JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {
-            let message = format!("the job has no attempt {}", it.epoch);
+            let message = format!("the job has no attempt {}", args.epoch);
             Err(Fault::new(FaultCode::NotFound, message))
         }
     }
@@ -152,59 +156,55 @@ async fn from_peer(
     shared: &Arc<Shared>,
     host: &SiteId,
     node: &NodeId,
-    it: &NodeLogs,
+    args: &NodeLogs,
 ) -> Result<Bytes, Fault> {
-    let question = at_node(node, it).encode();
-    call_peer(shared, host, Method::PeerLogs, question, it.wait).await
+    let query = at_node(node, args).encode();
+    call_peer(shared, host, Method::PeerLogs, query, args.wait).await
 }
 
-/// The question to others that know of the job's nodes.
-fn at_node(node: &NodeId, it: &NodeLogs) -> PeerLogs {
+/// The same request with its node, for a peer or for the stored output.
+fn at_node(node: &NodeId, args: &NodeLogs) -> PeerLogs {
     PeerLogs {
-        job: it.job,
-        epoch: it.epoch,
+        job: args.job,
+        epoch: args.epoch,
         node: node.clone(),
-        task: it.task,
-        stream: it.stream,
-        offset: it.offset,
-        max_bytes: it.max_bytes,
-        wait: it.wait,
-        tail_lines: it.tail_lines,
+        task: args.task,
+        stream: args.stream,
+        offset: args.offset,
+        max_bytes: args.max_bytes,
+        wait: args.wait,
+        tail_lines: args.tail_lines,
     }
 }
 
-/// Reads a guest's output for its home; the node gives it to no other home.
-pub(crate) async fn for_peer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: PeerLogs = decode(asked)?;
-    let question = NodeLogs {
-        home: asking_site(asked)?.clone(),
-        job: it.job,
-        epoch: it.epoch,
-        task: it.task,
-        stream: it.stream,
-        offset: it.offset,
-        max_bytes: it.max_bytes,
-        wait: it.wait.min(asked.deadline.minus(MARGIN)).min(WAIT_MAX),
-        tail_lines: it.tail_lines,
+/// Reads a guest's output for its home. The node refuses any other home.
+pub(crate) async fn for_peer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: PeerLogs = decode(request)?;
+    let query = NodeLogs {
+        home: calling_site(request)?.clone(),
+        job: args.job,
+        epoch: args.epoch,
+        task: args.task,
+        stream: args.stream,
+        offset: args.offset,
+        max_bytes: args.max_bytes,
+        wait: args.wait.min(request.deadline.minus(MARGIN)).min(WAIT_MAX),
+        tail_lines: args.tail_lines,
     };
-    let output = from_node(shared, &it.node, &question).await;
+    let output = from_node(shared, &args.node, &query).await;
     output.map_err(|fault| {
         let state = shared.group.state();
-        if !is_gone(&state, &shared.site, &it.node, &fault) {
+        if !is_gone(&state, &shared.site, &args.node, &fault) {
             return fault;
         }
-        // The home knows no better than that, and has the last of it.
+        // `NotFound` makes the home use its stored tail.
         Fault { code: FaultCode::NotFound, ..fault }
     })
 }
 
-async fn from_node(
-    shared: &Arc<Shared>,
-    node: &NodeId,
-    question: &NodeLogs,
-) -> Result<Bytes, Fault> {
-    let span = question.wait.plus(MARGIN);
-    let answer = call_agent(shared, node, Method::NodeLogs, question.encode(), span).await;
+async fn from_node(shared: &Arc<Shared>, node: &NodeId, query: &NodeLogs) -> Result<Bytes, Fault> {
+    let span = query.wait.plus(MARGIN);
+    let answer = call_agent(shared, node, Method::NodeLogs, query.encode(), span).await;
     let answer = answer.map_err(|fault| {
         if fault.code != FaultCode::Unreachable {
             return fault;

@@ -1,6 +1,6 @@
 //! Finds the jobs that a text names, in the state and in the archive.
 //!
-//! A complete id comes first, then an exact name, then the beginning of an id. At each step the state
+//! A complete id has precedence, then an exact name, then a prefix of an id. At each step the state
 //! is searched before the archive.
 
 use std::borrow::Cow;
@@ -74,7 +74,7 @@ pub(crate) fn not_here(shared: &Shared, fault: Fault) -> Fault {
     )
 }
 
-pub(crate) fn unread(error: &io::Error) -> Fault {
+pub(crate) fn archive_fault(error: &io::Error) -> Fault {
     Fault::new(FaultCode::Internal, format!("the archive cannot be read: {error}"))
 }
 
@@ -92,7 +92,7 @@ async fn find_by_name<'a>(
     };
     let elements = query.elements();
     let latest = shared.group.archived_named(query.name(), 1, move |job| elements.include(job));
-    match latest.await.map_err(|error| unread(&error))?.pop() {
+    match latest.await.map_err(|error| archive_fault(&error))?.pop() {
         Some(job) => Ok(Some(vec![archived(job)])),
         None => missing_element.map_or(Ok(None), Err),
     }
@@ -100,10 +100,10 @@ async fn find_by_name<'a>(
 
 async fn find_archived_by_id(shared: &Shared, text: &str) -> Result<Option<Job>, Fault> {
     if let Ok(id) = text.parse::<JobId>() {
-        return shared.group.archived_job(id).await.map_err(|error| unread(&error));
+        return shared.group.archived_job(id).await.map_err(|error| archive_fault(&error));
     }
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let mut found = shared.group.archived_between(from, to, 2).await.map_err(|e| unread(&e))?;
+    let mut found = shared.group.archived_between(from, to, 2).await.map_err(|e| archive_fault(&e))?;
     if found.len() > 1 {
         let message = format!("`{text}` is the beginning of several archived jobs");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("give more of the id"));
@@ -153,7 +153,7 @@ async fn complete_array<'a>(
             && elements.include(job)
             && known.binary_search(&job.array_index).is_err()
     });
-    found.extend(more.await.map_err(|error| unread(&error))?.into_iter().map(archived));
+    found.extend(more.await.map_err(|error| archive_fault(&error))?.into_iter().map(archived));
     found.sort_by_key(|it| it.job.array_index);
     Ok(found)
 }

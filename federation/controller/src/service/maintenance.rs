@@ -12,7 +12,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
 use specs::wire::node::{NameQuery, NewName, NodeReboot, NodeRename};
 
-use crate::service::enrol::LIVES_APART;
+use crate::service::enrol::INCARNATION_GAP;
 use crate::service::invitation::token_id;
 use crate::service::job::user;
 use crate::service::quota::check_version;
@@ -23,14 +23,15 @@ use crate::shared::Shared;
 /// Most nodes that an error message names.
 const NAMED_MAX: usize = 8;
 
-pub(crate) async fn reboot(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let mut request: NodeReboot = decode(asked)?;
+pub(crate) async fn reboot(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let mut args: NodeReboot = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "rebooting a node", ClusterVersion::WORKFLOWS)?;
-    request.deadline.map_or(Ok(()), check_deadline)?;
-    request.why.truncate(request.why.floor_char_boundary(REASON_BYTES_MAX));
-    shared.with_leader(|leader, _| check_agents(leader, &request.nodes))??;
-    let command = RequestReboots { request, by: user(&asked.caller), at: shared.env.clock.wall() };
+    args.deadline.map_or(Ok(()), check_deadline)?;
+    args.why.truncate(args.why.floor_char_boundary(REASON_BYTES_MAX));
+    shared.with_leader(|leader, _| check_agents(leader, &args.nodes))??;
+    let command =
+        RequestReboots { request: args, by: user(&request.caller), at: shared.env.clock.wall() };
     shared.propose(Command::RequestReboots(command)).await?;
     Ok(encode(&Empty {}))
 }
@@ -50,44 +51,44 @@ fn check_agents(leader: &Leader, nodes: &[NodeId]) -> Result<(), Fault> {
     Err(Fault::new(FaultCode::Conflict, message).with_hint("no node was changed"))
 }
 
-pub(crate) async fn rename(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let request: NodeRename = decode(asked)?;
+pub(crate) async fn rename(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: NodeRename = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "renaming a node", ClusterVersion::WORKFLOWS)?;
-    if is_renamed(&state, &request) {
+    if is_renamed(&state, &args) {
         return Ok(encode(&Empty {}));
     }
-    let node = &request.node;
+    let node = &args.node;
     if !shared.with_leader(|leader, _| leader.may_follow_rename(node))? {
         let message = format!("the agent of {node} is too old to adopt a new name");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("upgrade it first"));
     }
     let command = RenameNode {
         node: node.clone(),
-        name: request.name.clone(),
-        before: Incarnation(state.revision.0.saturating_add(LIVES_APART)),
+        name: args.name.clone(),
+        before: Incarnation(state.revision.0.saturating_add(INCARNATION_GAP)),
         enrolment: token_id(shared.env.random_bytes()),
         at: shared.env.clock.wall(),
     };
     match shared.propose(Command::RenameNode(command)).await {
         // Another delivery of the same request may have been applied first.
-        Err(fault) if !is_renamed(&shared.group.state(), &request) => Err(fault),
+        Err(fault) if !is_renamed(&shared.group.state(), &args) => Err(fault),
         Ok(_) | Err(_) => Ok(encode(&Empty {})),
     }
 }
 
 /// True if the request has been applied.
-fn is_renamed(state: &State, request: &NodeRename) -> bool {
-    let renamed = state.nodes.get(&request.name);
-    !state.nodes.contains(&request.node)
-        && renamed.is_some_and(|node| node.history.renamed_in > request.seen)
+fn is_renamed(state: &State, args: &NodeRename) -> bool {
+    let renamed = state.nodes.get(&args.name);
+    !state.nodes.contains(&args.node)
+        && renamed.is_some_and(|node| node.history.renamed_in > args.seen)
 }
 
-/// Gives the agent of a renamed node a certificate with the new name.
-pub(crate) async fn new_name(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let query: NameQuery = decode(asked)?;
-    let Identity::Agent { node: old, .. } = &asked.caller else {
-        return Err(Fault::new(FaultCode::Forbidden, format!("{} is not an agent", asked.caller)));
+/// Issues a certificate with the new name to the agent of a renamed node.
+pub(crate) async fn new_name(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let query: NameQuery = decode(request)?;
+    let Identity::Agent { node: old, .. } = &request.caller else {
+        return Err(Fault::new(FaultCode::Forbidden, format!("{} is not an agent", request.caller)));
     };
     let state = shared.confirm().await?;
     let node = state.renames.get(old).and_then(|name| state.nodes.get(name));

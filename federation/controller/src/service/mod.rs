@@ -1,6 +1,6 @@
-//! A controller's answers to requests. A request that only the leader can answer is forwarded to it,
-//! whole, by whichever controller it reached; an agent's question only if its agent asks for it, since
-//! agents find the leader.
+//! The controller's request handlers. Any controller forwards a request that only the leader can
+//! answer. An agent's report is forwarded only on request, because agents find the leader
+//! themselves.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,7 +18,7 @@ use specs::unit::Millis;
 use specs::wire::client::{StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Plane};
 
-use crate::reachability::connections::Connected;
+use crate::reachability::connections::Connections;
 use crate::reachability::controller_calls;
 use crate::shared::Shared;
 
@@ -51,26 +51,26 @@ mod site;
 mod submit;
 mod upgrade;
 
-/// A request, however it came here.
+/// A request that was received directly or forwarded.
 #[derive(Clone)]
 pub(crate) struct ClientRequest {
     pub(crate) caller: Identity,
     pub(crate) method: Method,
     pub(crate) body: Bytes,
-    /// Binds a proof to the connection that the asker itself made.
+    /// Binds a proof to the connection of the original caller.
     pub(crate) exporter: [u8; 32],
-    /// What is left to answer in.
+    /// The time left to answer.
     pub(crate) deadline: Millis,
     /// The same for all repetitions of a request. None if an earlier release forwarded it.
     pub(crate) call: Option<CallId>,
 }
 
 specs::message! {
-    /// A request as one controller passes it to another.
+    /// A request as one controller forwards it to another.
     pub struct Forwarded {
         1 => method: Method,
         2 => body: Blob,
-        /// The asker's identity, as a URI; empty for one without.
+        /// The caller's identity as a URI; empty for an anonymous caller.
         3 => caller: String,
         4 => exporter: Blob,
         5 => call: Option<CallId>,
@@ -81,13 +81,13 @@ specs::message! {
 #[derive(Default)]
 pub(crate) struct ControllerService {
     shared: OnceLock<Arc<Shared>>,
-    /// Older than `shared`: others connect as soon as the socket is open.
-    connected: Arc<Connected>,
+    /// Exists before `shared`: others connect as soon as the socket is open.
+    connected: Arc<Connections>,
 }
 
 impl ControllerService {
-    /// All that are connected, also while the controller is starting.
-    pub(crate) fn connections(&self) -> Arc<Connected> {
+    /// The registry of connections. It is also filled while the controller is starting.
+    pub(crate) fn connections(&self) -> Arc<Connections> {
         self.connected.clone()
     }
 
@@ -96,8 +96,7 @@ impl ControllerService {
     }
 
     fn shared(&self) -> Result<&Arc<Shared>, Fault> {
-        let starting = || Fault::new(FaultCode::Busy, "this controller is starting");
-        self.shared.get().ok_or_else(starting)
+        self.shared.get().ok_or_else(|| Fault::new(FaultCode::Busy, "this controller is starting"))
     }
 }
 
@@ -112,7 +111,7 @@ impl Service for ControllerService {
                 return controller_calls::answer(shared, &request.body, request.deadline).await;
             }
             if request.method == Method::OutputKeep || request.method == Method::OutputRead {
-                return output::for_fellow(shared, request.method, &request.body).await;
+                return output::for_controller(shared, request.method, &request.body).await;
             }
             if request.method == Method::Reach {
                 return controller_calls::answer_reach(shared).await;
@@ -120,7 +119,7 @@ impl Service for ControllerService {
             if request.method.plane() == Plane::Raft && request.method != Method::Forward {
                 return shared.group.handle_call(request.method, request.body).await;
             }
-            let asked = ClientRequest {
+            let request = ClientRequest {
                 exporter: request.connection.exporter(),
                 deadline: request.deadline,
                 call: Some(request.call),
@@ -128,13 +127,13 @@ impl Service for ControllerService {
                 method: request.method,
                 body: request.body,
             };
-            if asked.method == Method::Forward {
-                return answer(shared, unwrap(&asked)?).await;
+            if request.method == Method::Forward {
+                return answer(shared, decode_forwarded(&request)?).await;
             }
-            if is_local(asked.method) {
-                return answer(shared, asked).await;
+            if is_local(request.method) {
+                return answer(shared, request).await;
             }
-            answer_or_forward(shared, asked).await
+            answer_or_forward(shared, request).await
         })
     }
 
@@ -162,29 +161,29 @@ impl Service for ControllerService {
     }
 }
 
-/// Reads a request that a fellow controller passed on.
-fn unwrap(asked: &ClientRequest) -> Result<ClientRequest, Fault> {
-    let it = Forwarded::decode(&asked.body).map_err(|error| malformed(&error))?;
-    let caller = if it.caller.is_empty() {
+/// Decodes a request that another controller has forwarded.
+fn decode_forwarded(request: &ClientRequest) -> Result<ClientRequest, Fault> {
+    let args = Forwarded::decode(&request.body).map_err(|error| malformed(&error))?;
+    let caller = if args.caller.is_empty() {
         Identity::Anonymous
     } else {
-        it.caller.parse().map_err(|_| {
+        args.caller.parse().map_err(|_| {
             Fault::new(FaultCode::InvalidArgument, "the forwarded identity cannot be read")
         })?
     };
-    let exporter = it.exporter.0.try_into().map_err(|_| {
+    let exporter = args.exporter.0.try_into().map_err(|_| {
         Fault::new(FaultCode::InvalidArgument, "the forwarded exporter has a wrong length")
     })?;
-    if it.method.plane() == Plane::Raft {
+    if args.method.plane() == Plane::Raft {
         return Err(Fault::new(FaultCode::Forbidden, "only users' requests are forwarded"));
     }
-    let method = it.method;
-    let body = Bytes::from(it.body.0);
-    let deadline = asked.deadline;
-    Ok(ClientRequest { caller, method, body, exporter, deadline, call: it.call })
+    let method = args.method;
+    let body = Bytes::from(args.body.0);
+    let deadline = request.deadline;
+    Ok(ClientRequest { caller, method, body, exporter, deadline, call: args.call })
 }
 
-/// True if whoever is asked answers: about itself, or from what it holds.
+/// True for methods that the receiving controller answers itself, from local data.
 fn is_local(method: Method) -> bool {
     let local = [
         Method::ControllerStatus,
@@ -202,38 +201,38 @@ pub(crate) fn malformed(error: &DecodeError) -> Fault {
     Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
 }
 
-/// Answers as the leader. Whoever does not lead says so.
-async fn answer(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, Fault> {
-    let method = asked.method;
+/// Answers a request on this controller. A follower returns `NotLeader` unless the method is local.
+async fn answer(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes, Fault> {
+    let method = request.method;
     if method == Method::ControllerStatus {
         return Ok(controller::status(shared));
     }
     if !is_local(method) {
-        shared.in_office().await;
+        shared.wait_until_active().await;
     }
     if shared.group.state().site.is_none() {
         return Err(Fault::new(FaultCode::Busy, "the site is being founded"));
     }
-    dispatch(shared, asked).await
+    dispatch(shared, request).await
 }
 
 #[allow(clippy::too_many_lines, reason = "a table with a line for each method")]
-async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, Fault> {
-    match asked.method {
-        Method::NodeReport => agent::report(shared, &asked).await,
-        Method::PeerReport => peer::report(shared, &asked).await,
-        Method::PeerNudge => peer::nudge(shared, &asked),
-        Method::PeerLogs => logs::for_peer(shared, &asked).await,
-        Method::NodeOutput => output::from_agent(shared, &asked).await,
-        Method::PeerOutput => output::from_peer(shared, &asked).await,
-        Method::PeerProbe | Method::SiteProbe => peer_probe::answer(shared, &asked).await,
-        Method::CertificateRenew => renew::renew(shared, &asked),
-        Method::JobSubmit => submit::submit(shared, &asked).await,
-        Method::JobSet | Method::JobCancel => job::change(shared, &asked).await,
-        Method::JobList => listing::list_any(shared, &asked).await,
-        Method::JobCount => listing::count(shared, &asked).await,
-        Method::JobStatus => job_status::answer(shared, &asked).await,
-        Method::JobShow => job::show_any(shared, &asked).await,
+async fn dispatch(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes, Fault> {
+    match request.method {
+        Method::NodeReport => agent::report(shared, &request).await,
+        Method::PeerReport => peer::report(shared, &request).await,
+        Method::PeerNudge => peer::nudge(shared, &request),
+        Method::PeerLogs => logs::for_peer(shared, &request).await,
+        Method::NodeOutput => output::from_agent(shared, &request).await,
+        Method::PeerOutput => output::from_peer(shared, &request).await,
+        Method::PeerProbe | Method::SiteProbe => peer_probe::answer(shared, &request).await,
+        Method::CertificateRenew => renew::renew(shared, &request),
+        Method::JobSubmit => submit::submit(shared, &request).await,
+        Method::JobSet | Method::JobCancel => job::change(shared, &request).await,
+        Method::JobList => listing::list_any(shared, &request).await,
+        Method::JobCount => listing::count(shared, &request).await,
+        Method::JobStatus => job_status::answer(shared, &request).await,
+        Method::JobShow => job::show_any(shared, &request).await,
         Method::NodeList
         | Method::GpuList
         | Method::SiteList
@@ -243,43 +242,43 @@ async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, F
         | Method::QuotaList
         | Method::ReservationList
         | Method::TokenList
-        | Method::HealthLimitsShow => read(shared, &asked, &shared.confirm().await?),
-        Method::JobWait => job::wait(shared, &asked).await,
-        Method::JobWhy => job::why_not(shared, &asked).await,
-        Method::JobCheck => job_check::check(shared, &asked).await,
-        Method::JobLogs => logs::for_client(shared, &asked).await,
-        Method::NodeDrain | Method::NodeRemove => site::change_node(shared, &asked).await,
-        Method::NodeReboot => maintenance::reboot(shared, &asked).await,
-        Method::NodeRename => maintenance::rename(shared, &asked).await,
-        Method::NodeName => maintenance::new_name(shared, &asked).await,
-        Method::AccountRemove => quota::remove_account(shared, &asked).await,
-        Method::SiteSet => settings::change(shared, &asked).await,
-        Method::NodeFence => site::fence(shared, &asked).await,
-        Method::GpuWithhold => site::withhold(shared, &asked).await,
-        Method::BurnInStart | Method::HealthLimitsSet => burn_in::change(shared, &asked).await,
+        | Method::HealthLimitsShow => read(shared, &request, &shared.confirm().await?),
+        Method::JobWait => job::wait(shared, &request).await,
+        Method::JobWhy => job::why_not(shared, &request).await,
+        Method::JobCheck => job_check::check(shared, &request).await,
+        Method::JobLogs => logs::for_client(shared, &request).await,
+        Method::NodeDrain | Method::NodeRemove => site::change_node(shared, &request).await,
+        Method::NodeReboot => maintenance::reboot(shared, &request).await,
+        Method::NodeRename => maintenance::rename(shared, &request).await,
+        Method::NodeName => maintenance::new_name(shared, &request).await,
+        Method::AccountRemove => quota::remove_account(shared, &request).await,
+        Method::SiteSet => settings::change(shared, &request).await,
+        Method::NodeFence => site::fence(shared, &request).await,
+        Method::GpuWithhold => site::withhold(shared, &request).await,
+        Method::BurnInStart | Method::HealthLimitsSet => burn_in::change(shared, &request).await,
         Method::EnrolRedeem | Method::NodeEnroll | Method::NodesEnroll | Method::TokenRemove => {
-            enrol::answer(shared, &asked).await
+            enrol::answer(shared, &request).await
         }
         Method::JoinRedeem | Method::SiteInvite | Method::SiteJoin => {
-            invitation::answer(shared, &asked).await
+            invitation::answer(shared, &request).await
         }
         Method::ControllerList => controller::list(shared).await,
         Method::ControllerAdd | Method::ControllerRemove => {
-            controller::change(shared, &asked).await
+            controller::change(shared, &request).await
         }
-        Method::ControllerTransfer => controller::transfer(shared, &asked).await,
-        Method::ControllerMove => controller::move_to(shared, &asked).await,
-        Method::QuotaSet | Method::QuotaRemove => quota::change(shared, &asked).await,
-        Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, &asked).await,
+        Method::ControllerTransfer => controller::transfer(shared, &request).await,
+        Method::ControllerMove => controller::move_to(shared, &request).await,
+        Method::QuotaSet | Method::QuotaRemove => quota::change(shared, &request).await,
+        Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, &request).await,
         Method::SignalsSet
         | Method::WeightsSet
         | Method::DataSetSet
         | Method::DataSetRemove
-        | Method::LinkSet => signals::answer(shared, &asked).await,
-        Method::UpgradeStatus => upgrade::status(shared, &asked).await,
-        Method::UpgradeFinalize | Method::UpgradeRehearse => upgrade::change(shared, &asked).await,
-        Method::StaleRead => stale(shared, &asked),
-        Method::BackupOpen | Method::BackupRead => backup::answer(shared, &asked).await,
+        | Method::LinkSet => signals::answer(shared, &request).await,
+        Method::UpgradeStatus => upgrade::status(shared, &request).await,
+        Method::UpgradeFinalize | Method::UpgradeRehearse => upgrade::change(shared, &request).await,
+        Method::StaleRead => stale(shared, &request),
+        Method::BackupOpen | Method::BackupRead => backup::answer(shared, &request).await,
         Method::ControllerStatus
         | Method::NodeRelay
         | Method::NodeNudge
@@ -296,7 +295,7 @@ async fn dispatch(shared: &Arc<Shared>, asked: ClientRequest) -> Result<Bytes, F
         | Method::OutputRead
         | Method::PassOn
         | Method::Reach
-        | Method::Forward => Err(not_for_us(asked.method)),
+        | Method::Forward => Err(not_for_us(request.method)),
     }
 }
 
@@ -305,23 +304,23 @@ fn not_for_us(method: Method) -> Fault {
     Fault::new(FaultCode::Unimplemented, message)
 }
 
-/// Answers from a state, whoever vouches for it.
-fn read(shared: &Arc<Shared>, asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let method = asked.method;
+/// Answers from the given state, which may be confirmed or stale.
+fn read(shared: &Arc<Shared>, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let method = request.method;
     if method == Method::JobList {
-        listing::list(shared, asked, state)
+        listing::list(shared, request, state)
     } else if method == Method::JobShow {
-        job::show(shared, asked, state)
+        job::show(shared, request, state)
     } else if method == Method::NodeList {
-        site::nodes(shared, asked, state)
+        site::nodes(shared, request, state)
     } else if method == Method::GpuList {
-        site::gpus(shared, asked, state)
+        site::gpus(shared, request, state)
     } else if method == Method::SiteList || method == Method::Capacity {
         Ok(site::sites(shared, state))
     } else if method == Method::GrantList {
-        site::grants(shared, asked, state)
+        site::grants(shared, request, state)
     } else if method == Method::LoanList {
-        site::loans(asked, state)
+        site::loans(request, state)
     } else if method == Method::HealthLimitsShow {
         Ok(burn_in::limits(state))
     } else if method == Method::QuotaList {
@@ -338,11 +337,11 @@ fn read(shared: &Arc<Shared>, asked: &ClientRequest, state: &State) -> Result<By
     }
 }
 
-/// Answers from what this controller holds, without asking anyone.
-fn stale(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let StaleRead { method, body } = decode(asked)?;
-    let inner = ClientRequest { method, body: Bytes::from(body.0), ..asked.clone() };
-    // Before the state is read: what is applied meanwhile only makes it newer than it says.
+/// Answers from this controller's local state, without contacting any other.
+fn stale(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let StaleRead { method, body } = decode(request)?;
+    let inner = ClientRequest { method, body: Bytes::from(body.0), ..request.clone() };
+    // Read before the state, so that the state is at least as new as reported.
     let heard = shared.group.heard();
     let state = shared.group.state();
     let body = Blob(read(shared, &inner, &state)?.to_vec());
@@ -351,12 +350,12 @@ fn stale(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
     Ok(encode(&StaleAnswer { body, revision, controller, heard }))
 }
 
-/// Reads a request's body.
-pub(crate) fn decode<M: Message>(asked: &ClientRequest) -> Result<M, Fault> {
-    M::decode(&asked.body).map_err(|error| malformed(&error))
+/// Decodes a request's body.
+pub(crate) fn decode<M: Message>(request: &ClientRequest) -> Result<M, Fault> {
+    M::decode(&request.body).map_err(|error| malformed(&error))
 }
 
-/// The bytes of an answer.
+/// Encodes an answer.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode())
 }

@@ -1,4 +1,4 @@
-//! Hosts ask what this site, as a home, wants of them.
+//! Handles peer reports: a host sends its state to this site, as its home, and receives orders.
 
 use std::sync::Arc;
 
@@ -15,25 +15,26 @@ use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::service::{ClientRequest, decode, encode, signatures};
 use crate::shared::Shared;
 
-/// The site that asks, by its certificate.
-pub(crate) fn asking_site(asked: &ClientRequest) -> Result<&SiteId, Fault> {
-    match &asked.caller {
+/// The calling site, according to its certificate.
+pub(crate) fn calling_site(request: &ClientRequest) -> Result<&SiteId, Fault> {
+    match &request.caller {
         Identity::Controller { site, .. } => Ok(site),
         Identity::Agent { .. } | Identity::User { .. } | Identity::Anonymous => {
-            let message = format!("{} is not a peer", asked.caller);
+            let message = format!("{} is not a peer", request.caller);
             Err(Fault::new(FaultCode::Forbidden, message))
         }
     }
 }
 
-/// Answers a host's question, as [`super::agent::report`] does an agent's.
-pub(crate) async fn report(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let host = Counterpart::Host(asking_site(asked)?.clone());
-    told(shared, host, answer(shared, asked).await)
+/// Answers a host's report, as [`super::agent::report`] does an agent's.
+pub(crate) async fn report(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let host = Counterpart::Host(calling_site(request)?.clone());
+    update_alarm(shared, host, answer(shared, request).await)
 }
 
-/// Remembers an answer that would not be another the next time.
-pub(crate) fn told(
+/// Raises an alarm if a retry would fail in the same way, or clears it after a success. Returns
+/// `answer` unchanged.
+pub(crate) fn update_alarm(
     shared: &Shared,
     other: Counterpart,
     answer: Result<Bytes, Fault>,
@@ -41,30 +42,32 @@ pub(crate) fn told(
     let now = shared.env.clock.now();
     match &answer {
         Ok(orders) if orders.len() > RESPONSE_MAX => {
-            let what = format!("its orders have {} bytes, of at most {RESPONSE_MAX}", orders.len());
-            shared.troubles.raise(now, other, what);
+            let message =
+                format!("its orders have {} bytes, of at most {RESPONSE_MAX}", orders.len());
+            shared.alarms.raise(now, other, message);
         }
-        Ok(_) => shared.troubles.end(&other),
+        Ok(_) => shared.alarms.end(&other),
         Err(fault) if lasts(fault) => {
-            shared.troubles.raise(now, other, format!("its report is refused: {fault}"));
+            shared.alarms.raise(now, other, format!("its report is refused: {fault}"));
         }
         Err(_) => {}
     }
     answer
 }
 
-async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let report: PeerReport = decode(asked)?;
-    let site = asking_site(asked)?;
+async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let report: PeerReport = decode(request)?;
+    let site = calling_site(request)?;
     if *site != report.host {
         let message = format!("{site} may not speak for {}", report.host);
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
-    // Before leadership is confirmed: nothing waits between that and what follows from it. Which proofs
-    // are worth a look may have changed by then; what is recorded is decided anew.
+    // Signatures are verified before leadership is confirmed, so that nothing waits between the
+    // confirmation and its use. The set of relevant proofs may change in the meantime, so the
+    // leader decides again which to record.
     let known = shared.group.state();
-    let shown = shared.with_leader(|leader, _| leader.proofs_to_check(&known, &report))?;
-    let checked = signatures::check_all(shared, site, shown).await;
+    let proofs = shared.with_leader(|leader, _| leader.proofs_to_check(&known, &report))?;
+    let checked = signatures::check_all(shared, site, proofs).await;
     drop(known);
     let mut state = shared.confirm().await?;
     let at = shared.env.clock.wall();
@@ -84,12 +87,12 @@ async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
         orders.ok_or_else(|| Fault::new(FaultCode::Forbidden, format!("{site} is not joined")))?;
     // The first report after a recovery is answered while the peer is still suspected.
     if !orders.hold {
-        shared.peer_line(site).recovery.clear();
+        shared.peer_link(site).recovery.clear();
     }
     Ok(encode(&orders))
 }
 
-/// One line for all of a report: a host may have very many GPUs.
+/// Logs one line for the whole report: a host may have very many GPUs.
 fn warn(host: &SiteId, refused: &[(ProofKey, String)]) {
     if let Some((key, why)) = refused.first() {
         let node = &key.node;
@@ -100,13 +103,13 @@ fn warn(host: &SiteId, refused: &[(ProofKey, String)]) {
     }
 }
 
-/// A home wants to be asked, or announces that it recovers from a restore.
-pub(crate) fn nudge(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let site = asking_site(asked)?;
-    let PeerWakeup { recovers_for } = decode(asked)?;
+/// A home requests a report, or announces that it recovers from a restore.
+pub(crate) fn nudge(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let site = calling_site(request)?;
+    let PeerWakeup { recovers_for } = decode(request)?;
     match recovers_for {
         Some(left) => recovery::receive(shared, site, left),
-        None => shared.peer_line(site).bell.notify_one(),
+        None => shared.peer_link(site).wakeup.notify_one(),
     }
     Ok(encode(&Empty {}))
 }

@@ -1,4 +1,5 @@
-//! What the way to a peer is like: new connections in both directions, packets, rate and clocks.
+//! Measures the path to a peer: new connections in both directions, packet loss, throughput and
+//! clock offset.
 
 use std::sync::Arc;
 
@@ -16,109 +17,112 @@ use specs::wire::method::Method;
 use specs::wire::peer::{DialResult, PROBE_BYTES_MAX, PeerProbe, PeerProbed};
 
 use crate::reachability::peer_calls::connect;
-use crate::service::peer::asking_site;
+use crate::service::peer::calling_site;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// How long the addresses of one side may be tried.
-const DIAL_SPAN: Millis = Millis(6_000);
-/// How long one question of a probe may take.
-const ASK_SPAN: Millis = Millis(10_000);
-/// How many questions are under way at a time, each with so much ballast. The first load shows what gets
-/// lost on a path that is not full.
-const LIGHT: (usize, usize) = (4, 256 << 10);
-const HEAVY: (usize, usize) = (8, PROBE_BYTES_MAX);
-/// A load that took so long says how fast the path is.
+/// The timeout of a dial.
+const DIAL_TIMEOUT: Millis = Millis(6_000);
+/// The timeout of one request of a probe.
+const CALL_TIMEOUT: Millis = Millis(10_000);
+/// The light load shows the packet loss on a path that is not saturated.
+const LIGHT: ProbeLoad = ProbeLoad { requests: 4, bytes: 256 << 10 };
+const HEAVY: ProbeLoad = ProbeLoad { requests: 8, bytes: PROBE_BYTES_MAX };
+/// A load that takes this long is enough to measure the throughput.
 const LONG_ENOUGH: Millis = Millis(1_000);
-/// How long a join waits to hear whether the other direction works, too.
+/// How long a join waits for the result of the reverse direction.
 const REMARK_SPAN: Millis = Millis(4_000);
-/// A handshake that did not end counts for this long.
+/// An unfinished handshake is reported for this long.
 const UNFINISHED_SPAN: Millis = Millis(60_000);
 
-/// Connects anew to each address of a peer, and closes the connections again.
+/// A number of concurrent requests, and the padding that each one carries.
+#[derive(Clone, Copy)]
+struct ProbeLoad {
+    requests: usize,
+    bytes: usize,
+}
+
+/// Dials each address of a peer, and closes the connections again.
 async fn dial_all(shared: &Shared, peer: &SiteId) -> Vec<DialResult> {
     let state = shared.group.state();
     let addresses = state.peers.get(peer).map(|it| it.addresses.clone()).unwrap_or_default();
     let expect = Expect::Controller { site: peer.clone() };
-    let dial = |address: String| {
-        let expect = &expect;
-        async move {
-            let endpoint = shared.pool.endpoint();
-            let clock = &shared.env.clock;
-            let begun = clock.now();
-            let dialed = endpoint.reach(&address, expect, PROBE);
-            let error = match shared.env.timeout(DIAL_SPAN, dialed).await {
-                Ok(Ok(connection)) => {
-                    connection.close("probed");
-                    String::new()
-                }
-                Ok(Err(unreached)) => unreached.to_string(),
-                Err(_) => format!("{address}: the name servers do not answer"),
-            };
-            DialResult { address, error, span: clock.now().since(begun) }
-        }
-    };
-    join_all(addresses.into_iter().map(dial)).await
+    join_all(addresses.into_iter().map(|address| dial(shared, address, &expect))).await
 }
 
-/// Answers a peer that measures, or measures for a user.
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::PeerProbe {
-        answer_peer(shared, asked).await
+async fn dial(shared: &Shared, address: String, expect: &Expect) -> DialResult {
+    let clock = &shared.env.clock;
+    let begun = clock.now();
+    let dialed = shared.pool.endpoint().reach(&address, expect, PROBE);
+    let error = match shared.env.timeout(DIAL_TIMEOUT, dialed).await {
+        Ok(Ok(connection)) => {
+            connection.close("probed");
+            String::new()
+        }
+        Ok(Err(unreached)) => unreached.to_string(),
+        Err(_) => format!("{address}: the name servers do not answer"),
+    };
+    DialResult { address, error, span: clock.now().since(begun) }
+}
+
+/// Answers a peer's probe, or probes a peer for a user.
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::PeerProbe {
+        answer_peer(shared, request).await
     } else {
-        measure(shared, asked).await
+        measure(shared, request).await
     }
 }
 
-async fn answer_peer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: PeerProbe = decode(asked)?;
-    let site = asking_site(asked)?;
-    let bytes = usize::try_from(it.answer_bytes).unwrap_or(usize::MAX);
+async fn answer_peer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: PeerProbe = decode(request)?;
+    let site = calling_site(request)?;
+    let bytes = usize::try_from(args.answer_bytes).unwrap_or(usize::MAX);
     if bytes > PROBE_BYTES_MAX {
         let message = format!("an answer to a probe has at most {PROBE_BYTES_MAX} bytes");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
-    let dials = if it.dial { dial_all(shared, site).await } else { Vec::new() };
+    let dials = if args.dial { dial_all(shared, site).await } else { Vec::new() };
     let at = shared.env.clock.wall();
     let load = Blob(vec![0; bytes]);
     Ok(encode(&PeerProbed { at, load, dials }))
 }
 
-async fn ask(connection: &Connection, question: &PeerProbe) -> Result<PeerProbed, CallError> {
-    let answer = connection.call(Method::PeerProbe, question.encode(), Some(ASK_SPAN)).await?;
-    let unreadable = |error: specs::codec::DecodeError| {
-        Fault::new(FaultCode::VersionMismatch, format!("its answer cannot be read: {error}"))
-    };
-    PeerProbed::decode(&answer).map_err(|error| unreadable(error).into())
+async fn send_probe(connection: &Connection, probe: &PeerProbe) -> Result<PeerProbed, CallError> {
+    let answer = connection.call(Method::PeerProbe, probe.encode(), Some(CALL_TIMEOUT)).await?;
+    PeerProbed::decode(&answer).map_err(|error| {
+        Fault::new(FaultCode::VersionMismatch, format!("its answer cannot be read: {error}")).into()
+    })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ProbeWay {
-    There,
-    Back,
+enum ProbeDirection {
+    Outbound,
+    Inbound,
 }
 
-/// Bytes a second in one direction, and how long the load took.
+/// The bytes per second in one direction, and the duration of the load.
 async fn rate(
     shared: &Shared,
     connection: &Connection,
-    way: ProbeWay,
-    (count, bytes): (usize, usize),
+    direction: ProbeDirection,
+    load: ProbeLoad,
 ) -> (u64, Millis) {
+    let ProbeLoad { requests: count, bytes } = load;
     let clock = &shared.env.clock;
-    let (load, back) = if way == ProbeWay::There { (bytes, 0) } else { (0, bytes) };
+    let (load, back) = if direction == ProbeDirection::Outbound { (bytes, 0) } else { (0, bytes) };
     let answer_bytes = u32::try_from(back).unwrap_or(u32::MAX);
-    let question = PeerProbe { load: Blob(vec![0; load]), answer_bytes, dial: false };
+    let probe = PeerProbe { load: Blob(vec![0; load]), answer_bytes, dial: false };
     let begun = clock.now();
-    let answers = join_all((0..count).map(|_| ask(connection, &question))).await;
-    let came = bytes.saturating_mul(answers.iter().filter(|it| it.is_ok()).count());
+    let answers = join_all((0..count).map(|_| send_probe(connection, &probe))).await;
+    let received = bytes.saturating_mul(answers.iter().filter(|it| it.is_ok()).count());
     let round_trip = Millis(connection.path().round_trip_micros / 1_000);
     let span = clock.now().since(begun).minus(round_trip).max(Millis(1));
-    (u64::try_from(came).unwrap_or(u64::MAX).saturating_mul(1_000) / span.0, span)
+    (u64::try_from(received).unwrap_or(u64::MAX).saturating_mul(1_000) / span.0, span)
 }
 
-async fn measure(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteProbe { site } = decode(asked)?;
+async fn measure(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SiteProbe { site } = decode(request)?;
     let state = shared.confirm().await?;
     let Some(record) = state.peers.get(&site) else {
         let what = if site == shared.site { "this site: name a peer" } else { "not joined" };
@@ -153,12 +157,12 @@ async fn measure(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, F
         }
         Err(error) => probed.error = reason(error),
     }
-    // Last: the peer has tried to connect meanwhile.
+    // Checked last, after the peer has tried to connect.
     probed.unfinished = unfinished(shared, &site, &record.addresses).is_some();
     Ok(encode(&probed))
 }
 
-/// Why a call brought nothing, without what became of the call.
+/// The cause of a failed call, without its outcome.
 fn reason(error: CallError) -> String {
     match error {
         CallError::Fault(fault) => fault.to_string(),
@@ -175,7 +179,7 @@ async fn fill(
     let empty = PeerProbe { load: Blob::default(), answer_bytes: 0, dial: false };
     let begun = clock.now();
     let begun_at = clock.wall();
-    let answer = ask(connection, &empty).await?;
+    let answer = send_probe(connection, &empty).await?;
     let half = Timestamp(clock.now().since(begun).0 / 2);
     probed.is_linked = true;
     let expected = begun_at.plus(half);
@@ -184,30 +188,32 @@ async fn fill(
     } else {
         probed.clock_behind = Some(Millis(expected.minus(answer.at).0));
     }
-    probed.from = ask(connection, &PeerProbe { dial: true, ..empty }).await?.dials;
-    let to = rate(shared, connection, ProbeWay::There, LIGHT).await;
-    let from = rate(shared, connection, ProbeWay::Back, LIGHT).await;
+    probed.from = send_probe(connection, &PeerProbe { dial: true, ..empty }).await?.dials;
+    let to = rate(shared, connection, ProbeDirection::Outbound, LIGHT).await;
+    let from = rate(shared, connection, ProbeDirection::Inbound, LIGHT).await;
     let path = connection.path();
     probed.round_trip_micros = path.round_trip_micros;
     probed.packet_bytes = path.packet_bytes;
     let lost = path.lost.saturating_mul(1_000) / path.sent.max(1);
     probed.lost_permille = u32::try_from(lost).unwrap_or(u32::MAX);
-    for (way, (light, span), rate_of) in
-        [(ProbeWay::There, to, &mut probed.rate_to), (ProbeWay::Back, from, &mut probed.rate_from)]
-    {
+    for (direction, (light, span), rate_of) in [
+        (ProbeDirection::Outbound, to, &mut probed.rate_to),
+        (ProbeDirection::Inbound, from, &mut probed.rate_from),
+    ] {
         // A slow path is not flooded.
         let is_fast = span < LONG_ENOUGH;
-        let heavy = if is_fast { rate(shared, connection, way, HEAVY).await.0 } else { 0 };
+        let heavy = if is_fast { rate(shared, connection, direction, HEAVY).await.0 } else { 0 };
         *rate_of = light.max(heavy);
     }
     Ok(())
 }
 
-/// After a join: what does not work although the sites are linked.
+/// A warning after a join if the peer cannot dial this site; otherwise empty.
 pub(crate) async fn remark(shared: &Shared, peer: &SiteId) -> String {
     let Ok(connection) = connect(shared, peer, CONTROL, &[]).await else { return String::new() };
-    let question = PeerProbe { load: Blob::default(), answer_bytes: 0, dial: true };
-    let Ok(Ok(answer)) = shared.env.timeout(REMARK_SPAN, ask(&connection, &question)).await else {
+    let probe = PeerProbe { load: Blob::default(), answer_bytes: 0, dial: true };
+    let Ok(Ok(answer)) = shared.env.timeout(REMARK_SPAN, send_probe(&connection, &probe)).await
+    else {
         return String::new();
     };
     let is_up = answer.dials.iter().any(|it| it.error.is_empty());
@@ -220,20 +226,20 @@ pub(crate) async fn remark(shared: &Shared, peer: &SiteId) -> String {
     }
 }
 
-/// How long ago a handshake of the peer, from one of these addresses, was last given up unanswered, if
-/// the peer has not been heard since.
+/// The time since the last unfinished handshake from one of the peer's addresses, unless the peer
+/// has answered since.
 fn unfinished(shared: &Shared, peer: &SiteId, addresses: &[String]) -> Option<Millis> {
     let now = shared.env.clock.now();
     let endpoint = shared.pool.endpoint();
     let last = addresses.iter().filter_map(|address| endpoint.unfinished_from(address)).max()?;
-    let answered = shared.peer_line(peer).faults.answered_at();
-    let is_news = answered.is_none_or(|answered| answered < last);
-    Some(now.since(last)).filter(|ago| is_news && *ago <= UNFINISHED_SPAN)
+    let answered = shared.peer_link(peer).faults.answered_at();
+    let is_current = answered.is_none_or(|answered| answered < last);
+    Some(now.since(last)).filter(|ago| is_current && *ago <= UNFINISHED_SPAN)
 }
 
-/// Why the link to a peer does not work in one direction, as far as this controller has seen it.
+/// The faults of the link to a peer that this controller has seen, by direction.
 pub(crate) fn link_errors(shared: &Shared, peer: &SiteId) -> Vec<LinkError> {
-    let mut errors = Vec::from_iter(shared.peer_line(peer).faults.view(shared.id));
+    let mut errors = Vec::from_iter(shared.peer_link(peer).faults.view(shared.id));
     let state = shared.group.state();
     let addresses = state.peers.get(peer).map(|it| it.addresses.as_slice()).unwrap_or_default();
     if let Some(ago) = unfinished(shared, peer, addresses) {

@@ -1,4 +1,4 @@
-//! Operators say how much each account may hold; anybody may ask.
+//! Sets, removes and lists the quotas of accounts.
 
 use std::sync::Arc;
 
@@ -23,25 +23,25 @@ pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
     encode(&QuotaViews { revision: state.revision, quotas })
 }
 
-/// Sets a quota, or takes one away.
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::QuotaSet {
-        set(shared, asked).await
+/// Sets or removes a quota.
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::QuotaSet {
+        set(shared, request).await
     } else {
-        remove(shared, asked).await
+        remove(shared, request).await
     }
 }
 
-async fn set(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: SetQuotaRequest = decode(asked)?;
+async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: SetQuotaRequest = decode(request)?;
     let SetQuotaRequest { account, limit, weight, priority_max: max, priority_default: default } =
-        it;
+        args;
     let state = shared.confirm().await?;
     check_version(&state, "quota", ClusterVersion::QUEUEING)?;
     let has_priority = max.is_some() || default.is_some();
     if has_priority {
         check_version(&state, "a priority of an account", ClusterVersion::ENDINGS)?;
-        check_priorities(&state, &account, (max, default))?;
+        check_priorities(&state, &account, max, default)?;
     }
     let mut remarks = Vec::new();
     if let Some(limit) = &limit {
@@ -58,18 +58,19 @@ async fn set(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault
     Ok(encode(&QuotaChanged { remarks, knows_priorities: true }))
 }
 
-/// Refuses a priority for jobs that name none which they may not have.
+/// Refuses a default priority above the account's effective maximum.
 fn check_priorities(
     state: &State,
     account: &AccountId,
-    (max, default): (Option<u32>, Option<u32>),
+    max: Option<u32>,
+    default: Option<u32>,
 ) -> Result<(), Fault> {
     let Some(default) = default else { return Ok(()) };
-    let of = |above: &AccountId| {
-        let own = max.filter(|_| above == account);
-        own.or_else(|| state.quotas.get(above)?.priority_max)
-    };
-    let Some(most) = account.line().filter_map(|above| of(&above)).min() else { return Ok(()) };
+    let limits = account.line().filter_map(|ancestor| {
+        let new = max.filter(|_| ancestor == *account);
+        new.or_else(|| state.quotas.get(&ancestor)?.priority_max)
+    });
+    let Some(most) = limits.min() else { return Ok(()) };
     if default <= most {
         return Ok(());
     }
@@ -80,7 +81,7 @@ fn check_priorities(
     Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint))
 }
 
-/// Refuses to take away the limit of a class that has none: it was probably another class.
+/// Refuses to remove the limit of a class that has none: the user probably meant another class.
 fn check_removed(state: &State, account: &AccountId, limit: &Limit) -> Result<(), Fault> {
     let is_removal = limit.max.is_none() && limit.guaranteed == GpuCount::ZERO;
     let Some(class) = limit.class.as_ref().filter(|_| is_removal) else { return Ok(()) };
@@ -91,8 +92,8 @@ fn check_removed(state: &State, account: &AccountId, limit: &Limit) -> Result<()
     Err(no_quota(state, account, Some(class)))
 }
 
-async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let specs::wire::client::RemoveQuotaRequest { account } = decode(asked)?;
+async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let specs::wire::client::RemoveQuotaRequest { account } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "quota", ClusterVersion::QUEUEING)?;
     if !state.quotas.contains(&account) {
@@ -104,9 +105,9 @@ async fn remove(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fa
 
 pub(crate) async fn remove_account(
     shared: &Arc<Shared>,
-    asked: &ClientRequest,
+    request: &ClientRequest,
 ) -> Result<Bytes, Fault> {
-    let specs::wire::client::RemoveQuotaRequest { account } = decode(asked)?;
+    let specs::wire::client::RemoveQuotaRequest { account } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "purging an account", ClusterVersion::WORKFLOWS)?;
     let command = Command::RemoveAccount(RemoveAccount { account: account.clone() });
@@ -117,13 +118,17 @@ pub(crate) async fn remove_account(
     Ok(encode(&Empty {}))
 }
 
-/// Refuses what the site does not keep before its version is raised.
-pub(crate) fn check_version(state: &State, what: &str, needs: ClusterVersion) -> Result<(), Fault> {
+/// Refuses a feature that needs a later version of the site.
+pub(crate) fn check_version(
+    state: &State,
+    feature: &str,
+    needs: ClusterVersion,
+) -> Result<(), Fault> {
     let has = state.version;
     if has >= needs {
         return Ok(());
     }
-    let message = format!("{what} needs version {needs} of the site, which has version {has}");
+    let message = format!("{feature} needs version {needs} of the site, which has version {has}");
     let hint = "once all controllers run this release: `federation upgrade finalize`";
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }

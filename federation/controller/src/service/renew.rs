@@ -1,4 +1,4 @@
-//! New certificates for agents and users who have one, or had.
+//! Renews the certificates of agents and users, including expired ones.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
 /// Any controller answers: each has the site's authority.
-pub(crate) fn renew(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let request: RenewRequest = decode(asked)?;
+pub(crate) fn renew(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: RenewRequest = decode(request)?;
     let env = &shared.env;
     let late = shared.settings().late_renewal;
-    let checked = fabric_quic::renew::check(env, &shared.trust, &asked.exporter, &request, late);
+    let checked = fabric_quic::renew::check(env, &shared.trust, &request.exporter, &args, late);
     let identity = checked.map_err(|refusal| {
         let days = late.0 / 86_400_000;
         let hint = format!(
@@ -39,7 +39,7 @@ pub(crate) fn renew(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes
         let message = format!("{identity} gets no new certificate from {}", shared.site);
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
-    let certificate = shared.authority.reissue(env, &request.certificate.0);
+    let certificate = shared.authority.reissue(env, &args.certificate.0);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
     tracing::info!(%identity, "renewed a certificate");

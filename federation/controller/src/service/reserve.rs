@@ -1,4 +1,4 @@
-//! Operators reserve capacity for an account; anybody may ask what is reserved.
+//! Creates, ends and lists reservations of capacity for an account.
 
 use std::sync::Arc;
 
@@ -26,39 +26,39 @@ pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
     encode(&ReservationViews { revision: state.revision, reservations })
 }
 
-/// Makes a reservation, or ends one.
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::ReservationMake {
-        make(shared, asked).await
+/// Creates or ends a reservation.
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::ReservationMake {
+        make(shared, request).await
     } else {
-        end(shared, asked).await
+        end(shared, request).await
     }
 }
 
-/// Chooses nodes, and has the log decide. Answers with what is reserved.
-async fn make(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let it: CreateReservationRequest = decode(asked)?;
+/// Chooses nodes and proposes the reservation, which `apply` checks again. Returns the result.
+async fn make(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let args: CreateReservationRequest = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "a reservation", ClusterVersion::DEMANDS)?;
     let at = shared.env.clock.wall();
     let mut command = CreateReservation {
-        name: it.name.clone(),
-        account: it.account,
-        class: it.class,
-        gpus: it.gpus,
+        name: args.name.clone(),
+        account: args.account,
+        class: args.class,
+        gpus: args.gpus,
         nodes: Vec::new(),
-        start: it.start,
-        end: it.end,
-        beside_jobs: it.beside_jobs,
-        by: user(&asked.caller),
+        start: args.start,
+        end: args.end,
+        beside_jobs: args.beside_jobs,
+        by: user(&request.caller),
         at,
-        evicts: it.evicts,
-        later: it.later,
+        evicts: args.evicts,
+        later: args.later,
     };
     if command.evicts || !command.later.is_empty() {
         check_version(&state, "a reservation that repeats or stops jobs", ClusterVersion::ENDINGS)?;
     }
-    let ask = match (it.nodes.as_slice(), it.gpus) {
+    let ask = match (args.nodes.as_slice(), args.gpus) {
         ([], GpuCount::ZERO) => {
             let message = "neither GPUs nor nodes are asked for";
             return Err(Fault::new(FaultCode::InvalidArgument, message));
@@ -66,29 +66,29 @@ async fn make(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Faul
         ([], gpus) => ReserveAsk::Gpus(gpus),
         (nodes, _) => ReserveAsk::Nodes(nodes),
     };
-    // One that is there already is there, whatever else is free: a repeated request learns of it.
-    command.nodes = match state.reservations.get(&it.name) {
-        Some(known) if it.nodes.is_empty() => known.nodes.clone(),
+    // A repeated request must find its reservation, even if no other nodes are free.
+    command.nodes = match state.reservations.get(&args.name) {
+        Some(known) if args.nodes.is_empty() => known.nodes.clone(),
         Some(_) | None => choose(&state, ask, &Window::of(&command))?,
     };
     shared.propose(Command::CreateReservation(command)).await?;
     let state = shared.confirm().await?;
     let views = reservation_views(&state, at);
-    let reservations = views.into_iter().filter(|view| view.name == it.name).collect();
+    let reservations = views.into_iter().filter(|view| view.name == args.name).collect();
     Ok(encode(&ReservationViews { revision: state.revision, reservations }))
 }
 
-async fn end(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let DeleteReservationRequest { name } = decode(asked)?;
+async fn end(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let DeleteReservationRequest { name } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "a reservation", ClusterVersion::DEMANDS)?;
-    let Some(known) = state.reservations.get(&name) else { return Err(none(&name)) };
+    let Some(known) = state.reservations.get(&name) else { return Err(no_reservation(&name)) };
     let number = known.number;
     let deleted_at = shared.env.clock.wall();
     let command =
         DeleteReservation { name: name.clone(), number, over_at: Timestamp(0), deleted_at };
     match shared.propose(Command::DeleteReservation(command)).await? {
-        Reply::NoOp(_) => Err(none(&name)),
+        Reply::NoOp(_) => Err(no_reservation(&name)),
         Reply::Done
         | Reply::Jobs { .. }
         | Reply::Controller(_)
@@ -97,7 +97,7 @@ async fn end(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault
     }
 }
 
-fn none(name: &ReservationName) -> Fault {
+fn no_reservation(name: &ReservationName) -> Fault {
     let message = format!("there is no reservation {name}");
     Fault::new(FaultCode::NotFound, message).with_hint("see `federation reservation ls`")
 }

@@ -1,20 +1,20 @@
-//! An operator's word on how the site is set up.
+//! Shows and changes the site's terms and lend rules.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{Command, SetSite, State};
 use specs::fault::{Fault, FaultCode};
-use specs::site::{SiteSetRequest, SiteSettings, Terms, TermsChange};
+use specs::site::{SiteSetRequest, SiteSettings, TermsChange};
 use specs::version::ClusterVersion;
 
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Changes what is to be changed, and says how the site is set up.
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteSetRequest { terms, lend } = decode(asked)?;
+/// Applies the requested changes, if any, and returns the settings.
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SiteSetRequest { terms, lend } = decode(request)?;
     let state = shared.confirm().await?;
     if terms == TermsChange::default() && lend.is_none() {
         return Ok(encode(&settings(&state)));
@@ -29,7 +29,8 @@ pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Resul
 }
 
 fn settings(state: &State) -> SiteSettings {
-    let (terms, longest): (Terms, Terms) = (state.terms(), state.longest_terms());
+    let terms = state.terms();
+    let longest = state.longest_terms();
     let lend = state.site.as_ref().map(|site| site.lend.clone()).unwrap_or_default();
     let before = Some(longest).filter(|longest| *longest != terms);
     SiteSettings { terms, lend, before }

@@ -1,4 +1,4 @@
-//! Operators say what the site costs and holds, and how it weighs what others cost.
+//! Sets the inputs of placement across sites: costs, weights, data sets and link speeds.
 
 use std::sync::Arc;
 
@@ -16,39 +16,39 @@ use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Answers the five methods of what sites cost and hold.
-pub(crate) async fn answer(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::SignalsSet {
-        set(shared, asked).await
-    } else if asked.method == Method::WeightsSet {
-        weigh(shared, asked).await
-    } else if asked.method == Method::DataSetSet {
-        set_data(shared, asked).await
-    } else if asked.method == Method::DataSetRemove {
-        remove_data(shared, asked).await
+/// Dispatches the five methods that change these inputs.
+pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::SignalsSet {
+        set(shared, request).await
+    } else if request.method == Method::WeightsSet {
+        set_weights(shared, request).await
+    } else if request.method == Method::DataSetSet {
+        set_data(shared, request).await
+    } else if request.method == Method::DataSetRemove {
+        remove_data(shared, request).await
     } else {
-        set_link(shared, asked).await
+        set_link(shared, request).await
     }
 }
 
-async fn set(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let said: SetCostsRequest = decode(asked)?;
+async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let said: SetCostsRequest = decode(request)?;
     let at = shared.env.clock.wall();
-    agree(shared, Command::SetCosts(SetCosts { said, at })).await
+    propose(shared, Command::SetCosts(SetCosts { said, at })).await
 }
 
-async fn weigh(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SetWeightsRequest { weights } = decode(asked)?;
-    agree(shared, Command::SetWeights(SetWeights { weights })).await
+async fn set_weights(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SetWeightsRequest { weights } = decode(request)?;
+    propose(shared, Command::SetWeights(SetWeights { weights })).await
 }
 
-async fn set_data(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SetDataSetRequest { name, set } = decode(asked)?;
-    agree(shared, Command::SetDataSet(SetDataSet { name, set })).await
+async fn set_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SetDataSetRequest { name, set } = decode(request)?;
+    propose(shared, Command::SetDataSet(SetDataSet { name, set })).await
 }
 
-async fn remove_data(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let RemoveDataSetRequest { name } = decode(asked)?;
+async fn remove_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let RemoveDataSetRequest { name } = decode(request)?;
     let message = format!("there is no data set {name}");
     let hint = "see `federation site data ls`";
     let none = Fault::new(FaultCode::NotFound, message).with_hint(hint);
@@ -63,15 +63,15 @@ async fn remove_data(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Byte
     }
 }
 
-async fn set_link(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let SetLinkRequest { peer, link } = decode(asked)?;
+async fn set_link(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let SetLinkRequest { peer, link } = decode(request)?;
     let state = shared.confirm().await?;
     if link.is_none() && state.peers.contains(&peer) && !state.links.contains(&peer) {
         let message = format!("no speed is set for the link to {peer}");
         let hint = "see `federation site link ls`";
         return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
     }
-    agree(shared, Command::SetLink(SetLink { peer, link })).await
+    propose(shared, Command::SetLink(SetLink { peer, link })).await
 }
 
 async fn check(shared: &Shared) -> Result<(), Fault> {
@@ -79,7 +79,7 @@ async fn check(shared: &Shared) -> Result<(), Fault> {
     check_version(&shared.confirm().await?, what, ClusterVersion::SITES)
 }
 
-async fn agree(shared: &Arc<Shared>, command: Command) -> Result<Bytes, Fault> {
+async fn propose(shared: &Arc<Shared>, command: Command) -> Result<Bytes, Fault> {
     check(shared).await?;
     shared.propose(command).await?;
     Ok(encode(&Empty {}))

@@ -1,4 +1,4 @@
-//! Signatures of proofs of GPUs. What they say is the core's to judge.
+//! Verifies the signatures of GPU health proofs. The core evaluates their contents.
 
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
@@ -10,16 +10,18 @@ use specs::wire::peer::ShownProof;
 
 use crate::shared::Shared;
 
-/// So many are checked before others have their turn: about a millisecond.
-const AT_ONCE: usize = 8;
+/// The number of proofs that are verified between yields: about a millisecond.
+const BATCH_SIZE: usize = 8;
 
-/// Whether a proof was signed by the agent of that node, of this site or of a peer.
+/// Checks that the agent of `node` at `site` has signed a proof.
 ///
 /// # Errors
-/// Why not, in words.
+/// The reason, as text.
 pub(super) fn check(
-    (env, trust): (&Env, &TrustStore),
-    (site, node): (&SiteId, &NodeId),
+    env: &Env,
+    trust: &TrustStore,
+    site: &SiteId,
+    node: &NodeId,
     proof: &SignedProof,
 ) -> Result<(), String> {
     let statement = HealthProof::signed_bytes(&proof.body);
@@ -32,18 +34,18 @@ pub(super) fn check(
     if signer == expected { Ok(()) } else { Err(format!("{signer} signed it")) }
 }
 
-/// The same of all that a host shows, each with what is wrong. Others have their turn meanwhile: whoever
-/// waits for this must not take for true what was true before.
+/// Checks all proofs from a host, and returns each with its result. It yields to other tasks, so
+/// the caller must not rely on state that it read before.
 pub(super) async fn check_all(
     shared: &Shared,
     host: &SiteId,
-    shown: Vec<ShownProof>,
+    proofs: Vec<ShownProof>,
 ) -> Vec<(ShownProof, Result<(), String>)> {
-    let mut checked = Vec::with_capacity(shown.len());
-    for (nth, it) in (1..).zip(shown) {
-        let signed = check((&shared.env, &shared.trust), (host, &it.key.node), &it.proof);
-        checked.push((it, signed));
-        if nth % AT_ONCE == 0 {
+    let mut checked = Vec::with_capacity(proofs.len());
+    for (nth, shown) in (1..).zip(proofs) {
+        let signed = check(&shared.env, &shared.trust, host, &shown.key.node, &shown.proof);
+        checked.push((shown, signed));
+        if nth % BATCH_SIZE == 0 {
             tokio::task::yield_now().await;
         }
     }

@@ -1,4 +1,4 @@
-//! Users ask about the site: nodes, peers, grants, loans.
+//! Lists nodes, GPUs, sites, grants and loans; drains, fences and removes nodes; cordons GPUs.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,72 +21,72 @@ use specs::wire::method::Method;
 
 use crate::backup::recovery;
 use crate::service::job::user;
-use crate::service::pages::{Room, fill, page_of, place};
+use crate::service::pages::{PageBudget, fill, page_of, place};
 use crate::service::peer_probe::link_errors;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Longest reason that is kept of a drain, in bytes.
+/// The reason of a drain is truncated to this many bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 
 specs::message! {
-    /// Where a node stands in a listing.
+    /// The position of a node in a listing.
     pub struct NodePlace {
         1 => node: NodeId,
     }
 
-    /// Where a GPU stands in a listing.
+    /// The position of a GPU in a listing.
     pub struct GpuPlace {
         1 => node: NodeId,
-        /// How many of the node's stand before it.
+        /// Its position among the GPUs of the node.
         2 => nth: u64,
     }
 }
 
-pub(crate) fn nodes(shared: &Shared, asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let page = page_of(&asked.body)?;
+pub(crate) fn nodes(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let page = page_of(&request.body)?;
     let after: Option<NodePlace> = place(&page.after)?;
     let from = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(&after.node));
     let nodes = state.nodes.range::<NodeId, _>((from, Bound::Unbounded)).map(|(id, node)| {
         let mut view = shared.with_view(|leader| node_view(state, node, leader));
-        view.trouble = shared.troubles.of_node(id);
+        view.trouble = shared.alarms.of_node(id);
         (NodePlace { node: id.clone() }, view)
     });
-    let filled = fill(Room::new(&page, 0), nodes);
+    let filled = fill(PageBudget::new(&page, 0), nodes);
     let revision = state.revision;
     Ok(encode(&NodeViews { revision, nodes: filled.items, next: filled.next }))
 }
 
-/// Drains a node, or takes it out of the site.
+/// Drains or removes a node.
 pub(crate) async fn change_node(
     shared: &Arc<Shared>,
-    asked: &ClientRequest,
+    request: &ClientRequest,
 ) -> Result<Bytes, Fault> {
-    if asked.method == Method::NodeDrain {
-        drain(shared, asked).await
+    if request.method == Method::NodeDrain {
+        drain(shared, request).await
     } else {
-        remove_node(shared, asked).await
+        remove_node(shared, request).await
     }
 }
 
-/// A drain ends no later than this: what is further off is a slip of the pen.
+/// The limit of a drain's deadline. A later one is probably a typo.
 const DEADLINE_MAX: Millis = Millis(366 * 86_400_000);
 
-async fn drain(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodeDrain { node, drain, mut why, deadline } = decode(asked)?;
+async fn drain(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let NodeDrain { node, drain, mut why, deadline } = decode(request)?;
     let state = shared.confirm().await?;
     if !state.nodes.contains(&node) {
         return Err(no_node(&node));
     }
     why.truncate(why.floor_char_boundary(REASON_BYTES_MAX));
-    let by = user(&asked.caller);
+    let by = user(&request.caller);
     let at = shared.env.clock.wall();
-    let knows = state.version >= ClusterVersion::ENDINGS;
+    let supports_notes = state.version >= ClusterVersion::ENDINGS;
     if deadline.is_some() {
         check_version(&state, "a drain with a deadline", ClusterVersion::ENDINGS)?;
     }
-    // Whoever drains it once more and gives no reason, or no deadline, has no other.
+    // A repeated drain without a reason or a deadline retains the previous one.
     let before = state.nodes.get(&node).and_then(|it| it.drained.as_deref());
     let evicts_at = match deadline {
         Some(NO_DEADLINE) => Timestamp(0),
@@ -100,7 +100,7 @@ async fn drain(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fau
         Some(before) => DrainNote { evicts_at, ..before.clone() },
         None => DrainNote { by, why, at, evicts_at },
     };
-    let note = (drain && knows).then_some(note);
+    let note = (drain && supports_notes).then_some(note);
     shared.propose(Command::DrainNode(DrainNode { node, drain, note })).await?;
     Ok(encode(&Empty {}))
 }
@@ -120,9 +120,9 @@ pub(crate) fn no_node(node: &NodeId) -> Fault {
     fault.with_hint("see `federation node ls`")
 }
 
-/// Gives up what a node had whose machine is off: nobody has to wait for its leases.
-pub(crate) async fn fence(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodeFence { node, incarnation } = decode(asked)?;
+/// Reclaims the GPUs of a node that is powered off, without waiting for its leases to expire.
+pub(crate) async fn fence(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let NodeFence { node, incarnation } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "fencing a node", ClusterVersion::ENDINGS)?;
     let known = state.nodes.get(&node).ok_or_else(|| no_node(&node))?;
@@ -140,9 +140,9 @@ pub(crate) async fn fence(shared: &Arc<Shared>, asked: &ClientRequest) -> Result
     Ok(encode(&Empty {}))
 }
 
-/// Takes a node out of the site. What ran there is given up only once it has surely ended.
-async fn remove_node(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let NodeRemove { node, force } = decode(asked)?;
+/// Removes a node from the site. Its attempts are reclaimed only once they have certainly ended.
+async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let NodeRemove { node, force } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "removing a node", ClusterVersion::ENDINGS)?;
     if !state.nodes.contains(&node) {
@@ -173,32 +173,32 @@ async fn remove_node(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Byte
     Ok(encode(&Empty {}))
 }
 
-pub(crate) fn gpus(shared: &Shared, asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let it: GpuList = decode(asked)?;
-    let after: Option<GpuPlace> = place(&it.after)?;
+pub(crate) fn gpus(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let args: GpuList = decode(request)?;
+    let after: Option<GpuPlace> = place(&args.after)?;
     let from = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Included(&after.node));
     let nodes = state.nodes.range::<NodeId, _>((from, Bound::Unbounded));
-    let nodes = nodes.filter(|(id, _)| it.node.as_ref().is_none_or(|node| node == *id));
+    let nodes = nodes.filter(|(id, _)| args.node.as_ref().is_none_or(|node| node == *id));
     let gpus = nodes.flat_map(|(id, node)| {
         let views =
             shared.with_view(|leader| gpu_views_of(state, node, leader.map(|(leader, _)| leader)));
-        let place = |nth| GpuPlace { node: id.clone(), nth };
-        (0..).map(place).zip(views)
+        (0..).map(|nth| GpuPlace { node: id.clone(), nth }).zip(views)
     });
-    let is_next = |place: &GpuPlace| {
-        after.as_ref().is_none_or(|after| place.node != after.node || place.nth > after.nth)
-    };
-    let gpus = gpus.filter(|(place, gpu)| is_next(place) && !(it.unfit && gpu.fit));
-    let page = Page { is_paged: it.is_paged, after: it.after.clone() };
-    let filled = fill(Room::new(&page, 0), gpus);
+    let gpus = gpus.filter(|(place, gpu)| {
+        let is_next =
+            after.as_ref().is_none_or(|after| place.node != after.node || place.nth > after.nth);
+        is_next && !(args.unfit && gpu.fit)
+    });
+    let page = Page { is_paged: args.is_paged, after: args.after.clone() };
+    let filled = fill(PageBudget::new(&page, 0), gpus);
     Ok(encode(&GpuViews { revision: state.revision, gpus: filled.items, next: filled.next }))
 }
 
-/// Longest reason of an operator's.
+/// The limit of the reason for cordoning a GPU.
 const WHY_BYTES_MAX: usize = 256;
 
-pub(crate) async fn withhold(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let CordonGpuRequest { node, index, why } = decode(asked)?;
+pub(crate) async fn withhold(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let CordonGpuRequest { node, index, why } = decode(request)?;
     if why.as_ref().is_some_and(|why| why.len() > WHY_BYTES_MAX) {
         let message = format!("the reason is longer than {WHY_BYTES_MAX} bytes");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
@@ -229,7 +229,7 @@ pub(crate) fn sites(shared: &Shared, state: &State) -> Bytes {
             continue;
         }
         view.recovers_until = recovery::peer_end(shared, &view.site);
-        view.trouble = shared.troubles.of_site(&view.site);
+        view.trouble = shared.alarms.of_site(&view.site);
         view.link_errors = link_errors(shared, &view.site);
     }
     encode(&SiteViews { revision: state.revision, sites })
@@ -237,23 +237,23 @@ pub(crate) fn sites(shared: &Shared, state: &State) -> Bytes {
 
 pub(crate) fn grants(
     shared: &Shared,
-    asked: &ClientRequest,
+    request: &ClientRequest,
     state: &State,
 ) -> Result<Bytes, Fault> {
-    let page = page_of(&asked.body)?;
+    let page = page_of(&request.body)?;
     let after: Option<GrantPlace> = place(&page.after)?;
     let grants = grant_views(state, shared.env.clock.wall()).into_iter();
     let grants = grants.map(|view| (GrantPlace::of(state, &view), view));
     let grants = grants.filter(|(place, _)| after.as_ref().is_none_or(|after| place > after));
-    let filled = fill(Room::new(&page, 0), grants);
+    let filled = fill(PageBudget::new(&page, 0), grants);
     Ok(encode(&GrantViews { revision: state.revision, grants: filled.items, next: filled.next }))
 }
 
-pub(crate) fn loans(asked: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
-    let page = page_of(&asked.body)?;
+pub(crate) fn loans(request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+    let page = page_of(&request.body)?;
     let after: Option<LoanPlace> = place(&page.after)?;
     let loans = loan_views(state, after.as_ref());
     let loans = loans.map(|view| (LoanPlace::of(state, &view), view));
-    let filled = fill(Room::new(&page, 0), loans);
+    let filled = fill(PageBudget::new(&page, 0), loans);
     Ok(encode(&LoanViews { revision: state.revision, loans: filled.items, next: filled.next }))
 }

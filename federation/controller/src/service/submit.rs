@@ -1,4 +1,5 @@
-//! Users submit jobs, one by one or many on a lane. What arrives together is agreed on together.
+//! Job submission, by single calls or on a lane. Submissions that arrive together are committed
+//! together.
 
 use std::sync::Arc;
 
@@ -16,15 +17,15 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, RequestId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::version::ClusterVersion;
-use specs::wire::client::{JobSubmit, JobSubmitted, SiteWhy, SubmitAnswer, SubmitFrame};
+use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};
 
 use crate::raft::Committed;
 use crate::service::{ClientRequest, decode, dependencies, encode};
 use crate::shared::Shared;
 
-/// Most submissions of a lane that are agreed on together.
-const TOGETHER_MAX: usize = 256;
-/// Groups of a lane's submissions that are under way at a time; the lane is not read meanwhile.
+/// The limit of a lane's submissions that are committed together.
+const GROUP_SIZE_MAX: usize = 256;
+/// The limit of a lane's groups in flight. At the limit the lane is not read.
 const GROUPS_MAX: usize = 8;
 /// Most sites whose reasons a refusal names.
 const SITES_NAMED_MAX: usize = 8;
@@ -38,30 +39,29 @@ fn stamp(shared: &Shared) -> JobId {
     JobId(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid().as_u128())
 }
 
-/// Checks, stamps and agrees on a submission. Acknowledged means durable on a majority.
-pub(crate) async fn submit(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let submitter = super::job::user(&asked.caller);
-    let it: JobSubmit = decode(asked)?;
-    let remark = account_remark(&shared.group.state(), &it.spec);
-    let outcome = admit(shared, &submitter, vec![it]).await.pop();
-    let lost = || Err(Fault::new(FaultCode::Internal, "the submission was lost"));
+/// Validates, stamps and commits a submission. It is acknowledged once it is durable on a majority.
+pub(crate) async fn submit(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let submitter = super::job::user(&request.caller);
+    let args: JobSubmit = decode(request)?;
+    let remark = account_remark(&shared.group.state(), &args.spec);
+    let outcome = admit(shared, &submitter, vec![args]).await.pop();
     Ok(encode(&JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? }))
 }
 
-/// Takes submissions from a lane, and answers each, until the lane ends.
+/// Receives and answers submissions until the lane ends.
 pub(crate) async fn lane(shared: &Arc<Shared>, submitter: &str, lane: Lane) {
     let (sender, mut receiver) = lane.split();
     let mut frames = Vec::new();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
-            Some(answers) = under_way.next() => {
+            Some(answers) = in_flight.next() => {
                 if send(&sender, answers).await.is_none() {
                     return;
                 }
             }
-            count = receiver.recv_many(&mut frames, TOGETHER_MAX),
-                if under_way.len() < GROUPS_MAX =>
+            count = receiver.recv_many(&mut frames, GROUP_SIZE_MAX),
+                if in_flight.len() < GROUPS_MAX =>
             {
                 if count == 0 {
                     break;
@@ -69,7 +69,7 @@ pub(crate) async fn lane(shared: &Arc<Shared>, submitter: &str, lane: Lane) {
                 let read: Result<Vec<_>, _> =
                     frames.drain(..).map(|frame| SubmitFrame::decode(&frame)).collect();
                 match read {
-                    Ok(group) => under_way.push(answer(shared, submitter, group)),
+                    Ok(group) => in_flight.push(answer(shared, submitter, group)),
                     Err(error) => {
                         tracing::warn!(%error, submitter, "a submission could not be read");
                         break;
@@ -78,8 +78,8 @@ pub(crate) async fn lane(shared: &Arc<Shared>, submitter: &str, lane: Lane) {
             }
         }
     }
-    // What was taken is answered, although nothing more is read.
-    while let Some(answers) = under_way.next().await {
+    // The lane is no longer read, but the submissions in flight are still answered.
+    while let Some(answers) = in_flight.next().await {
         if send(&sender, answers).await.is_none() {
             return;
         }
@@ -101,14 +101,17 @@ async fn answer(
     let (numbers, submits): (Vec<_>, Vec<_>) =
         group.into_iter().map(|frame| (frame.number, frame.submit)).unzip();
     let outcomes = admit(shared, submitter, submits).await;
-    let answer = |(number, outcome): (u64, SubmitOutcome)| match outcome {
-        Ok(submitted) => SubmitAnswer { number, submitted: Some(submitted), fault: None },
-        Err(fault) => SubmitAnswer { number, submitted: None, fault: Some(fault) },
-    };
-    numbers.into_iter().zip(outcomes).map(answer).collect()
+    numbers.into_iter().zip(outcomes).map(|(number, outcome)| answer_of(number, outcome)).collect()
 }
 
-/// Admits what may be admitted, all at once. An outcome for each, in order.
+fn answer_of(number: u64, outcome: SubmitOutcome) -> SubmitAnswer {
+    match outcome {
+        Ok(submitted) => SubmitAnswer { number, submitted: Some(submitted), fault: None },
+        Err(fault) => SubmitAnswer { number, submitted: None, fault: Some(fault) },
+    }
+}
+
+/// Admits the valid submissions in one proposal. Returns one outcome for each submission, in order.
 async fn admit(
     shared: &Arc<Shared>,
     submitter: &str,
@@ -142,10 +145,13 @@ async fn admit(
         Err(fault) => vec![Err(fault); commands.len()],
     }
     .into_iter();
-    let lost = || Err(Fault::new(FaultCode::Internal, "the submission was lost"));
     let outcomes =
         checked.into_iter().map(|it| it.and_then(|()| agreed.next().unwrap_or_else(lost)));
     outcomes.collect()
+}
+
+fn lost() -> SubmitOutcome {
+    Err(Fault::new(FaultCode::Internal, "the submission was lost"))
 }
 
 async fn command_of(
@@ -159,8 +165,9 @@ async fn command_of(
     }
     let after = match dependencies::resolve(shared, state, spec).await {
         Ok(after) => after,
-        // The names of a repeated request may no longer resolve. `apply` answers it from its record. If that has been
-        // archived by then, so have these jobs, and `apply` refuses the command.
+        // The names of a repeated request may no longer resolve. `apply` answers it from its
+        // record. If that has been archived by then, so have these jobs, and `apply` refuses the
+        // command.
         Err(_) if let Some(known) = state.requests.get(&admit.request) => {
             let jobs = known.jobs.as_slice().to_vec();
             vec![ResolvedDependency {
@@ -188,7 +195,7 @@ fn submitted(committed: Committed) -> SubmitOutcome {
     }
 }
 
-/// Whether the job may be proposed, as far as the state tells.
+/// Checks against the state that the job may be proposed.
 pub(crate) fn check(
     shared: &Shared,
     state: &State,
@@ -202,7 +209,7 @@ pub(crate) fn check(
         Fault::new(FaultCode::InvalidArgument, format!("the job is not valid: {error}"))
     })?;
     if spec.since() > state.version {
-        return Err(comes_later(state, spec));
+        return Err(version_too_old(state, spec));
     }
     if state.requests.contains(request) {
         return Ok(());
@@ -218,23 +225,23 @@ pub(crate) fn check(
     placeable(shared, state, spec)
 }
 
-/// The spec without fields that the site's version does not keep and the job can do without.
+/// Removes the optional fields that the site's version cannot store.
 fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
     if state.version < ClusterVersion::WORKFLOWS && spec.full_name.is_some() {
         Arc::make_mut(&mut spec).full_name = None;
     }
-    let is_kept = state.version >= ClusterVersion::FEATURES;
-    if !is_kept && spec.launch != OrDefault::default() && spec.features().next().is_none() {
+    let is_supported = state.version >= ClusterVersion::FEATURES;
+    if !is_supported && spec.launch != OrDefault::default() && spec.features().next().is_none() {
         Arc::make_mut(&mut spec).launch = OrDefault::default();
     }
     spec
 }
 
-/// The site's version does not know all that the job says.
-fn comes_later(state: &State, spec: &JobSpec) -> Fault {
+/// The fault for a job that needs a later version of the site.
+fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let what = if needed >= ClusterVersion::WORKFLOWS {
+    let feature = if needed >= ClusterVersion::WORKFLOWS {
         "`spec.after`, `spec.reservation`, `spec.run.stdout` or `spec.run.stderr`"
     } else if needed >= ClusterVersion::FEATURES {
         "`spec.run.startsOn` or `spec.run.endsWith`"
@@ -247,19 +254,20 @@ fn comes_later(state: &State, spec: &JobSpec) -> Fault {
     } else {
         "what the job asks of its nodes"
     };
-    let message = format!("{what} needs version {needed} of the site, which has version {has}");
+    let message = format!("{feature} needs version {needed} of the site, which has version {has}");
     let hint = "once all controllers run this release: `federation upgrade finalize`";
     Fault::new(FaultCode::Conflict, message).with_hint(hint)
 }
 
-/// Refuses what no site could ever run, as far as is known, and says what is in the way.
+/// Refuses a job that no known site could ever run, with the reasons.
 fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Result<(), Fault> {
     let reasons = shared.with_leader(|leader, _| never(state, leader, spec))?;
     if reasons.is_empty() {
         return Ok(());
     }
-    let why = |it: &SiteWhy| format!("{}: {}", it.site, it.constraint);
-    let mut sites: Vec<String> = reasons.iter().take(SITES_NAMED_MAX).map(why).collect();
+    let named = reasons.iter().take(SITES_NAMED_MAX);
+    let mut sites: Vec<String> =
+        named.map(|why| format!("{}: {}", why.site, why.constraint)).collect();
     if reasons.len() > SITES_NAMED_MAX {
         sites.push(format!("and so on at {} more sites", reasons.len() - SITES_NAMED_MAX));
     }

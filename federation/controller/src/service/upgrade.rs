@@ -1,4 +1,4 @@
-//! Operators raise the site's version, once all controllers know the next.
+//! Shows the controllers' versions, and raises the site's version once all support the next.
 
 use std::sync::Arc;
 
@@ -17,43 +17,42 @@ use crate::raft::{MemberVersions, RaiseError};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// What each controller knows, asked of it since the question came.
-pub(crate) async fn status(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let VersionList { site_only } = decode(asked)?;
+/// Queries each controller for the versions that it supports. No cached result is used.
+pub(crate) async fn status(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let VersionList { site_only } = decode(request)?;
     let state = shared.confirm().await?;
     let next = state.version.next();
-    let of = |it: MemberVersions| {
-        let hinders = it.hinders(next).unwrap_or_default();
-        let heard = it.told.is_some();
-        let told = it.told;
-        let known = told.as_ref().map(|told| told.known);
-        ControllerVersions {
-            id: it.member.id,
-            address: it.member.address,
-            leader: it.member.leader,
-            build: told.map(|told| told.build).unwrap_or_default(),
-            oldest: known.map_or(ClusterVersion::FIRST, |known| known.oldest),
-            newest: known.map_or(ClusterVersion::FIRST, |known| known.newest),
-            heard,
-            hinders,
-        }
-    };
     let members = if site_only { Vec::new() } else { shared.group.member_versions().await };
-    let controllers = members.into_iter().map(of).collect();
+    let controllers = members.into_iter().map(|versions| view(versions, next)).collect();
     Ok(encode(&UpgradeStatus { version: state.version, controllers, notes: notes(&state) }))
 }
 
-/// Raises the site's version, or tries what the next release brings.
-pub(crate) async fn change(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    if asked.method == Method::UpgradeFinalize {
-        finalize(shared, asked).await
-    } else {
-        rehearse(shared, asked).await
+fn view(versions: MemberVersions, next: ClusterVersion) -> ControllerVersions {
+    let hinders = versions.hinders(next).unwrap_or_default();
+    let known = versions.told.as_ref().map(|told| told.known);
+    ControllerVersions {
+        id: versions.member.id,
+        address: versions.member.address,
+        leader: versions.member.leader,
+        heard: versions.told.is_some(),
+        build: versions.told.map(|told| told.build).unwrap_or_default(),
+        oldest: known.map_or(ClusterVersion::FIRST, |known| known.oldest),
+        newest: known.map_or(ClusterVersion::FIRST, |known| known.newest),
+        hinders,
     }
 }
 
-async fn finalize(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let UpgradeFinalize { to } = decode(asked)?;
+/// Raises the site's version, or rehearses a command of the next release.
+pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    if request.method == Method::UpgradeFinalize {
+        finalize(shared, request).await
+    } else {
+        rehearse(shared, request).await
+    }
+}
+
+async fn finalize(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let UpgradeFinalize { to } = decode(request)?;
     match shared.group.raise_version(to).await {
         Ok(raised) => {
             let version = shared.group.state().version;
@@ -70,10 +69,10 @@ async fn finalize(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, 
     }
 }
 
-/// A controller that is prepared by a release which does not know the site's version is not taken
-/// in: it would stop as soon as it read the log.
-pub(crate) fn check_build(state: &State, it: &ControllerAdd) -> Result<(), Fault> {
-    let known = Versions { oldest: it.oldest, newest: it.newest };
+/// Refuses a new controller whose release does not support the site's version: it would stop as
+/// soon as it read the log.
+pub(crate) fn check_build(state: &State, args: &ControllerAdd) -> Result<(), Fault> {
+    let known = Versions { oldest: args.oldest, newest: args.newest };
     let version = state.version;
     if known.has(version) {
         return Ok(());
@@ -94,18 +93,18 @@ fn notes(_state: &State) -> u64 {
 }
 
 #[cfg(feature = "next")]
-async fn rehearse(shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
+async fn rehearse(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     use federation_core::{Command, Note};
     use specs::wire::client::Empty;
-    let UpgradeRehearse { text } = decode(asked)?;
+    let UpgradeRehearse { text } = decode(request)?;
     shared.propose(Command::Note(Note { text })).await?;
     Ok(encode(&Empty {}))
 }
 
 #[cfg(not(feature = "next"))]
 #[expect(clippy::unused_async, reason = "it is not so where there is something to rehearse")]
-async fn rehearse(_shared: &Arc<Shared>, asked: &ClientRequest) -> Result<Bytes, Fault> {
-    let UpgradeRehearse { text: _ } = decode(asked)?;
+async fn rehearse(_shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let UpgradeRehearse { text: _ } = decode(request)?;
     let message = "this release has nothing of the next one";
     Err(Fault::new(FaultCode::Unimplemented, message))
 }

@@ -1,4 +1,4 @@
-//! Proofs that somebody forged.
+//! Tests with forged proofs.
 
 use fabric_quic::pki::{Authority, Credentials};
 use specs::codec::{Blob, Message};
@@ -27,7 +27,7 @@ fn agent(of: &str, name: &str) -> Identity {
     Identity::Agent { site: site(of), node: node(name) }
 }
 
-fn said(index: u16) -> HealthProof {
+fn statement(index: u16) -> HealthProof {
     HealthProof {
         site: site("giga"),
         node: node("g1"),
@@ -43,8 +43,8 @@ fn said(index: u16) -> HealthProof {
     }
 }
 
-fn signed(by: &Credentials, said: &HealthProof) -> SignedProof {
-    let body = Blob(said.encode());
+fn signed(by: &Credentials, statement: &HealthProof) -> SignedProof {
+    let body = Blob(statement.encode());
     let signature = Blob(by.sign(&HealthProof::signed_bytes(&body)).unwrap());
     SignedProof { body, signature, certificate: Blob(by.certificate().to_vec()) }
 }
@@ -62,9 +62,9 @@ impl World {
         self.host.credentials(&self.env, &agent("giga", name)).unwrap()
     }
 
-    /// As shown of a GPU of g1.
+    /// Checks the proof as one for a GPU of g1.
     fn check(&self, proof: &SignedProof) -> Result<(), String> {
-        check((&self.env, &self.trust), (&site("giga"), &node("g1")), proof)
+        check(&self.env, &self.trust, &site("giga"), &node("g1"), proof)
     }
 
     fn refused(&self, proof: &SignedProof) -> String {
@@ -75,60 +75,60 @@ impl World {
 const NOT_ITS_KEY: &str = "the certificate's key did not sign this";
 
 #[test]
-fn what_the_nodes_agent_signed_holds_and_says_itself_of_which_gpu_it_is() {
+fn a_proof_signed_by_the_nodes_agent_is_valid_and_names_its_gpu() {
     let world = World::new();
     let g1 = world.agent("g1");
     for index in 0..3 {
-        let proof = signed(&g1, &said(index));
+        let proof = signed(&g1, &statement(index));
         assert_eq!(world.check(&proof), Ok(()));
-        // Whoever shows it for another GPU shows the same bytes: the core reads them.
+        // The signed bytes name the GPU, so the core detects a proof presented for another.
         assert_eq!(HealthProof::decode(&proof.body.0).unwrap().index, GpuIndex(index));
     }
 }
 
 #[test]
-fn of_another_authority_node_or_process_it_is_refused_by_name() {
+fn a_proof_from_another_authority_node_or_process_is_refused() {
     let world = World::new();
-    // An authority of the same name that nobody here trusts.
+    // An untrusted authority with the same name.
     let forged = Authority::create(&world.env, &site("giga")).unwrap();
     let by = forged.credentials(&world.env, &agent("giga", "g1")).unwrap();
-    let why = world.refused(&signed(&by, &said(0)));
+    let why = world.refused(&signed(&by, &statement(0)));
     assert!(why.contains("certificate"), "{why}");
-    // A site that nobody here joined.
+    // A site that is not a peer.
     let other = Authority::create(&world.env, &site("evil")).unwrap();
     let by = other.credentials(&world.env, &agent("evil", "g1")).unwrap();
-    assert_eq!(world.refused(&signed(&by, &said(0))), "site evil is not trusted here");
-    // A peer that is trusted, but for itself.
+    assert_eq!(world.refused(&signed(&by, &statement(0))), "site evil is not trusted here");
+    // A peer that is trusted, but only for its own nodes.
     world.trust.trust(&site("evil"), other.certificate()).unwrap();
-    let why = world.refused(&signed(&by, &said(0)));
+    let why = world.refused(&signed(&by, &statement(0)));
     assert_eq!(why, format!("{} signed it", agent("evil", "g1")));
-    let why = world.refused(&signed(&world.agent("g2"), &said(0)));
+    let why = world.refused(&signed(&world.agent("g2"), &statement(0)));
     assert_eq!(why, format!("{} signed it", agent("giga", "g2")));
-    // The host's controllers prove nothing.
+    // The host's controllers cannot sign proofs.
     let id = specs::id::ControllerId(1);
     let controller = Identity::Controller { site: site("giga"), id };
     let by = world.host.credentials(&world.env, &controller).unwrap();
-    assert_eq!(world.refused(&signed(&by, &said(0))), format!("{controller} signed it"));
+    assert_eq!(world.refused(&signed(&by, &statement(0))), format!("{controller} signed it"));
 }
 
 #[test]
-fn one_that_was_revoked_or_is_trusted_no_more_is_refused() {
+fn a_revoked_or_distrusted_signer_is_refused() {
     let world = World::new();
     let g1 = world.agent("g1");
-    let proof = signed(&g1, &said(0));
+    let proof = signed(&g1, &statement(0));
     world.trust.deny(&site("giga"), &g1.serial().unwrap());
     assert_eq!(world.refused(&proof), "the certificate was revoked");
     let world = World::new();
-    let proof = signed(&world.agent("g1"), &said(0));
+    let proof = signed(&world.agent("g1"), &statement(0));
     world.trust.distrust(&site("giga"));
     assert_eq!(world.refused(&proof), "site giga is not trusted here");
 }
 
 #[test]
-fn whatever_field_of_the_statement_is_altered_the_signature_does_not_hold() {
+fn altering_any_field_invalidates_the_signature() {
     let world = World::new();
     let g1 = world.agent("g1");
-    let sound = signed(&g1, &said(0));
+    let sound = signed(&g1, &statement(0));
     type Change = fn(&mut HealthProof);
     let alter: [(&str, Change); 11] = [
         ("site", |it| it.site = site("gigb")),
@@ -144,13 +144,13 @@ fn whatever_field_of_the_statement_is_altered_the_signature_does_not_hold() {
         ("baseline", |it| it.baseline.push('X')),
     ];
     for (field, alter) in alter {
-        let mut other = said(0);
+        let mut other = statement(0);
         alter(&mut other);
         let proof = SignedProof { body: Blob(other.encode()), ..sound.clone() };
         let why = world.refused(&proof);
         assert!(why.contains(NOT_ITS_KEY), "{field}: {why}");
     }
-    // And whatever byte, of whatever part.
+    // The same for every byte of every part.
     for at in 0..sound.body.0.len() {
         let mut proof = sound.clone();
         proof.body.0[at] ^= 1;
@@ -169,22 +169,22 @@ fn whatever_field_of_the_statement_is_altered_the_signature_does_not_hold() {
 }
 
 #[test]
-fn a_signature_over_another_gpu_or_another_kind_of_statement_is_not_one_over_this() {
+fn a_signature_for_another_gpu_or_statement_kind_is_refused() {
     let world = World::new();
     let g1 = world.agent("g1");
-    let one = signed(&g1, &said(0));
-    let other = signed(&g1, &said(1));
+    let one = signed(&g1, &statement(0));
+    let other = signed(&g1, &statement(1));
     let swapped = SignedProof { signature: other.signature, ..one.clone() };
     assert!(world.refused(&swapped).contains(NOT_ITS_KEY));
-    // The bytes alone, without what says that they are a proof.
+    // A signature over the body without the prefix that marks it as a proof.
     let bare = Blob(g1.sign(&one.body.0).unwrap());
     assert!(world.refused(&SignedProof { signature: bare, ..one }).contains(NOT_ITS_KEY));
 }
 
 #[test]
-fn what_is_empty_cut_garbage_or_very_long_is_refused_and_nothing_panics() {
+fn malformed_proofs_are_refused_without_a_panic() {
     let world = World::new();
-    let sound = signed(&world.agent("g1"), &said(0));
+    let sound = signed(&world.agent("g1"), &statement(0));
     let of = |which: usize, bytes: Vec<u8>| {
         let mut proof = sound.clone();
         [&mut proof.body, &mut proof.signature, &mut proof.certificate][which].0 = bytes;
