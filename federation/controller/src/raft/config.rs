@@ -1,4 +1,4 @@
-//! The numbers of the agreement, each with its reason.
+//! The timeouts and limits of Raft, each with its reason.
 
 use std::path::PathBuf;
 
@@ -9,29 +9,28 @@ use specs::id::ControllerId;
 use specs::unit::Millis;
 use specs::version::Versions;
 
-/// A leader's sign of life. Four may be lost or late before a follower minds.
+/// The heartbeat interval. Four heartbeats may be lost or late before a follower reacts.
 pub const HEARTBEAT: Millis = Millis(100);
-/// The shortest wait of a candidate.
+/// The minimum election timeout.
 pub const ELECTION_MIN: Millis = Millis(250);
-/// The longest wait of a candidate, and how long a follower stands by a leader that fell silent.
-/// The next commit after a leader's death comes within twice this and the time of two syncs. A
-/// longer span would ride out longer pauses of the leader's machine; a shorter one none.
+/// The maximum election timeout, and how long a follower stays loyal to a silent leader. The first
+/// commit after a leader's death takes at most twice this, plus two syncs. A longer timeout would
+/// tolerate longer pauses of the leader's machine; a shorter one would tolerate none.
 pub const ELECTION_MAX: Millis = Millis(500);
-/// Entries after which a snapshot is due: a restart applies them again, at some microseconds each,
-/// and until then they are in memory.
+/// The number of entries after which a snapshot is due. Until then they stay in memory, and a
+/// restart applies them again at a few microseconds each.
 pub const SNAPSHOT_ENTRIES: u64 = 1_000_000;
-/// Length of the log after which a snapshot is due, bytes; or half of the state, if that is more.
-/// With it the log's disk holds little more than with a shorter one, as segments go in whole; and
-/// snapshots add no more than twice as many bytes as the log itself writes.
+/// The size of the log in bytes at which a snapshot is due, or half the size of the state if that
+/// is more. A lower limit would save little disk space, because only whole segments are deleted.
+/// Snapshots write at most twice as many bytes as the log.
 pub const SNAPSHOT_BYTES: u64 = 512 << 20;
-/// Entries that stay after a snapshot: whoever lags by less catches up without one. They are in
-/// memory, some hundred bytes each.
+/// The entries that are retained after a snapshot: a member that lags by less catches up without
+/// one. They are in memory, a few hundred bytes each.
 pub const KEPT_ENTRIES: u64 = 50_000;
-/// A write to the disk of the log that takes this long makes a leader let another lead: ten times
-/// what a spinning disk or a busy cloud volume needs at its worst, and as long as a failover may
-/// take.
+/// A leader transfers leadership when a write to the log takes this long. That is ten times the
+/// worst case of a spinning disk or a busy cloud volume, and as long as a failover may take.
 pub(crate) const DISK_YIELDS: Millis = Millis(2_000);
-/// A write that takes this long ends the process: clients have given up on it by then.
+/// A write that takes this long ends the process: clients have timed out by then.
 pub(crate) const DISK_ENDS: Millis = Millis(10_000);
 /// How often a leader compares what all members have applied. It costs each a few kilobytes.
 pub(crate) const VERIFY: Millis = Millis(5_000);
@@ -40,10 +39,10 @@ pub const COMMAND_MAX_BYTES: usize = 8 << 20;
 
 /// Entries of one message between members.
 const APPEND_ENTRIES_MAX: u64 = 4_096;
-/// Purged entries are dropped in groups of this many: each group costs a sync.
+/// Entries are purged in batches of this size: each batch costs a sync.
 const PURGE_BATCH: u64 = 4_096;
-/// The time that openraft gives a transfer. It only hands the number on to the network, which has a
-/// limit for each piece instead: no span is right for a file of any size.
+/// The timeout of a snapshot transfer. openraft only passes it to the network layer, which limits
+/// each piece instead: no single timeout suits files of every size.
 const SNAPSHOT_SPAN: Millis = Millis(24 * 3_600_000);
 
 /// When a snapshot is due.
@@ -53,14 +52,14 @@ pub(crate) struct SnapshotRule {
     pub(crate) bytes: u64,
 }
 
-/// The action on a log whose end was cut off when it was opened.
+/// How a member proceeds if its log was truncated when it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CutLog {
-    /// The member does not vote until it has made up for it.
+    /// The member does not vote until it has caught up.
     #[default]
     Abstain,
-    /// It votes at once. An operator says so when the others it would have to hear are lost for
-    /// good; acknowledged commands may be lost then.
+    /// The member votes at once. An operator chooses this when the voters that it would wait for
+    /// are permanently lost. Acknowledged commands may be lost in that case.
     Accept,
 }
 
@@ -68,7 +67,7 @@ pub enum CutLog {
 #[derive(Debug, Clone)]
 pub struct RaftConfig {
     pub id: ControllerId,
-    /// The directory of `wal` and `snapshots`; both are made if only they are absent.
+    /// The parent of `wal` and `snapshots`, which are created if they are missing.
     pub dir: PathBuf,
     pub heartbeat: Millis,
     pub election_min: Millis,
@@ -82,7 +81,7 @@ pub struct RaftConfig {
     pub disk_yields: Millis,
     pub disk_ends: Millis,
     pub verify: Millis,
-    /// Versions of the site that this member takes part in; tests let it stand for another release.
+    /// The site versions that this member supports. Tests set it to simulate another release.
     pub known: Versions,
 }
 
@@ -114,24 +113,26 @@ impl RaftConfig {
     pub(crate) fn openraft(&self) -> Result<Config, ConfigError> {
         let config = Config {
             cluster_name: "spillway".to_owned(),
-            // A leader that lost the unsynced end of its log must not go on in its old term: it
-            // would write other entries under ids that followers hold already.
+            // A leader that lost the unsynced end of its log must not continue in its old term: it
+            // would write different entries under ids that followers already hold.
             enable_leader_restore: Some(false),
-            // A member whose log was cut off at its start has less than its leader knows it to have
-            // had. It does not vote until it has it again; the leader only has to send it again.
+            // A member whose log was truncated at startup has fewer entries than it has
+            // acknowledged. It does not vote until it has them again, so the leader only has to
+            // resend them.
             allow_log_reversion: Some(true),
-            // A member that was cut off must not depose a healthy leader when it is back.
+            // A partitioned member must not depose a healthy leader when it returns.
             enable_pre_vote: Some(true),
             heartbeat_interval: self.heartbeat.0,
             election_timeout_min: self.election_min.0,
             election_timeout_max: self.election_max.0,
-            // With five voters, a leader that hears too few would keep others from electing one.
+            // With five voters, a leader without a quorum could prevent the others from electing
+            // one.
             quorum_loss_probe_interval: Some(self.election_max.0.saturating_mul(2)),
             install_snapshot_timeout: SNAPSHOT_SPAN.0,
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // Entries are better than a snapshot as long as they are there.
+            // Replicate entries instead of a snapshot as long as they are in the log.
             replication_lag_threshold: u64::MAX / 2,
-            // The state machine knows better when one is due.
+            // The state machine decides when a snapshot is due.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.kept_entries,
             purge_batch_size: PURGE_BATCH.min(self.kept_entries.max(1)),

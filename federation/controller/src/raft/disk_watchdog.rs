@@ -1,12 +1,11 @@
-//! Watches for a disk that does not come back from what it was asked to do.
+//! Detects a disk that does not complete a write.
 //!
-//! A follower with such a disk is in nobody's way: the others are a majority. A leader is, since
-//! nothing it says rests on its own disk any more; so it lets another lead. A disk that is away for
-//! very long ends the process: another copy of it, or a person, can do something about it, and a
-//! member that hangs forever is worse than one that is gone.
+//! A follower with a stalled disk delays no commit, because the others are a majority. A leader
+//! does, so it transfers leadership. A very long stall ends the process: a member that hangs
+//! forever is worse than one that is gone, which a restart or an operator can repair.
 //!
-//! A process that was stopped, or whose machine was suspended, learns only afterwards that its disk
-//! has answered long ago. So the disk gets its whole time anew.
+//! If the process was stopped or its machine suspended, the write may have completed long ago. The
+//! timeouts then restart from zero.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -17,20 +16,20 @@ use specs::unit::{Instant, Millis};
 use super::node::{NodeInner, RaftNode};
 use super::types::OnFatal;
 
-/// How often the disk is looked at.
-const LOOK_SPAN: Millis = Millis(100);
+/// The interval at which the disk is checked.
+const CHECK_INTERVAL: Millis = Millis(100);
 
-/// A look that comes after longer than this means that the process stood still in between.
-const LOOK_SPAN_MAX: Millis = Millis(1_000);
+/// A longer gap between two checks means that the process was paused.
+const CHECK_GAP_MAX: Millis = Millis(1_000);
 
-/// What is too long for one write and its sync.
+/// The time limits of one write and its sync.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) yields: Millis,
     pub(crate) ends: Millis,
 }
 
-/// What to do about a disk that has been busy for so long.
+/// The reaction to a stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Fine,
@@ -40,10 +39,9 @@ enum Verdict {
 
 impl Limits {
     fn judge(self, busy: Duration) -> Verdict {
-        let is_over = |limit: Millis| busy.as_millis() >= limit.0.into();
-        if is_over(self.ends) {
+        if busy.as_millis() >= self.ends.0.into() {
             Verdict::End
-        } else if is_over(self.yields) {
+        } else if busy.as_millis() >= self.yields.0.into() {
             Verdict::Yield
         } else {
             Verdict::Fine
@@ -51,29 +49,29 @@ impl Limits {
     }
 }
 
-/// Since when this process is known to run without a stop.
+/// Tracks since when this process has run without a pause.
 #[derive(Debug, Clone, Copy)]
 struct Awake {
     since: Instant,
-    looked_at: Instant,
+    checked_at: Instant,
 }
 
 impl Awake {
     fn from(now: Instant) -> Self {
-        Self { since: now, looked_at: now }
+        Self { since: now, checked_at: now }
     }
 
     /// The part of the disk's busy time during which this process ran.
-    fn fair(&mut self, now: Instant, busy: Duration) -> Duration {
-        if now.since(self.looked_at) > LOOK_SPAN_MAX {
+    fn unpaused_part(&mut self, now: Instant, busy: Duration) -> Duration {
+        if now.since(self.checked_at) > CHECK_GAP_MAX {
             self.since = now;
         }
-        self.looked_at = now;
+        self.checked_at = now;
         busy.min(Duration::from_millis(now.since(self.since).0))
     }
 }
 
-/// Looks until the member is gone.
+/// Checks the disk for as long as the member exists.
 pub(crate) async fn watch_disk(
     env: Env,
     group: Weak<NodeInner>,
@@ -83,12 +81,12 @@ pub(crate) async fn watch_disk(
     let mut has_yielded = false;
     let mut awake = Awake::from(env.clock.now());
     loop {
-        env.sleep(LOOK_SPAN).await;
+        env.sleep(CHECK_INTERVAL).await;
         let Some(inner) = group.upgrade() else { return };
         let group = RaftNode { inner };
         let now = env.clock.now();
         let busy = group.disk_stalled_for().unwrap_or_default();
-        match limits.judge(awake.fair(now, busy)) {
+        match limits.judge(awake.unpaused_part(now, busy)) {
             Verdict::Fine => has_yielded = false,
             Verdict::Yield if has_yielded => {}
             Verdict::Yield => {
@@ -113,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_given_up_in_two_steps() {
+    fn a_stall_first_transfers_leadership_and_then_aborts() {
         let limits = Limits { yields: Millis(2_000), ends: Millis(10_000) };
         let judge = |millis| limits.judge(Duration::from_millis(millis));
         assert_eq!((judge(0), judge(1_999)), (Verdict::Fine, Verdict::Fine));
@@ -122,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn while_the_process_stands_still_the_disk_is_not_late() {
+    fn a_pause_of_the_process_does_not_count_as_a_stall() {
         let mut awake = Awake::from(Instant(0));
-        // The disk was asked at 100, the process stood still from 200 to 16_000.
+        // The write starts at 100; the process is paused from 200 to 16_000.
         let mut busy =
-            |at: u64| awake.fair(Instant(at), Duration::from_millis(at - 100)).as_millis();
+            |at: u64| awake.unpaused_part(Instant(at), Duration::from_millis(at - 100)).as_millis();
         assert_eq!((busy(100), busy(200)), (0, 100));
         assert_eq!((busy(16_000), busy(16_100)), (0, 100));
         let later: Vec<u128> = (0..100).map(|look| busy(16_200 + look * 100)).collect();

@@ -1,4 +1,5 @@
-//! Compares what the members have applied, and stops the one that differs.
+//! The leader's side of divergence detection: compares what the members have applied, and stops a
+//! member that differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -17,7 +18,7 @@ use super::wire::{VerifyRequest, WireComparison, WireWindow};
 /// How long a member may take to compare.
 const COMPARE_SPAN: Millis = Millis(5_000);
 
-/// Compares from time to time while this member leads.
+/// Compares periodically while this member leads.
 pub(crate) async fn watch_divergence(links: Links, group: Weak<NodeInner>, every: Millis) {
     let mut alarmed = BTreeSet::new();
     loop {
@@ -37,17 +38,17 @@ async fn compare(links: &Links, group: &RaftNode) -> Judgement {
     let own = group.inner.id;
     let voters = members.iter().filter(|it| it.voter).map(|it| it.id.0).collect();
     let body = VerifyRequest::Compare(windows.clone()).encode();
-    let asked = members.iter().filter(|it| it.id != own).map(|member| {
+    let calls = members.iter().filter(|it| it.id != own).map(|member| {
         let id = member.id.0;
         let body = body.clone();
         async move {
-            let answer = links.ask(id, CONTROL, Method::RaftVerify, body, COMPARE_SPAN);
+            let answer = links.call(id, CONTROL, Method::RaftVerify, body, COMPARE_SPAN);
             let answer = links.env().timeout(COMPARE_SPAN, answer).await.ok()?.ok()?;
             Some((id, WireComparison::decode(&answer).ok()?))
         }
     });
     let answers: BTreeMap<u64, WireComparison> =
-        join_all(asked).await.into_iter().flatten().collect();
+        join_all(calls).await.into_iter().flatten().collect();
     judge(own.0, &windows, &voters, &answers)
 }
 
@@ -70,9 +71,9 @@ async fn act(links: &Links, group: &RaftNode, judgement: Judgement, alarmed: &mu
             }
         } else {
             let body = VerifyRequest::Condemn(WireWindow { number, hash: 0 }).encode();
-            let told = links.ask(id, CONTROL, Method::RaftVerify, body, COMPARE_SPAN);
-            // If it did not hear, it is found again in the next round.
-            let _ = links.env().timeout(COMPARE_SPAN, told).await;
+            let call = links.call(id, CONTROL, Method::RaftVerify, body, COMPARE_SPAN);
+            // If the call is lost, the next round finds the member again.
+            let _ = links.env().timeout(COMPARE_SPAN, call).await;
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The rounds in which a leader compares what all have applied, and what comes of a difference.
+//! A member's side of divergence detection: answers the leader's comparison, and quarantines itself
+//! if it differs.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::wire::{VerifyRequest, WireComparison};
 /// One member's side of the comparison.
 pub(crate) struct Audit {
     pub(crate) windows: Windows,
-    /// The log's.
+    /// The log's directory.
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) on_fatal: OnFatal,
@@ -34,13 +35,14 @@ impl Audit {
         }
     }
 
-    /// This member differs from the others. It stops, and never starts again.
+    /// Quarantines this member because it differs from the others. It stops and never starts again.
     pub(crate) async fn condemn(&self, window: u64) -> io::Result<()> {
         let why = format!("{} is not what others have", name_of(window));
         let disk = self.disk.clone();
         let text = why.clone();
-        let set = move || marker::set(disk.as_ref(), marker::QUARANTINE, &text);
-        self.snapshots.off_thread(set).await??;
+        self.snapshots
+            .off_thread(move || marker::set(disk.as_ref(), marker::QUARANTINE, &text))
+            .await??;
         (self.on_fatal)(&format!("this member differs from its group: {why}"));
         Ok(())
     }

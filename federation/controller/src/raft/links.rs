@@ -1,8 +1,8 @@
-//! Where the other members are, and the connections to them.
+//! The addresses of the other members, and the connections to them.
 //!
-//! A process that was killed takes its connections with it, and the fabric learns of that only
-//! after its idle span. A leader must reach a member that is back sooner than that: when a member
-//! has not answered for a while, all connections to it are closed and dialed again.
+//! The connections of a killed process stay open until their idle timeout. A leader must reach a
+//! restarted member sooner than that: when a member has not answered for a while, all connections
+//! to it are closed and dialed again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,8 +17,8 @@ use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use tokio::sync::oneshot;
 
-/// Failures without an answer in between for this long close the connections. A member that is
-/// only slow answers within two elections.
+/// Connections are closed when calls have failed for this long without an answer. A member that is
+/// only slow answers within two election timeouts.
 const SILENCE_SPAN: Millis = Millis(1_000);
 
 /// The other members of the group. Clones share them.
@@ -34,7 +34,7 @@ pub(crate) struct Links {
 struct MemberLink {
     address: String,
     live: BTreeMap<&'static str, Connection>,
-    /// When the first call failed after which none was answered.
+    /// The time of the first failed call since the last answer.
     silent_since: Option<Instant>,
 }
 
@@ -56,7 +56,7 @@ impl Links {
         &self.env
     }
 
-    /// Takes note of a member's address.
+    /// Records a member's address.
     pub(crate) fn learn(&self, id: u64, address: &str) {
         let mut members = self.members();
         let link = members.entry(id).or_default();
@@ -66,14 +66,14 @@ impl Links {
         }
     }
 
-    /// A member has answered.
+    /// Records that a member has answered.
     pub(crate) fn heard(&self, id: u64) {
         if let Some(link) = self.members().get_mut(&id) {
             link.silent_since = None;
         }
     }
 
-    /// A member has not answered.
+    /// Records that a member has not answered.
     pub(crate) fn missed(&self, id: u64) {
         let now = self.env.clock.now();
         let mut members = self.members();
@@ -83,8 +83,8 @@ impl Links {
         }
     }
 
-    /// Asks a member something, over the connection of a class.
-    pub(crate) async fn ask(
+    /// Calls a member over the connection of `class`.
+    pub(crate) async fn call(
         &self,
         id: u64,
         class: &'static str,
@@ -98,8 +98,8 @@ impl Links {
         called.map_err(|error| error.to_string())
     }
 
-    /// The connection of a class to a member. A dial goes on when the one who waits gives up: a
-    /// heartbeat has less time than a handshake may need.
+    /// The connection of `class` to a member. The dial continues if the caller times out: a
+    /// heartbeat's timeout may be shorter than a handshake.
     pub(crate) async fn connection(
         &self,
         id: u64,
@@ -117,7 +117,7 @@ impl Links {
         let links = self.clone();
         self.env.spawn(async move {
             let outcome = links.dial(id, class, &address).await;
-            // No one waits when the time is up.
+            // The receiver is gone if the caller has timed out.
             let _ = done.send(outcome);
         });
         dialed.await.map_err(|_| "the dial was given up")?

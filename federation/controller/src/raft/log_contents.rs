@@ -1,4 +1,4 @@
-//! The sum of a log's records.
+//! The contents of the log in memory: the result of applying all of its records.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::wire::get_entry;
 pub(crate) struct LogMemory {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Entries up to here are gone.
+    /// Entries up to this one are purged.
     purged: Option<LogId>,
     /// Invariant: their indexes have no gaps, and begin right after `purged` once the log is open.
     entries: VecDeque<Entry>,
@@ -23,7 +23,7 @@ pub(crate) struct LogMemory {
     held_by: VecDeque<(Seq, u64)>,
 }
 
-/// Why a record does not follow.
+/// Why a record is inconsistent with the previous ones.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MemoryError {
     #[error("entry {found} stands where entry {expected} should")]
@@ -33,7 +33,7 @@ pub(crate) enum MemoryError {
 }
 
 impl LogMemory {
-    /// Takes in what a record says. `seq` is its number if it is written already.
+    /// Applies a record. `seq` is its number if it is already written.
     pub(crate) fn apply(&mut self, record: LogRecord, seq: Option<Seq>) -> Result<(), MemoryError> {
         match record {
             LogRecord::Append(append) => {
@@ -53,12 +53,12 @@ impl LogMemory {
         Ok(())
     }
 
-    /// Takes in entries that a record is to say.
+    /// Appends entries whose record is about to be written.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<(), MemoryError> {
         entries.into_iter().try_for_each(|entry| self.push(entry))
     }
 
-    /// Takes note of where entries up to `last` were written.
+    /// Records that the entries up to `last` were written in record `seq`.
     pub(crate) fn written(&mut self, last: u64, seq: Seq) {
         self.held_by.push_back((seq, last));
     }
@@ -73,7 +73,7 @@ impl LogMemory {
         first.saturating_sub(1)
     }
 
-    /// Whether the entries begin where the purged ones end.
+    /// Checks that the entries start right after the purged ones.
     pub(crate) fn check_beginning(&self) -> Result<(), MemoryError> {
         let expected = self.purged.map_or(0, |id| id.index + 1);
         match self.entries.front() {
@@ -105,17 +105,17 @@ impl LogMemory {
         self.entries.back().map(|entry| &entry.log_id).or(self.purged.as_ref())
     }
 
-    /// Entries with indexes from `from` up to before `to`, as far as they are here.
+    /// The available entries with indexes in `from..to`.
     pub(crate) fn entries(&self, from: u64, to: u64) -> impl Iterator<Item = &Entry> {
-        let first = self.entries.front().map_or(0, |entry| entry.log_id.index);
-        let place = |index: u64| {
-            usize::try_from(index.saturating_sub(first))
-                .unwrap_or(usize::MAX)
-                .min(self.entries.len())
-        };
-        let from = place(from);
-        let to = place(to);
+        let from = self.position(from);
+        let to = self.position(to);
         self.entries.range(from..to.max(from))
+    }
+
+    /// The position of a log index in `entries`, clamped to its bounds.
+    fn position(&self, index: u64) -> usize {
+        let first = self.entries.front().map_or(0, |entry| entry.log_id.index);
+        usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len())
     }
 
     fn push(&mut self, entry: Entry) -> Result<(), MemoryError> {

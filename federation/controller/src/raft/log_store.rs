@@ -1,5 +1,5 @@
-//! The log and the vote on disk: all that must survive goes, in order, through the one queue of the
-//! one thread of the write-ahead log, and so a vote can never pass the entries before it.
+//! The log and the vote on disk. All durable writes pass in order through the single queue of the
+//! write-ahead log, so a vote never overtakes the entries before it.
 //!
 //! ```text
 //!  append ─▶ memory (readable at once) ─▶ record ─▶ WAL thread ─▶ fsync ─▶ io_completed
@@ -9,9 +9,11 @@
 //! ```
 //!
 //! # Invariants
-//! * Memory holds just what the records say, read in order; [`LogMemory::apply`] is used for both.
+//! * Memory equals the result of applying the records in order; [`LogMemory::apply`] serves both
+//!   writes and replay.
 //! * A record that a full disk refused is written before any record that was queued after it.
-//! * Segments are released only up to a checkpoint that repeats what they alone knew.
+//! * Segments are released only up to a checkpoint that repeats the vote and the commit index in
+//!   them.
 //!
 //! All entries that are not purged are kept in memory.
 
@@ -33,17 +35,17 @@ use super::record::{CheckpointRecord, CommittedRecord, LogRecord, TruncateRecord
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire::put_id;
 
-/// Entries that a record gathers, bytes; a larger one stands alone.
+/// The target size of a record, in bytes. A larger entry gets a record of its own.
 const RECORD_TARGET_BYTES: usize = 1 << 20;
 /// Entries that one read for replication returns, bytes; at least one entry is returned.
 const READ_TARGET_BYTES: usize = 1 << 20;
 /// The size of an entry besides its command, bytes; generous.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The bytes that a full disk may refuse before entries wait to be taken.
+/// Appends wait once a full disk has refused this many bytes.
 const REFUSED_BYTES: usize = 64 << 20;
 
-/// Told what became of a record; runs on the thread of the log.
+/// Receives the result of a write. It runs on the log's writer thread.
 type AppendCallback = Box<dyn FnOnce(Result<Seq, WriteError>) + Send>;
 
 /// The log store. Clones share it and serve as its readers.
@@ -60,20 +62,20 @@ struct LogShared {
     turn: tokio::sync::Mutex<()>,
     /// Records that a full disk refused, in order.
     refused: Mutex<Vec<Pending>>,
-    /// Nothing is refused any more.
+    /// Notified after the refused records were queued again.
     accepted: Notify,
     record_bytes: usize,
 }
 
-/// A record on its way.
+/// A record that is not written yet.
 struct Pending {
     record: Vec<u8>,
     kind: RecordKind,
-    wish: Durability,
-    then: AppendCallback,
+    durability: Durability,
+    on_written: AppendCallback,
 }
 
-/// The part of a record that must be known once it is written.
+/// The information about a record that is needed after it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RecordKind {
     /// It holds entries up to the one of this index.
@@ -82,7 +84,7 @@ enum RecordKind {
     Other,
 }
 
-/// Why the records of a log make no sense.
+/// Why the records of a log cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplayError {
     #[error("record {seq} of the log is not one that this version knows")]
@@ -118,8 +120,9 @@ impl LogStore {
     ) -> Result<(Self, Recovered), OpenStoreError> {
         let record_bytes_max = config.max_record_bytes();
         let mut memory = LogMemory::default();
-        let visit = |seq, bytes: &[u8]| Ok(replay(&mut memory, seq, bytes)?);
-        let (wal, recovered) = Wal::open(environment, config, visit).map_err(open_error)?;
+        let opened =
+            Wal::open(environment, config, |seq, bytes| Ok(replay(&mut memory, seq, bytes)?));
+        let (wal, recovered) = opened.map_err(open_error)?;
         let beginning = memory.check_beginning().map_err(ReplayError::Beginning);
         beginning.map_err(OpenStoreError::Replay)?;
         let shared = LogShared {
@@ -133,13 +136,13 @@ impl LogStore {
         Ok((Self { shared: Arc::new(shared) }, recovered))
     }
 
-    /// For how long the disk has been at what it was last asked to do; none while it is idle.
+    /// The duration of the disk operation in progress; `None` while the disk is idle.
     pub(crate) fn stalled_for(&self) -> Option<Duration> {
         let wal = self.shared.wal.try_read().ok()?;
         wal.as_ref().and_then(Wal::stalled_for)
     }
 
-    /// True if no vote and no entry was ever kept.
+    /// True if no vote and no entry was ever stored.
     pub(crate) fn is_empty(&self) -> bool {
         self.shared.memory().is_empty()
     }
@@ -153,18 +156,23 @@ impl LogStore {
         self.shared.memory().last().copied()
     }
 
-    /// Waits until all that is in the log by now is durable.
+    /// Waits until all current contents of the log are durable.
     pub(crate) async fn barrier(&self) -> io::Result<()> {
         let upto = put_id(self.shared.memory().committed());
         let (done, outcome) = oneshot::channel();
-        let then = Box::new(move |result: Result<Seq, WriteError>| {
-            // No one waits when the member is stopping.
+        let on_written = Box::new(move |result: Result<Seq, WriteError>| {
+            // The receiver is gone if the member is stopping.
             let _ = done.send(result);
         });
         {
             let _turn = self.shared.turn.lock().await;
             let record = LogRecord::Committed(CommittedRecord { upto }).encode();
-            let pending = Pending { record, kind: RecordKind::Other, wish: Durability::Sync, then };
+            let pending = Pending {
+                record,
+                kind: RecordKind::Other,
+                durability: Durability::Sync,
+                on_written,
+            };
             self.shared.write(pending).await;
         }
         match outcome.await {
@@ -173,31 +181,31 @@ impl LogStore {
         }
     }
 
-    /// True while the disk has no room; nothing is written then, and no writer is told.
+    /// True while the disk is full. Writes then wait instead of failing.
     pub(crate) fn is_full(&self) -> bool {
         let wal = self.shared.wal.read().unwrap_or_else(PoisonError::into_inner);
         wal.as_ref().is_some_and(Wal::is_full)
     }
 
-    /// Writes what is queued and closes the log. Blocks.
+    /// Writes the queued records and closes the log. Blocks.
     pub(crate) fn close(&self) -> Result<(), WriteError> {
         let wal = self.shared.wal.write().unwrap_or_else(PoisonError::into_inner).take();
         wal.map_or(Ok(()), Wal::close)
     }
 
-    /// Looks for room if the disk is full, and writes what waits for it. Call it from time to time.
-    pub(crate) async fn look_for_room(&self) {
+    /// Retries the refused records if the disk was full. Call it periodically.
+    pub(crate) async fn retry_if_full(&self) {
         if self.is_full() {
             self.shared.try_again().await;
         }
     }
 
-    /// Changes memory and queues the record of it. The caller has the turn.
+    /// Applies a record to memory and queues it. The caller holds `turn`.
     async fn change(
         &self,
         record: LogRecord,
-        wish: Durability,
-        then: AppendCallback,
+        durability: Durability,
+        on_written: AppendCallback,
     ) -> io::Result<()> {
         let kind = match record {
             LogRecord::Checkpoint(_) => RecordKind::Checkpoint,
@@ -208,36 +216,38 @@ impl LogStore {
         };
         let bytes = record.encode();
         self.shared.memory().apply(record, None).map_err(io::Error::other)?;
-        self.shared.write(Pending { record: bytes, kind, wish, then }).await;
+        self.shared.write(Pending { record: bytes, kind, durability, on_written }).await;
         Ok(())
     }
 
-    /// As [`LogStore::change`], of entries.
+    /// Like [`LogStore::change`], for entries.
     async fn change_entries(
         &self,
         entries: Vec<Entry>,
-        wish: Durability,
-        then: AppendCallback,
+        durability: Durability,
+        on_written: AppendCallback,
     ) -> io::Result<()> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else { return Ok(()) };
         let record = encode_append(&entries);
         self.shared.memory().append(entries).map_err(io::Error::other)?;
-        self.shared.write(Pending { record, kind: RecordKind::Entries(last), wish, then }).await;
+        self.shared
+            .write(Pending { record, kind: RecordKind::Entries(last), durability, on_written })
+            .await;
         Ok(())
     }
 
-    /// As [`LogStore::change`], and waits until it is durable, on a full disk until there is room:
-    /// a vote that is not on disk must not be given. The turn ends before the wait, so that others
-    /// go on.
+    /// Like [`LogStore::change`], but waits until the record is durable, even on a full disk: a
+    /// vote must not be granted before it is on disk. `turn` is released before the wait, so that
+    /// other writes proceed.
     async fn change_durably(&self, record: LogRecord) -> io::Result<()> {
         let (done, outcome) = oneshot::channel();
-        let then = Box::new(move |result| {
-            // No one waits when the member is stopping.
+        let on_written = Box::new(move |result| {
+            // The receiver is gone if the member is stopping.
             let _ = done.send(result);
         });
         {
             let _turn = self.shared.turn.lock().await;
-            self.change(record, Durability::Sync, then).await?;
+            self.change(record, Durability::Sync, on_written).await?;
         }
         match outcome.await {
             Ok(result) => result.map(drop).map_err(io::Error::other),
@@ -246,7 +256,7 @@ impl LogStore {
     }
 }
 
-/// Why the log did not open, in the terms of whoever reads its records.
+/// Extracts a replay error from the error of the write-ahead log.
 fn open_error(error: OpenError) -> OpenStoreError {
     let OpenError::Refused { seq, source } = error else { return OpenStoreError::Log(error) };
     match source.downcast() {
@@ -271,33 +281,33 @@ impl LogShared {
 
     /// Queues a record, and waits while the queue of the log is full, which bounds its memory.
     async fn write(self: &Arc<Self>, pending: Pending) {
-        let Pending { mut record, kind, wish, then } = pending;
+        let Pending { mut record, kind, durability, on_written } = pending;
         let shared = Arc::downgrade(self);
         let mut done: Done = Box::new(move |result, record| {
-            finish(&shared, Pending { record, kind, wish, then }, result);
+            finish(&shared, Pending { record, kind, durability, on_written }, result);
         });
         loop {
             let room = {
                 let wal = self.wal.read().unwrap_or_else(PoisonError::into_inner);
                 let Some(wal) = wal.as_ref() else { break };
-                match wal.try_append(record, wish, done) {
+                match wal.try_append(record, durability, done) {
                     Ok(()) => return,
                     Err(back) => (record, done) = back,
                 }
-                let (tell, room) = oneshot::channel();
+                let (notify, room) = oneshot::channel();
                 wal.when_room(Box::new(move || {
                     // The waiting task has gone away.
-                    let _ = tell.send(());
+                    let _ = notify.send(());
                 }));
                 room
             };
-            // Whatever the outcome, the next attempt says more.
+            // Retry in either case: the next attempt also detects a closed log.
             let _ = room.await;
         }
         done(Err(WriteError::Closed), record);
     }
 
-    /// Waits while a full disk has refused more than memory should hold twice.
+    /// Waits while the refused records, which are in memory twice, exceed [`REFUSED_BYTES`].
     async fn accepts(&self) {
         loop {
             let accepted = self.accepted.notified();
@@ -309,17 +319,17 @@ impl LogShared {
         }
     }
 
-    /// Writes again what a full disk refused, in order, before anything else is written.
+    /// Queues the refused records again, in order, before any other record.
     async fn try_again(self: &Arc<Self>) {
         let _turn = self.turn.lock().await;
-        // Refusals come in the order of the queue: when this one is there, all are.
-        let (done, came) = oneshot::channel();
+        // Refusals arrive in queue order: once this record has a result, all earlier ones have.
+        let (done, finished) = oneshot::channel();
         let upto = put_id(self.memory().committed());
         let record = LogRecord::Committed(CommittedRecord { upto }).encode();
         let done: Done = Box::new(move |result, _| {
             let _ = done.send(result);
         });
-        // A log that is full empties its queue at once: there is room, or will be.
+        // A full log drains its queue at once, so the queue has space now or at the next retry.
         if let Some(wal) = self.wal.read().unwrap_or_else(PoisonError::into_inner).as_ref() {
             if wal.try_append(record, Durability::Write, done).is_err() {
                 return;
@@ -327,7 +337,7 @@ impl LogShared {
         } else {
             return;
         }
-        if came.await.is_err() {
+        if finished.await.is_err() {
             return;
         }
         if let Some(wal) = self.wal.read().unwrap_or_else(PoisonError::into_inner).as_ref() {
@@ -340,7 +350,7 @@ impl LogShared {
         self.accepted.notify_waiters();
     }
 
-    /// Lets go of segments that hold nothing but what is purged or repeated by the checkpoint.
+    /// Releases the segments that contain only purged entries or data that the checkpoint repeats.
     fn release(&self, checkpoint: Seq) {
         let upto = self.memory().releasable(checkpoint);
         // The task that closes the log waits for this very thread.
@@ -352,21 +362,21 @@ impl LogShared {
     }
 }
 
-/// Runs on the thread of the log.
+/// Handles the result of a write, on the log's writer thread.
 fn finish(shared: &Weak<LogShared>, pending: Pending, result: Result<Seq, WriteError>) {
-    let Some(shared) = shared.upgrade() else { return (pending.then)(result) };
+    let Some(shared) = shared.upgrade() else { return (pending.on_written)(result) };
     match result {
         Err(WriteError::DiskFull) => shared.refused().push(pending),
         Ok(seq) => {
             if let RecordKind::Entries(last) = pending.kind {
                 shared.memory().written(last, seq);
             }
-            (pending.then)(Ok(seq));
+            (pending.on_written)(Ok(seq));
             if pending.kind == RecordKind::Checkpoint {
                 shared.release(seq);
             }
         }
-        Err(error) => (pending.then)(Err(error)),
+        Err(error) => (pending.on_written)(Err(error)),
     }
 }
 
@@ -395,12 +405,12 @@ impl RaftLogReader<Types> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let memory = self.shared.memory();
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let entries = memory.entries(start, end).take_while(|entry| {
             let is_first = bytes == 0;
             bytes += entry_bytes(entry);
             is_first || bytes <= READ_TARGET_BYTES
-        };
-        Ok(memory.entries(start, end).take_while(fits).cloned().collect())
+        });
+        Ok(entries.cloned().collect())
     }
 }
 
@@ -421,15 +431,15 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.change_durably(LogRecord::Vote(vote.into())).await?;
-        // Rot in the last durable write looks like a torn one and is cut off. A vote must not be
-        // lost like that, so it is never in the last write alone.
+        // Corruption of the last durable write looks like a torn write and is truncated. A vote
+        // must not be lost that way, so it is never only in the last write.
         self.change_durably(LogRecord::Vote(vote.into())).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let _turn = self.shared.turn.lock().await;
         let record = CommittedRecord { upto: put_id(committed.as_ref()) };
-        // It only spares work after a restart, so it rides on the next batch.
+        // It only saves work after a restart, so it is written with the next batch.
         self.change(LogRecord::Committed(record), Durability::Ride, Box::new(|_| ())).await
     }
 
@@ -452,10 +462,10 @@ impl RaftLogStorage<Types> for LogStore {
         for chunk in chunks {
             self.change_entries(chunk, Durability::Write, Box::new(|_| ())).await?;
         }
-        let then = Box::new(move |result: Result<Seq, WriteError>| {
+        let on_written = Box::new(move |result: Result<Seq, WriteError>| {
             callback.io_completed(result.map(drop).map_err(io::Error::other));
         });
-        self.change_entries(last, Durability::Sync, then).await
+        self.change_entries(last, Durability::Sync, on_written).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -473,7 +483,8 @@ impl RaftLogStorage<Types> for LogStore {
                 committed: put_id(memory.committed()),
             }
         };
-        // Nothing waits for it: if it is lost the entries are there again, and so is the snapshot.
+        // No caller waits for it: if the record is lost, the entries reappear and the snapshot
+        // still exists.
         self.change(LogRecord::Checkpoint(checkpoint), Durability::Sync, Box::new(|_| ())).await
     }
 }

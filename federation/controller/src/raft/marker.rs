@@ -1,16 +1,16 @@
-//! Facts about a member that must outlive it: small files beside its log.
+//! Markers: small files next to the log that persist facts about a member across restarts.
 
 use std::io;
 
 use federation_wal::Disk;
 
-/// The log's end was cut off at a start, and the member has not made up for it yet.
+/// The log was truncated at a start, and the member has not caught up yet.
 pub(crate) const CUT: &str = "cut-log";
 
 /// The member's state differs from what the group agreed on; it must never start again.
 pub(crate) const QUARANTINE: &str = "quarantine";
 
-/// The most that a marker says, bytes.
+/// The limit of a marker's text, in bytes.
 const TEXT_MAX_BYTES: usize = 1_024;
 
 /// The text of the marker, if it is there.
@@ -19,7 +19,7 @@ pub(crate) fn read(disk: &dyn Disk, name: &str) -> io::Result<Option<String>> {
         return Ok(None);
     }
     let bytes = disk.open(name)?.read_all()?;
-    // A power loss may leave the name without the text; the name is what counts.
+    // A power loss may leave the file without its text. Only its existence matters.
     Ok(Some(String::from_utf8_lossy(&bytes).trim_matches(['\0', '\n']).to_owned()))
 }
 

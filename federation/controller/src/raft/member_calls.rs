@@ -1,5 +1,5 @@
-//! The way to ask other members from within the group. The connections belong to a task, as they
-//! keep the endpoint alive whose service has the group.
+//! Calls from the Raft node to other members. A separate task owns the connections: they keep the
+//! endpoint alive, and the endpoint's service owns the node.
 
 use bytes::Bytes;
 use fabric_quic::env::Env;
@@ -10,11 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::links::Links;
 use super::members::Member;
 
-/// Questions that wait to be asked.
+/// The limit of queued calls.
 const QUEUE: usize = 64;
 
-/// One question.
-struct Question {
+/// One queued call.
+struct MemberCall {
     member: Member,
     /// The class of the connection.
     class: &'static str,
@@ -24,24 +24,24 @@ struct Question {
     answer: oneshot::Sender<Result<Bytes, String>>,
 }
 
-pub(crate) struct Asker {
-    questions: mpsc::Sender<Question>,
+pub(crate) struct MemberCalls {
+    queue: mpsc::Sender<MemberCall>,
 }
 
-impl Asker {
+impl MemberCalls {
     pub(crate) fn new(env: &Env, links: Links) -> Self {
-        let (questions, mut asked) = mpsc::channel::<Question>(QUEUE);
+        let (queue, mut pending) = mpsc::channel::<MemberCall>(QUEUE);
         let env = env.clone();
         env.clone().spawn(async move {
-            while let Some(question) = asked.recv().await {
-                env.spawn(put(links.clone(), question));
+            while let Some(queued) = pending.recv().await {
+                env.spawn(execute(links.clone(), queued));
             }
         });
-        Self { questions }
+        Self { queue }
     }
 
-    /// Asks a member over a connection of the class, for so long.
-    pub(crate) async fn ask(
+    /// Calls a member over a connection of `class`, with the timeout `span`.
+    pub(crate) async fn call(
         &self,
         member: Member,
         class: &'static str,
@@ -50,17 +50,17 @@ impl Asker {
         span: Millis,
     ) -> Result<Bytes, String> {
         let (answer, answered) = oneshot::channel();
-        let question = Question { member, class, method, body, span, answer };
-        self.questions.send(question).await.map_err(|_| "this member is stopping")?;
+        let queued = MemberCall { member, class, method, body, span, answer };
+        self.queue.send(queued).await.map_err(|_| "this member is stopping")?;
         answered.await.map_err(|_| "this member is stopping")?
     }
 }
 
-async fn put(links: Links, question: Question) {
-    let Question { member, class, method, body, span, answer } = question;
+async fn execute(links: Links, queued: MemberCall) {
+    let MemberCall { member, class, method, body, span, answer } = queued;
     let id = member.id.0;
     links.learn(id, &member.address);
-    let asked = links.env().timeout(span, links.ask(id, class, method, body, span)).await;
-    // No one waits when the time is up.
-    let _ = answer.send(asked.unwrap_or_else(|_| Err("no answer in time".to_owned())));
+    let pending = links.env().timeout(span, links.call(id, class, method, body, span)).await;
+    // The receiver is gone if the caller has timed out.
+    let _ = answer.send(pending.unwrap_or_else(|_| Err("no answer in time".to_owned())));
 }

@@ -1,4 +1,4 @@
-//! Brings the group's membership to what the site has agreed on, one safe step at a time.
+//! Reconciles the Raft membership with the controllers in the state, one safe step at a time.
 //!
 //! ```text
 //!   wanted, unknown ─▶ learner ─▶ caught up ─▶ voter ─▶ no longer wanted ─▶ gone
@@ -17,8 +17,8 @@ use super::types::{LogId, Types};
 
 /// A learner this close to the end of the log may vote: it catches up within a moment.
 const PROMOTE_LAG: u64 = 1_000;
-/// It must have been so close for this long, so that a member that comes and goes, or that cannot
-/// keep up, is not counted on.
+/// It must have been that close for this long, which excludes a member that flaps or cannot keep
+/// up.
 const PROMOTE_STABLE: Millis = Millis(1_000);
 /// A member that has answered its leader within this span counts as reachable: several elections.
 pub(crate) const REACHABLE_SPAN: Millis = Millis(3_000);
@@ -32,7 +32,8 @@ pub struct Member {
     pub id: ControllerId,
     pub address: String,
     pub voter: bool,
-    /// Up to where it is known to have the log; known to the leader only, zero elsewhere.
+    /// The last index that is known to be replicated to it. Only the leader knows it; zero
+    /// elsewhere.
     pub matched: u64,
     pub leader: bool,
     /// Since it last answered this leader; known to the leader only.
@@ -40,13 +41,14 @@ pub struct Member {
 }
 
 impl Member {
-    /// True if the leader that says so has heard it lately.
+    /// True if it has recently answered the leader. Only meaningful on the leader.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.heard.is_some_and(|span| span <= REACHABLE_SPAN)
     }
 
-    /// Why this member could not take over now from the leader that says so, whose log ends at `last`.
+    /// Why this member cannot become the leader now. `last` is the index of the leader's last
+    /// entry.
     #[must_use]
     pub fn unfit_to_lead(&self, last: u64) -> Option<String> {
         if !self.voter {
@@ -71,7 +73,7 @@ pub struct MembersWithout {
 }
 
 impl MembersWithout {
-    /// The voters that would be left without `id`, of members that their leader describes.
+    /// The voters that would remain without `id`. `members` must be the leader's view.
     #[must_use]
     pub fn of(members: &[Member], id: ControllerId) -> Self {
         let left: Vec<&Member> =
@@ -91,18 +93,19 @@ impl MembersWithout {
 pub(crate) struct Close(BTreeMap<u64, Instant>);
 
 impl Close {
-    /// Takes note of who is close now; returns who has been for long enough.
+    /// Records which learners are close now, and returns the ones that have been close for long
+    /// enough.
     fn stable(&mut self, close: &BTreeSet<u64>, now: Instant) -> BTreeSet<u64> {
         self.0.retain(|id, _| close.contains(id));
         for id in close {
             self.0.entry(*id).or_insert(now);
         }
-        let is_stable = |(_, since): &(&u64, &Instant)| now.since(**since) >= PROMOTE_STABLE;
-        self.0.iter().filter(is_stable).map(|(id, _)| *id).collect()
+        let stable = self.0.iter().filter(|(_, since)| now.since(**since) >= PROMOTE_STABLE);
+        stable.map(|(id, _)| *id).collect()
     }
 }
 
-/// The next change that brings the membership closer to what is wanted.
+/// The next change towards the wanted membership.
 #[derive(Debug, Clone, PartialEq)]
 struct MembershipStep {
     change: ChangeMembers<u64, BasicNode>,
@@ -113,18 +116,18 @@ pub(crate) fn members(raft: &Raft) -> Vec<Member> {
     let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let member = |(id, node): (&u64, &BasicNode)| Member {
+    let members = membership.nodes().map(|(id, node)| Member {
         id: ControllerId(*id),
         address: node.addr.clone(),
         voter: voters.contains(id),
         matched: matched(&metrics, *id),
         leader: metrics.current_leader == Some(*id),
         heard: heard(&metrics, *id),
-    };
-    membership.nodes().map(member).collect()
+    });
+    members.collect()
 }
 
-/// Takes the next step, if there is one and none is under way.
+/// Makes the next change, if one is needed and none is in progress.
 pub(crate) async fn reconcile(
     raft: &Raft,
     wanted: &BTreeMap<ControllerId, String>,
@@ -145,7 +148,7 @@ pub(crate) async fn reconcile(
         return Ok(());
     };
     tracing::info!(%change, why, "the group's membership changes");
-    // Changes since then were not looked at here.
+    // The step is only valid for the membership from which it was computed.
     let last_membership_log_id = *metrics.membership_config.log_id();
     let precondition = Precondition::LastMembershipLogId { last_membership_log_id };
     raft.change_membership_if(change, false, [precondition]).await.map(drop)
@@ -160,7 +163,7 @@ fn matched(metrics: &RaftMetrics<Types>, id: u64) -> u64 {
     upto.index().unwrap_or(0)
 }
 
-/// Since a member last answered the leader, which is this one; a leader hears itself.
+/// The time since a member last answered this leader; zero for the leader itself.
 fn heard(metrics: &RaftMetrics<Types>, id: u64) -> Option<Millis> {
     if !metrics.state.is_leader() {
         return None;
@@ -175,12 +178,12 @@ fn heard(metrics: &RaftMetrics<Types>, id: u64) -> Option<Millis> {
 /// Learners that have almost all of the log and answer.
 fn close_learners(metrics: &RaftMetrics<Types>) -> BTreeSet<u64> {
     let last = metrics.last_log_index.unwrap_or(0);
-    let is_close = |id: &u64| {
+    let close = metrics.membership_config.membership().learner_ids().filter(|id| {
         let upto = matched(metrics, *id);
         let answers = heard(metrics, *id).is_some_and(|span| span <= REACHABLE_SPAN);
         answers && upto > 0 && upto + PROMOTE_LAG >= last
-    };
-    metrics.membership_config.membership().learner_ids().filter(is_close).collect()
+    });
+    close.collect()
 }
 
 fn next_step(
@@ -190,39 +193,36 @@ fn next_step(
 ) -> Option<MembershipStep> {
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
-        // A leader went away between the two halves of a change.
+        // A leader failed between the two phases of a joint change.
         let change = ChangeMembers::AddVoterIds(BTreeSet::new());
         return Some(MembershipStep { change, why: "to finish a change" });
     }
     let nodes: BTreeMap<u64, &BasicNode> =
         membership.nodes().map(|(id, node)| (*id, node)).collect();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let differs = |(id, address): &(&ControllerId, &String)| {
-        nodes.get(&id.0).is_none_or(|node| node.addr != **address)
-    };
     let fresh: BTreeMap<u64, BasicNode> = wanted
         .iter()
-        .filter(differs)
+        .filter(|(id, address)| nodes.get(&id.0).is_none_or(|node| node.addr != **address))
         .map(|(id, address)| (id.0, BasicNode::new(address)))
         .collect();
     if !fresh.is_empty() {
         let change = ChangeMembers::SetNodes(fresh);
         return Some(MembershipStep { change, why: "to learn of controllers and their addresses" });
     }
-    let is_wanted = |id: &u64| wanted.contains_key(&ControllerId(*id));
+    let wanted: BTreeSet<u64> = wanted.keys().map(|id| id.0).collect();
     let gone: BTreeSet<u64> =
-        nodes.keys().copied().filter(|id| !voters.contains(id) && !is_wanted(id)).collect();
+        nodes.keys().copied().filter(|id| !voters.contains(id) && !wanted.contains(id)).collect();
     if !gone.is_empty() {
         let change = ChangeMembers::RemoveNodes(gone);
         return Some(MembershipStep { change, why: "to forget learners" });
     }
     let ready: BTreeSet<u64> =
-        stable.iter().copied().filter(|id| nodes.contains_key(id) && is_wanted(id)).collect();
+        stable.iter().copied().filter(|id| nodes.contains_key(id) && wanted.contains(id)).collect();
     if !ready.is_empty() {
         let change = ChangeMembers::AddVoterIds(ready);
         return Some(MembershipStep { change, why: "to let those vote who have caught up" });
     }
-    let unwanted: BTreeSet<u64> = voters.iter().copied().filter(|id| !is_wanted(id)).collect();
+    let unwanted: BTreeSet<u64> = voters.difference(&wanted).copied().collect();
     if unwanted.is_empty() || unwanted == voters {
         return None;
     }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_may_go_only_while_those_left_are_a_majority_of_themselves() {
+    fn a_voter_is_removable_only_if_the_rest_has_a_reachable_majority() {
         let near = Some(0);
         let far = Some(60_000);
         let three = |third| [member(1, true, near), member(2, true, near), member(3, true, third)];
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_voter_that_answers_and_has_nearly_all_of_the_log_may_take_over() {
+    fn only_a_reachable_voter_with_nearly_the_whole_log_may_lead() {
         let with = |matched| Member { matched, ..member(2, true, Some(10)) };
         let last = 100_000;
         assert_eq!(with(last).unfit_to_lead(last), None);

@@ -1,5 +1,5 @@
-//! The site's agreement: a log that all controllers have in the same order, and the state that
-//! follows from it. Nothing outside this module names openraft.
+//! Consensus within a site: a log that all controllers have in the same order, and the state that
+//! results from it. Nothing outside this module names openraft.
 //!
 //! ```text
 //!   propose ─▶ openraft ─▶ log_store ─▶ WAL          network ─▶ other members
@@ -10,16 +10,17 @@
 //! ```
 //!
 //! # Invariants
-//! * An answer to [`RaftNode::propose`] comes after a majority has the command on disk and this member
-//!   has applied it.
-//! * The state that [`RaftNode::confirm`] returns is at least as new as all that was answered
+//! * [`RaftNode::propose`] returns after a majority has the command on disk and this member has
+//!   applied it.
+//! * The state that [`RaftNode::confirm`] returns includes every command that was acknowledged
 //!   anywhere before the call.
 //! * A leader that restarts is a follower first.
-//! * A member whose log was cut off at its start votes for no one that could lack what was in it.
-//! * The id of a controller is never used again, and a member that lost its disk never comes back
-//!   under its old id.
+//! * A member whose log was truncated at startup votes for no candidate that could lack the
+//!   truncated entries.
+//! * The id of a controller is never reused, and a member that lost its disk never returns under
+//!   its old id.
 //!
-//! Deliberately absent: reads by clock (leader leases), witnesses, and any meaning of a command.
+//! Deliberately absent: clock-based reads (leader leases), witnesses, and the meaning of commands.
 
 mod abstain;
 mod archive;
@@ -62,10 +63,10 @@ pub(crate) use members::REACHABLE_SPAN;
 pub use members::{Member, MembersWithout};
 pub use node::{FoundError, Leadership, RaftMetricsView, RaftNode};
 pub(crate) use offline::holder;
-pub use offline::{Look, SnapshotLook, found_with, look};
+pub use offline::{Look, found_with, look};
 pub use propose::{Committed, ProposeError};
 pub use raise_version::{MemberVersion, MemberVersions, RaiseError};
-pub use snapshot::Threads;
+pub use snapshot::{SnapshotLook, Threads};
 pub use start::{StartError, Storage};
 pub use state_machine::Applied;
 pub use types::OnFatal;

@@ -1,4 +1,4 @@
-//! How this member reaches the others.
+//! The Raft transport to the other members.
 //!
 //! ```text
 //!   raft     one lane for entries, pipelined, kept between sessions    ─┐
@@ -6,9 +6,10 @@
 //!   bulk     snapshots, piece by piece                                 ─┘
 //! ```
 //!
-//! Three connections, so that a heartbeat waits behind nothing. Everything is bounded: dials by the
-//! fabric, calls by the time that openraft gives them, entries in flight by their number and by how
-//! long an answer may take. A message that cannot be delivered is `Unreachable`, never an answer.
+//! There are three connections, so that a heartbeat never queues behind other data. Everything is
+//! bounded: dials by the fabric, calls by openraft's timeouts, entries in flight by their number
+//! and by a timeout. A message that cannot be delivered results in `Unreachable`, never in an
+//! answer.
 
 use std::future::Future;
 use std::time::Duration;
@@ -40,34 +41,34 @@ use super::wire::{
     WireTransferRequest, WireVoteRequest, WireVoteResponse,
 };
 
-/// Appends of one lane that wait for their answer; openraft's own pipeline holds as many.
+/// The limit of unanswered appends on one lane. openraft's own pipeline holds as many.
 const WINDOW: usize = 64;
-/// How long an append may wait for its answer; a follower syncs its disk before it gives one.
-const ACK_SPAN: Millis = Millis(5_000);
-/// More than the bytes of an append beside its commands, and of an entry beside its own.
-const ENTRY_ROOM: usize = 96;
-/// How long one piece of a snapshot may take, so that a transfer may take as long as it moves.
-const PIECE_SPAN: Millis = Millis(15_000);
-/// How long the receiver of a whole snapshot may take to read and install it; it does so at far
-/// more than 50 MB/s, at which this is enough for the largest.
-const INSTALL_SPAN: Millis = Millis(300_000);
-/// How often the receiver may want other pieces than those that come next.
+/// The timeout of an append. A follower syncs its disk before it answers.
+const ACK_TIMEOUT: Millis = Millis(5_000);
+/// An upper bound of the overhead of an append, and of each entry, in bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// The timeout of one piece of a snapshot. A transfer has no other limit while it makes progress.
+const PIECE_TIMEOUT: Millis = Millis(15_000);
+/// How long the receiver may take to read and install a complete snapshot. This suffices for the
+/// largest at 50 MB/s, and the real rate is far higher.
+const INSTALL_TIMEOUT: Millis = Millis(300_000);
+/// How often the receiver may request a piece out of sequence.
 const REWINDS_MAX: u32 = 4;
 
 type Error = RPCError<Types>;
 type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Error>>;
 
-/// Makes the ways to the other members.
+/// Creates the clients for the other members.
 pub(crate) struct Network {
     pub(crate) links: Links,
 }
 
-/// The way to one member, over connections of one class.
+/// The client for one member, over connections of one class.
 pub(crate) struct Peer {
     links: Links,
     id: u64,
     class: &'static str,
-    /// Kept between sessions; none while one uses it.
+    /// Reused between sessions; `None` while a session uses it.
     lane: Option<(LaneSender, LaneReceiver)>,
 }
 
@@ -112,8 +113,8 @@ impl Peer {
                 let connection = self.links.connection(self.id, self.class).await?;
                 let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
                 let called = connection.call_with(method, body.clone(), options).await;
-                // A member that was restarted says only at the first packet that it has forgotten the
-                // connection. A candidate must not lose a whole election to that.
+                // A restarted member resets the connection only when it receives the first packet.
+                // A candidate must not lose a whole election to that.
                 if called.is_err() && connection.is_closed() && !is_repeated {
                     is_repeated = true;
                     continue;
@@ -144,7 +145,8 @@ impl Peer {
         lane.map(Lane::split).map_err(|error| unreachable(&error))
     }
 
-    /// Sends a snapshot's file, from where the receiver has it, and waits until it is installed.
+    /// Sends a snapshot's file, from the offset that the receiver requests, and waits until it is
+    /// installed.
     async fn send_snapshot(&mut self, vote: Vote, snapshot: RaftSnapshot) -> Result<Vote, Error> {
         let Image::Stored { snapshots, latest } = snapshot.snapshot else {
             return Err(unreachable(&"there is no file to send"));
@@ -171,13 +173,13 @@ impl Peer {
                 last: (&last).into(),
                 file: Blob(latest.id.to_vec()),
             };
-            let answer = self.call(Method::RaftSnapshot, piece.encode(), PIECE_SPAN).await?;
+            let answer = self.call(Method::RaftSnapshot, piece.encode(), PIECE_TIMEOUT).await?;
             let ack = SnapshotAck::decode(&answer).map_err(|error| unreachable(&error))?;
             let theirs = Vote::from(ack.vote);
             if theirs > vote || ack.is_installed {
                 return Ok(theirs);
             }
-            // The first question is answered with any offset.
+            // The first, empty piece may be answered with any offset.
             rewinds += u32::from(ack.next < end || (ack.next > end && end > 0));
             if ack.next > total || rewinds > REWINDS_MAX {
                 return Err(unreachable(&"the receiver does not follow"));
@@ -185,14 +187,15 @@ impl Peer {
             offset = ack.next;
             if offset == total {
                 let now = self.links.env().clock.now();
-                if now >= waits_since.get_or_insert(now).after(INSTALL_SPAN) {
+                if now >= waits_since.get_or_insert(now).after(INSTALL_TIMEOUT) {
                     return Err(unreachable(&"the snapshot was not installed in time"));
                 }
                 data = Vec::new();
             } else {
-                let work =
-                    move || read_piece(file.as_mut(), offset, total).map(|data| (data, file));
-                let read = snapshots.off_thread(work).await.flatten();
+                let reading = snapshots.off_thread(move || {
+                    read_piece(file.as_mut(), offset, total).map(|data| (data, file))
+                });
+                let read = reading.await.flatten();
                 (data, file) = read.map_err(|error| unreachable(&error))?;
             }
         }
@@ -250,13 +253,13 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                         continue;
                     };
                     let frame = frame_of(&request);
-                    match env.timeout(ACK_SPAN, sender.send(frame)).await {
+                    match env.timeout(ACK_TIMEOUT, sender.send(frame)).await {
                         Ok(Ok(())) => self.in_flight += 1,
                         Ok(Err(error)) => return Some(Err(unreachable(&error))),
                         Err(elapsed) => return Some(Err(unreachable(&elapsed))),
                     }
                 }
-                () = env.sleep(ACK_SPAN), if waits => {
+                () = env.sleep(ACK_TIMEOUT), if waits => {
                     return Some(Err(unreachable(&"an append was not answered in time")));
                 }
             }
@@ -265,7 +268,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
 }
 
 impl<S> Drop for Session<'_, S> {
-    /// A session that is given up while it waits was not answered.
+    /// Dropping a session with appends in flight counts as a missed answer.
     fn drop(&mut self) {
         if self.in_flight > 0 {
             self.peer.links.missed(self.peer.id);
@@ -273,13 +276,13 @@ impl<S> Drop for Session<'_, S> {
     }
 }
 
-/// An append's bytes. Their room is known: growing would copy long entries again and again.
+/// Encodes an append. The buffer is preallocated: growing it would copy long entries repeatedly.
 fn frame_of(request: &AppendEntriesRequest<Types>) -> Vec<u8> {
     let entries = request.entries.iter().map(|entry| match &entry.payload {
-        EntryPayload::Normal(payload) => payload.len() + ENTRY_ROOM,
-        EntryPayload::Blank | EntryPayload::Membership(_) => ENTRY_ROOM,
+        EntryPayload::Normal(payload) => payload.len() + ENTRY_OVERHEAD_BYTES,
+        EntryPayload::Blank | EntryPayload::Membership(_) => ENTRY_OVERHEAD_BYTES,
     });
-    let mut frame = Vec::with_capacity(ENTRY_ROOM + entries.sum::<usize>());
+    let mut frame = Vec::with_capacity(ENTRY_OVERHEAD_BYTES + entries.sum::<usize>());
     AppendRequest::from(request).encode_to(&mut frame);
     frame
 }
@@ -326,8 +329,8 @@ impl RaftNetworkV2<Types> for Peer {
     {
         Box::pin(async move {
             let mut requests = requests;
-            // openraft waits in this stream while a member is away. To dial before the first
-            // request is there would be to try again without end.
+            // openraft holds back the first request while a member is unreachable. Dialing before
+            // it arrives would retry in a busy loop.
             let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
             let lane = Some(self.open_lane().await?);
             let requests = Some(stream::iter([first]).chain(requests));
@@ -366,7 +369,7 @@ impl RaftNetworkV2<Types> for Peer {
         vote: Vote,
         snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
-        // No span is right for a file of any size: see `PIECE_SPAN`.
+        // No timeout suits files of every size: see `PIECE_TIMEOUT`.
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         tokio::select! {

@@ -12,7 +12,7 @@ use federation_core::{Command, State};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::impls::BasicNode;
-use openraft::{Instant as _, ReadPolicy};
+use openraft::{Instant as _, LogIdOptionExt, ReadPolicy};
 use specs::codec::Message;
 use specs::fault::Fault;
 use specs::id::ControllerId;
@@ -21,20 +21,19 @@ use specs::wire::method::Method;
 use tokio::sync::watch;
 
 use super::config::COMMAND_MAX_BYTES;
-use super::member_calls::Asker;
+use super::member_calls::MemberCalls;
 use super::members::{self, Member};
 use super::propose::{Committed, ProposeError, Proposer};
 use super::serve::{MemberParts, Server};
 use super::state_machine::Raft;
-use super::types;
 use super::wire::{WireLogId, WireVote, WireVoteRequest};
 
 /// How long a leader may take to confirm that it leads.
-const CONFIRM_SPAN: Millis = Millis(5_000);
+const CONFIRM_TIMEOUT: Millis = Millis(5_000);
 /// How long one change of the membership may take.
-const CHANGE_SPAN: Millis = Millis(5_000);
-/// How long a leader waits for another to take over, and after it has resigned for an election.
-const TRANSFER_SPAN: Millis = Millis(1_500);
+const CHANGE_TIMEOUT: Millis = Millis(5_000);
+/// How long a leader waits for a transfer of leadership, and for an election after it has resigned.
+const TRANSFER_TIMEOUT: Millis = Millis(1_500);
 
 /// One member's part in the group. Clones share it.
 #[derive(Clone)]
@@ -52,7 +51,7 @@ pub(crate) struct NodeInner {
     pub(super) view: watch::Receiver<State>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) is_stopping: Arc<AtomicBool>,
-    pub(super) asker: Asker,
+    pub(super) calls: MemberCalls,
     pub(super) changing: tokio::sync::Mutex<members::Close>,
 }
 
@@ -66,7 +65,7 @@ pub struct Leadership {
     pub own: bool,
 }
 
-/// Numbers of one member.
+/// The metrics of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RaftMetricsView {
     pub term: u64,
@@ -78,14 +77,14 @@ pub struct RaftMetricsView {
     pub applied: u64,
     /// Index of the last entry in the newest snapshot; zero without one.
     pub snapshot: u64,
-    /// Index of the last entry that is gone from the log; zero without one.
+    /// Index of the last purged entry; zero without one.
     pub purged: u64,
     /// Size of the newest snapshot, bytes.
     pub snapshot_bytes: u64,
     pub is_leader: bool,
-    /// The log's disk has no room.
+    /// The log's disk is full.
     pub is_full: bool,
-    /// The log was cut off at the start, and the member does not vote yet.
+    /// The log was truncated at startup, and the member does not vote yet.
     pub is_abstaining: bool,
 }
 
@@ -99,14 +98,14 @@ pub enum FoundError {
 }
 
 impl RaftNode {
-    /// For how long the log's disk has been at what it was last asked to do; none while it is idle.
+    /// The duration of the log's disk operation in progress; `None` while the disk is idle.
     #[must_use]
     pub fn disk_stalled_for(&self) -> Option<Duration> {
         self.inner.own.log.stalled_for()
     }
 
-    /// True if nothing was ever agreed on or voted for here: a controller before the site is
-    /// founded, or one that waits to be taken in.
+    /// True if this member has never stored an entry or a vote: the site is not founded yet, or
+    /// this controller has not been added yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.inner.own.log.is_empty()
@@ -115,7 +114,7 @@ impl RaftNode {
     /// Founds the group with this member alone.
     ///
     /// # Errors
-    /// There is something in the log, or the member has stopped.
+    /// The log is not empty, or the member has stopped.
     pub async fn found(&self, address: String) -> Result<(), FoundError> {
         let alone = BTreeMap::from([(self.inner.id.0, BasicNode::new(address))]);
         match self.inner.raft.initialize(alone).await {
@@ -127,18 +126,18 @@ impl RaftNode {
         }
     }
 
-    /// Agrees on a command.
+    /// Commits a command.
     ///
     /// # Errors
-    /// As [`ProposeError`] says. Only [`ProposeError::NotLeader`], [`ProposeError::DiskFull`] and
-    /// [`ProposeError::TooNew`] say for certain that nothing was done.
+    /// See [`ProposeError`]. Only [`ProposeError::NotLeader`], [`ProposeError::DiskFull`] and
+    /// [`ProposeError::TooNew`] guarantee that the command had no effect.
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
         let outcome = self.propose_all(&[command]).await?.pop();
         outcome.ok_or_else(|| ProposeError::Unknown("the answer is lost".to_owned()))
     }
 
-    /// Agrees on several commands at the cost of one, if they are not very large. Each is applied on
-    /// its own, in order, with nothing between them; there are as many outcomes as commands.
+    /// Commits several commands in one entry, unless they are very large. They are applied one by
+    /// one, in order, with no other command between them. Returns one outcome for each.
     ///
     /// # Errors
     /// As [`RaftNode::propose`], for all of them.
@@ -173,13 +172,13 @@ impl RaftNode {
         }
     }
 
-    /// The state, after this member has made sure, since the call, that it leads.
+    /// Confirms with a majority that this member leads, and then returns the state.
     ///
     /// # Errors
-    /// As [`ProposeError`] says; nothing was done in any case.
+    /// See [`ProposeError`]. The call never has an effect.
     pub async fn confirm(&self) -> Result<State, ProposeError> {
         let confirmed = Box::pin(self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex));
-        let Ok(confirmed) = self.inner.env.timeout(CONFIRM_SPAN, confirmed).await else {
+        let Ok(confirmed) = self.inner.env.timeout(CONFIRM_TIMEOUT, confirmed).await else {
             return Err(ProposeError::NotLeader { leader: None });
         };
         match confirmed {
@@ -192,13 +191,13 @@ impl RaftNode {
         }
     }
 
-    /// The state as far as it is applied here; it may be old.
+    /// The locally applied state. It may be stale.
     #[must_use]
     pub fn state(&self) -> State {
         self.inner.view.borrow().clone()
     }
 
-    /// The leader, and each change of it.
+    /// A watch of the current leader.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
@@ -210,12 +209,12 @@ impl RaftNode {
         members::members(&self.inner.raft)
     }
 
-    /// Takes the next step towards a membership, and returns once it is agreed on. Does nothing if
-    /// this member does not lead or a step is under way, so call it until it has what it wants.
-    /// A leader that is not wanted removes itself last and lets another lead.
+    /// Makes the next change towards the wanted membership, and returns once it is committed. Does
+    /// nothing on a follower or while a change is in progress, so call it repeatedly. A leader that
+    /// is not wanted removes itself last and steps down.
     ///
     /// # Errors
-    /// The step was refused, or is not known to be agreed on in time. Call it again.
+    /// The change was refused, or not committed in time. Call it again.
     pub async fn reconcile_members(
         &self,
         wanted: BTreeMap<ControllerId, String>,
@@ -225,7 +224,7 @@ impl RaftNode {
         let now = self.inner.env.clock.now();
         let step = members::reconcile(&self.inner.raft, &wanted, &unfit, &mut close, now);
         let step = Box::pin(step);
-        match self.inner.env.timeout(CHANGE_SPAN, step).await {
+        match self.inner.env.timeout(CHANGE_TIMEOUT, step).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => Err(to.into()),
             Ok(Err(RaftError::APIError(
@@ -255,14 +254,13 @@ impl RaftNode {
     pub fn metrics(&self) -> RaftMetricsView {
         let raft = self.inner.raft.metrics();
         let raft = raft.borrow_watched();
-        let index = |id: Option<types::LogId>| id.map_or(0, |id| id.index);
         RaftMetricsView {
             term: raft.current_term,
             last_log: raft.last_log_index.unwrap_or(0),
-            committed: index(raft.local_committed),
-            applied: index(raft.last_applied),
-            snapshot: index(raft.snapshot),
-            purged: index(raft.purged),
+            committed: raft.local_committed.index().unwrap_or(0),
+            applied: raft.last_applied.index().unwrap_or(0),
+            snapshot: raft.snapshot.index().unwrap_or(0),
+            purged: raft.purged.index().unwrap_or(0),
             snapshot_bytes: self.inner.own.snapshots.latest().map_or(0, |latest| latest.bytes),
             is_leader: raft.state.is_leader(),
             is_full: self.inner.own.log.is_full(),
@@ -270,7 +268,7 @@ impl RaftNode {
         }
     }
 
-    /// Lets another lead, if this member does and another can; then stops and seals the log.
+    /// Transfers leadership if this member leads and another can, then stops and seals the log.
     pub async fn shutdown(&self) {
         self.inner.is_stopping.store(true, Ordering::Relaxed);
         self.hand_over().await;
@@ -285,7 +283,7 @@ impl RaftNode {
         }
     }
 
-    /// Lets the fittest other voter lead, if this member does.
+    /// Transfers leadership to the most up-to-date other voter, if this member leads.
     pub(crate) async fn hand_over(&self) {
         let others = self.members();
         let last = self.metrics().last_log;
@@ -301,61 +299,63 @@ impl RaftNode {
         }
     }
 
-    /// Lets another voter lead, if this member does. Returns who leads then, if another does. If none
-    /// takes over within a moment, the group elects a leader, which may be this member again.
+    /// Transfers leadership to `to`, if this member leads. Returns the new leader if it is another
+    /// member. If the transfer times out, the group holds an election, which this member may win
+    /// again.
     pub async fn transfer(&self, to: ControllerId) -> Option<ControllerId> {
         let before = self.leadership().borrow().clone();
         if self.inner.raft.trigger().transfer_leader(to.0).await.is_err() {
             return None;
         }
         let own = self.inner.id;
-        let other = |now: &Leadership| now.leader.as_ref().is_some_and(|(id, _)| *id != own);
-        if let Some(id) = self.await_leader(other).await {
+        let other = self.await_leader(|now| now.leader.as_ref().is_some_and(|(id, _)| *id != own));
+        if let Some(id) = other.await {
             return Some(id);
         }
         if !before.own || self.inner.is_stopping.load(Ordering::Relaxed) {
             return None;
         }
         self.resign(before.term, to).await;
-        let anybody = |now: &Leadership| now.term > before.term && now.leader.is_some();
-        self.await_leader(anybody).await.filter(|id| *id != own)
+        let elected = self.await_leader(|now| now.term > before.term && now.leader.is_some());
+        elected.await.filter(|id| *id != own)
     }
 
-    /// The leader, once what is known of it is as wanted; none if that takes too long.
+    /// Waits until `wanted` accepts the leadership, and returns the leader; `None` after a timeout.
     async fn await_leader(&self, wanted: impl Fn(&Leadership) -> bool) -> Option<ControllerId> {
         let mut leadership = self.leadership();
         let known = leadership.wait_for(|now| wanted(now));
-        let known = self.inner.env.timeout(TRANSFER_SPAN, known).await.ok()?.ok()?;
+        let known = self.inner.env.timeout(TRANSFER_TIMEOUT, known).await.ok()?.ok()?;
         known.leader.as_ref().map(|(id, _)| *id)
     }
 
-    /// Ends a reign whose hand-over did not happen. openraft never takes a hand-over back: such a leader
-    /// neither proposes nor sends heartbeats, and if no other member is fit to lead, this lasts for ever.
-    /// So this member votes for `to` in the next term, although `to` does not campaign. That is as safe as
-    /// an election whose messages are lost. In the term after it the group elects a fit member.
+    /// Steps down after a failed transfer. openraft never cancels a transfer: the leader then
+    /// neither proposes nor sends heartbeats, and this is permanent if no other member is fit to
+    /// lead. So this member votes for `to` in the next term, although `to` does not campaign. That
+    /// is as safe as an election whose messages are lost. In the term after that, the group elects
+    /// a fit member.
     async fn resign(&self, term: u64, to: ControllerId) {
         let vote = WireVote { term: term + 1, member: to.0, committed: false };
-        // No log is longer than this one's.
+        // The claimed log is longer than any other, so the vote is granted.
         let last = Some(WireLogId { term: term + 1, index: u64::MAX });
         let request = WireVoteRequest { vote, last, is_transfer: true };
-        // A vote is durable first, and the disk may be the reason for the hand-over.
+        // The vote waits for the disk, and a stalled disk may be the reason for the transfer.
         let voted = Box::pin(self.inner.raft.vote(request.into()));
-        match self.inner.env.timeout(TRANSFER_SPAN, voted).await {
+        match self.inner.env.timeout(TRANSFER_TIMEOUT, voted).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(%error, "this controller could not resign"),
             Err(_) => tracing::warn!("this controller could not resign in time"),
         }
     }
 
-    /// Takes no part in elections while another process has this member's place.
+    /// Disables voting and campaigning while another process holds this member's place.
     pub fn set_displaced(&self, is_displaced: bool) {
         let guard = &self.inner.own.abstention;
         guard.set_displaced(is_displaced);
-        self.inner.raft.runtime_config().elect(guard.may_stand());
+        self.inner.raft.runtime_config().elect(guard.may_campaign());
     }
 
-    /// Since this member knew that a leader with a majority stood behind what it has applied: it
-    /// accepted entries from one, or was one. None if it never did.
+    /// The time since this member last accepted entries from a leader, or was acknowledged by a
+    /// majority as the leader. `None` if neither has happened.
     #[must_use]
     pub fn heard(&self) -> Option<Millis> {
         let acknowledged = {

@@ -1,5 +1,5 @@
-//! A member's directory while no member runs in it: what a restore puts there, and what is found
-//! there by someone who only looks.
+//! Access to a member's directory without running the member: writes a restored state, and inspects
+//! the log and the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -15,15 +15,15 @@ use specs::id::ControllerId;
 
 use super::log_contents::LogMemory;
 use super::record::LogRecord;
-use super::snapshot::{Snapshots, TransferLimit, newest_in};
+use super::snapshot::{SnapshotLook, Snapshots, TransferLimit, newest_in};
 use super::start::{StartError, Storage};
 use super::types::{CommittedLeaderId, LogId, Membership, SnapshotMeta, StoredMembership};
 
-/// The last entry of a restored group's log, which is not there: its snapshot stands for it. No
-/// term has this number, so every entry that follows is of a later one.
+/// The term and index of a restored group's last entry, which exists only in its snapshot. No
+/// leader has this term, so every later entry has a higher one.
 const RESTORED_AT: (u64, u64) = (0, 1);
 
-/// Makes the directory of a member that is a group of its own, with a state that it begins with.
+/// Creates the directory of a single-member group that starts with `state`.
 ///
 /// # Errors
 /// The directory cannot be written.
@@ -35,10 +35,6 @@ pub fn found_with(
     state: &State,
 ) -> Result<(), StartError> {
     let storage = Storage::real(dir)?;
-    let failed = |source| StartError::Directory {
-        what: dir.join("snapshots").display().to_string(),
-        source,
-    };
     let alone = BTreeMap::from([(id.0, BasicNode::new(address))]);
     let membership = Membership::new(vec![BTreeSet::from([id.0])], alone);
     let membership = membership.map_err(|error| StartError::Config(error.to_string()))?;
@@ -50,7 +46,10 @@ pub fn found_with(
     };
     let pace = TransferLimit::by(env.clock.clone());
     let (snapshots, _) = Snapshots::open(storage.snapshots, storage.threads, pace)?;
-    snapshots.save(&meta, state).map_err(failed)?;
+    snapshots.save(&meta, state).map_err(|source| StartError::Directory {
+        what: dir.join("snapshots").display().to_string(),
+        source,
+    })?;
     Ok(())
 }
 
@@ -61,28 +60,19 @@ pub struct Look {
     pub held_by: Option<String>,
     /// None if there is no directory of a log.
     pub log: Option<Report>,
-    /// Why the records of an undamaged log make no sense.
+    /// Why the records of an undamaged log cannot be replayed.
     pub nonsense: Option<String>,
-    /// Indexes of the first entry that is there and of the last one.
+    /// The indexes of the first and the last entry in the log.
     pub entries: Option<(u64, u64)>,
-    /// The last entry that is gone from the log.
+    /// The last purged entry.
     pub purged: Option<u64>,
-    /// The newest snapshot: its name, and what it holds or why it is of no use.
+    /// The newest snapshot: its name, and its contents or why it is unusable.
     pub snapshot: Option<(String, Result<SnapshotLook, String>)>,
-    /// Notes that the member left beside its log, by name.
+    /// The names of the markers next to the log.
     pub notes: Vec<String>,
 }
 
-/// A snapshot that was read whole.
-#[derive(Debug)]
-pub struct SnapshotLook {
-    /// Index of its last entry.
-    pub index: u64,
-    pub bytes: u64,
-    pub state: Box<State>,
-}
-
-/// Looks at a member's directory and changes nothing; a member may run in it.
+/// Inspects a member's directory without changing it. The member may be running.
 ///
 /// # Errors
 /// The directory cannot be read.
@@ -110,20 +100,18 @@ pub fn look(dir: &Path) -> io::Result<Look> {
         let first = look.purged.map_or(0, |index| index + 1);
         look.entries = memory.last().map(|id| (first, id.index)).filter(|(from, to)| from <= to);
         look.notes = notes(&disk)?;
-        (look.log, look.nonsense) = (Some(report), nonsense);
+        look.log = Some(report);
+        look.nonsense = nonsense;
     }
     let snapshots = dir.join("snapshots");
     if snapshots.is_dir() {
-        look.snapshot = newest_in(&RealDisk::existing(&snapshots)?)?.map(|(name, read)| {
-            let read = read.map_err(|error| error.to_string());
-            (name, read.map(|(index, bytes, state)| SnapshotLook { index, bytes, state }))
-        });
+        let newest = newest_in(&RealDisk::existing(&snapshots)?)?;
+        look.snapshot = newest.map(|(name, read)| (name, read.map_err(|error| error.to_string())));
     }
     Ok(look)
 }
 
-/// The process that has the log open. The lock is tried for a moment, and shared, which hinders no
-/// one for longer.
+/// The process that has the log open. The check takes a shared lock, but only for a moment.
 pub(crate) fn holder(wal: &Path) -> io::Result<Option<String>> {
     let path = wal.join(LOCK_FILE);
     let file = match File::open(&path) {
@@ -140,7 +128,7 @@ pub(crate) fn holder(wal: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Files beside the log that are none of its own.
+/// The markers next to the log.
 fn notes(disk: &dyn Disk) -> io::Result<Vec<String>> {
     let known = ["quarantine", "cut-log"];
     Ok(disk.list()?.into_iter().filter(|name| known.contains(&name.as_str())).collect())

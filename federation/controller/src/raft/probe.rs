@@ -1,5 +1,5 @@
-//! One member's state machine by itself, for the benchmark of restarts: what of `apply` a snapshot
-//! that is being written takes.
+//! A standalone state machine for the restart benchmark, which measures how much writing a snapshot
+//! slows `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -78,7 +78,7 @@ impl Probe {
         Ok(Self { machine, last, view, _applied: applied })
     }
 
-    /// Takes note of a group whose one member is controller 1.
+    /// Applies the membership of a group that consists of controller 1.
     ///
     /// # Errors
     /// Does not happen.
@@ -113,8 +113,8 @@ impl Probe {
         self.machine.apply(stream::iter(entries)).await
     }
 
-    /// Writes commands behind the newest snapshot into the log of the member, in batches as a
-    /// leader of many clients would, and ends it. Returns the index of the last one.
+    /// Appends commands after the newest snapshot to the member's log, in batches as a busy leader
+    /// would, and closes the log. Returns the index of the last one.
     ///
     /// # Errors
     /// The disk fails.
@@ -148,7 +148,7 @@ impl Probe {
         Ok(last.index)
     }
 
-    /// Takes the state as it is, to be written by another task.
+    /// Captures the state, to be written by another task.
     pub async fn snapshot(&mut self) -> Unwritten {
         Unwritten(self.machine.get_snapshot_builder().await)
     }

@@ -1,6 +1,6 @@
-//! Gathers commands that are proposed at about the same time into one entry of the log. An entry
-//! costs the same channels, messages and callbacks whatever it holds, so that under load most of
-//! the price of a command is that of its bytes.
+//! Batches concurrently proposed commands into one log entry. An entry costs the same channels,
+//! messages and callbacks regardless of its contents, so under load a command costs little more
+//! than its bytes.
 //!
 //! ```text
 //!   propose ──┐                      ┌─ entry ─▶ majority ─▶ applied ─▶ replies ─▶ each proposer
@@ -8,9 +8,9 @@
 //!   propose ──┘                      └─ entry ─▶ ...          at most IN_FLIGHT_MAX at a time
 //! ```
 //!
-//! Nothing waits for company: an entry is made as soon as one may be under way, of whatever is
-//! queued then. Commands of an entry are applied one after the other; each has a reply and a
-//! revision of its own, and none knows of the others.
+//! There is no batching delay: as soon as another entry may be in flight, it is made of the queued
+//! commands. The commands of an entry are applied in order and independently, each with its own
+//! reply and revision.
 
 use fabric_quic::env::Env;
 use federation_core::Reply;
@@ -25,19 +25,19 @@ use tokio::sync::{mpsc, oneshot};
 use super::state_machine::Raft;
 use super::types::{Answer, Payload, Types};
 
-/// Entries under way at a time. More than one, so that the log is never idle while an entry
-/// travels; few, so that what comes meanwhile shares the next.
+/// The limit of entries in flight. More than one, so that the log is not idle during replication;
+/// few, so that the commands that arrive in the meantime share the next entry.
 const IN_FLIGHT_MAX: usize = 4;
-/// Commands that one entry holds at most, but for those of one proposer. So few that a burst makes
-/// several entries, and followers are at work on the first while the leader makes the last; so many
-/// that an entry's own cost is small beside theirs.
+/// The limit of commands in one entry, unless they belong to one proposal. It is low enough that a
+/// burst makes several entries, and followers process the first while the leader builds the last.
+/// It is high enough that the overhead of an entry is small.
 const ENTRY_COMMANDS_MAX: usize = 128;
-/// Bytes after which an entry takes no further command.
+/// The limit of an entry's bytes, unless they belong to one proposal.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Proposals that wait to be made into entries; further ones wait to be queued.
+/// The limit of queued proposals. Further proposers wait.
 const QUEUE: usize = 8_192;
 /// How long a command may wait for its majority.
-const PROPOSE_SPAN: Millis = Millis(10_000);
+const PROPOSE_TIMEOUT: Millis = Millis(10_000);
 
 type ProposalOutcome = Result<Vec<Committed>, ProposeError>;
 
@@ -48,7 +48,7 @@ struct Proposal {
     answer: oneshot::Sender<ProposalOutcome>,
 }
 
-/// The way into the log. Clones share it.
+/// Submits commands to the log. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     env: Env,
@@ -62,22 +62,24 @@ impl Proposer {
         Self { env: env.clone(), queue }
     }
 
-    /// Agrees on commands, given as their bytes, all in one entry. There are as many outcomes as
-    /// commands.
+    /// Commits encoded commands, all in one entry. Returns one outcome for each.
     pub(crate) async fn propose(&self, commands: Vec<Vec<u8>>) -> ProposalOutcome {
         let bytes = commands.iter().map(Vec::len).sum();
         let (answer, outcome) = oneshot::channel();
-        let stopped = || ProposeError::Stopped("it takes no more commands".to_owned());
         let proposed = async {
             let proposal = Proposal { commands, bytes, answer };
             self.queue.send(proposal).await.map_err(|_| stopped())?;
             outcome.await.unwrap_or_else(|_| Err(stopped()))
         };
-        let outcome = self.env.timeout(PROPOSE_SPAN, proposed).await;
+        let outcome = self.env.timeout(PROPOSE_TIMEOUT, proposed).await;
         outcome.unwrap_or_else(|_| {
-            Err(ProposeError::Unknown(format!("no majority for {PROPOSE_SPAN} ms")))
+            Err(ProposeError::Unknown(format!("no majority for {PROPOSE_TIMEOUT} ms")))
         })
     }
+}
+
+fn stopped() -> ProposeError {
+    ProposeError::Stopped("it takes no more commands".to_owned())
 }
 
 async fn run(raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
@@ -92,7 +94,8 @@ async fn run(raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
                 if taken == 0 {
                     break;
                 }
-                // Whoever gave up meanwhile was told that it is not known; so it may be left out.
+                // A proposer that has timed out was given an unknown outcome, so its commands may
+                // be skipped.
                 waiting.retain(|proposal: &Proposal| !proposal.answer.is_closed());
                 for entry in entries(&mut waiting) {
                     in_flight.push(write(raft.clone(), entry));
@@ -113,7 +116,8 @@ fn entries(waiting: &mut Vec<Proposal>) -> Vec<Vec<Proposal>> {
             && bytes + proposal.bytes <= ENTRY_BYTES;
         if !fits || entries.is_empty() {
             entries.push(Vec::new());
-            (commands, bytes) = (0, 0);
+            commands = 0;
+            bytes = 0;
         }
         commands += proposal.commands.len();
         bytes += proposal.bytes;
@@ -122,7 +126,7 @@ fn entries(waiting: &mut Vec<Proposal>) -> Vec<Vec<Proposal>> {
     entries
 }
 
-/// Writes one entry, and tells its proposers what became of it.
+/// Writes one entry, and sends the outcome to its proposers.
 async fn write(raft: Raft, entry: Vec<Proposal>) {
     let payload = Payload::of_encoded(entry.iter().flat_map(|proposal| &proposal.commands));
     match Box::pin(raft.client_write(payload)).await {
@@ -130,7 +134,7 @@ async fn write(raft: Raft, entry: Vec<Proposal>) {
         Err(error) => {
             let error = outcome_of(error);
             for proposal in entry {
-                // Nobody listens any more if the proposer gave up.
+                // The receiver is gone if the proposer has timed out.
                 let _ = proposal.answer.send(Err(error.clone()));
             }
         }
@@ -169,30 +173,30 @@ fn outcome_of(error: RaftError<Types, ClientWriteError<Types>>) -> ProposeError 
     }
 }
 
-/// A command that is agreed on and applied.
+/// A command that is committed and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub reply: Reply,
-    /// The state's, right after the command.
+    /// The state's revision right after the command.
     pub revision: Revision,
 }
 
 /// Why a command was not answered, or a state not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was done. Ask the leader; if none is known, again in a moment.
+    /// No effect. Retry at the leader, or after a moment if none is known.
     #[error("this controller does not lead its site")]
     NotLeader { leader: Option<(ControllerId, String)> },
-    /// Nothing was done.
+    /// No effect.
     #[error("the disk of this controller's log is full")]
     DiskFull,
-    /// Nothing was done.
+    /// No effect.
     #[error("this needs version {needs}, and the site has {has}")]
     TooNew { needs: ClusterVersion, has: ClusterVersion },
-    /// It may have been done, or may be yet.
+    /// The command may have been committed, or may still be.
     #[error("it is not known whether this was agreed on: {0}")]
     Unknown(String),
-    /// The member has stopped. Work that was under way may have been done.
+    /// The member has stopped. Commands in flight may have been committed.
     #[error("the controller is stopping: {0}")]
     Stopped(String),
 }
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_together_shares_an_entry_up_to_a_limit() {
+    fn queued_proposals_share_an_entry_up_to_a_limit() {
         assert_eq!(grouped(vec![proposal(1, 9), proposal(2, 9)]), [vec![1, 2]]);
         let many = vec![proposal(1, 0), proposal(ENTRY_COMMANDS_MAX, 0), proposal(1, 0)];
         assert_eq!(grouped(many), [vec![1], vec![ENTRY_COMMANDS_MAX], vec![1]]);
@@ -250,9 +254,9 @@ mod tests {
 
     #[test]
     fn answers_that_are_missing_are_unknown() {
-        let (asker, mut asked) = oneshot::channel();
-        let proposal = Proposal { commands: vec![Vec::new(); 2], bytes: 0, answer: asker };
+        let (sender, mut receiver) = oneshot::channel();
+        let proposal = Proposal { commands: vec![Vec::new(); 2], bytes: 0, answer: sender };
         answer(vec![proposal], Answer::Applied(vec![(Reply::Done, Revision(1))]));
-        assert!(matches!(asked.try_recv().unwrap(), Err(ProposeError::Unknown(_))));
+        assert!(matches!(receiver.try_recv().unwrap(), Err(ProposeError::Unknown(_))));
     }
 }

@@ -1,4 +1,4 @@
-//! Raises the version of the site, once every member knows the next.
+//! Raises the version of the site once every member supports the next.
 
 use fabric_quic::pool::CONTROL;
 use federation_core::{Command, SetVersion};
@@ -15,18 +15,18 @@ use super::propose::ProposeError;
 use super::version_gate::BUILD;
 use super::wire::{TailRequest, TailResponse};
 
-/// How long a member may take to say what it knows.
-const ANSWER_SPAN: Millis = Millis(2_000);
+/// The timeout of a version query.
+const QUERY_TIMEOUT: Millis = Millis(2_000);
 
-/// A member's statement of itself.
+/// The versions that a member supports, and its build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberVersion {
     pub known: Versions,
-    /// Empty from a build that does not say.
+    /// Empty for a build that does not report it.
     pub build: String,
 }
 
-/// A member, and what it knows.
+/// A member and its answer to a version query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberVersions {
     pub member: Member,
@@ -35,7 +35,7 @@ pub struct MemberVersions {
 }
 
 impl MemberVersions {
-    /// Why the site cannot have a version as long as this member is as it is.
+    /// Why this member prevents the site from having `version`.
     #[must_use]
     pub fn hinders(&self, version: ClusterVersion) -> Option<String> {
         match &self.told {
@@ -60,38 +60,38 @@ pub enum RaiseError {
 }
 
 impl RaftNode {
-    /// Asks every member what it knows.
+    /// Queries every member for the versions that it supports.
     pub async fn member_versions(&self) -> Vec<MemberVersions> {
         self.versions_of(self.members()).await
     }
 
     async fn versions_of(&self, members: Vec<Member>) -> Vec<MemberVersions> {
-        let asked = members.into_iter().map(|member| async move {
+        let query = members.into_iter().map(|member| async move {
             let told = if member.id == self.inner.id {
                 Some(MemberVersion { known: self.inner.own.gate.known, build: BUILD.to_owned() })
             } else {
-                self.ask_version(member.clone()).await
+                self.query_version(member.clone()).await
             };
             MemberVersions { member, told }
         });
-        join_all(asked).await
+        join_all(query).await
     }
 
-    async fn ask_version(&self, member: Member) -> Option<MemberVersion> {
+    async fn query_version(&self, member: Member) -> Option<MemberVersion> {
         let body = TailRequest {}.encode();
-        let asked = self.inner.asker.ask(member, CONTROL, Method::RaftTail, body, ANSWER_SPAN);
-        let answer = asked.await.ok()?;
+        let query = self.inner.calls.call(member, CONTROL, Method::RaftTail, body, QUERY_TIMEOUT);
+        let answer = query.await.ok()?;
         let TailResponse { oldest, newest, build, .. } = TailResponse::decode(&answer).ok()?;
         Some(MemberVersion { known: Versions { oldest, newest }, build })
     }
 
-    /// Raises the site's version, if that is by one and every member, heard since the call, knows
-    /// it. False if the site has it already.
+    /// Raises the site's version by one, if every member confirms during this call that it supports
+    /// `to`. Returns false if the site already has that version.
     ///
     /// # Errors
-    /// As [`RaiseError`] says.
+    /// See [`RaiseError`].
     pub async fn raise_version(&self, to: ClusterVersion) -> Result<bool, RaiseError> {
-        // No member comes in meanwhile.
+        // Blocks membership changes until the version is raised.
         let _changing = self.inner.changing.lock().await;
         let version = self.confirm().await?.version;
         if to <= version {
@@ -101,9 +101,12 @@ impl RaftNode {
             return Err(RaiseError::NotNext(version));
         }
         let members = self.member_versions().await;
-        let why =
-            |it: &MemberVersions| it.hinders(to).map(|why| format!("{}: {why}", it.member.id));
-        let hindered: Vec<String> = members.iter().filter_map(why).collect();
+        let hindered: Vec<String> = members
+            .iter()
+            .filter_map(|versions| {
+                Some(format!("{}: {}", versions.member.id, versions.hinders(to)?))
+            })
+            .collect();
         if !hindered.is_empty() {
             return Err(RaiseError::Hindered(hindered.join("; ")));
         }
@@ -111,15 +114,16 @@ impl RaftNode {
         Ok(true)
     }
 
-    /// Learners that must not vote: they do not know the site's version, or have not said so.
+    /// Learners that must not vote, because they have not confirmed that they support the site's
+    /// version.
     pub(crate) async fn unfit_learners(&self) -> Vec<ControllerId> {
         let learners = self.members().into_iter().filter(|member| !member.voter).collect();
         let version = self.state().version;
         let mut unfit = Vec::new();
-        for it in self.versions_of(learners).await {
-            let Some(why) = it.hinders(version) else { continue };
-            let id = it.member.id;
-            if it.told.is_some() {
+        for versions in self.versions_of(learners).await {
+            let Some(why) = versions.hinders(version) else { continue };
+            let id = versions.member.id;
+            if versions.told.is_some() {
                 tracing::info!(%id, %version, why, "a controller cannot become a member");
             }
             unfit.push(id);

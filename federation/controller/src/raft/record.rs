@@ -13,13 +13,13 @@ specs::message! {
         1 => entries: Vec<WireEntry>,
     }
 
-    /// The log ends behind the entry; without one it is empty.
+    /// The log ends after this entry. Without one, the log is empty.
     pub struct TruncateRecord {
         1 => after: Option<WireLogId>,
     }
 
-    /// Entries up to this one are in a snapshot and gone. It repeats what else the records before
-    /// it may have said, so that they can go too.
+    /// Entries up to this one are in a snapshot and purged. The record repeats the vote and the
+    /// commit index, so that earlier records can be deleted.
     pub struct CheckpointRecord {
         1 => purged: WireLogId,
         2 => vote: Option<WireVote>,
@@ -41,7 +41,7 @@ specs::choice! {
     }
 }
 
-/// The keys of the fields on the way from a record to a command's bytes: tag and wire type.
+/// The field keys (tag and wire type) on the path from a record to a command's bytes.
 const KEY_APPEND: u8 = 1 << 3 | 2;
 const KEY_ENTRY: u8 = 1 << 3 | 2;
 const KEY_TERM: u8 = 1 << 3;
@@ -49,8 +49,8 @@ const KEY_INDEX: u8 = 2 << 3;
 const KEY_CONTENT: u8 = 3 << 3 | 2;
 const KEY_COMMAND: u8 = 2 << 3 | 2;
 
-/// The bytes of [`LogRecord::Append`] with these entries, written from the outside in: the general way
-/// copies each command once for each message around it, and this is what a log mostly holds.
+/// Encodes [`LogRecord::Append`] directly, from the outside in. The generic encoder copies each
+/// command once for each enclosing message, and most of a log consists of these records.
 pub(crate) fn encode_append(entries: &[Entry]) -> Vec<u8> {
     let contents: Vec<EntryContent<'_>> = entries.iter().map(EntryContent::of).collect();
     let lengths: Vec<usize> =
@@ -108,10 +108,13 @@ impl<'a> EntryContent<'a> {
 }
 
 fn entry_len(entry: &Entry, content: &EntryContent<'_>) -> usize {
-    let number = |value: u64| if value == 0 { 0 } else { 1 + varint_len(value) };
     let content = content.len();
-    let numbers = number(entry.log_id.leader_id.term) + number(entry.log_id.index);
+    let numbers = number_len(entry.log_id.leader_id.term) + number_len(entry.log_id.index);
     numbers + 1 + varint_len(content as u64) + content
+}
+
+fn number_len(value: u64) -> usize {
+    if value == 0 { 0 } else { 1 + varint_len(value) }
 }
 
 /// A number that is zero is not written.
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_direct_way_writes_the_bytes_of_the_general_one() {
+    fn the_direct_encoder_matches_the_generic_one() {
         let nodes = BTreeMap::from([(1, BasicNode::new("a:1"))]);
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();
         let mut entries = vec![

@@ -1,4 +1,4 @@
-//! This member's answers to the others.
+//! Handles the Raft calls and lanes of other members.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
@@ -30,17 +30,17 @@ use super::wire::{
     WireTransferRequest, WireVote, WireVoteRequest, WireVoteResponse, get_id, put_id,
 };
 
-/// How long a question is kept waiting while a snapshot is being installed.
+/// How long a call waits for the installation of a snapshot before it reports progress.
 const INSTALL_POLL: Millis = Millis(2_000);
 
-/// Answers for one member.
+/// The Raft handlers of one member.
 pub(crate) struct Server {
     env: Env,
     raft: Raft,
     own: MemberParts,
     /// One at a time; held while a piece is written.
     transfer: Mutex<Transfer>,
-    /// When entries, or a sign of life, were last taken from a leader.
+    /// When entries or a heartbeat were last accepted from a leader.
     heard: std::sync::Mutex<Option<Instant>>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct MemberParts {
     pub(crate) archive: Arc<Archive>,
 }
 
-/// The snapshot that comes in.
+/// The state of an incoming snapshot.
 enum Transfer {
     None,
     Receives(Incoming),
@@ -72,7 +72,7 @@ impl Server {
         Self { env, raft, own, transfer, heard }
     }
 
-    /// Since a leader was last followed; none if none was.
+    /// The time since entries or a heartbeat were last accepted from a leader, if ever.
     pub(crate) fn heard(&self, now: Instant) -> Option<Millis> {
         let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.map(|at| now.since(at))
@@ -127,7 +127,7 @@ impl Server {
         WireVoteResponse { vote: (&vote).into(), is_granted: false, last }
     }
 
-    /// Takes entries from a leader, and answers them in order, until the lane ends.
+    /// Receives appends from a leader and answers them in order, until the lane ends.
     pub(crate) async fn lane(&self, lane: Lane) {
         let (sender, receiver) = lane.split();
         let mut answers = pin!(self.raft.stream_append(requests(receiver)));
@@ -142,7 +142,7 @@ impl Server {
         }
     }
 
-    /// Takes a piece of a snapshot, and installs it once it is whole.
+    /// Receives a piece of a snapshot, and installs the snapshot once it is complete.
     async fn piece(&self, piece: SnapshotPiece) -> Result<SnapshotAck, Fault> {
         let (vote, own, applied) = {
             let metrics = self.raft.metrics();
@@ -159,7 +159,7 @@ impl Server {
         }
         let mut outcome = {
             let mut transfer = self.transfer.lock().await;
-            match self.go_on(&mut transfer, vote, &offer, piece).await? {
+            match self.add_piece(&mut transfer, vote, &offer, piece).await? {
                 NextPiece::Piece(next) => return Ok(own_ack(next, false)),
                 NextPiece::Wait(outcome) => outcome,
             }
@@ -176,8 +176,8 @@ impl Server {
         }
     }
 
-    /// Adds a piece to those before it.
-    async fn go_on(
+    /// Appends a piece to the transfer, and starts the installation after the last one.
+    async fn add_piece(
         &self,
         transfer: &mut Transfer,
         vote: Vote,
@@ -202,13 +202,16 @@ impl Server {
                 self.receive(offer.clone()).await?
             }
             Transfer::Receives(incoming) if incoming.offer() == offer => incoming,
-            // A file that is not finished is closed before another one is begun.
+            // An unfinished file is closed before another one is started.
             Transfer::Receives(_) | Transfer::None => self.receive(offer.clone()).await?,
         };
         if piece.offset == incoming.have() && !piece.data.0.is_empty() {
-            let work = move || incoming.push(&piece.data.0).map(|()| incoming);
-            let pushed = self.own.snapshots.off_thread(work).await.flatten();
-            incoming = pushed.map_err(|error| not_kept(&error))?;
+            let pushing = self
+                .own
+                .snapshots
+                .off_thread(move || incoming.push(&piece.data.0).map(|()| incoming));
+            let pushed = pushing.await.flatten();
+            incoming = pushed.map_err(|error| storage_fault(&error))?;
         }
         if !incoming.is_whole() {
             let next = incoming.have();
@@ -230,7 +233,7 @@ impl Server {
     async fn receive(&self, offer: Offer) -> Result<Incoming, Fault> {
         let snapshots = self.own.snapshots.clone();
         let begun = self.own.snapshots.off_thread(move || snapshots.receive(offer)).await.flatten();
-        begun.map_err(|error| not_kept(&error))
+        begun.map_err(|error| storage_fault(&error))
     }
 }
 
@@ -249,7 +252,7 @@ async fn install(
 ) -> Installed {
     let verifier = snapshots.clone();
     let verified = snapshots.off_thread(move || verifier.verify(incoming)).await;
-    let verified = verified.map_err(|error| not_kept(&error))?.map_err(|error| {
+    let verified = verified.map_err(|error| storage_fault(&error))?.map_err(|error| {
         tracing::warn!(%error, "a snapshot that came in is not sound");
         Fault::new(FaultCode::InvalidArgument, format!("the snapshot is not sound: {error}"))
     })?;
@@ -261,27 +264,29 @@ async fn install(
 }
 
 fn offer_of(piece: &SnapshotPiece) -> Result<Offer, Fault> {
-    let refuse = |why| Err(Fault::new(FaultCode::InvalidArgument, why));
     let data = &piece.data.0;
     let end = piece.offset.saturating_add(data.len() as u64);
     if piece.total > SNAPSHOT_MAX_BYTES || end > piece.total {
-        return refuse("the snapshot is too large");
+        return Err(Fault::new(FaultCode::InvalidArgument, "the snapshot is too large"));
     }
     if crc32c::crc32c(data) != piece.crc {
-        return refuse("a piece has a wrong checksum");
+        return Err(Fault::new(FaultCode::InvalidArgument, "a piece has a wrong checksum"));
     }
     let Ok(file) = FileId::try_from(piece.file.0.as_slice()) else {
-        return refuse("the snapshot does not say which it is");
+        return Err(Fault::new(
+            FaultCode::InvalidArgument,
+            "the snapshot does not say which it is",
+        ));
     };
     Ok(Offer { last: piece.last.into(), file, total: piece.total })
 }
 
-fn not_kept(error: &std::io::Error) -> Fault {
+fn storage_fault(error: &std::io::Error) -> Fault {
     let code = if is_full(error) { FaultCode::DiskFull } else { FaultCode::Internal };
     Fault::new(code, format!("the snapshot cannot be kept: {error}"))
 }
 
-/// The requests of a lane; it ends at the first frame that is none.
+/// The requests on a lane. The stream ends at the first frame that cannot be decoded.
 fn requests(receiver: LaneReceiver) -> impl Stream<Item = AppendEntriesRequest<Types>> {
     stream::unfold(receiver, |mut receiver| async {
         let frame = receiver.recv().await?;

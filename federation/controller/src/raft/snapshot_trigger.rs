@@ -1,9 +1,10 @@
-//! Has snapshots written when they are due, and puts them off while the log is still needed.
+//! Triggers snapshots when they are due, and postpones them while the log is still needed.
 //!
-//! A snapshot lets the log before it go. A follower that is being sent one, or reads what follows
-//! it, must find those entries when it is done, or it would need the next snapshot, and so on for
-//! ever. So a leader holds its next snapshot back while a follower that moves would lose what it
-//! needs; only up to a limit, as one that never arrives must not fill the leader's memory.
+//! A snapshot allows the log before it to be purged. A follower that receives a snapshot must find
+//! the following entries afterwards, or it would need the next snapshot, and so on forever. So a
+//! leader postpones its next snapshot while a follower that makes progress would lose entries that
+//! it needs. There is a limit, so that a follower that never catches up cannot fill the leader's
+//! memory.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -14,10 +15,10 @@ use specs::unit::Millis;
 
 use super::node::{NodeInner, RaftNode};
 
-/// How often it is looked whether followers move.
-const LOOK_SPAN: Millis = Millis(1_000);
+/// The interval at which the progress of followers is checked.
+const CHECK_INTERVAL: Millis = Millis(1_000);
 
-/// Where each follower was when it was last looked.
+/// The matched index of each follower.
 type Matched = BTreeMap<u64, Option<u64>>;
 
 /// Runs until the group is gone.
@@ -28,12 +29,11 @@ pub(crate) async fn watch_snapshots(env: Env, group: Weak<NodeInner>, kept_entri
         let snapshots = inner.own.snapshots.clone();
         let now = matched(&inner);
         let last = inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let would_lose = |(id, at): (&u64, &Option<u64>)| {
+        let is_needed = now.iter().any(|(id, at)| {
             let is_far = at.unwrap_or(0).saturating_add(kept_entries / 2) < last;
             let moves = before.get(id).is_some_and(|before| before < at);
             is_far && (moves || snapshots.is_sending())
-        };
-        let is_needed = now.iter().any(would_lose);
+        });
         snapshots.trigger.hold(is_needed || snapshots.trigger.is_resting(env.clock.now()));
         before = now;
         if snapshots.trigger.is_pending() && inner.raft.trigger().snapshot().await.is_err() {
@@ -41,7 +41,7 @@ pub(crate) async fn watch_snapshots(env: Env, group: Weak<NodeInner>, kept_entri
         }
         drop(inner);
         tokio::select! {
-            () = env.sleep(LOOK_SPAN) => {}
+            () = env.sleep(CHECK_INTERVAL) => {}
             () = snapshots.trigger.wake.notified() => {}
         }
     }
@@ -56,8 +56,8 @@ fn matched(inner: &NodeInner) -> Matched {
 }
 
 impl RaftNode {
-    /// Has a snapshot of the present state written, soon. [`RaftNode::metrics`] tells when it is
-    /// there.
+    /// Requests a snapshot of the current state. [`RaftNode::metrics`] shows when it has been
+    /// written.
     pub fn ask_for_snapshot(&self) {
         self.inner.own.snapshots.trigger.ask();
     }

@@ -1,4 +1,4 @@
-//! How a member comes up: from its disk, then into its group.
+//! The startup of a member: opens its storage, then starts Raft and the background tasks.
 
 use std::io;
 use std::path::Path;
@@ -28,7 +28,7 @@ use super::divergence_audit::Audit;
 use super::links::Links;
 use super::log_store::{LogStore, OpenStoreError, ReplayError};
 use super::marker;
-use super::member_calls::Asker;
+use super::member_calls::MemberCalls;
 use super::network::Network;
 use super::node::{Leadership, NodeInner, RaftNode};
 use super::propose::Proposer;
@@ -44,10 +44,10 @@ use super::version_gate::{self, Gate};
 const REPLACE: &str = "do not delete anything here and start it again: add a controller with a \
                        fresh directory, which gets a new id, and remove this one from the site";
 
-/// How often a full disk is looked at again.
-const ROOM_CHECK_SPAN: Millis = Millis(1_000);
+/// The interval at which writes to a full disk are retried.
+const FULL_DISK_RETRY_INTERVAL: Millis = Millis(1_000);
 
-/// Where a member keeps what must last.
+/// The durable storage of a member.
 #[derive(Clone)]
 pub struct Storage {
     /// The directory of the log.
@@ -155,7 +155,8 @@ impl From<ReplayError> for StartError {
 }
 
 impl From<(String, SnapshotError)> for StartError {
-    fn from((name, error): (String, SnapshotError)) -> Self {
+    fn from(failure: (String, SnapshotError)) -> Self {
+        let (name, error) = failure;
         let why = std::error::Error::source(&error).map(|why| format!(": {why}"));
         Self::Snapshot { name, why: format!("{error}{}", why.unwrap_or_default()) }
     }
@@ -167,31 +168,31 @@ impl Storage {
     /// # Errors
     /// A directory cannot be made or opened.
     pub fn real(dir: &Path) -> Result<Self, StartError> {
-        let disk = |name: &str| -> Result<Arc<dyn Disk>, StartError> {
-            let path = dir.join(name);
-            match RealDisk::open(&path) {
-                Ok(disk) => Ok(Arc::new(disk)),
-                Err(source) => {
-                    Err(StartError::Directory { what: path.display().to_string(), source })
-                }
-            }
-        };
         let threads: Threads = Arc::new(|name: &str, task: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(task).map(drop)
         });
-        let wal = disk("wal")?;
-        let snapshots = disk("snapshots")?;
-        let archive = disk("archive")?;
+        let wal = open_disk(dir, "wal")?;
+        let snapshots = open_disk(dir, "snapshots")?;
+        let archive = open_disk(dir, "archive")?;
         Ok(Self { wal, snapshots, archive, threads })
     }
 }
 
+fn open_disk(dir: &Path, name: &str) -> Result<Arc<dyn Disk>, StartError> {
+    let path = dir.join(name);
+    match RealDisk::open(&path) {
+        Ok(disk) => Ok(Arc::new(disk)),
+        Err(source) => Err(StartError::Directory { what: path.display().to_string(), source }),
+    }
+}
+
 impl RaftNode {
-    /// Brings a member up from its directory. Its elections begin at once; a member of no group
-    /// waits to be founded or taken in. The receiver gets what is applied from here on.
+    /// Starts a member from its directory. It takes part in elections at once; a member without a
+    /// group waits until it is founded or added. The receiver gets the effects of all commands that
+    /// are applied from now on.
     ///
     /// # Errors
-    /// The directory cannot be used, or what it holds cannot be trusted.
+    /// The directory cannot be used, or its contents cannot be trusted.
     pub async fn start(
         env: &Env,
         config: RaftConfig,
@@ -262,12 +263,12 @@ impl RaftNode {
             view,
             leadership,
             is_stopping,
-            asker: Asker::new(env, links.clone()),
+            calls: MemberCalls::new(env, links.clone()),
             changing: tokio::sync::Mutex::default(),
         };
         let inner = Arc::new(inner);
         if is_cut {
-            spawn_recount(&inner, &links, disk);
+            spawn_tail_recovery(&inner, &links, disk);
         }
         spawn_watches(&inner, &config, links, on_fatal);
         Ok((Self { inner }, applied))
@@ -285,7 +286,8 @@ struct OpenedStorage {
     newest: Option<SnapshotContent>,
 }
 
-/// Opens and checks everything, in the order in which nothing is changed that is not understood.
+/// Opens and checks the storage. The order ensures that nothing is modified that this build does
+/// not understand.
 fn open(
     env: &Env,
     config: &RaftConfig,
@@ -307,9 +309,9 @@ fn open(
     Ok(OpenedStorage { gate, is_cut, log, disk, snapshots, archive, newest })
 }
 
-/// Makes a member vote again once it is whole.
-fn spawn_recount(inner: &NodeInner, links: &Links, disk: Arc<dyn Disk>) {
-    let recount = TailRecovery {
+/// Starts the task that enables voting once the log is complete again.
+fn spawn_tail_recovery(inner: &NodeInner, links: &Links, disk: Arc<dyn Disk>) {
+    let recovery = TailRecovery {
         id: inner.id.0,
         links: links.clone(),
         raft: inner.raft.clone(),
@@ -318,27 +320,27 @@ fn spawn_recount(inner: &NodeInner, links: &Links, disk: Arc<dyn Disk>) {
         disk,
         abstention: inner.own.abstention.clone(),
     };
-    inner.env.spawn(recount.run());
+    inner.env.spawn(recovery.run());
 }
 
-/// Starts the tasks that look after a member as long as it is there.
+/// Starts the background tasks, which run as long as the member exists.
 fn spawn_watches(inner: &Arc<NodeInner>, config: &RaftConfig, links: Links, on_fatal: OnFatal) {
     let env = &inner.env;
-    let group = || Arc::downgrade(inner);
+    let node = Arc::downgrade(inner);
     let limits = Limits { yields: config.disk_yields, ends: config.disk_ends };
-    env.spawn(watch_disk(env.clone(), group(), limits, on_fatal));
-    env.spawn(watch_archive(env.clone(), group()));
-    env.spawn(watch_divergence(links, group(), config.verify));
-    env.spawn(watch_room(env.clone(), group()));
-    env.spawn(watch_snapshots(env.clone(), group(), config.kept_entries));
+    env.spawn(watch_disk(env.clone(), node.clone(), limits, on_fatal));
+    env.spawn(watch_archive(env.clone(), node.clone()));
+    env.spawn(watch_divergence(links, node.clone(), config.verify));
+    env.spawn(watch_full_disk(env.clone(), node.clone()));
+    env.spawn(watch_snapshots(env.clone(), node, config.kept_entries));
 }
 
-/// While the disk is full, looks for room from time to time. A leader first lets another lead,
-/// once: the others' disks may be no better.
-async fn watch_room(env: Env, group: Weak<NodeInner>) {
+/// Retries writes periodically while the disk is full. A leader first transfers leadership, but
+/// only once: the other disks may be full too.
+async fn watch_full_disk(env: Env, group: Weak<NodeInner>) {
     let mut has_yielded = false;
     loop {
-        env.sleep(ROOM_CHECK_SPAN).await;
+        env.sleep(FULL_DISK_RETRY_INTERVAL).await;
         let Some(inner) = group.upgrade() else { return };
         let group = RaftNode { inner };
         let is_full = group.inner.own.log.is_full();
@@ -346,18 +348,21 @@ async fn watch_room(env: Env, group: Weak<NodeInner>) {
             group.hand_over().await;
         }
         has_yielded = is_full;
-        group.inner.own.log.look_for_room().await;
+        group.inner.own.log.retry_if_full().await;
     }
 }
 
-/// Looks at what version was noted beside the log, before anything is opened.
+fn disk_error(doing: &'static str) -> impl FnOnce(io::Error) -> StartError {
+    move |source| StartError::Log(OpenError::Disk { doing, source })
+}
+
+/// Checks the version marker next to the log, before anything is opened.
 fn check_noted(known: Versions, disk: &dyn Disk) -> Result<ClusterVersion, StartError> {
-    let failed = |source| StartError::Log(OpenError::Disk { doing: "list a directory", source });
-    let found = version_gate::noted(disk).map_err(failed)?;
+    let found = version_gate::noted(disk).map_err(disk_error("list a directory"))?;
     if found > known.newest { Err(StartError::Version { found, known }) } else { Ok(found) }
 }
 
-/// Checks that this build may take part in the group whose log and snapshot these are.
+/// Checks that this build supports the version of the stored log and snapshot.
 fn check_version(
     known: Versions,
     noted: ClusterVersion,
@@ -372,7 +377,7 @@ fn check_version(
     Ok(())
 }
 
-/// Finds the newest snapshot, and checks whose it is.
+/// Reads the newest snapshot, and checks that it belongs to this site.
 fn open_snapshots(
     env: &Env,
     site: &SiteId,
@@ -389,30 +394,30 @@ fn open_snapshots(
     Ok((snapshots, newest))
 }
 
-/// Looks at what must be known before the log is opened, which cuts off its torn end for good.
-/// Returns whether the member has to make up for such a cut, of this start or of one before.
+/// Reads and sets the markers before the log is opened, because opening truncates a torn tail
+/// permanently. Returns whether the member must abstain after a truncation at this start or an
+/// earlier one.
 fn check_markers(config: &RaftConfig, disk: &dyn Disk) -> Result<bool, StartError> {
-    let failed = |doing| move |source| StartError::Log(OpenError::Disk { doing, source });
-    let quarantine = marker::read(disk, marker::QUARANTINE).map_err(failed("read a marker"))?;
+    let quarantine = marker::read(disk, marker::QUARANTINE).map_err(disk_error("read a marker"))?;
     if let Some(why) = quarantine {
         return Err(StartError::Quarantined(why));
     }
     let is_torn = has_torn_tail(disk)?;
     if config.cut_log == CutLog::Accept {
-        marker::clear(disk, marker::CUT).map_err(failed("remove a marker"))?;
+        marker::clear(disk, marker::CUT).map_err(disk_error("remove a marker"))?;
         if is_torn {
             tracing::warn!("the log was cut off; as told, this controller votes all the same");
         }
         return Ok(false);
     }
-    let was_cut = marker::read(disk, marker::CUT).map_err(failed("read a marker"))?.is_some();
+    let was_cut = marker::read(disk, marker::CUT).map_err(disk_error("read a marker"))?.is_some();
     if is_torn || was_cut {
         let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
         marker::set(disk, marker::CUT, "").map_err(|error| {
             if full.contains(&error.kind()) {
                 OpenError::DiskFull.into()
             } else {
-                failed("set a marker")(error)
+                disk_error("set a marker")(error)
             }
         })?;
         tracing::warn!(
@@ -446,8 +451,8 @@ pub(crate) fn open_log(
     Ok(store)
 }
 
-/// Publishes who leads, learns where members are, and tells `on_fatal` when the member stops by
-/// itself.
+/// Publishes the leader, records the members' addresses, and calls `on_fatal` if Raft stops
+/// unexpectedly.
 fn watch_leadership(
     links: Links,
     raft: &Raft,
@@ -482,7 +487,7 @@ fn watch_leadership(
                 return;
             }
             if metrics.changed().await.is_err() {
-                // openraft publishes why it ends, unless it panics.
+                // openraft publishes the reason when it stops, unless it panics.
                 if !is_stopping.load(Ordering::Relaxed) {
                     on_fatal("the agreement has stopped without a word: a part of it has panicked");
                 }

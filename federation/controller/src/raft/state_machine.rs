@@ -1,12 +1,13 @@
-//! Applies what is committed and publishes what comes of it.
+//! Applies committed entries, and publishes the resulting state and effects.
 //!
 //! # Invariants
 //! * Readers see the state after a whole batch, and see it before any proposer of the batch is
 //!   answered.
 //! * A command that cannot be read stops the member. It is never skipped: the states would differ.
-//! * Jobs that leave the state are in the archive, durable, before a snapshot without them is kept.
-//! * A snapshot is built from a state that nobody changes any more, on a thread of its own. To keep
-//!   one costs the same for any size; to drop one does not, so that is done on another thread too.
+//! * Jobs that are removed from the state are durable in the archive before a snapshot without them
+//!   is saved.
+//! * A snapshot is built from an immutable copy of the state, on another thread. The cost of the
+//!   copy is constant. Dropping it is not, so that also happens on another thread.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,7 +34,7 @@ use super::version_gate::Gate;
 
 pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, openraft::BasicNode, Image>;
 
-/// The applied entries, for those who act on them.
+/// The effects of applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     pub revision: Revision,
@@ -45,7 +46,7 @@ pub(crate) struct Outputs {
     /// The state that is published after each batch.
     pub(crate) view: watch::Sender<State>,
     pub(crate) applied: mpsc::UnboundedSender<Applied>,
-    /// False while the log is read again after a start: what follows from it was done before.
+    /// False while the log is replayed after a start: its effects were already executed.
     pub(crate) is_live: Arc<AtomicBool>,
     pub(crate) on_fatal: OnFatal,
     pub(crate) windows: Windows,
@@ -60,7 +61,7 @@ pub(crate) struct StateMachine {
     snapshots: Arc<Snapshots>,
     rule: SnapshotRule,
     since: Since,
-    /// The state when a snapshot was due, until openraft asks for it.
+    /// The state that was captured when a snapshot became due, until openraft requests it.
     kept: Option<SnapshotTask>,
     gate: Gate,
     outputs: Outputs,
@@ -102,10 +103,10 @@ impl StateMachine {
         self.outputs.view.send_replace(self.state.clone());
     }
 
-    fn tell(&self, effects: Vec<Effect>) {
+    fn send_effects(&self, effects: Vec<Effect>) {
         if !effects.is_empty() && self.outputs.is_live.load(Ordering::Relaxed) {
             let revision = self.state.revision;
-            // No one listens when the controller is stopping.
+            // The receiver is gone if the controller is stopping.
             let _ = self.outputs.applied.send(Applied { revision, effects });
         }
     }
@@ -128,14 +129,13 @@ impl StateMachine {
         };
         self.last = Some(at);
         self.since.add(bytes);
-        self.keep_if_due(at.index);
+        self.capture_if_due(at.index);
         Ok(answer)
     }
 
-    fn keep_if_due(&mut self, index: u64) {
-        let trigger = &self.snapshots.trigger;
-        let state_bytes = || self.snapshots.latest().map_or(0, |latest| latest.plain_bytes);
-        if !self.since.is_due(index, self.rule, state_bytes, trigger.is_held()) {
+    fn capture_if_due(&mut self, index: u64) {
+        let is_held = self.snapshots.trigger.is_held();
+        if !self.since.is_due(index, self.rule, || self.last_snapshot_bytes(), is_held) {
             return;
         }
         self.since = Since::default();
@@ -146,7 +146,11 @@ impl StateMachine {
         }
     }
 
-    /// After an error the state is not to be used: some commands were applied, and others not.
+    fn last_snapshot_bytes(&self) -> u64 {
+        self.snapshots.latest().map_or(0, |latest| latest.plain_bytes)
+    }
+
+    /// After an error the state must not be used: only some of the commands were applied.
     fn apply_commands(
         &mut self,
         commands: CommandReader<'_>,
@@ -163,7 +167,7 @@ impl StateMachine {
             effects.extend(follows);
             answers.push((reply, self.state.revision));
         }
-        self.tell(effects.into_iter().collect());
+        self.send_effects(effects.into_iter().collect());
         Ok(answers)
     }
 
@@ -234,21 +238,20 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
         let snapshots = self.snapshots.clone();
         let archive = self.outputs.archive.clone();
-        let work = move || {
+        let installing = self.snapshots.off_thread(move || {
             archive.settle()?;
             snapshots.take_in(image)
-        };
-        let installed = self.snapshots.off_thread(work).await?;
-        let state = installed.map_err(io::Error::other)?;
+        });
+        let state = installing.await?.map_err(io::Error::other)?;
         let old = std::mem::replace(&mut self.state, state);
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.since = Since::default();
         self.snapshots.trigger.taken();
-        let shown = self.outputs.view.send_replace(self.state.clone());
-        self.snapshots.discard((old, shown, self.kept.take()));
-        // Whatever was skipped may have called for any of these.
-        self.tell(vec![Effect::Plan, Effect::SyncTrust, Effect::SyncMembers]);
+        let published = self.outputs.view.send_replace(self.state.clone());
+        self.snapshots.discard((old, published, self.kept.take()));
+        // The skipped entries may have had any of these effects.
+        self.send_effects(vec![Effect::Plan, Effect::SyncTrust, Effect::SyncMembers]);
         Ok(())
     }
 
@@ -266,11 +269,11 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
         let meta = self.meta.clone();
         let state = std::mem::take(&mut self.state);
         let archive = self.archive.clone();
-        let work = move || {
+        let saving = self.snapshots.off_thread(move || {
             archive.settle()?;
             writer.save(&meta, &state)
-        };
-        match self.snapshots.off_thread(work).await? {
+        });
+        match saving.await? {
             Ok(latest) => {
                 if let Some(last) = latest.meta.last_log_id {
                     self.windows.note_state(last.index, &latest.digest);
@@ -279,7 +282,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
             }
             Err(error) if is_full(&error) => {
                 tracing::warn!("no space left for a snapshot: the log grows until there is");
-                // openraft takes one that is not newer than its last for none.
+                // openraft ignores a snapshot that is not newer than its last one.
                 let meta = self.snapshots.latest().map_or_else(SnapshotMeta::default, |it| it.meta);
                 Ok(Snapshot { meta, snapshot: Image::Nothing })
             }

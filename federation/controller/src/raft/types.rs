@@ -11,9 +11,9 @@ use specs::codec::{Blob, DecodeError, Message, Reader, Value, Wire, put_encoded}
 use specs::id::Revision;
 use specs::version::{ClusterVersion, Versions};
 
-/// Most bytes before a command: its field's key and its length.
+/// The maximum size of a command's field key and length.
 const HEAD_MAX: usize = 8;
-/// The format of a payload: what stands before the command's bytes.
+/// The format number at the start of a payload.
 pub(crate) const PAYLOAD_FORMAT: u16 = 2;
 /// The field of a payload that holds a command; there are many.
 const COMMAND_TAG: u32 = 1;
@@ -39,9 +39,9 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 
-/// Commands as the log carries them: a format number, two bytes, little-endian, then each command,
-/// in the order in which they are applied, as field [`COMMAND_TAG`] of one message.
-/// Nothing between the one who proposes and the one who applies looks inside.
+/// Commands as they are stored in the log: a format number (two bytes, little-endian), then each
+/// command in order of application, as field [`COMMAND_TAG`] of one message. The payload is opaque
+/// between the proposer and the state machine.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(Bytes);
 
@@ -66,8 +66,8 @@ impl Payload {
 
     /// Commands as their bytes.
     pub(crate) fn of_encoded<'a>(commands: impl Iterator<Item = &'a Vec<u8>> + Clone) -> Self {
-        let room = commands.clone().map(|command| command.len() + HEAD_MAX).sum::<usize>();
-        let mut bytes = Vec::with_capacity(room + HEAD_MAX);
+        let capacity = commands.clone().map(|command| command.len() + HEAD_MAX).sum::<usize>();
+        let mut bytes = Vec::with_capacity(capacity + HEAD_MAX);
         bytes.extend(PAYLOAD_FORMAT.to_le_bytes());
         for command in commands {
             put_encoded(command, COMMAND_TAG, &mut bytes);
@@ -75,8 +75,7 @@ impl Payload {
         Self(bytes.into())
     }
 
-    /// The commands, each read when it is asked for: together they may be much more than their
-    /// bytes.
+    /// The commands, decoded lazily: together they may need much more memory than their encoding.
     pub(crate) fn commands(&self) -> Result<CommandReader<'_>, PayloadError> {
         let (format, commands) = self.0.split_first_chunk().ok_or(PayloadError::Short)?;
         match u16::from_le_bytes(*format) {
@@ -115,7 +114,7 @@ impl CommandReader<'_> {
     }
 }
 
-/// Nothing is to be read after an error.
+/// The iterator must not be used after an error.
 impl Iterator for CommandReader<'_> {
     type Item = Result<Command, PayloadError>;
 
@@ -156,8 +155,8 @@ pub enum Answer {
     Nothing,
 }
 
-// openraft's feature `serde` asks for these. Neither type is ever passed to serde: the log and the
-// wire have formats of their own.
+// openraft's feature `serde` requires these. Neither type is ever passed to serde: the log and the
+// wire have their own formats.
 
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -183,5 +182,5 @@ impl<'de> Deserialize<'de> for Answer {
     }
 }
 
-/// Called once with the reason when the member cannot go on.
+/// Called once with the reason when the member cannot continue.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;

@@ -1,17 +1,18 @@
-//! Finds members that applied something else under the same log id.
+//! Detects members that applied different contents under the same log id.
 //!
-//! Raft compares ids of entries, never what is in them. So each member keeps a hash over what it
-//! applied, for each *window* of the log: entries `n * 64` up to before `(n + 1) * 64`. A window
-//! begins afresh, so it depends on nothing before it and needs no place in a snapshot: a member that
-//! begins in the middle of one, after a restart or with a snapshot, has none for it. After a
-//! restart windows are hashed from what the log reads back as.
+//! Raft compares the ids of entries, never their contents. So each member hashes the entries that
+//! it applies, for each *window* of the log: the indexes `n * 64..(n + 1) * 64`. A window does not
+//! depend on earlier entries, so it is not part of a snapshot. A member that starts in the middle
+//! of a window, after a restart or from a snapshot, has no hash for it. After a restart, windows
+//! are hashed from the replayed log.
 //!
-//! What commands made of the state is compared too, where it costs nothing: members take snapshots
-//! at the same entries, and a snapshot has a digest of its state. Such a digest stands beside the
-//! windows under a number that no window has.
+//! The resulting state is compared too, where that is free: members take snapshots at the same
+//! entries, and a snapshot has a digest of its state. Such a digest is compared like a window,
+//! under a number that no window has.
 //!
-//! The leader sends its hashes to all others from time to time. If a majority of the voters agrees
-//! on a window, whoever differs is told to stop for good; if none does, there is only an alarm.
+//! The leader periodically sends its hashes to all other members. If a majority of the voters
+//! agrees on a window, any member that differs is stopped permanently. Without a majority there is
+//! only an alarm.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,7 +37,7 @@ const KEPT_STATES: usize = 16;
 /// Set in the number of a state's digest; the rest is the index of the state's last entry.
 const STATE: u64 = 1 << 63;
 
-/// What a number stands for, in words.
+/// Describes the window or the state with this number.
 pub(crate) fn name_of(number: u64) -> String {
     if number & STATE == 0 {
         return format!("what it applied in window {number} of the log");
@@ -66,7 +67,7 @@ struct OpenWindow {
 }
 
 impl Windows {
-    /// Takes in the next entry that is applied.
+    /// Hashes the next applied entry.
     pub(crate) fn note(&self, entry: &Entry) {
         let index = entry.log_id.index;
         let mut inner = self.lock();
@@ -90,7 +91,7 @@ impl Windows {
         }
     }
 
-    /// Takes in the digest of the state after the entry.
+    /// Records the digest of the state after the entry at `index`.
     pub(crate) fn note_state(&self, index: u64, digest: &StateDigest) {
         let [a, b, c, d, e, f, g, h, ..] = *digest;
         let mut inner = self.lock();
@@ -104,13 +105,13 @@ impl Windows {
     pub(crate) fn newest(&self) -> WireWindows {
         let inner = self.lock();
         let skipped = inner.whole.len().saturating_sub(SENT_WINDOWS);
-        let window = |(number, hash): &(u64, u64)| WireWindow { number: *number, hash: *hash };
+        let windows = inner.whole.iter().skip(skipped).chain(&inner.states);
         WireWindows {
-            windows: inner.whole.iter().skip(skipped).chain(&inner.states).map(window).collect(),
+            windows: windows.map(|&(number, hash)| WireWindow { number, hash }).collect(),
         }
     }
 
-    /// Compares a leader's windows with those that are here too.
+    /// Compares a leader's windows with the local ones of the same numbers.
     pub(crate) fn compare(&self, theirs: &WireWindows) -> WireComparison {
         let own: BTreeMap<u64, u64> = {
             let inner = self.lock();
@@ -155,17 +156,17 @@ fn mix(mut z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// What a comparison comes to.
+/// The result of a comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judgement {
-    /// Members, the leader perhaps among them, that differ from what a majority of the voters has,
+    /// The members, possibly including the leader, that differ from a majority of the voters, each
     /// with the window.
     pub(crate) odd: BTreeMap<u64, u64>,
     /// Windows on which members differ and no majority agrees.
     pub(crate) open: BTreeSet<u64>,
 }
 
-/// Judges what the others answered to the leader's windows.
+/// Evaluates the members' answers to the leader's windows.
 pub(crate) fn judge(
     leader: u64,
     windows: &WireWindows,
@@ -190,8 +191,10 @@ pub(crate) fn judge(
                 None => {}
             }
         }
-        let votes = |ids: &Vec<u64>| ids.iter().filter(|id| voters.contains(id)).count();
-        let right = holders.iter().find(|(_, ids)| votes(ids) * 2 > voters.len());
+        let right = holders.iter().find(|(_, ids)| {
+            let votes = ids.iter().filter(|id| voters.contains(id)).count();
+            votes * 2 > voters.len()
+        });
         let Some((right, _)) = right else {
             judgement.open.insert(number);
             continue;
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn who_begins_in_the_middle_compares_whole_windows_only() {
+    fn a_member_that_starts_mid_window_compares_only_whole_windows() {
         let a = applied(0, 256, None);
         let b = applied(100, 256, None);
         let comparison = b.compare(&a.newest());
@@ -280,7 +283,7 @@ mod tests {
         let answers = BTreeMap::from([answer(3, &good, &bad)]);
         let judgement = judge(1, &good.newest(), &voters, &answers);
         assert_eq!((judgement.odd, judgement.open), (BTreeMap::new(), BTreeSet::from([0])));
-        // A learner has no say, and is found all the same.
+        // A learner does not count for the majority, but its divergence is detected.
         let answers = BTreeMap::from([
             answer(2, &good, &good),
             answer(3, &good, &good),

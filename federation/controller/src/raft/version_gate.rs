@@ -1,5 +1,5 @@
-//! Old and new members in one group: what each knows, and the gate that keeps out of the log what
-//! one of them does not.
+//! Members of different releases in one group: the versions that each supports, and the gate that
+//! stops a member before it applies an unsupported entry.
 //!
 //! ```text
 //!   leader ── asks all ──▶ members: "I know 1 to 2" ──▶ SetVersion 2 ──▶ log ──▶ each member
@@ -8,8 +8,8 @@
 //!                                                                                stops, says so
 //! ```
 //!
-//! Beside its log a member notes each version that it has applied, so that an older release that is
-//! put in its place refuses to start before it has opened anything.
+//! A member writes a marker next to its log for each version that it has applied. An older release
+//! then refuses to start in that directory before it has opened anything.
 
 use std::io;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use specs::version::{ClusterVersion, Versions};
 use super::marker;
 use super::types::{OnFatal, PayloadError};
 
-/// The beginning of a note beside the log; the version follows.
+/// The prefix of a version marker's name.
 const NOTE: &str = "cluster-version-";
 
-/// A controller's name for its build.
+/// The name of this controller's build.
 #[cfg(not(feature = "next"))]
 pub const BUILD: &str = env!("CARGO_PKG_VERSION");
 #[cfg(feature = "next")]
 pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+next");
 
-/// The entries and snapshots that this member can take.
+/// Checks that this member supports an entry or a snapshot.
 #[derive(Clone)]
 pub(crate) struct Gate {
     pub(crate) known: Versions,
-    /// The log's; none keeps no notes.
+    /// The log's directory. Without one, no markers are written.
     notes: Option<Arc<dyn Disk>>,
     on_fatal: OnFatal,
 }
@@ -51,7 +51,7 @@ impl Gate {
         Self { known, notes: Some(disk), on_fatal }
     }
 
-    /// Checks that a command that was agreed on may be applied.
+    /// Checks that a committed command may be applied.
     pub(crate) fn admit(&self, state: &State, command: &Command) -> Result<(), PayloadError> {
         let raised = raised_by(state, command);
         let known = self.known;
@@ -65,7 +65,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Notes the version of a snapshot that another member sent, or stops this one.
+    /// Records the version of a received snapshot, or stops this member if it is unsupported.
     pub(crate) fn admit_snapshot(&self, version: ClusterVersion) -> Result<(), Fault> {
         if version <= self.known.newest {
             if version > ClusterVersion::FIRST {
@@ -84,13 +84,13 @@ impl Gate {
     fn note(&self, version: ClusterVersion) {
         let Some(disk) = &self.notes else { return };
         if let Err(error) = marker::set(disk.as_ref(), &format!("{NOTE}{version}"), "") {
-            // Without it an older release finds out a moment later, when it applies the log.
+            // Without the marker, an older release fails slightly later, when it applies the log.
             tracing::warn!(%version, %error, "the site's version is not noted beside the log");
         }
     }
 }
 
-/// The last version that was noted beside a log. Changes nothing.
+/// The highest version marker next to a log. Changes nothing.
 pub(crate) fn noted(disk: &dyn Disk) -> io::Result<ClusterVersion> {
     let names = disk.list()?;
     let versions = names.iter().filter_map(|name| name.strip_prefix(NOTE)?.parse().ok());

@@ -1,5 +1,5 @@
-//! The bytes of what members say to one another and of what they keep: openraft's types, field by
-//! field. A field is added with a fresh tag and never changed.
+//! The encoding of Raft messages and stored data: openraft's types, field by field. A field is
+//! added with a new tag and never changed.
 
 extern crate alloc;
 
@@ -20,7 +20,7 @@ use super::types::{
 };
 
 specs::message! {
-    /// Where an entry stands.
+    /// The term and index of an entry.
     #[derive(Copy)]
     pub struct WireLogId {
         1 => term: u64,
@@ -67,12 +67,12 @@ specs::message! {
         4 => committed: Option<WireLogId>,
     }
 
-    /// Up to where the follower has the leader's log.
+    /// The last entry in which the follower matches the leader's log.
     pub struct WireMatched {
         1 => upto: Option<WireLogId>,
     }
 
-    /// Asks for a vote, or whether one would be given.
+    /// Requests a vote or a pre-vote.
     pub struct WireVoteRequest {
         1 => vote: WireVote,
         2 => last: Option<WireLogId>,
@@ -101,7 +101,7 @@ specs::message! {
         2 => actual: Option<WireLogId>,
     }
 
-    /// A piece of a snapshot's file. One without data asks where to go on.
+    /// A piece of a snapshot's file. One without data requests the offset at which to resume.
     pub struct SnapshotPiece {
         1 => vote: WireVote,
         3 => offset: u64,
@@ -112,20 +112,20 @@ specs::message! {
         6 => crc: u32,
         /// The last entry that the snapshot holds.
         7 => last: WireLogId,
-        /// Which file it is: equal ones are equal byte for byte.
+        /// The id of the file. Files with equal ids are identical.
         8 => file: Blob,
     }
 
     pub struct SnapshotAck {
-        /// The receiver's own.
+        /// The receiver's vote.
         1 => vote: WireVote,
         /// Where the next piece begins.
         2 => next: u64,
-        /// The receiver has all that the snapshot holds, and nothing more is to be sent.
+        /// The receiver has the snapshot's contents, so the transfer is complete.
         3 => is_installed: bool,
     }
 
-    /// Asks a member how far its log goes.
+    /// Requests the end of a member's log.
     pub struct TailRequest {}
 
     pub struct TailResponse {
@@ -134,9 +134,9 @@ specs::message! {
         2 => last: Option<WireLogId>,
         /// It leads, in the term of its vote.
         3 => leads: bool,
-        /// The one in effect at it.
+        /// Its effective membership.
         4 => membership: WireMembership,
-        /// The versions of a site that it knows.
+        /// The site versions that it supports.
         5 => oldest: ClusterVersion,
         6 => newest: ClusterVersion,
         7 => build: String,
@@ -153,14 +153,15 @@ specs::message! {
         1 => windows: Vec<WireWindow>,
     }
 
-    /// How a member's windows compare with those it was sent; those it lacks are left out.
+    /// The result of comparing received windows with local ones. Windows that the member lacks are
+    /// omitted.
     pub struct WireComparison {
         1 => same: Vec<u64>,
         /// With its own hashes.
         2 => differs: Vec<WireWindow>,
     }
 
-    /// Asks for jobs that have left the state: one by its id, or those of the numbers named.
+    /// Requests archived jobs: one by its id, or a range of numbers.
     pub struct ArchiveRequest {
         1 => from: u64,
         2 => upto: u64,
@@ -174,14 +175,14 @@ specs::message! {
         3 => job: Blob,
     }
 
-    /// Jobs among them that are here, as many as one answer holds.
+    /// The requested jobs that this member has, as many as fit in one answer.
     pub struct ArchiveResponse {
         1 => jobs: Vec<WireArchived>,
         /// The answering member has dropped all jobs up to this number.
         2 => dropped: u64,
     }
 
-    /// What a snapshot's state is the state of.
+    /// The log position, membership and site of a snapshot.
     pub struct WireSnapshotMeta {
         1 => last: Option<WireLogId>,
         2 => membership_at: Option<WireLogId>,
@@ -252,12 +253,13 @@ impl From<WireVote> for Vote {
 
 impl From<&Membership> for WireMembership {
     fn from(membership: &Membership) -> Self {
-        let ids = |set: &BTreeSet<u64>| WireVoters { ids: set.iter().copied().collect() };
-        let member =
-            |(id, node): (&u64, &BasicNode)| WireMember { id: *id, address: node.addr.clone() };
+        let voters = membership.get_joint_config().iter();
+        let members = membership.nodes();
         Self {
-            voters: membership.get_joint_config().iter().map(ids).collect(),
-            members: membership.nodes().map(member).collect(),
+            voters: voters.map(|set| WireVoters { ids: set.iter().copied().collect() }).collect(),
+            members: members
+                .map(|(id, node)| WireMember { id: *id, address: node.addr.clone() })
+                .collect(),
         }
     }
 }

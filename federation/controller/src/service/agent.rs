@@ -17,7 +17,9 @@ use crate::shared::Shared;
 /// Answers a report: confirms leadership after it has arrived, commits the changes that it implies,
 /// and then reads the orders.
 pub(crate) async fn report(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let Identity::Agent { node, .. } = &request.caller else { return answer(shared, request).await };
+    let Identity::Agent { node, .. } = &request.caller else {
+        return answer(shared, request).await;
+    };
     let answer = answer(shared, request).await;
     // A removed or renamed node, or one that was enrolled after the backup of a restored site.
     if answer.as_ref().is_err_and(|fault| fault.code == FaultCode::NotFound) {

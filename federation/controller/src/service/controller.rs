@@ -296,7 +296,10 @@ fn check_majority(members: &[Member], id: ControllerId) -> Result<(), Fault> {
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }
 
-pub(crate) async fn transfer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn transfer(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let ControllerTransfer { to } = decode(request)?;
     shared.confirm().await?;
     if to == Some(shared.id) {

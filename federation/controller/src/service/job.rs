@@ -120,7 +120,10 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     let views = jobs.iter().filter_map(|id| state.jobs.get(id));
     let views = views.map(|job| listing::view(shared, &state, job, outlines.of(job)));
     let budget = PageBudget::new(&Page::default(), 0);
-    Ok(encode(&JobsSet { jobs: fill(budget, views.map(|it| (Page::default(), it))).items, remarks }))
+    Ok(encode(&JobsSet {
+        jobs: fill(budget, views.map(|it| (Page::default(), it))).items,
+        remarks,
+    }))
 }
 
 /// The jobs to cancel, in their current state. All references are resolved before any job is
@@ -166,13 +169,20 @@ async fn to_cancel<'a>(
 }
 
 /// Shows the jobs that a text names, without the archive.
-pub(crate) fn show(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+pub(crate) fn show(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let args: JobLookup = decode(request)?;
     show_page(shared, state, &args, &lookup::find_in_state(shared, state, &args.text)?)
 }
 
 /// Shows the jobs that a text names, in the state or in the archive.
-pub(crate) async fn show_any(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn show_any(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let args: JobLookup = decode(request)?;
     let state = shared.confirm().await?;
     let found = lookup::find(shared, &state, &args.text).await?;
@@ -229,8 +239,13 @@ pub(crate) async fn wait(shared: &Arc<Shared>, request: &ClientRequest) -> Resul
     loop {
         applied.borrow_and_update();
         let Some(job) = state.jobs.get(&args.job) else {
-            let Some(job) = shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))? else {
-                return Err(Fault::new(FaultCode::NotFound, format!("there is no job {}", args.job)));
+            let Some(job) =
+                shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))?
+            else {
+                return Err(Fault::new(
+                    FaultCode::NotFound,
+                    format!("there is no job {}", args.job),
+                ));
             };
             return Ok(encode(&JobView { archived: true, ..view(shared, &state, &job) }));
         };

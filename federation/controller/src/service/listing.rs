@@ -69,7 +69,11 @@ pub(crate) fn matching<'a>(
     })
 }
 
-pub(crate) fn list(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+pub(crate) fn list(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let args: JobList = decode(request)?;
     if args.archived {
         let message = "the archive is not listed without the leader";
@@ -134,7 +138,10 @@ fn answer(state: &State, jobs: Vec<JobView>, next: Blob) -> Bytes {
 }
 
 /// Lists the jobs in the state or in the archive.
-pub(crate) async fn list_any(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn list_any(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let args: JobList = decode(request)?;
     let state = shared.confirm().await?;
     if !args.archived {

@@ -16,7 +16,7 @@ use specs::wire::peer::PeerLogs;
 
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::call_peer;
-use crate::service::lookup::{not_here, archive_fault};
+use crate::service::lookup::{archive_fault, not_here};
 use crate::service::peer::calling_site;
 use crate::service::{ClientRequest, decode, encode, output};
 use crate::shared::Shared;
@@ -65,7 +65,8 @@ pub(crate) async fn for_client(
         wait,
         tail_lines: args.tail_lines,
     };
-    let output = if let Some(fault) = silence(&state, &attempt.host, node, args.wait > Millis::ZERO) {
+    let output = if let Some(fault) = silence(&state, &attempt.host, node, args.wait > Millis::ZERO)
+    {
         Err(fault)
     } else if state.is_own(&attempt.host) {
         from_node(shared, node, &query).await
@@ -178,7 +179,10 @@ fn at_node(node: &NodeId, args: &NodeLogs) -> PeerLogs {
 }
 
 /// Reads a guest's output for its home. The node refuses any other home.
-pub(crate) async fn for_peer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn for_peer(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let args: PeerLogs = decode(request)?;
     let query = NodeLogs {
         home: calling_site(request)?.clone(),

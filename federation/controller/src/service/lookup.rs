@@ -103,7 +103,8 @@ async fn find_archived_by_id(shared: &Shared, text: &str) -> Result<Option<Job>,
         return shared.group.archived_job(id).await.map_err(|error| archive_fault(&error));
     }
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let mut found = shared.group.archived_between(from, to, 2).await.map_err(|e| archive_fault(&e))?;
+    let mut found =
+        shared.group.archived_between(from, to, 2).await.map_err(|e| archive_fault(&e))?;
     if found.len() > 1 {
         let message = format!("`{text}` is the beginning of several archived jobs");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("give more of the id"));

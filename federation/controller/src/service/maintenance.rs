@@ -85,10 +85,16 @@ fn is_renamed(state: &State, args: &NodeRename) -> bool {
 }
 
 /// Issues a certificate with the new name to the agent of a renamed node.
-pub(crate) async fn new_name(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn new_name(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let query: NameQuery = decode(request)?;
     let Identity::Agent { node: old, .. } = &request.caller else {
-        return Err(Fault::new(FaultCode::Forbidden, format!("{} is not an agent", request.caller)));
+        return Err(Fault::new(
+            FaultCode::Forbidden,
+            format!("{} is not an agent", request.caller),
+        ));
     };
     let state = shared.confirm().await?;
     let node = state.renames.get(old).and_then(|name| state.nodes.get(name));

@@ -276,7 +276,9 @@ async fn dispatch(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes,
         | Method::DataSetRemove
         | Method::LinkSet => signals::answer(shared, &request).await,
         Method::UpgradeStatus => upgrade::status(shared, &request).await,
-        Method::UpgradeFinalize | Method::UpgradeRehearse => upgrade::change(shared, &request).await,
+        Method::UpgradeFinalize | Method::UpgradeRehearse => {
+            upgrade::change(shared, &request).await
+        }
         Method::StaleRead => stale(shared, &request),
         Method::BackupOpen | Method::BackupRead => backup::answer(shared, &request).await,
         Method::ControllerStatus

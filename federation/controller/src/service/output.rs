@@ -47,7 +47,10 @@ pub(crate) async fn from_agent(
 }
 
 /// Stores a tail from a host that ran a job of this site.
-pub(crate) async fn from_peer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn from_peer(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     keep(shared, &calling_site(request)?.clone(), decode(request)?).await
 }
 
@@ -77,7 +80,8 @@ async fn check(shared: &Arc<Shared>, host: &SiteId, tail: &OutputTail) -> Result
     let job = match state.jobs.get(&tail.job) {
         Some(job) => job,
         None => {
-            archived = shared.group.archived_job(tail.job).await.map_err(|it| archive_fault(&it))?;
+            archived =
+                shared.group.archived_job(tail.job).await.map_err(|it| archive_fault(&it))?;
             // This controller may not have applied the job yet.
             archived.as_ref().ok_or_else(|| {
                 Fault::new(FaultCode::Busy, format!("there is no job {}", tail.job))
@@ -134,9 +138,9 @@ pub(crate) async fn read(shared: &Arc<Shared>, request: PeerLogs) -> Option<LogC
     }
     let others = other_controllers(shared);
     let method = Method::OutputRead;
-    let calls = others
-        .iter()
-        .map(|other| call_controller(shared, other, method, method, request.encode(), CALL_TIMEOUT));
+    let calls = others.iter().map(|other| {
+        call_controller(shared, other, method, method, request.encode(), CALL_TIMEOUT)
+    });
     join_all(calls).await.into_iter().find_map(|answer| LogChunk::decode(&answer.ok()?).ok())
 }
 

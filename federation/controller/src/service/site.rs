@@ -44,7 +44,11 @@ specs::message! {
     }
 }
 
-pub(crate) fn nodes(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+pub(crate) fn nodes(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let page = page_of(&request.body)?;
     let after: Option<NodePlace> = place(&page.after)?;
     let from = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(&after.node));
@@ -173,7 +177,11 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     Ok(encode(&Empty {}))
 }
 
-pub(crate) fn gpus(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
+pub(crate) fn gpus(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let args: GpuList = decode(request)?;
     let after: Option<GpuPlace> = place(&args.after)?;
     let from = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Included(&after.node));
@@ -197,7 +205,10 @@ pub(crate) fn gpus(shared: &Shared, request: &ClientRequest, state: &State) -> R
 /// The limit of the reason for cordoning a GPU.
 const WHY_BYTES_MAX: usize = 256;
 
-pub(crate) async fn withhold(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+pub(crate) async fn withhold(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
     let CordonGpuRequest { node, index, why } = decode(request)?;
     if why.as_ref().is_some_and(|why| why.len() > WHY_BYTES_MAX) {
         let message = format!("the reason is longer than {WHY_BYTES_MAX} bytes");

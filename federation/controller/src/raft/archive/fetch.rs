@@ -1,5 +1,5 @@
-//! Missing jobs come from the other members: a member that began with a snapshot never saw those
-//! that had left the state before.
+//! Looks up archived jobs, and fetches missing ones from the other members. A member that started
+//! from a snapshot never saw the jobs that were archived before it.
 
 use std::io;
 use std::sync::Weak;
@@ -19,35 +19,38 @@ use crate::raft::members::Member;
 use crate::raft::node::{NodeInner, RaftNode};
 use crate::raft::wire::{ArchiveRequest, ArchiveResponse, WireArchived};
 
-/// How often it is looked whether something is missing.
-const LOOK_SPAN: Millis = Millis(1_000);
-/// Between two pieces, so that other traffic is not held up.
+/// The interval of checks for missing jobs.
+const CHECK_INTERVAL: Millis = Millis(1_000);
+/// The pause between two pieces, so that other traffic is not delayed.
 const PIECE_GAP: Millis = Millis(10);
-/// Jobs that no member has are asked for again after this.
-const AGAIN_SPAN: Millis = Millis(60_000);
+/// The delay before jobs that no member has are requested again.
+const RETRY_DELAY: Millis = Millis(60_000);
 /// How long one piece may take.
-const PIECE_SPAN: Millis = Millis(10_000);
+const PIECE_TIMEOUT: Millis = Millis(10_000);
 
-/// The part that the member has, and up to which number it has dropped all.
-async fn ask(
+/// Returns the requested records that `member` has, and the number up to which it has dropped all
+/// jobs.
+async fn fetch_from(
     group: &RaftNode,
     member: Member,
-    it: &ArchiveRequest,
+    request: &ArchiveRequest,
 ) -> Result<(Vec<ArchivedRecord>, u64), String> {
-    let asker = &group.inner.asker;
-    let method = Method::RaftArchive;
-    let answer = asker.ask(member, BULK, method, it.encode(), PIECE_SPAN).await?;
+    let calls = &group.inner.calls;
+    let answer =
+        calls.call(member, BULK, Method::RaftArchive, request.encode(), PIECE_TIMEOUT).await?;
     let answer = ArchiveResponse::decode(&answer).map_err(|error| error.to_string())?;
-    let record =
-        |it: WireArchived| ArchivedRecord { number: it.number, job: it.id, bytes: it.job.0 };
-    let is_sound = |it: &ArchivedRecord| Job::decode(&it.bytes).is_ok_and(|job| job.id == it.job);
-    Ok((answer.jobs.into_iter().map(record).filter(is_sound).collect(), answer.dropped))
+    let records = answer
+        .jobs
+        .into_iter()
+        .map(|WireArchived { number, id, job }| ArchivedRecord { number, job: id, bytes: job.0 })
+        .filter(|record| Job::decode(&record.bytes).is_ok_and(|job| job.id == record.job));
+    Ok((records.collect(), answer.dropped))
 }
 
-/// Fetches what is missing for as long as the member is there.
+/// Fetches missing jobs for as long as the member exists.
 pub(crate) async fn watch_archive(env: Env, group: Weak<NodeInner>) {
     let mut round = Round { turn: 0, after: 0 };
-    let mut wait = LOOK_SPAN;
+    let mut wait = CHECK_INTERVAL;
     loop {
         env.sleep(wait).await;
         let Some(inner) = group.upgrade() else { return };
@@ -56,17 +59,17 @@ pub(crate) async fn watch_archive(env: Env, group: Weak<NodeInner>) {
             Ok(wait) => wait,
             Err(error) => {
                 tracing::warn!(%error, "the archive cannot be completed now");
-                AGAIN_SPAN
+                RETRY_DELAY
             }
         };
     }
 }
 
-/// How far the present round through what is missing has come.
+/// The progress of one pass over the missing jobs.
 struct Round {
-    /// The member to ask next.
+    /// The member to query next.
     turn: usize,
-    /// Nobody has what is missing up to this number.
+    /// No member has the missing jobs up to this number.
     after: u64,
 }
 
@@ -77,11 +80,11 @@ impl Round {
         let after = self.after;
         let upto = group.state().archived;
         if after == 0 && archive.view(upto).missing == 0 {
-            return Ok(LOOK_SPAN);
+            return Ok(CHECK_INTERVAL);
         }
-        let look = archive.off_thread(move |it| it.missing(after, upto, PIECE_JOBS)).await?;
-        let Some((from, upto)) = look else {
-            let wait = if after == 0 { LOOK_SPAN } else { AGAIN_SPAN };
+        let gap = archive.off_thread(move |it| it.missing(after, upto, PIECE_JOBS)).await?;
+        let Some((from, upto)) = gap else {
+            let wait = if after == 0 { CHECK_INTERVAL } else { RETRY_DELAY };
             self.after = 0;
             return Ok(wait);
         };
@@ -93,7 +96,7 @@ impl Round {
         for nth in 0..others.len() {
             let member = others[(self.turn + nth) % others.len()].clone();
             let id = member.id;
-            let mut records = match ask(group, member, &request).await {
+            let mut records = match fetch_from(group, member, &request).await {
                 Ok((records, upto)) => {
                     dropped = dropped.max(upto);
                     records
@@ -119,7 +122,7 @@ impl Round {
             return Ok(PIECE_GAP);
         }
         self.after = upto;
-        Ok(LOOK_SPAN)
+        Ok(CHECK_INTERVAL)
     }
 }
 
@@ -129,18 +132,18 @@ fn others(group: &RaftNode) -> Vec<Member> {
 }
 
 impl RaftNode {
-    /// Keeps no more bytes of archived jobs on this member's disk, but for the newest file.
+    /// Limits the archive on this member's disk to `bytes`. The newest file is never deleted.
     pub fn keep_archive_to(&self, bytes: u64) {
         self.inner.own.archive.keep_to(bytes);
     }
 
-    /// How far this member's archive is.
+    /// The status of this member's archive.
     #[must_use]
     pub fn archive(&self) -> ArchiveView {
         self.inner.own.archive.view(self.state().archived)
     }
 
-    /// A job that has left the state, from this member or, if it lacks it, from another.
+    /// An archived job, from this member or, if it lacks the job, from another.
     ///
     /// # Errors
     /// The archive of this member cannot be read.
@@ -153,7 +156,7 @@ impl RaftNode {
         }
         let request = ArchiveRequest { from: 0, upto: 0, job: Some(id) };
         for member in others(self) {
-            if let Ok((mut found, _)) = ask(self, member, &request).await
+            if let Ok((mut found, _)) = fetch_from(self, member, &request).await
                 && let Some(job) = found.pop().filter(|record| record.job == id).and_then(read)
             {
                 return Ok(Some(job));
@@ -162,8 +165,7 @@ impl RaftNode {
         Ok(None)
     }
 
-    /// Jobs that have left the state and whose ids stand between the two, as far as this member
-    /// has them; not more than `most`.
+    /// At most `most` jobs from this member's archive whose ids are in `from..=to`.
     ///
     /// # Errors
     /// The archive of this member cannot be read.
@@ -178,8 +180,8 @@ impl RaftNode {
         Ok(found.into_iter().filter_map(read).collect())
     }
 
-    /// Archived jobs of that name that `accept` selects, the last archived first, as far as this member
-    /// has them; not more than `most`.
+    /// At most `most` jobs of that name from this member's archive that `accept` selects, the last
+    /// archived first.
     ///
     /// # Errors
     /// The archive of this member cannot be read.
@@ -194,7 +196,8 @@ impl RaftNode {
         archive.off_thread(move |archive| archive.find_named(&name, most, accept)).await
     }
 
-    /// Applies `map` to each of these jobs that this member's archive has, one job in memory at a time.
+    /// Applies `map` to each of these jobs that this member's archive has, one job in memory at a
+    /// time.
     ///
     /// # Errors
     /// The archive of this member cannot be read.
@@ -213,8 +216,8 @@ impl RaftNode {
         mapped.await
     }
 
-    /// The jobs that left the state last before the one of that number, the last first, with their
-    /// numbers and as far as this member has them. Not more than `most`, and fewer if they are large.
+    /// The jobs in this member's archive that precede `number`, with their numbers, the newest
+    /// first. At most `most`, and fewer if they are large.
     ///
     /// # Errors
     /// The archive of this member cannot be read.
@@ -222,8 +225,7 @@ impl RaftNode {
         let upto = self.state().archived.min(number.saturating_sub(1));
         let archive = &self.inner.own.archive;
         let found = archive.off_thread(move |it| it.newest(upto, most, LISTED_BYTES)).await?;
-        let job = |record: ArchivedRecord| Some((record.number, read(record)?));
-        Ok(found.into_iter().filter_map(job).collect())
+        Ok(found.into_iter().filter_map(|record| Some((record.number, read(record)?))).collect())
     }
 }
 

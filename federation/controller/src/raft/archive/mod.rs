@@ -1,5 +1,5 @@
-//! The archive of ended jobs that have left the state: on this member's disk, numbered as the group
-//! agreed.
+//! The archive of ended jobs that were removed from the state. Each member stores it on its own
+//! disk, with the numbers that the log has assigned.
 //!
 //! ```text
 //!  apply ─▶ pending ─▶ store (a thread) ─▶ synced ─▶ a snapshot without them may be kept
@@ -7,9 +7,9 @@
 //! ```
 //!
 //! # Invariants
-//! * No snapshot of a state is in place, made here or taken in, before all that this member has
-//!   taken out of the state is durable. The log before it goes later still, so that whatever is
-//!   not on disk is taken out again when the log is read again.
+//! * No snapshot, local or received, is installed before all jobs that this member has removed from
+//!   the state are durable. The log is purged even later, so a replay archives again any job that
+//!   is not on disk.
 //! * A record has the same number on every member.
 
 pub(crate) mod fetch;
@@ -31,56 +31,55 @@ use tokio::sync::oneshot;
 use super::snapshot::{self, Threads};
 use store::{ArchivedRecord, Store};
 
-/// Jobs that were taken out of the state and are not written yet.
+/// Jobs that were removed from the state and are not written yet.
 type PendingJobs = BTreeMap<u64, Job>;
 
-/// The archive of one member. Its methods block while they read or write, unless they say
-/// otherwise.
+/// The archive of one member. Its methods block on IO unless stated otherwise.
 pub(crate) struct Archive {
     disk: Arc<dyn Disk>,
     threads: Threads,
     file_bytes: u64,
     pending: Mutex<PendingJobs>,
     stage: Mutex<Stage>,
-    /// No more bytes than this stay on the disk, but for the newest file.
+    /// The size limit on disk, in bytes. The newest file is never deleted.
     most: AtomicU64,
-    /// As the store has it; told without waiting for the disk.
+    /// Copies of the store's counters, readable without waiting for the disk.
     held: AtomicU64,
     dropped: AtomicU64,
-    /// The last write found no room.
+    /// The last write failed for lack of space.
     full: AtomicBool,
 }
 
-/// The files are read when they are first needed, off the way of a start.
+/// The files are read on first use, so that they do not delay a start.
 enum Stage {
     Unread,
     Open(Box<Store>),
-    /// A write or a sync has failed: what the disk holds is not known.
+    /// A write or a sync has failed, so the contents of the disk are unknown.
     Failed(String),
 }
 
-/// The next use of the files.
+/// The kind of an access to the files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum Access {
     Reads,
     Writes,
 }
 
-/// How far the archive of a member is.
+/// The status of a member's archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ArchiveView {
     /// Jobs that the site has archived, as far as is known here.
     pub archived: u64,
     /// How many of them are missing here, and are fetched from other controllers.
     pub missing: u64,
-    /// How many were dropped here, the oldest, to keep within the bound.
+    /// How many of the oldest were dropped here to stay within the size limit.
     pub dropped: u64,
-    /// Its disk has no room: what leaves the state stays in memory until there is some.
+    /// The disk is full: archived jobs stay in memory until there is space.
     pub is_full: bool,
 }
 
 impl Archive {
-    /// Begins to read what is there, on a thread of its own.
+    /// Opens the archive, and reads its files on another thread.
     pub(crate) fn open(disk: Arc<dyn Disk>, threads: Threads, file_bytes: u64) -> Arc<Self> {
         let pending = Mutex::default();
         let stage = Mutex::new(Stage::Unread);
@@ -90,28 +89,28 @@ impl Archive {
         let dropped = AtomicU64::new(0);
         let archive = Self { disk, threads, file_bytes, pending, stage, most, held, dropped, full };
         let archive = Arc::new(archive);
-        archive.clone().work_off();
+        archive.clone().write_in_background();
         archive
     }
 
-    /// Keeps no more bytes than that from now on, but for the newest file. Does not block.
+    /// Sets the size limit. The newest file is never deleted. Does not block.
     pub(crate) fn keep_to(self: &Arc<Self>, bytes: u64) {
         if self.most.swap(bytes, Ordering::Relaxed) != bytes {
-            self.clone().work_off();
+            self.clone().write_in_background();
         }
     }
 
-    /// Takes what leaves the state. Does not block.
+    /// Queues jobs that are removed from the state. Does not block.
     pub(crate) fn add(self: &Arc<Self>, leaving: Vec<ArchivedJob>) {
         if leaving.is_empty() {
             return;
         }
         self.pending().extend(leaving.into_iter().map(|it| (it.number, it.job)));
-        self.clone().work_off();
+        self.clone().write_in_background();
     }
 
-    /// Writes what is pending on a thread of its own.
-    fn work_off(self: Arc<Self>) {
+    /// Writes the pending jobs on another thread.
+    fn write_in_background(self: Arc<Self>) {
         let threads = self.threads.clone();
         let task = Box::new(move || {
             if let Err(error) = self.write_pending() {
@@ -124,10 +123,10 @@ impl Archive {
     }
 
     fn write_pending(&self) -> io::Result<()> {
-        self.with_store(Use::Writes, |store| self.write_out(store))
+        self.with_store(Access::Writes, |store| self.write_out(store))
     }
 
-    /// Before a read. Jobs that find no room are read from memory.
+    /// Writes the pending jobs before a read. If the disk is full, they are read from memory.
     fn write_what_fits(&self) -> io::Result<()> {
         self.write_pending()
             .or_else(|error| if snapshot::is_full(&error) { Ok(()) } else { Err(error) })
@@ -138,9 +137,9 @@ impl Archive {
         if pending.is_some() { Ok(pending) } else { store.read(number) }
     }
 
-    /// Makes durable all that has left the state so far. Blocks.
+    /// Makes all jobs that were archived so far durable. Blocks.
     pub(crate) fn settle(&self) -> io::Result<()> {
-        self.with_store(Use::Writes, |store| {
+        self.with_store(Access::Writes, |store| {
             self.write_out(store)?;
             store.sync()
         })
@@ -157,45 +156,45 @@ impl Archive {
         Ok(())
     }
 
-    /// Runs with the files at hand. A disk without room may have some later; any other failure
-    /// to write stays, so that no snapshot is kept.
+    /// Runs `work` on the open store. A full disk may recover. Any other write failure is
+    /// permanent, so that no further snapshot is saved.
     fn with_store<T>(
         &self,
-        how: Use,
+        access: Access,
         work: impl FnOnce(&mut Store) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         if let Stage::Unread = *stage {
             *stage = Stage::Open(Box::new(Store::open(self.disk.clone(), self.file_bytes)?));
         }
-        let worked = match &mut *stage {
+        let result = match &mut *stage {
             Stage::Open(store) => {
-                let worked = work(store);
+                let result = work(store);
                 self.held.store(store.held(), Ordering::Relaxed);
                 self.dropped.store(store.dropped, Ordering::Relaxed);
-                if how == Use::Writes {
-                    let is_full = worked.as_ref().is_err_and(snapshot::is_full);
+                if access == Access::Writes {
+                    let is_full = result.as_ref().is_err_and(snapshot::is_full);
                     self.full.store(is_full, Ordering::Relaxed);
                 }
-                worked
+                result
             }
             Stage::Failed(why) => return Err(io::Error::other(why.clone())),
             Stage::Unread => return Err(io::Error::other("the archive is not read")),
         };
-        if let Err(error) = &worked
-            && how == Use::Writes
+        if let Err(error) = &result
+            && access == Access::Writes
             && !snapshot::is_full(error)
         {
             *stage = Stage::Failed(format!("the disk of the archive has failed: {error}"));
         }
-        worked
+        result
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingJobs> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far it is, given how many jobs the site has archived. Does not block.
+    /// The status, given the number of jobs that the site has archived. Does not block.
     pub(crate) fn view(&self, archived: u64) -> ArchiveView {
         let held = self.held.load(Ordering::Relaxed) + self.pending().len() as u64;
         let dropped = self.dropped.load(Ordering::Relaxed).min(archived);
@@ -204,7 +203,7 @@ impl Archive {
         ArchiveView { archived, missing, dropped, is_full }
     }
 
-    /// A stretch of numbers behind `after` and up to `upto` that is missing here. Blocks.
+    /// The first missing range of numbers above `after` and up to `upto`. Blocks.
     pub(crate) fn missing(
         &self,
         after: u64,
@@ -212,11 +211,11 @@ impl Archive {
         most: u64,
     ) -> io::Result<Option<(u64, u64)>> {
         self.write_pending()?;
-        self.with_store(Use::Reads, |store| Ok(store.missing(after, upto, most)))
+        self.with_store(Access::Reads, |store| Ok(store.missing(after, upto, most)))
     }
 
-    /// Records of the numbers from `from` to `upto` that are here, until they are longer than
-    /// `bytes` together. Blocks.
+    /// The local records with numbers in `from..=upto`. Stops once their total size exceeds
+    /// `bytes`. Blocks.
     pub(crate) fn read(
         &self,
         from: u64,
@@ -224,7 +223,7 @@ impl Archive {
         bytes: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
         self.write_what_fits()?;
-        self.with_store(Use::Reads, |store| {
+        self.with_store(Access::Reads, |store| {
             let mut found = Vec::new();
             let mut length = 0;
             for number in from..=upto {
@@ -239,10 +238,10 @@ impl Archive {
         })
     }
 
-    /// The others have dropped these numbers, which are missing here, or lack them. Only the oldest are
-    /// let go: before any others there are jobs that are held. Returns whether they were. Blocks.
+    /// Marks a missing range as dropped, because no other member has it. This only happens to the
+    /// oldest range: stored jobs precede any other. Returns whether it was marked. Blocks.
     pub(crate) fn give_up(&self, from: u64, upto: u64) -> io::Result<bool> {
-        self.with_store(Use::Writes, |store| {
+        self.with_store(Access::Writes, |store| {
             let is_oldest = from == store.dropped + 1;
             if is_oldest {
                 store.drop_upto(upto);
@@ -251,16 +250,16 @@ impl Archive {
         })
     }
 
-    /// Takes in records that another member has. Blocks.
+    /// Stores records that were fetched from another member. Blocks.
     pub(crate) fn take_in(&self, records: &[ArchivedRecord]) -> io::Result<()> {
-        self.with_store(Use::Writes, |store| {
+        self.with_store(Access::Writes, |store| {
             records.iter().try_for_each(|record| store.write(record))?;
             store.keep_to(self.most.load(Ordering::Relaxed));
             Ok(())
         })
     }
 
-    /// The jobs whose ids stand between the two, not more than `most`. Blocks.
+    /// At most `most` jobs whose ids are in `from..=to`. Blocks.
     pub(crate) fn find(
         &self,
         from: JobId,
@@ -268,7 +267,7 @@ impl Archive {
         most: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
         self.write_what_fits()?;
-        self.with_store(Use::Reads, |store| {
+        self.with_store(Access::Reads, |store| {
             let pending = self.pending();
             let in_memory = pending.iter().filter(|(_, job)| (from..=to).contains(&job.id));
             let mut found: Vec<ArchivedRecord> =
@@ -290,7 +289,7 @@ impl Archive {
         accept: impl Fn(&Job) -> bool,
     ) -> io::Result<Vec<Job>> {
         self.write_what_fits()?;
-        self.with_store(Use::Reads, |store| {
+        self.with_store(Access::Reads, |store| {
             let pending = self.pending();
             let in_memory = pending.values().rev().filter(|job| job.spec.is_named(name));
             let mut found: Vec<Job> =
@@ -314,8 +313,8 @@ impl Archive {
         })
     }
 
-    /// The jobs up to that number, the newest first; not more than `most`, and no more once they
-    /// have so many bytes. Blocks.
+    /// At most `most` jobs up to number `upto`, the newest first. Stops once their total size
+    /// exceeds `bytes`. Blocks.
     pub(crate) fn newest(
         &self,
         upto: u64,
@@ -323,7 +322,7 @@ impl Archive {
         bytes: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
         self.write_what_fits()?;
-        self.with_store(Use::Reads, |store| {
+        self.with_store(Access::Reads, |store| {
             let mut found = Vec::new();
             let mut length = 0;
             for number in (store.dropped + 1..=upto).rev() {
@@ -338,7 +337,7 @@ impl Archive {
         })
     }
 
-    /// Runs what blocks on a thread of its own.
+    /// Runs blocking work on another thread.
     async fn off_thread<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
@@ -346,7 +345,7 @@ impl Archive {
         let (done, outcome) = oneshot::channel();
         let archive = self.clone();
         let task = Box::new(move || {
-            // No one waits when the member is stopping.
+            // The receiver is gone if the member is stopping.
             let _ = done.send(work(&archive));
         });
         (self.threads)("archive", task)?;

@@ -1,13 +1,14 @@
-//! How much of the archive stays on this member's disk. The oldest goes first, a file at a time.
+//! Enforces the size limit of the archive on this member's disk: deletes whole files, the oldest
+//! first.
 //!
 //! ```text
 //!  0000012345.dropped     an empty file: all numbers up to that one were dropped
 //! ```
 //!
 //! # Invariants
-//! * The file that is being written stays, so the archive never has fewer than the newest jobs.
-//! * Dropped jobs are not fetched from other members again. If the power fails before that is written
-//!   down, it is fetched once more and dropped again.
+//! * The file that is being written is never deleted, so the archive always has the newest jobs.
+//! * Dropped jobs are not fetched from other members again. If the power fails before the drop is
+//!   recorded, they are fetched and dropped once more.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,8 @@ use super::store::Store;
 
 const DROPPED: &str = ".dropped";
 
-/// The files of an archive, by the number that places name them by; the first is 1.
+/// The files of an archive, by the number with which a record's place refers to them. The first is
+/// 1.
 #[derive(Default)]
 pub(super) struct Files {
     all: BTreeMap<u32, ArchiveFile>,
@@ -37,7 +39,7 @@ impl Files {
         self.all.insert(self.newest, ArchiveFile { name, bytes, last: 0 });
     }
 
-    /// A job of that number is in the newest file, which is returned.
+    /// Records that job `number` is in the newest file, and returns the number of that file.
     pub(super) fn note(&mut self, number: u64) -> u32 {
         if let Some(file) = self.all.get_mut(&self.newest) {
             file.last = file.last.max(number);
@@ -49,7 +51,7 @@ impl Files {
         self.all.get(&file).map(|file| file.name.as_str())
     }
 
-    /// Up to which number the files reach that are too many; none if all have no more bytes than that.
+    /// The job number up to which files must be dropped to fit in `bytes`; `None` if all fit.
     fn beyond(&self, bytes: u64) -> Option<u64> {
         let mut left: u64 = self.all.values().map(|file| file.bytes).sum();
         if left <= bytes {
@@ -69,7 +71,7 @@ impl Files {
         upto
     }
 
-    /// Takes out the files with nothing beyond that number in them.
+    /// Removes the files that contain no job above `upto` from the list, and returns them.
     fn take_upto(&mut self, upto: u64) -> Vec<(u32, String)> {
         let newest = self.newest;
         let gone = self.all.extract_if(..newest, |_, file| file.last <= upto);
@@ -77,21 +79,21 @@ impl Files {
     }
 }
 
-/// Up to which number all was dropped, as the names of the files say.
-pub(super) fn said(names: &[String]) -> u64 {
+/// The number up to which all jobs were dropped, according to the file names.
+pub(super) fn dropped_upto(names: &[String]) -> u64 {
     let numbers = names.iter().filter_map(|name| name.strip_suffix(DROPPED)?.parse().ok());
     numbers.max().unwrap_or(0)
 }
 
 impl Store {
-    /// Drops the oldest files until the others have no more bytes than that.
+    /// Drops the oldest files until the others fit in `bytes`.
     pub(super) fn keep_to(&mut self, bytes: u64) {
         if let Some(upto) = self.files.beyond(bytes) {
             self.drop_upto(upto);
         }
     }
 
-    /// Drops all numbers up to there. A disk that does not do it now is asked again at the next start.
+    /// Drops all numbers up to `upto`. A failed deletion is retried after the next start.
     pub(super) fn drop_upto(&mut self, upto: u64) {
         let before = self.dropped;
         self.forget_upto(upto);
@@ -104,20 +106,24 @@ impl Store {
             }
         }
         if self.dropped > before
-            && let Err(error) = self.write_down(before)
+            && let Err(error) = self.record_dropped(before)
         {
             tracing::warn!(%error, "what was dropped of the archive may be fetched again");
         }
     }
 
-    fn write_down(&self, before: u64) -> io::Result<()> {
-        let name = |upto: u64| format!("{upto:010}{DROPPED}");
-        match self.disk.rename(&name(before), &name(self.dropped)) {
+    fn record_dropped(&self, before: u64) -> io::Result<()> {
+        let name = dropped_name(self.dropped);
+        match self.disk.rename(&dropped_name(before), &name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                drop(self.disk.create(&name(self.dropped), 1)?);
+                drop(self.disk.create(&name, 1)?);
             }
             renamed => renamed?,
         }
         self.disk.sync_directory()
     }
+}
+
+fn dropped_name(upto: u64) -> String {
+    format!("{upto:010}{DROPPED}")
 }

@@ -6,12 +6,12 @@
 //! ```
 //!
 //! # Invariants
-//! * A number that is held is never written again; whoever gives the same one twice is ignored.
-//! * A file of an earlier life is only read, and cut to what is whole in it.
+//! * A stored number is never written again: a duplicate is ignored.
+//! * A file from before the last start is only read, and truncated after its last complete frame.
 //! * In memory a job costs 32 bytes: its place and a hash of its name by its number, its number by
 //!   its id.
-//! * Jobs that were dropped to keep the site's bound ([`super::retention`]) are neither held nor
-//!   missing.
+//! * Jobs that were dropped to stay within the size limit ([`super::retention`]) are neither held
+//!   nor missing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,10 +43,10 @@ pub(crate) struct ArchivedRecord {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Where a record stands. The default is nowhere.
+/// The location of a record. The default means that it is not stored.
 #[derive(Debug, Clone, Copy, Default)]
 struct Place {
-    /// One more than the file's place in the list.
+    /// The number of the file, from 1.
     file: u32,
     offset: u32,
     name_hash: u32,
@@ -99,7 +99,7 @@ impl Ids {
         self.sorted.shrink_to_fit();
     }
 
-    /// Forgets the numbers up to there.
+    /// Removes the numbers up to `upto`.
     fn drop(&mut self, upto: u64) {
         self.merge();
         self.sorted.retain(|(_, number)| u64::from(*number) > upto);
@@ -119,7 +119,7 @@ impl Ids {
 }
 
 impl Store {
-    /// Reads what is there. Damaged frames are reported and left out.
+    /// Indexes the existing files. Damaged frames are logged and skipped.
     pub(crate) fn open(disk: Arc<dyn Disk>, file_bytes: u64) -> io::Result<Self> {
         let mut store = Self {
             disk,
@@ -135,18 +135,18 @@ impl Store {
             first_missing: 1,
         };
         let mut names = store.disk.list()?;
-        store.dropped = retention::said(&names);
+        store.dropped = retention::dropped_upto(&names);
         names.retain(|name| name.ends_with(SUFFIX));
         names.sort_unstable();
         for name in names {
-            store.take_in(name)?;
+            store.index_file(name)?;
         }
         store.disk.sync_directory()?;
         store.ids.merge();
         Ok(store)
     }
 
-    fn take_in(&mut self, name: String) -> io::Result<()> {
+    fn index_file(&mut self, name: String) -> io::Result<()> {
         let number = name.strip_suffix(SUFFIX).and_then(|stem| stem.parse().ok());
         self.last_file = self.last_file.max(number.unwrap_or(0));
         let mut file = self.disk.open(&name)?;
@@ -171,7 +171,7 @@ impl Store {
         Ok(())
     }
 
-    /// Notes where a number stands: at `offset` of the newest file.
+    /// Indexes a record at `offset` in the newest file.
     fn place(&mut self, number: u64, job: JobId, offset: u64, record: &[u8]) {
         let (Ok(short), Ok(offset)) = (u32::try_from(number), u32::try_from(offset)) else {
             return;
@@ -193,7 +193,7 @@ impl Store {
         self.place_of(number).is_some()
     }
 
-    /// Where the number stands among the places; none if it was dropped.
+    /// The index of a number in `places`; `None` if it was dropped.
     fn nth(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.dropped.saturating_add(1))?).ok()
     }
@@ -207,7 +207,7 @@ impl Store {
         self.held
     }
 
-    /// Holds and misses nothing of the numbers up to there any more.
+    /// Marks all numbers up to `upto` as dropped: neither held nor missing.
     pub(super) fn forget_upto(&mut self, upto: u64) {
         let most = self.places.len();
         let count = self.nth(upto).map_or(0, |nth| nth.saturating_add(1).min(most));
@@ -218,8 +218,7 @@ impl Store {
         self.ids.drop(self.dropped);
     }
 
-    /// The first stretch of numbers behind `after` and up to `upto` that is not held, not longer
-    /// than `most`.
+    /// The first missing range above `after` and up to `upto`, of at most `most` numbers.
     pub(crate) fn missing(&mut self, after: u64, upto: u64, most: u64) -> Option<(u64, u64)> {
         self.first_missing = self.first_missing.max(self.dropped.saturating_add(1));
         while self.first_missing <= upto && self.holds(self.first_missing) {
@@ -290,7 +289,7 @@ impl Store {
         let Some((_, file)) = &mut self.reader else { return Ok(None) };
         let mut head = [0; HEAD_BYTES];
         file.read_at(u64::from(place.offset), &mut head)?;
-        let frame = Head40::parse(&head).filter(|frame| frame.number == number);
+        let frame = FrameHead::parse(&head).filter(|frame| frame.number == number);
         let sound = match frame {
             Some(frame) => {
                 let mut bytes = vec![0; frame.length];
@@ -311,7 +310,7 @@ impl Store {
         Ok(sound)
     }
 
-    /// A record turned out to be damaged: another member may have it.
+    /// Marks a damaged record as missing, so that it is fetched from another member.
     fn forget(&mut self, number: u64) {
         let nth = self.nth(number);
         if let Some(place) = nth.and_then(|nth| self.places.get_mut(nth)) {
@@ -321,7 +320,7 @@ impl Store {
         }
     }
 
-    /// The numbers of jobs whose ids stand between the two, not more than `most`.
+    /// The numbers of at most `most` jobs whose ids are in `from..=to`.
     pub(crate) fn find(&self, from: JobId, to: JobId, most: usize) -> Vec<(JobId, u64)> {
         self.ids.range(from, to, most)
     }
@@ -346,14 +345,14 @@ fn name_hash_of(record: &[u8]) -> u32 {
 }
 
 /// The head of a frame.
-struct Head40 {
+struct FrameHead {
     length: usize,
     number: u64,
     job: JobId,
     crc: u32,
 }
 
-impl Head40 {
+impl FrameHead {
     fn parse(head: &[u8; HEAD_BYTES]) -> Option<Self> {
         let (sealed, seal) = head.split_last_chunk::<4>()?;
         let (mark, rest) = sealed.split_first_chunk::<4>()?;
@@ -376,11 +375,9 @@ impl Head40 {
 }
 
 fn frame_of(record: &ArchivedRecord) -> io::Result<Vec<u8>> {
-    let too_long = || io::Error::other("a record is too long for the archive");
-    let length = u32::try_from(record.bytes.len()).map_err(|_| too_long())?;
-    if record.bytes.len() > RECORD_MAX_BYTES {
-        return Err(too_long());
-    }
+    let length =
+        u32::try_from(record.bytes.len()).ok().filter(|_| record.bytes.len() <= RECORD_MAX_BYTES);
+    let length = length.ok_or_else(|| io::Error::other("a record is too long for the archive"))?;
     let mut frame = Vec::with_capacity(HEAD_BYTES + record.bytes.len());
     frame.extend(MARK.to_le_bytes());
     frame.extend(length.to_le_bytes());
@@ -400,8 +397,8 @@ struct StoredFrame {
     length: usize,
 }
 
-/// The whole frames of a file, and where the last of them ends. Damage between them is reported;
-/// damage behind them was never synced, or is lost like it.
+/// The complete frames of a file, and the end of the last one. Damage between frames is logged as
+/// an error. Damage after the last one is treated as a write that was never synced.
 fn frames(bytes: &[u8], name: &str) -> (Vec<StoredFrame>, usize) {
     let mut found = Vec::new();
     let mut at = 0;
@@ -414,12 +411,7 @@ fn frames(bytes: &[u8], name: &str) -> (Vec<StoredFrame>, usize) {
         }
         at = next.offset + HEAD_BYTES + next.length;
         end = at;
-        found.push(StoredFrame {
-            number: next.number,
-            job: next.job,
-            offset: next.offset,
-            length: next.length,
-        });
+        found.push(next);
     }
     if bytes[end..].iter().any(|byte| *byte != 0) {
         tracing::warn!(file = name, end, "the archive ends in a record that is not whole");
@@ -427,27 +419,20 @@ fn frames(bytes: &[u8], name: &str) -> (Vec<StoredFrame>, usize) {
     (found, end)
 }
 
-struct NextFrame {
-    offset: usize,
-    length: usize,
-    number: u64,
-    job: JobId,
-}
-
-/// The first whole frame from there on.
-fn next_frame(bytes: &[u8], from: usize) -> Option<NextFrame> {
+/// The first complete frame at or after `from`.
+fn next_frame(bytes: &[u8], from: usize) -> Option<StoredFrame> {
     let mut at = from;
     loop {
         let rest = bytes.get(at..)?;
         let head = rest.first_chunk::<HEAD_BYTES>()?;
-        if let Some(head) = Head40::parse(head)
+        if let Some(head) = FrameHead::parse(head)
             && let Some(data) = rest.get(HEAD_BYTES..HEAD_BYTES + head.length)
             && crc32c::crc32c(data) == head.crc
         {
-            let Head40 { length, number, job, .. } = head;
-            return Some(NextFrame { offset: at, length, number, job });
+            let FrameHead { length, number, job, .. } = head;
+            return Some(StoredFrame { offset: at, length, number, job });
         }
-        // A mark begins with a byte that zeros do not have.
+        // Skip to the next byte that can start a mark. That byte is not zero.
         let [first, ..] = MARK.to_le_bytes();
         at += 1 + bytes.get(at + 1..)?.iter().position(|byte| *byte == first)?;
     }

@@ -1,5 +1,5 @@
-//! The files of the archive: what survives, what is reported, and what is never lost from both the
-//! state and the archive.
+//! Tests of the archive's files: durability, damage, and that no job is lost from both the state
+//! and the archive.
 
 use std::sync::Arc;
 
@@ -8,11 +8,10 @@ use federation_core::{
 };
 use federation_wal::Disk;
 use federation_wal::sim_disk::{Operation, SimDisk};
-use specs::codec::OrDefault;
 use specs::id::JobId;
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::{JobSpec, PlacementSpec};
 use specs::site::{SiteSpec, Terms};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::unit::Timestamp;
 
 use super::store::{ArchivedRecord, Store};
 use super::{Archive, ArchiveView};
@@ -48,7 +47,7 @@ fn filled(disk: &SimDisk, upto: u64) -> Store {
 }
 
 #[test]
-fn what_was_written_is_read_back_by_number_and_by_id() {
+fn records_are_read_back_by_number_and_by_id() {
     let disk = SimDisk::new(ROOM);
     drop(filled(&disk, 200));
     assert!(disk.list().unwrap().len() > 5);
@@ -73,7 +72,7 @@ fn a_number_that_is_held_is_not_written_again() {
 }
 
 #[test]
-fn gaps_are_told_stretch_by_stretch() {
+fn gaps_are_reported_range_by_range() {
     let disk = SimDisk::new(ROOM);
     let mut store = open(&disk);
     for number in [1, 2, 5, 9] {
@@ -103,7 +102,7 @@ fn a_flipped_bit_is_never_taken_for_a_record() {
             assert!(read.is_none_or(|it| it == record(number)), "offset {offset}");
         }
         drop(store);
-        // An open cuts off an end that is not whole: begin anew.
+        // Opening truncates an incomplete end: restore the file.
         if disk.read(&name).len() < length {
             disk.remove(&name).unwrap();
             disk.create(&name, length as u64).unwrap().write_at(0, &before).unwrap();
@@ -125,7 +124,7 @@ fn a_record_that_rots_while_open_is_missing_from_then_on() {
     assert_eq!(store.read(1).unwrap(), Some(record(1)));
 }
 
-/// A site with so many jobs that have ended, and the command that takes out a stretch of them.
+/// A site with this many ended jobs.
 fn state(jobs: u64) -> State {
     let spec = SiteSpec {
         site: "berlin".parse().unwrap(),
@@ -138,18 +137,8 @@ fn state(jobs: u64) -> State {
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };
     apply(&mut state, &Command::FoundSite(found));
     let spec = JobSpec {
-        class: JobClass::Training,
         priority: 0,
-        gpus_per_node: GpuCount(1),
-        command: vec!["true".to_owned()],
-        env: Default::default(),
-        grace: Millis(0),
-        retries: 0,
-        on_partition: OnPartition::Restart,
         placement: PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: false },
-        time_limit: Millis(0),
-        labels: Default::default(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&"job".parse().unwrap())
     };
     let spec = PackedSpec::from(&spec);
@@ -173,8 +162,8 @@ fn archive(state: &mut State, archive: &Arc<Archive>, count: u64) {
     apply(state, &Command::ArchiveJobs(it));
 }
 
-/// The power is cut at any of the disk's steps. What the last snapshot no longer holds is in the
-/// archive, and what came after is there again once the log is read again.
+/// The power fails at any disk operation. Jobs that the last snapshot lacks are in the archive, and
+/// later ones are archived again by the replay of the log.
 #[test]
 fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
     const JOBS: u64 = 60;
@@ -193,7 +182,7 @@ fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
                 let count = (1 + (random >> 60)).min(JOBS - state.archived);
                 archive(&mut state, &it, count);
                 if random >> 33 & 3 == 0 {
-                    // As a snapshot does: no state without them is kept unless this succeeds.
+                    // Like a snapshot: the state is saved only if the archive is durable.
                     if it.settle().is_err() {
                         break;
                     }
@@ -218,7 +207,7 @@ fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
 }
 
 #[test]
-fn the_oldest_are_dropped_to_keep_the_bound_and_not_asked_for_again() {
+fn the_oldest_jobs_are_dropped_at_the_limit_and_not_fetched_again() {
     let disk = SimDisk::new(ROOM);
     let mut state = state(300);
     let bytes = || {
@@ -241,7 +230,7 @@ fn the_oldest_are_dropped_to_keep_the_bound_and_not_asked_for_again() {
     let kept = JobId(200);
     assert!(it.find(gone, gone, 1).unwrap().is_empty());
     assert_eq!(it.find(kept, kept, 1).unwrap().len(), 1);
-    // Another life reads what is there, without a bound until it is told of one.
+    // After a restart there is no limit until one is set.
     it.settle().unwrap();
     drop(it);
     let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
@@ -256,7 +245,7 @@ fn the_oldest_are_dropped_to_keep_the_bound_and_not_asked_for_again() {
 }
 
 #[test]
-fn what_is_held_is_never_given_up_for_a_gap_behind_it() {
+fn stored_jobs_are_not_dropped_for_a_later_gap() {
     let disk = SimDisk::new(ROOM);
     let mut store = open(&disk);
     for number in (11..=20).chain(31..=40) {
@@ -273,7 +262,7 @@ fn what_is_held_is_never_given_up_for_a_gap_behind_it() {
 }
 
 #[test]
-fn a_full_disk_keeps_what_leaves_in_memory_until_there_is_room() {
+fn archived_jobs_stay_in_memory_while_the_disk_is_full() {
     let disk = SimDisk::new(FILE_BYTES);
     let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
     let mut state = state(60);

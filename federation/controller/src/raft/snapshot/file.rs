@@ -11,7 +11,7 @@
 //! ```
 //!
 //! # Invariants
-//! * A file without its tail is not whole: the tail is written last and says where all else is.
+//! * A file without its tail is incomplete: the tail is written last, and locates all other parts.
 //! * Equal states give equal digests, however they are cut into chunks and compressed.
 
 use std::io;
@@ -23,7 +23,8 @@ use specs::codec::{DecodeError, Message};
 use super::super::types::SnapshotMeta;
 use super::super::wire::WireSnapshotMeta;
 
-/// A chunk may hold one record that is larger than chunks are; no record comes near this, bytes.
+/// The limit of a chunk's bytes. A single large record may exceed the usual chunk size, but none
+/// comes near this.
 pub(crate) const PLAIN_MAX_BYTES: usize = 64 << 20;
 
 const MAGIC: &[u8; 8] = b"spwsnap\n";
@@ -39,7 +40,7 @@ const CRC_BYTES: usize = 4;
 
 const PLAIN: u16 = 0;
 const ZSTD: u16 = 1;
-/// The fastest level: records are alike enough that it removes most of what there is to remove.
+/// The fastest level: records are so similar that it removes most of their redundancy.
 const ZSTD_LEVEL: i32 = 1;
 
 /// The digest of the uncompressed content: the same for equal states on every member.
@@ -76,7 +77,7 @@ pub(crate) enum SnapshotError {
     Disk(#[from] io::Error),
 }
 
-/// The facts in a file's header.
+/// The size and digests of a snapshot's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileFacts {
     /// Size of the file.
@@ -95,8 +96,8 @@ struct TableEntry {
     table: u16,
 }
 
-/// Takes in the content chunk by chunk. Tables are told apart by what stands between them, so the
-/// ends of chunks leave no trace.
+/// Hashes the content chunk by chunk. It marks the boundaries of tables but not those of chunks, so
+/// the chunking does not affect the digest.
 #[derive(Default)]
 struct Digester {
     hasher: blake3::Hasher,
@@ -120,7 +121,8 @@ impl Digester {
     fn end_table(&mut self) {
         self.hasher.update(&self.records.to_le_bytes());
         self.hasher.update(&self.bytes.to_le_bytes());
-        (self.records, self.bytes) = (0, 0);
+        self.records = 0;
+        self.bytes = 0;
     }
 
     fn finish(mut self) -> StateDigest {
@@ -129,7 +131,7 @@ impl Digester {
     }
 }
 
-/// A file that is being written. Until [`Writer::finish`] it is no snapshot.
+/// A file that is being written. It is not a valid snapshot before [`Writer::finish`].
 pub(crate) struct Writer {
     file: Box<dyn DiskFile>,
     end: u64,
@@ -240,7 +242,7 @@ impl Writer {
     }
 }
 
-/// A whole file, read chunk by chunk.
+/// Reads a complete file chunk by chunk.
 pub(crate) struct SnapshotReader {
     file: Box<dyn DiskFile>,
     meta: SnapshotMeta,
@@ -253,10 +255,10 @@ pub(crate) struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Reads and verifies what stands around the chunks.
+    /// Reads and verifies the header, the index and the tail.
     pub(crate) fn open(mut file: Box<dyn DiskFile>) -> Result<Self, SnapshotError> {
         let have = file.len()?;
-        let (header, meta, site) = read_header(file.as_mut(), have)?;
+        let FileHeader { bytes: header, meta, site } = read_header(file.as_mut(), have)?;
         let least = (header.len() + TAIL_BYTES) as u64;
         if have < least {
             return Err(SnapshotError::Short { have, need: least });
@@ -310,7 +312,7 @@ impl SnapshotReader {
         &self.facts
     }
 
-    /// The next chunk, verified. None behind the last one, when the digest is verified too.
+    /// The next verified chunk. After the last one, verifies the digest and returns `None`.
     pub(crate) fn next_chunk(&mut self) -> Result<Option<Chunk>, SnapshotError> {
         let nth = self.next;
         let Some(entry) = self.entries.get(nth) else {
@@ -318,30 +320,30 @@ impl SnapshotReader {
             return if digest == self.facts.digest { Ok(None) } else { Err(SnapshotError::Digest) };
         };
         let end = self.entries.get(nth + 1).map_or(self.index_at, |next| next.offset);
-        let damaged = || SnapshotError::Chunk { nth };
-        let bytes = usize::try_from(end - entry.offset).map_err(|_| damaged())?;
+        let bytes =
+            usize::try_from(end - entry.offset).map_err(|_| SnapshotError::Chunk { nth })?;
         if !(CHUNK_HEAD_BYTES..=CHUNK_HEAD_BYTES + PLAIN_MAX_BYTES).contains(&bytes) {
-            return Err(damaged());
+            return Err(SnapshotError::Chunk { nth });
         }
         let bytes = read(self.file.as_mut(), entry.offset, bytes)?;
         let (head, data) = bytes.split_at(CHUNK_HEAD_BYTES);
-        let head = ChunkHead::read(head).ok_or_else(damaged)?;
+        let head = ChunkHead::read(head).ok_or(SnapshotError::Chunk { nth })?;
         let fits = (head.table, head.records, head.crc) == (entry.table, entry.records, entry.crc);
         if !fits || head.stored != data.len() || crc32c::crc32c(data) != head.crc {
-            return Err(damaged());
+            return Err(SnapshotError::Chunk { nth });
         }
-        let plain = head.unpack(data).ok_or_else(damaged)?;
+        let plain = head.unpack(data).ok_or(SnapshotError::Chunk { nth })?;
         self.digester.push(head.table, head.records, &plain);
         self.next += 1;
         Ok(Some(Chunk { table: head.table, records: head.records, bytes: plain }))
     }
 }
 
-/// How many bytes of a file that is coming in are certainly right: those up to behind the last
-/// sound chunk of the row from the beginning.
+/// The length of the verified prefix of a partly received file: its header and all chunks before
+/// the first invalid one.
 pub(crate) fn sound_bytes(file: &mut dyn DiskFile, total: u64) -> u64 {
     let have = file.len().unwrap_or(0).min(total);
-    let Ok((header, ..)) = read_header(file, have) else { return 0 };
+    let Ok(FileHeader { bytes: header, .. }) = read_header(file, have) else { return 0 };
     let mut end = header.len() as u64;
     loop {
         let Some(behind_head) = end.checked_add(CHUNK_HEAD_BYTES as u64).filter(|it| *it <= have)
@@ -405,7 +407,7 @@ impl TableEntry {
     }
 }
 
-/// Reads numbers off the front; zeros behind the end.
+/// Reads numbers from the front of a slice, and zeros past its end.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -440,12 +442,15 @@ fn header(meta: &SnapshotMeta, site: &str) -> Vec<u8> {
     header
 }
 
-type Header = (Vec<u8>, SnapshotMeta, String);
+struct FileHeader {
+    bytes: Vec<u8>,
+    meta: SnapshotMeta,
+    site: String,
+}
 
-fn read_header(file: &mut dyn DiskFile, have: u64) -> Result<Header, SnapshotError> {
-    let short = |need: usize| SnapshotError::Short { have, need: need as u64 };
+fn read_header(file: &mut dyn DiskFile, have: u64) -> Result<FileHeader, SnapshotError> {
     if have < HEAD_BYTES as u64 {
-        return Err(short(HEAD_BYTES));
+        return Err(SnapshotError::Short { have, need: HEAD_BYTES as u64 });
     }
     let head = read(file, 0, HEAD_BYTES)?;
     let mut fields = Fields(&head);
@@ -462,7 +467,7 @@ fn read_header(file: &mut dyn DiskFile, have: u64) -> Result<Header, SnapshotErr
     let meta_bytes = meta_bytes.ok_or(SnapshotError::Damaged("header"))?;
     let whole = HEAD_BYTES + meta_bytes + CRC_BYTES;
     if have < whole as u64 {
-        return Err(short(whole));
+        return Err(SnapshotError::Short { have, need: whole as u64 });
     }
     let header = read(file, 0, whole)?;
     let (covered, crc) = header.split_at(whole - CRC_BYTES);
@@ -471,7 +476,7 @@ fn read_header(file: &mut dyn DiskFile, have: u64) -> Result<Header, SnapshotErr
     }
     let wire = WireSnapshotMeta::decode(&covered[HEAD_BYTES..])?;
     let site = wire.site.clone();
-    Ok((header, wire.try_into()?, site))
+    Ok(FileHeader { bytes: header, meta: wire.try_into()?, site })
 }
 
 fn read(file: &mut dyn DiskFile, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {

@@ -1,5 +1,5 @@
-//! A snapshot that another member sends. It grows on disk under a name that tells which file it
-//! is, so that a transfer goes on where it ended, whatever ended it.
+//! Receives a snapshot from another member. The name of the partial file identifies the snapshot,
+//! so that a transfer resumes after any interruption.
 
 use std::fmt::Write;
 
@@ -11,12 +11,12 @@ use super::file::{FileFacts, FileId, SnapshotReader, sound_bytes};
 use super::{Image, Latest, SnapshotError, Snapshots, name_of, read_state};
 use crate::raft::types::{LogId, SnapshotMeta};
 
-/// A piece of a file, bytes.
+/// The size of a piece, in bytes.
 const PIECE_BYTES: u64 = 1 << 20;
 
 const SUFFIX: &str = ".incoming";
 
-/// Which file is offered.
+/// Identifies the offered file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Offer {
     /// The last entry that it holds.
@@ -26,16 +26,16 @@ pub(crate) struct Offer {
     pub(crate) total: u64,
 }
 
-/// A file that is coming in.
+/// A partly received file.
 pub(crate) struct Incoming {
     offer: Offer,
     name: String,
     file: Box<dyn DiskFile>,
-    /// The bytes that are there without a gap.
+    /// The length of the received prefix.
     have: u64,
 }
 
-/// A file that came in whole, with the state that it holds.
+/// A completely received and verified file, with its state.
 pub(crate) struct Verified {
     pub(super) name: String,
     pub(super) latest: Latest,
@@ -47,7 +47,7 @@ pub(super) fn is_incoming(name: &str) -> bool {
 }
 
 impl Offer {
-    /// Begins like the name of the snapshot that it becomes.
+    /// The name has the same stem as that of the finished snapshot.
     fn name(&self) -> String {
         let mut id = String::new();
         for byte in self.file {
@@ -72,7 +72,7 @@ impl Incoming {
         self.have == self.offer.total
     }
 
-    /// Takes the piece that comes next. Blocks.
+    /// Appends the next piece. Blocks.
     pub(crate) fn push(&mut self, data: &[u8]) -> std::io::Result<()> {
         self.file.write_at(self.have, data)?;
         self.have += data.len() as u64;
@@ -81,7 +81,7 @@ impl Incoming {
 }
 
 impl Snapshots {
-    /// Begins to take in a file, or goes on with it. Others that have begun are given up. Blocks.
+    /// Starts or resumes a transfer, and deletes all other partial files. Blocks.
     pub(crate) fn receive(&self, offer: Offer) -> std::io::Result<Incoming> {
         let wanted = offer.name();
         let mut found = None;
@@ -105,8 +105,8 @@ impl Snapshots {
         Ok(Incoming { offer, name: wanted, file, have })
     }
 
-    /// Makes a file that is whole durable, reads all of it, and builds its state. One that is not
-    /// sound is removed. Blocks.
+    /// Syncs and verifies a complete file, and builds its state. An invalid file is deleted.
+    /// Blocks.
     pub(crate) fn verify(&self, incoming: Incoming) -> Result<Verified, SnapshotError> {
         let Incoming { offer, name, mut file, .. } = incoming;
         let synced = file.sync_data().map_err(SnapshotError::from);

@@ -1,4 +1,4 @@
-//! Snapshots on disk: one file each, whole or not there ([`mod@file`] has the bytes).
+//! Snapshots on disk: one file each, complete or absent. [`mod@file`] defines the format.
 //!
 //! ```text
 //!  State ─▶ chunks ─▶ unfinished ──┐ sync, rename,       ┌─▶ chunks ─▶ State
@@ -7,12 +7,14 @@
 //!                         └─ verified first
 //! ```
 //!
-//! Only when all of that is done may the log before a snapshot go. The newest is kept.
+//! The log before a snapshot may be purged only after all of these steps. Only the newest snapshot
+//! is retained.
 //!
 //! # Invariants
 //! * No file is ever in memory as a whole.
-//! * A half-written file has another name, and a half-received one is used only to go on.
-//! * A file that is being sent stays readable: removing its name does not end an open file.
+//! * A partly written file has another name, and a partly received one is only used to resume the
+//!   transfer.
+//! * A file that is being sent stays readable: unlinking does not affect an open file.
 
 mod file;
 mod incoming;
@@ -34,7 +36,7 @@ pub(crate) use incoming::{Incoming, Offer, Verified, read_piece};
 pub(crate) use pace::TransferLimit;
 pub(crate) use policy::{Since, Trigger};
 
-/// Runs what it is given on a thread of the given name. A simulator may run it at once.
+/// Runs a task on a thread of the given name. A simulator may run it at once.
 pub type Threads = Arc<dyn Fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;
 
 /// The largest file that is accepted from another member, bytes.
@@ -52,9 +54,9 @@ pub(crate) struct Snapshots {
     threads: Threads,
     pace: TransferLimit,
     latest: Mutex<Option<Latest>>,
-    /// Held while a state is written: there is one name for what is unfinished.
+    /// Held while a state is written: there is only one name for an unfinished file.
     writing: Mutex<()>,
-    /// Held while a file gets its name, so that the newest stays.
+    /// Held while a file is renamed, so that an older snapshot never replaces a newer one.
     naming: Mutex<()>,
     sending: AtomicUsize,
     pub(crate) trigger: Trigger,
@@ -81,7 +83,7 @@ pub(crate) enum Image {
     Stored { snapshots: Arc<Snapshots>, latest: Latest },
     /// A file that another member sent, verified.
     Received(Verified),
-    /// The disk had no room; the snapshot before stays the newest.
+    /// The disk was full; the previous snapshot stays the newest.
     Nothing,
 }
 
@@ -92,7 +94,16 @@ impl Latest {
     }
 }
 
-/// While it is there, a snapshot is being sent.
+/// The summary and the state of a snapshot that was read completely.
+#[derive(Debug)]
+pub struct SnapshotLook {
+    /// Index of its last entry.
+    pub index: u64,
+    pub bytes: u64,
+    pub state: Box<State>,
+}
+
+/// A guard that exists while a snapshot is being sent.
 pub(crate) struct Sending(Arc<Snapshots>);
 
 impl Drop for Sending {
@@ -102,15 +113,14 @@ impl Drop for Sending {
 }
 
 impl Snapshots {
-    /// Removes what was left half written, finds the newest snapshot and reads it. An error comes
-    /// with the name of the file, and then nothing was changed. Blocks.
+    /// Reads the newest snapshot, and deletes unfinished and outdated files. An error includes the
+    /// name of the file, and nothing has been changed then. Blocks.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         threads: Threads,
         pace: TransferLimit,
     ) -> Result<(Self, Option<SnapshotContent>), (String, SnapshotError)> {
-        let failed = |error: io::Error| ("the directory".to_owned(), SnapshotError::Disk(error));
-        let names = disk.list().map_err(failed)?;
+        let names = disk.list().map_err(directory_error)?;
         let newest = names.iter().filter(|name| name.ends_with(SUFFIX)).max().cloned();
         let snapshots = Self {
             disk,
@@ -131,7 +141,7 @@ impl Snapshots {
             }
             None => None,
         };
-        snapshots.tidy(&names).map_err(failed)?;
+        snapshots.tidy(&names).map_err(directory_error)?;
         Ok((snapshots, content))
     }
 
@@ -139,27 +149,27 @@ impl Snapshots {
         self.lock().clone()
     }
 
-    /// Runs what blocks on a thread of its own.
+    /// Runs blocking work on another thread.
     pub(crate) async fn off_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
         let (done, outcome) = oneshot::channel();
         let task = Box::new(move || {
-            // No one waits when the member is stopping.
+            // The receiver is gone if the member is stopping.
             let _ = done.send(work());
         });
         (self.threads)("snapshot", task)?;
         outcome.await.map_err(|_| io::Error::other("the work on a snapshot has panicked"))
     }
 
-    /// Drops what may take long to drop on a thread of its own.
-    pub(crate) fn discard(&self, what: impl Send + 'static) {
+    /// Drops a value on another thread, because that may take long.
+    pub(crate) fn discard(&self, value: impl Send + 'static) {
         // Without a thread it is dropped here, which is only slower.
-        let _ = (self.threads)("discard", Box::new(move || drop(what)));
+        let _ = (self.threads)("discard", Box::new(move || drop(value)));
     }
 
-    /// Writes the snapshot of a state, unless a newer one is there. Blocks.
+    /// Writes the snapshot of a state, unless a newer one exists. Blocks.
     pub(crate) fn save(&self, meta: &SnapshotMeta, state: &State) -> io::Result<Latest> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(newer) = self.newer_than(meta) {
@@ -169,7 +179,7 @@ impl Snapshots {
         let written = self.write(meta, state);
         self.trigger.rest_after(began, self.pace.now());
         if written.is_err() {
-            // The next one begins again; the error that matters is the first.
+            // The next attempt starts over, so only the first error matters.
             let _ = self.disk.remove(UNFINISHED);
         }
         let latest = Latest::new(meta.clone(), name_of(meta), &written?);
@@ -189,7 +199,7 @@ impl Snapshots {
         writer.finish()
     }
 
-    /// Gives a durable file its name, and removes older ones, unless a newer one is there.
+    /// Renames a durable file to its final name and deletes older ones, unless a newer one exists.
     fn put_in_place(&self, from: &str, latest: Latest) -> io::Result<Latest> {
         let _naming = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(newer) = self.newer_than(&latest.meta) {
@@ -204,23 +214,20 @@ impl Snapshots {
         let digest = blake3::Hash::from(latest.digest);
         tracing::info!(name = latest.name, bytes = latest.bytes, %digest, "a snapshot is in place");
         let mut names = self.disk.list()?;
-        // Another may be under way.
+        // Another snapshot may be being written.
         names.retain(|name| name != UNFINISHED);
         self.tidy(&names)?;
         Ok(latest)
     }
 
-    /// Removes what is of no use beside the newest snapshot, and makes the directory durable.
+    /// Deletes the files that the newest snapshot makes obsolete, and syncs the directory.
     fn tidy(&self, names: &[String]) -> io::Result<()> {
         let newest = self.lock().as_ref().map(|latest| latest.name.clone());
-        let is_old = |name: &String| {
-            newest.as_ref().is_some_and(|newest| {
-                (name.ends_with(SUFFIX) && name < newest)
-                    || (incoming::is_incoming(name) && stem(name) <= stem(newest))
-            })
-        };
-        for name in names.iter().filter(|name| *name == UNFINISHED || is_old(name)) {
-            self.disk.remove(name)?;
+        for name in names {
+            if name == UNFINISHED || newest.as_ref().is_some_and(|newest| is_outdated(name, newest))
+            {
+                self.disk.remove(name)?;
+            }
         }
         self.disk.sync_directory()
     }
@@ -242,7 +249,7 @@ impl Snapshots {
         Sending(self.clone())
     }
 
-    /// True while a snapshot is on its way to another member.
+    /// True while a snapshot is being sent to another member.
     pub(crate) fn is_sending(&self) -> bool {
         self.sending.load(Ordering::Relaxed) > 0
     }
@@ -254,6 +261,15 @@ impl Snapshots {
     fn lock(&self) -> MutexGuard<'_, Option<Latest>> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn directory_error(error: io::Error) -> (String, SnapshotError) {
+    ("the directory".to_owned(), SnapshotError::Disk(error))
+}
+
+fn is_outdated(name: &str, newest: &str) -> bool {
+    (name.ends_with(SUFFIX) && name < newest)
+        || (incoming::is_incoming(name) && stem(name) <= stem(newest))
 }
 
 pub(crate) fn is_full(error: &io::Error) -> bool {
@@ -271,27 +287,27 @@ fn stem(name: &str) -> &str {
     name.split('.').next().unwrap_or(name)
 }
 
-/// The newest snapshot of a directory: its name, and its last entry, size and state, or why it is
-/// of no use. Changes nothing. Blocks.
-#[expect(clippy::type_complexity, reason = "one caller takes it apart at once")]
+/// The newest snapshot of a directory: its name, and its contents or why it is unusable. Changes
+/// nothing. Blocks.
 pub(crate) fn newest_in(
     disk: &dyn Disk,
-) -> io::Result<Option<(String, Result<(u64, u64, Box<State>), SnapshotError>)>> {
+) -> io::Result<Option<(String, Result<SnapshotLook, SnapshotError>)>> {
     let names = disk.list()?;
     let Some(name) = names.into_iter().filter(|name| name.ends_with(SUFFIX)).max() else {
         return Ok(None);
     };
-    let read = || {
-        let mut reader = SnapshotReader::open(disk.open(&name)?)?;
-        let state = Box::new(read_state(&mut reader)?);
-        let index = reader.meta().last_log_id.map_or(0, |id| id.index);
-        Ok((index, reader.facts().bytes, state))
-    };
-    let read = read();
+    let read = inspect(disk, &name);
     Ok(Some((name, read)))
 }
 
-/// Makes a state of the chunks, the last of which verifies all.
+fn inspect(disk: &dyn Disk, name: &str) -> Result<SnapshotLook, SnapshotError> {
+    let mut reader = SnapshotReader::open(disk.open(name)?)?;
+    let state = Box::new(read_state(&mut reader)?);
+    let index = reader.meta().last_log_id.map_or(0, |id| id.index);
+    Ok(SnapshotLook { index, bytes: reader.facts().bytes, state })
+}
+
+/// Builds the state from all chunks. Reading past the last one verifies the digest.
 fn read_state(reader: &mut SnapshotReader) -> Result<State, SnapshotError> {
     let mut builder = StateBuilder::new();
     while let Some(chunk) = reader.next_chunk()? {

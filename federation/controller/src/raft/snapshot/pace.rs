@@ -1,5 +1,4 @@
-//! How fast a snapshot is written: a disk that takes it as fast as it comes has the log's syncs
-//! wait behind it.
+//! Limits the rate at which a snapshot is written. At full speed it would delay the log's syncs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +6,14 @@ use std::time::Duration;
 use fabric_quic::env::Clock;
 use specs::unit::Instant;
 
-/// About 1 GB in five seconds, and a small part of what a disk of a controller does.
+/// About 1 GB in five seconds, and a small part of a controller's disk bandwidth.
 pub(crate) const SNAPSHOT_BYTES_PER_SECOND: u64 = 200_000_000;
 
-/// The limit, and the clock that it is kept by. Without a clock there is no limit.
+/// The rate limit, with its clock. Without a clock there is no limit.
 #[derive(Clone, Default)]
 pub(crate) struct TransferLimit(Option<Arc<dyn Clock>>);
 
-/// One file's part in it.
+/// The progress of one file under the limit.
 pub(crate) struct Paced<'a> {
     clock: Option<&'a dyn Clock>,
     began: Instant,
@@ -36,7 +35,7 @@ impl TransferLimit {
 }
 
 impl Paced<'_> {
-    /// Waits until so many more bytes are due. Blocks.
+    /// Accounts for `bytes` more, and sleeps until the rate is within the limit. Blocks.
     pub(crate) fn wait(&mut self, bytes: u64) {
         self.bytes += bytes;
         let Some(clock) = self.clock else { return };

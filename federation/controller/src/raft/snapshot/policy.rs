@@ -1,5 +1,5 @@
-//! When a snapshot is due. Every member decides for itself, by the entries it has applied, so
-//! members that go on from equal snapshots take the next one at the same entry.
+//! When a snapshot is due. Every member decides independently, from the entries that it has
+//! applied. Members that start from equal snapshots therefore take the next one at the same entry.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,17 +8,17 @@ use tokio::sync::Notify;
 
 use super::super::config::SnapshotRule;
 
-/// A snapshot is taken only behind entries whose index is a multiple of this: members whose last
-/// snapshots differ still meet at the same entries.
+/// A snapshot is taken only after entries whose index is a multiple of this. Members whose last
+/// snapshots differ then still have common candidates.
 const STEP: u64 = 1_024;
 /// An entry costs this much in the log besides its command, bytes.
 const ENTRY_BYTES: u64 = 64;
-/// A snapshot may be put off until the log is so many times as long as it should be.
+/// A snapshot may be postponed until the log exceeds its limit by this factor.
 const HOLD_FACTOR: u64 = 4;
-/// After a snapshot the disk has this many times as long without one.
+/// The pause after a snapshot, as a multiple of the time that it took to write.
 const REST_FACTOR: u64 = 8;
 
-/// The entries applied since the state was last kept for a snapshot.
+/// The entries applied since the state was last captured for a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Since {
     pub(crate) entries: u64,
@@ -31,8 +31,8 @@ impl Since {
         self.bytes += ENTRY_BYTES + command_bytes as u64;
     }
 
-    /// True if a snapshot is due behind the entry with that index. A large state is not written
-    /// again for a short log: the log must be half as long as the state.
+    /// True if a snapshot is due after the entry at `index`. A large state is not rewritten for a
+    /// short log: the log must be half as large as the state.
     pub(crate) fn is_due(
         &self,
         index: u64,
@@ -50,8 +50,8 @@ impl Since {
     }
 }
 
-/// Between the state machine, which keeps a state when a snapshot is due, and the task that has
-/// it written.
+/// Connects the state machine, which captures a state when a snapshot is due, with the task that
+/// triggers the write.
 #[derive(Debug, Default)]
 pub(crate) struct Trigger {
     is_held: AtomicBool,
@@ -63,13 +63,13 @@ pub(crate) struct Trigger {
 }
 
 impl Trigger {
-    /// A state was kept to be written.
+    /// A state was captured for writing.
     pub(crate) fn kept(&self) {
         self.has_kept.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
-    /// The state that was kept is being written.
+    /// The captured state is being written.
     pub(crate) fn taken(&self) {
         self.has_kept.store(false, Ordering::Relaxed);
     }
@@ -79,7 +79,7 @@ impl Trigger {
         self.has_kept.load(Ordering::Relaxed) || self.is_asked.load(Ordering::Relaxed)
     }
 
-    /// Asks for a snapshot of the present state, due or not.
+    /// Requests a snapshot of the current state, even if none is due.
     pub(crate) fn ask(&self) {
         self.is_asked.store(true, Ordering::Relaxed);
         self.wake.notify_one();
@@ -89,7 +89,7 @@ impl Trigger {
         self.is_asked.swap(false, Ordering::Relaxed)
     }
 
-    /// Puts snapshots off, or no longer.
+    /// Sets whether snapshots are postponed.
     pub(crate) fn hold(&self, is_held: bool) {
         self.is_held.store(is_held, Ordering::Relaxed);
     }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_put_off_but_not_for_ever() {
+    fn a_snapshot_is_postponed_only_up_to_a_limit() {
         assert!(!is_due(39_999, 4 << 19, 0, true));
         assert!(is_due(40_000, 0, 0, true) && is_due(1, 4 << 20, 0, true));
     }

@@ -1,4 +1,4 @@
-//! A log whose queue is full: who appends waits, and the thread that it runs on does not.
+//! When the log's queue is full, an append waits without blocking its thread.
 
 use std::cell::Cell;
 use std::io;
@@ -13,7 +13,7 @@ use openraft::type_config::TypeConfigExt;
 use super::{ROOM, entry, open};
 use crate::raft::types::Types;
 
-/// Lets no write pass while it is held.
+/// Blocks all writes while it is held.
 #[derive(Default)]
 struct Held {
     is_held: Mutex<bool>,
@@ -65,9 +65,9 @@ async fn a_full_queue_makes_appends_wait_and_nothing_else() {
             rounds = if queued.get() == seen { rounds + 1 } else { 0 };
             seen = queued.get();
         }
-        // What waits for room is readable already.
+        // An entry that waits for the queue is already readable.
         let last = reader.try_get_log_entries(seen..=seen).await.unwrap();
-        // Before anything can fail: a writer that is held would be waited for.
+        // Release before any assertion: a panic would wait for the blocked writer.
         disk.hook.hold(false);
         assert!((QUEUE_RECORDS as u64..count).contains(&seen), "{seen}");
         assert_eq!(last.len(), 1);

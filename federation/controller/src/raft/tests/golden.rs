@@ -1,4 +1,4 @@
-//! The bytes of what is kept and sent. They never change; a variant or a field may be added.
+//! The bytes of stored and sent data. They never change, but a variant or a field may be added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,7 +96,7 @@ fn appends_keep_their_bytes() {
 }
 
 #[test]
-fn what_a_member_says_of_its_tail_keeps_its_bytes() {
+fn tail_responses_keep_their_bytes() {
     let [_, _, membership] = <[Entry; 3]>::try_from(entries()).unwrap();
     let EntryPayload::Membership(membership) = membership.payload else { panic!() };
     let response = TailResponse {
@@ -108,7 +108,7 @@ fn what_a_member_says_of_its_tail_keeps_its_bytes() {
         newest: ClusterVersion(1),
         build: String::new(),
     };
-    // As a build writes it that says nothing of versions.
+    // As written by a build that does not report versions.
     assert_eq!(hex(&response.encode()), GOLDEN_TAIL);
     assert_eq!(TailResponse::decode(&unhex(GOLDEN_TAIL)).unwrap(), response);
     let newest = ClusterVersion(3);
@@ -155,7 +155,7 @@ fn commands_in_the_log_keep_their_bytes() {
 }
 
 #[test]
-fn a_snapshot_from_before_there_were_versions_is_one_of_the_first() {
+fn a_snapshot_without_a_version_has_the_first_version() {
     let disk = SimDisk::new(1 << 20);
     let bytes = unhex(GOLDEN_SNAPSHOT);
     let name = "00000000000000000005-00000000000000000001.snapshot";

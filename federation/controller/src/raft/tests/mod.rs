@@ -1,4 +1,4 @@
-//! Tests of the parts; whole groups are tried in `tests/raft_group`.
+//! Tests of the parts. Whole groups are tested in `tests/raft_group`.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod backpressure;

@@ -1,4 +1,4 @@
-//! What a log holds when it is opened again.
+//! The contents of a log after it is reopened.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ async fn all(store: &mut LogStore) -> Vec<Entry> {
 }
 
 #[tokio::test]
-async fn log_vote_and_committed_id_are_there_again() {
+async fn log_vote_and_committed_id_survive_a_restart() {
     let disk = SimDisk::new(ROOM);
     let mut store = open(Arc::new(disk.clone()));
     assert!(store.is_empty());
@@ -38,7 +38,7 @@ async fn log_vote_and_committed_id_are_there_again() {
 }
 
 #[tokio::test]
-async fn what_was_truncated_stays_away() {
+async fn truncated_entries_do_not_reappear() {
     let disk = SimDisk::new(ROOM);
     let mut store = open(Arc::new(disk.clone()));
     append(&mut store, (0..10).map(|index| entry(1, index, b"old")).collect()).await;
@@ -63,7 +63,7 @@ async fn a_vote_survives_the_release_of_its_segment() {
             store.purge(id(7, index - 5)).await.unwrap();
         }
     }
-    // The release of segments is the log's next work after the record that allows it.
+    // The log releases segments right after the record that allows it.
     store.save_vote(&vote).await.unwrap();
     append(&mut store, vec![entry(7, 100, b"last")]).await;
     let segments = federation_wal::Disk::list(&disk).unwrap();
@@ -76,7 +76,7 @@ async fn a_vote_survives_the_release_of_its_segment() {
 }
 
 #[tokio::test]
-async fn a_purge_beyond_the_end_leaves_room_for_what_follows() {
+async fn appends_continue_after_a_purge_beyond_the_end() {
     let disk = SimDisk::new(ROOM);
     let mut store = open(Arc::new(disk.clone()));
     append(&mut store, (0..5).map(|index| entry(1, index, b"old")).collect()).await;
@@ -98,7 +98,7 @@ async fn a_large_append_is_split_and_whole_again() {
 }
 
 #[tokio::test]
-async fn a_power_loss_takes_nothing_that_was_reported_durable() {
+async fn durable_records_survive_a_power_loss() {
     for seed in 0..50 {
         let disk = SimDisk::new(ROOM);
         let mut store = open(Arc::new(disk.clone()));
@@ -113,7 +113,7 @@ async fn a_power_loss_takes_nothing_that_was_reported_durable() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_refused_is_written_in_order_once_there_is_room() {
+async fn refused_records_are_written_in_order_once_there_is_space() {
     let disk = SimDisk::new(super::SEGMENT_BYTES as u64 * 2);
     let mut store = open(Arc::new(disk.clone()));
     let flushed = Cell::new(false);
@@ -130,7 +130,7 @@ async fn what_a_full_disk_refused_is_written_in_order_once_there_is_room() {
         }
         flushed.set(true);
     };
-    let relief = async {
+    let freeing = async {
         while !store.is_full() {
             tokio::task::yield_now().await;
         }
@@ -138,9 +138,9 @@ async fn what_a_full_disk_refused_is_written_in_order_once_there_is_room() {
         // Readable all the same.
         assert_eq!(all(&mut store).await.len(), 40);
         disk.set_free_bytes(ROOM);
-        store.look_for_room().await;
+        store.retry_if_full().await;
     };
-    tokio::join!(waiting, relief);
+    tokio::join!(waiting, freeing);
     let mut store = reopen(store, &disk);
     assert_eq!(
         all(&mut store).await,

@@ -1,4 +1,4 @@
-//! Snapshots on disks that are cut, damaged and full.
+//! Snapshots on disks that lose power, are damaged or are full.
 
 use std::io;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ fn open(disk: &SimDisk) -> (Snapshots, Option<(LogId, State)>) {
     (snapshots, content.map(|(meta, state)| (meta.last_log_id.unwrap(), state)))
 }
 
-/// A disk with one snapshot, its bytes, and what is offered of it.
+/// A disk with one snapshot, its bytes, and its offer.
 fn source(tokens: u64, index: u64) -> (SimDisk, Vec<u8>, Offer) {
     let disk = SimDisk::new(ROOM);
     let (snapshots, _) = open(&disk);
@@ -86,7 +86,7 @@ fn install(
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn a_saved_snapshot_is_read_back() {
     let (disk, ..) = source(40_000, 7);
     let (snapshots, content) = open(&disk);
     let (last, read) = content.unwrap();
@@ -114,15 +114,15 @@ fn equal_states_have_equal_digests_and_others_do_not() {
 fn every_flipped_bit_and_every_cut_is_refused_and_nothing_is_overwritten() {
     let (disk, file, _) = source(60, 7);
     let name = disk.list().unwrap().remove(0);
-    let refused = |what: &str| {
+    let refused = |damage: &str| {
         let before = disk.read(&name);
         let error = try_open(&disk).err();
-        let (at, error) = error.unwrap_or_else(|| panic!("{what} was not seen"));
-        assert_eq!(at, name, "{what}: {error}");
+        let (at, error) = error.unwrap_or_else(|| panic!("{damage} was not seen"));
+        assert_eq!(at, name, "{damage}: {error}");
         assert_eq!(
             (disk.list().unwrap(), disk.read(&name)),
             (vec![name.clone()], before),
-            "{what}"
+            "{damage}"
         );
         error
     };
@@ -155,8 +155,8 @@ fn a_file_of_format_1_is_refused_by_its_number() {
 
 type Work = dyn Fn(Arc<dyn Disk>) -> Result<(), SnapshotError>;
 
-/// Does something to a disk that has snapshot 7, with the power or the process ending after each
-/// number of steps, and checks that what is found then is snapshot 7 or 9, and whole.
+/// Runs `work` on a disk that has snapshot 7, with a power loss or a kill after each number of
+/// steps. Checks that a complete snapshot 7 or 9 is found afterwards.
 fn at_every_step(lie: Lie, work: &Work) -> Result<(), String> {
     let old = state(20);
     let new = state(90);
@@ -232,7 +232,7 @@ fn a_sync_that_is_left_out_is_noticed() {
     }
 }
 
-/// What a disk says is durable although it is not.
+/// The kind of sync that the disk acknowledges without performing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lie {
     None,
@@ -250,7 +250,7 @@ impl DiskHook for Lie {
 }
 
 #[test]
-fn a_transfer_goes_on_after_a_restart_from_what_is_sound() {
+fn a_transfer_resumes_from_the_verified_prefix_after_a_restart() {
     let (_, file, offer) = source(40_000, 9);
     let disk = SimDisk::new(ROOM);
     let (snapshots, _) = open(&disk);
@@ -266,7 +266,7 @@ fn a_transfer_goes_on_after_a_restart_from_what_is_sound() {
     let incoming = snapshots.receive(offer.clone()).unwrap();
     let have = incoming.have();
     assert!(have > 0 && have <= had && have + (2 << 20) > had, "{have} of {had}");
-    // A power loss takes some of what was not synced, and never lets it pass for sound.
+    // A power loss damages unsynced data, which must never count as verified.
     drop((snapshots, incoming));
     disk.power_loss(3);
     let (snapshots, _) = open(&disk);
