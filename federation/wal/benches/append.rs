@@ -1,10 +1,10 @@
-//! What the log costs over the disk alone: `cargo bench -p federation-wal --bench append`.
+//! The overhead of the log over the bare disk: `cargo bench -p federation-wal --bench append`.
 //!
-//! Batches of 300-byte records through the log, each waited for, against a plain loop of one write
-//! and one `fdatasync` of as many bytes to a file of the same kind. Both take turns in one run on
-//! one disk, so read the ratios; `ratio=1.10` says that the log takes a tenth longer. Then it opens
-//! a log of a million such records. The owner of the log that matters writes what it appends at once
-//! as one record: that is `ratio_as_one_record`. A directory on another disk may be named as an argument.
+//! It appends batches of 300-byte records and waits for each. The baseline is a loop of one write
+//! and one `fdatasync` of as many bytes, to a file of the same kind. Both alternate in one run on
+//! one disk, so read the ratios: `ratio=1.10` means that the log takes a tenth longer. The
+//! controller writes each append as one record: that is `ratio_as_one_record`. Then it opens a log
+//! of a million such records. An argument may name a directory on another disk.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark may stop at the first surprise")]
 #![allow(clippy::print_stdout, reason = "the numbers are what it is for")]
@@ -63,10 +63,10 @@ fn append(wal: &Wal, count: usize, bytes: usize) {
     for _ in 1..count {
         wal.append(vec![7; bytes], Durability::Ride, Box::new(|_, _| ()));
     }
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |result, _| tell.send(result).unwrap());
+    let (sender, receiver) = mpsc::channel();
+    let done = Box::new(move |result, _| sender.send(result).unwrap());
     wal.append(vec![7; bytes], Durability::Sync, done);
-    told.recv().unwrap().unwrap();
+    receiver.recv().unwrap().unwrap();
 }
 
 /// One write and one sync after another, in a file like a segment.

@@ -1,4 +1,4 @@
-//! What the log asks of a disk: one flat directory of preallocated files.
+//! The disk interface of the log: one flat directory of preallocated files.
 
 use std::any::Any;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-/// The file that says which process has the log open.
+/// The lock file. It names the process that has the log open.
 pub const LOCK_FILE: &str = "LOCK";
 
 /// Zeros are written in pieces of this size where a file system cannot preallocate.
 const ZERO_FILL_BYTES: usize = 1 << 20;
 
-/// Holds the directory for one process; dropping it lets go.
+/// An exclusive lock on the directory. Dropping it releases the lock.
 pub type DirectoryLock = Box<dyn Any + Send>;
 
 /// One directory. Names are plain file names in it.
@@ -23,7 +23,7 @@ pub type DirectoryLock = Box<dyn Any + Send>;
 /// Nothing is durable until [`DiskFile::sync_data`] (bytes) or [`Disk::sync_directory`] (names)
 /// has returned `Ok`.
 pub trait Disk: Send + Sync {
-    /// Takes the directory for this process alone.
+    /// Locks the directory for this process.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] when another process has it; the message names the holder.
@@ -32,23 +32,23 @@ pub trait Disk: Send + Sync {
     /// All names in the directory, in any order.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Makes a file of `bytes` zeros whose space is reserved, so that writes inside it do not run
-    /// out of room.
+    /// Creates a file of `bytes` zeros with preallocated space, so that writes inside it cannot run
+    /// out of space.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`] when there is no room;
-    /// then no file is left behind. Any other error if the name is taken or the disk fails.
+    /// [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`] if the disk is full; no
+    /// file is left behind then. Any other error if the name is taken or the disk fails.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens an existing file for reading; nothing else may be asked of it.
+    /// Opens an existing file. The caller must only read it.
     fn open_for_reading(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         self.open(name)
     }
 
-    /// Renames a file, in the place of one that has that name. An open [`DiskFile`] stays valid.
+    /// Renames a file, replacing any file of the new name. An open [`DiskFile`] stays valid.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
@@ -64,7 +64,7 @@ pub trait DiskFile: Send {
     /// Writes all of `bytes` at `offset` (bytes from the start).
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Fills all of `bytes` with what stands at `offset` (bytes from the start).
+    /// Fills `bytes` with the data at `offset` (bytes from the start).
     ///
     /// # Errors
     /// [`io::ErrorKind::UnexpectedEof`] if the file ends before that; or the disk failed.
@@ -73,8 +73,7 @@ pub trait DiskFile: Send {
     /// The length of the file, bytes.
     fn len(&mut self) -> io::Result<u64>;
 
-    /// Makes the file so long: what is added is zeros with their space reserved, what is too much
-    /// is cut off.
+    /// Sets the length of the file: extends it with preallocated zeros, or truncates it.
     ///
     /// # Errors
     /// As [`Disk::create`], and the file is then as it was; [`io::ErrorKind::Unsupported`] if the
@@ -91,8 +90,8 @@ pub trait DiskFile: Send {
         Ok(bytes)
     }
 
-    /// Makes all bytes zeros and keeps their space reserved, at the cost of no write. Durable only
-    /// after [`DiskFile::sync_data`], as a write.
+    /// Zeroes the file without writing data; its space stays allocated. Like a write, this is
+    /// durable only after [`DiskFile::sync_data`].
     ///
     /// # Errors
     /// [`io::ErrorKind::Unsupported`] if the disk cannot do it; or the disk failed.
@@ -116,7 +115,7 @@ impl RealDisk {
     /// Opens `path`, and creates it durably if only its last component is absent.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// Any error of the operating system.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<RealDisk> {
         let path = path.into();
         match fs::create_dir(&path) {
@@ -133,7 +132,7 @@ impl RealDisk {
     /// Opens `path`, and creates nothing.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// Any error of the operating system.
     pub fn existing(path: impl Into<PathBuf>) -> io::Result<RealDisk> {
         let path = path.into();
         let directory = File::open(&path)?;
@@ -164,7 +163,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
-            // A name that is not text is none of ours.
+            // The log creates no name that is not UTF-8.
             names.extend(entry?.file_name().into_string().ok());
         }
         Ok(names)
@@ -230,7 +229,7 @@ impl DiskFile for File {
             return self.set_len(bytes);
         }
         reserve(self, before, bytes - before).inspect_err(|_| {
-            // What was reserved before the error costs room, not truth.
+            // If this fails, the partial allocation only wastes space.
             let _ = self.set_len(before);
         })
     }

@@ -8,10 +8,11 @@
 //! ```
 //!
 //! An opening is the header of a batch without records, whose `bytes` are the low 32 bits of the
-//! segment's number: the opening of another segment, written here, is none.
+//! segment's number. The opening of another segment is therefore invalid here.
 //!
-//! All integers are little-endian, all sums CRC32C; the two of a record are seeded with the salt of
-//! its segment, so that bytes of another segment, or of a payload, do not pass for a record.
+//! All integers are little-endian, and all checksums are CRC32C. The two checksums of a record are
+//! seeded with the salt of its segment, so that bytes of another segment or of a payload are not
+//! mistaken for a record.
 
 use std::ops::Range;
 
@@ -30,7 +31,7 @@ pub const FORMAT_VERSION: u8 = b'2';
 const MAGIC_PREFIX: [u8; 3] = *b"SWL";
 const SUMMED_BYTES: usize = 32;
 
-/// What one batch header says.
+/// The fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// Number of records that follow; 0 in an opening or a seal.
@@ -45,7 +46,7 @@ pub struct BatchHeader {
     pub durable_upto: Seq,
 }
 
-/// Why bytes are no batch header.
+/// Why bytes are not a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoHeader {
     /// They are damaged, cut off, or something else.
@@ -55,7 +56,7 @@ pub enum NoHeader {
 }
 
 impl BatchHeader {
-    /// What a segment begins with.
+    /// The header at the start of a segment.
     ///
     /// Invariant: `first_seq` is at least 1.
     #[must_use]
@@ -176,8 +177,8 @@ pub(crate) fn decode_batch(
     Ok(header)
 }
 
-/// Where, from `offset` on, an intact batch header with that salt, or any if there is none, says
-/// that record `expected` was durable.
+/// The position of the first intact batch header at or after `offset` which attests that record
+/// `expected` was durable. With a `salt`, only headers with that salt count.
 pub(crate) fn find_attestation(
     segment: &[u8],
     offset: usize,
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_batch_are_these() {
+    fn a_batch_encodes_to_its_golden_bytes() {
         let payloads = [b"job".as_slice(), b""];
         let mut encoder = BatchEncoder::default();
         let bytes = encoder.encode(0x0102_0304, 8, 7, payloads.into_iter());

@@ -1,5 +1,5 @@
-//! A simulated disk that lets a test into its writes and syncs: to hold them up, to fail them, or
-//! to lie about them.
+//! A simulated disk whose writes and syncs a test can intercept: to delay them, to fail them, or to
+//! acknowledge them falsely.
 
 use std::io;
 use std::sync::Arc;
@@ -10,28 +10,28 @@ use crate::sim_disk::SimDisk;
 /// The call of the disk itself.
 pub type Call<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
-/// What a test does in the place of a call. Whatever it leaves out goes straight to the disk.
+/// Intercepts calls to the disk. The default methods pass each call through.
 pub trait DiskHook: Send + Sync + 'static {
-    /// In the place of [`DiskFile::write_at`].
+    /// Intercepts [`DiskFile::write_at`].
     ///
     /// # Errors
-    /// Calls that the writer is to see.
+    /// The error that the writer should see.
     fn write(&self, _bytes: &[u8], call: Call<'_>) -> io::Result<()> {
         call()
     }
 
-    /// In the place of [`DiskFile::sync_data`].
+    /// Intercepts [`DiskFile::sync_data`].
     ///
     /// # Errors
-    /// Calls that the writer is to see.
+    /// The error that the writer should see.
     fn sync(&self, call: Call<'_>) -> io::Result<()> {
         call()
     }
 
-    /// In the place of [`Disk::sync_directory`].
+    /// Intercepts [`Disk::sync_directory`].
     ///
     /// # Errors
-    /// Calls that the writer is to see.
+    /// The error that the writer should see.
     fn sync_directory(&self, call: Call<'_>) -> io::Result<()> {
         call()
     }
@@ -39,9 +39,9 @@ pub trait DiskHook: Send + Sync + 'static {
 
 /// A handle to one simulated directory with a hook; clones share both.
 pub struct HookedDisk<H> {
-    /// What it stands on.
+    /// The underlying disk.
     pub disk: SimDisk,
-    /// The test's part.
+    /// The test's hook.
     pub hook: Arc<H>,
 }
 

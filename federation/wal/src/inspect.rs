@@ -1,5 +1,5 @@
-//! Looks at a log without opening it: no lock is taken and nothing is changed, so a running one may
-//! be looked at too.
+//! Inspects a log without opening it. No lock is taken and nothing is changed, so the log may be in
+//! use.
 
 use std::io;
 
@@ -8,20 +8,20 @@ use crate::format::Seq;
 use crate::recover::{RecoverError, Recovery, Scan, SegmentSpan};
 use crate::writer::{is_leftover, read_segment, segment_indexes, segment_name};
 
-/// A segment that seems damaged is read so often: a writer may have been at it.
+/// How often an apparently damaged segment is read: a concurrent write may explain the damage.
 const READS: usize = 3;
 
-/// What a log holds.
+/// The contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The segments that could be read, oldest first.
     pub segments: Vec<SegmentSpan>,
     /// Files that wait to become segments, by name.
     pub spares: Vec<String>,
-    /// Where bytes begin that were never acknowledged. Normal after a power loss and while the log
-    /// is being written; the next start cuts them off.
+    /// The start of data that was never acknowledged. This is normal after a power loss and while
+    /// the log is being written; the next start truncates it.
     pub torn_tail: Option<TornTail>,
-    /// The last record is vouched for: the log was closed cleanly, or was idle.
+    /// A later header attests the last record: the log was closed cleanly, or was idle.
     pub is_sealed: bool,
     /// Why the log would not open. The segments before the damage are in `segments`.
     pub damage: Option<RecoverError>,
@@ -36,13 +36,13 @@ pub struct TornTail {
     pub offset: u64,
 }
 
-/// Why a log could not be looked at.
+/// Why a log could not be inspected.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {doing} of the log")]
 pub struct InspectError {
-    /// What was attempted.
+    /// The attempted operation.
     pub doing: &'static str,
-    /// What the disk said.
+    /// The error of the disk.
     pub source: io::Error,
 }
 
@@ -66,21 +66,14 @@ impl Report {
     }
 }
 
-/// Reads all segments and gives each record to `visit`, in order, up to the first damage.
+/// Reads all segments and passes each record to `visit`, in order, up to the first damage.
 ///
 /// # Errors
 /// [`InspectError`] if the disk fails. Damage is no error here: it is in the report.
 pub fn inspect(disk: &dyn Disk, mut visit: impl FnMut(Seq, &[u8])) -> Result<Report, InspectError> {
-    let failed = |doing| move |source| InspectError { doing, source };
     let names = disk.list().map_err(failed("list the directory"))?;
     let mut recovery = Recovery::default();
     let mut visited = 0;
-    let mut visit_once = |seq, record: &[u8]| {
-        if seq > visited {
-            visit(seq, record);
-            visited = seq;
-        }
-    };
     let mut bytes = Vec::new();
     let mut damage = None;
     let mut is_first = true;
@@ -95,7 +88,14 @@ pub fn inspect(disk: &dyn Disk, mut visit: impl FnMut(Seq, &[u8])) -> Result<Rep
         for _ in 0..READS {
             read_segment(file.as_mut(), &mut bytes).map_err(failed("read a segment"))?;
             let mut attempt = recovery.clone();
-            damage = attempt.push(index, &bytes, &mut visit_once).err();
+            let pushed = attempt.push(index, &bytes, &mut |seq, record| {
+                // A repeated read must not visit a record twice.
+                if seq > visited {
+                    visit(seq, record);
+                    visited = seq;
+                }
+            });
+            damage = pushed.err();
             if damage.is_none() {
                 recovery = attempt;
                 break;
@@ -112,4 +112,8 @@ pub fn inspect(disk: &dyn Disk, mut visit: impl FnMut(Seq, &[u8])) -> Result<Rep
     let is_sealed = newest.is_none_or(|newest| newest.attested + 1 >= newest.next_seq);
     let spares = names.into_iter().filter(|name| is_leftover(name)).collect();
     Ok(Report { segments, spares, torn_tail, is_sealed, damage })
+}
+
+fn failed(doing: &'static str) -> impl FnOnce(io::Error) -> InspectError {
+    move |source| InspectError { doing, source }
 }

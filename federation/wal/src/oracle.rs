@@ -1,15 +1,15 @@
-//! What recovery may make of a damaged log: the one judge that the fuzz targets and the tests ask.
+//! The test oracle for the recovery of a damaged log, shared by the fuzz targets and the tests.
 //!
-//! Bytes choose a log, as the writer would leave it, and then what happens to its files. A model
-//! knows what was written, what was durable, and which intact header vouches for what.
+//! The input bytes select a log, as the writer would leave it, and then the damage to its files. A
+//! model tracks the written records, the durable ones, and the attestations of intact headers.
 //!
-//! It demands, whatever the damage:
-//! - a record that comes back is the one that was written under its number, without gaps;
-//! - what an intact header of the newest segment vouches for, or a later segment, comes back, or
-//!   the log does not open;
-//! - damage to bytes that were never synced is cut off and never called rot, also over the stale
-//!   bytes of another segment;
-//! - bytes that are cut off are reported as cut off.
+//! For any damage it requires:
+//! - a recovered record is the one that was written under its number, without gaps;
+//! - every record that an intact header of the newest segment, or a later segment, attests is
+//!   recovered, or the log does not open;
+//! - damage to bytes that were never synced is truncated and never reported as corruption, even
+//!   over the stale bytes of another segment;
+//! - every truncation is reported.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ const STEPS: usize = 48;
 /// Damages to one log.
 const DAMAGES: usize = 8;
 
-/// What a case came to.
+/// The outcome of one case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CaseOutcome {
     /// Only bytes that were never synced had been damaged.
@@ -31,14 +31,14 @@ pub struct CaseOutcome {
     pub is_refused: bool,
     /// The log opens, and its tail is cut off.
     pub is_cut: bool,
-    /// The log opens without records that were durable, but that no intact header vouches for.
+    /// The log opens without records that were durable, but that no intact header attests.
     pub is_short: bool,
 }
 
-/// Builds the log that `input` chooses, damages it as `input` says, recovers and judges it.
+/// Builds and damages the log that `input` selects, recovers it, and checks the result.
 ///
 /// # Errors
-/// What recovery did wrong.
+/// A description of the violation.
 pub fn damage(input: &[u8]) -> Result<CaseOutcome, String> {
     damage_under(Rules::Sound, input)
 }
@@ -55,7 +55,7 @@ pub(crate) fn damage_under(rules: Rules, input: &[u8]) -> Result<CaseOutcome, St
 /// Recovers segments that are `input` and nothing else. Lengths come first, then the bytes.
 ///
 /// # Errors
-/// What recovery did wrong: a record out of order, or one that is not in the bytes.
+/// A description of the violation: a record out of order, or one that is not in the bytes.
 pub fn decode(input: &[u8]) -> Result<(), String> {
     let mut choices = Choices { input, noise: 1 };
     let mut recovery = Recovery::default();
@@ -65,7 +65,7 @@ pub fn decode(input: &[u8]) -> Result<(), String> {
         let length = choices.below(1 << 12);
         let mut segment = Vec::new();
         if choices.flip() {
-            // Recovery looks at nothing without an opening.
+            // Recovery reads nothing without an opening.
             let first_seq = 1 + choices.below(4) as u64;
             segment.extend(opening(index, u32::from(choices.byte()), first_seq));
         }
@@ -91,7 +91,7 @@ pub fn decode(input: &[u8]) -> Result<(), String> {
     wrong.map_or(Ok(()), Err)
 }
 
-/// Decisions, taken from bytes; when they are used up, the simplest ones.
+/// Draws decisions from the input bytes. Once they are exhausted, it returns the simplest ones.
 struct Choices<'a> {
     input: &'a [u8],
     noise: u64,
@@ -126,8 +126,8 @@ fn opening(index: u64, salt: u32, first_seq: Seq) -> [u8; BATCH_HEADER_BYTES] {
     BatchHeader::opening(index, salt, first_seq).encode()
 }
 
-/// A header that was written, and up to where it says that the log is durable.
-struct Vouch {
+/// A written header, and the record up to which it attests the log.
+struct Attestation {
     segment: usize,
     at: usize,
     upto: Seq,
@@ -143,7 +143,7 @@ struct Log {
     segments: Vec<Option<Vec<u8>>>,
     salts: u32,
     records: Vec<Vec<u8>>,
-    vouches: Vec<Vouch>,
+    attestations: Vec<Attestation>,
     durable: Seq,
     /// End of what is synced of the newest segment, and of what is written.
     synced: usize,
@@ -161,7 +161,7 @@ impl Log {
             segments: Vec::new(),
             salts: u32::from_le_bytes([choices.byte(), choices.byte(), choices.byte(), 1]),
             records: Vec::new(),
-            vouches: Vec::new(),
+            attestations: Vec::new(),
             durable: 0,
             synced: 0,
             end: 0,
@@ -191,13 +191,14 @@ impl Log {
         self.salts = self.salts.wrapping_mul(0x0019_660d).wrapping_add(0x3c6e_f35f);
         let first_seq = self.records.len() as Seq + 1;
         let upto = first_seq - 1;
-        self.vouches.push(Vouch { segment: self.written.len(), at: 0, upto });
+        self.attestations.push(Attestation { segment: self.written.len(), at: 0, upto });
         let index = self.written.len() as u64 + 1;
         self.written.push(opening(index, self.salts, first_seq).to_vec());
-        (self.synced, self.end) = (BATCH_HEADER_BYTES, BATCH_HEADER_BYTES);
+        self.synced = BATCH_HEADER_BYTES;
+        self.end = BATCH_HEADER_BYTES;
     }
 
-    /// Leaves the rest zeros, or, as if a segment were used again as it is, what another one held.
+    /// Pads the segment with zeros, or with stale bytes as if it had been recycled without zeroing.
     fn end_segment(&mut self, choices: &mut Choices<'_>) {
         let rest = choices.below(3 * SECTOR_BYTES);
         let number = self.written.len() - 1;
@@ -223,7 +224,7 @@ impl Log {
         let payloads = self.records[first..].iter().map(Vec::as_slice);
         let bytes = self.encoder.encode(self.salts, first as Seq + 1, upto, payloads);
         let segment = self.written.len() - 1;
-        self.vouches.push(Vouch { segment, at: self.end, upto: self.durable });
+        self.attestations.push(Attestation { segment, at: self.end, upto: self.durable });
         self.written[segment].extend_from_slice(bytes);
         self.end += bytes.len();
     }
@@ -236,7 +237,7 @@ impl Log {
     fn damage(&mut self, choices: &mut Choices<'_>) {
         let newest = self.written.len() - 1;
         match choices.below(8) {
-            // The power fails: sectors of what was not synced are as they were, or worse.
+            // A power loss: an unsynced sector is zeroed or garbled.
             0..3 => {
                 let sectors = self.synced / SECTOR_BYTES..self.end.div_ceil(SECTOR_BYTES);
                 let sector = sectors.start + choices.below(sectors.len().max(1));
@@ -278,7 +279,8 @@ impl Log {
 
     /// A sector is written where another should be.
     fn misdirect(&mut self, choices: &mut Choices<'_>) {
-        let ((from, source), (to, target)) = (self.place(choices), self.place(choices));
+        let (from, source) = self.place(choices);
+        let (to, target) = self.place(choices);
         let source = sector_of(source / SECTOR_BYTES, 0..self.written[from].len());
         let target = sector_of(target / SECTOR_BYTES, 0..self.written[to].len());
         let length = source.len().min(target.len());
@@ -297,27 +299,28 @@ impl Log {
         }
     }
 
-    /// True if nothing that was synced differs, nor stands in the way of where a segment ends.
+    /// True if no synced byte differs, and no stale bytes hide the end of a segment.
     fn is_harmless(&self) -> bool {
         let newest = self.written.len() - 1;
-        let is_intact = |number: usize, range: Range<usize>| {
-            let after = self.segments[number].as_ref().map(|bytes| &bytes[range.clone()]);
-            after == Some(&self.written[number][range])
-        };
-        // Behind the end of an earlier one they stand in the way of the next segment.
+        // Stale bytes after the end of an earlier segment make the next one unreachable.
         self.stale.is_none_or(|segments| segments == self.written.len())
-            && (0..newest).all(|number| is_intact(number, 0..self.written[number].len()))
-            && is_intact(newest, 0..self.synced)
+            && (0..newest).all(|number| self.is_intact(number, 0..self.written[number].len()))
+            && self.is_intact(newest, 0..self.synced)
     }
 
-    /// Up to where headers that are intact in the newest segment vouch for the log.
-    fn vouched(&self) -> Seq {
+    fn is_intact(&self, segment: usize, range: Range<usize>) -> bool {
+        let after = self.segments[segment].as_ref().map(|bytes| &bytes[range.clone()]);
+        after == Some(&self.written[segment][range])
+    }
+
+    /// The highest record that an intact header in the newest segment attests.
+    fn attested(&self) -> Seq {
         let Some((newest, bytes)) = self.newest() else { return 0 };
-        let is_intact = |vouch: &&Vouch| {
-            let header = vouch.at..vouch.at + BATCH_HEADER_BYTES;
-            vouch.segment == newest && bytes[header.clone()] == self.written[newest][header]
-        };
-        self.vouches.iter().filter(is_intact).map(|vouch| vouch.upto).max().unwrap_or(0)
+        let intact = self.attestations.iter().filter(|attestation| {
+            let header = attestation.at..attestation.at + BATCH_HEADER_BYTES;
+            attestation.segment == newest && bytes[header.clone()] == self.written[newest][header]
+        });
+        intact.map(|attestation| attestation.upto).max().unwrap_or(0)
     }
 
     fn newest(&self) -> Option<(usize, &Vec<u8>)> {
@@ -356,8 +359,8 @@ impl Log {
             return Err(format!("{} records from {first} to before {next}", found.len()));
         }
         let last = next - 1;
-        if last < self.vouched() {
-            return Err(format!("{last} of {} records, in silence", self.vouched()));
+        if last < self.attested() {
+            return Err(format!("{last} of {} records, in silence", self.attested()));
         }
         if was_harmless && last < self.durable {
             return Err(format!("{last} of {} durable records", self.durable));

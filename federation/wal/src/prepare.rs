@@ -1,8 +1,8 @@
-//! Makes the next segment's file while the current one fills.
+//! Preallocates the next segment's file while the current one fills.
 //!
-//! A file is prepared in steps, each one call to the disk, by whoever comes first: the thread that
-//! is there for it, the writer when it needs the file and nobody has begun, or a simulation, which
-//! may lose the power between any two.
+//! A file is prepared in steps of one disk call each. The preparer thread usually runs them. The
+//! writer runs them if it needs the file and they have not started. A simulation runs them one by
+//! one, and may cut the power between any two.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,21 +10,21 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::disk::{Disk, DiskFile};
 use crate::recover::Rules;
-use crate::writer::{Trouble, fatal, is_full};
+use crate::writer::{DiskError, fatal, is_full};
 
 /// A created file has this name until it is a segment.
 pub(crate) const SPARE_FILE: &str = "spare";
 
-/// Released segments that are kept to be used again; more are removed.
+/// The number of released segments that are retained for reuse. Further ones are deleted.
 pub const RECYCLED_SEGMENTS: usize = 2;
 
-/// Zeros whose space is reserved, durable up to its name.
+/// A file of preallocated zeros whose contents and name are durable.
 pub(crate) struct Spare {
     pub(crate) name: String,
     pub(crate) file: Box<dyn DiskFile>,
 }
 
-/// A file on its way to be a [`Spare`].
+/// A [`Spare`] in preparation.
 struct Preparation {
     bytes: u64,
     stage: Stage,
@@ -59,17 +59,17 @@ struct PreparerState {
     wanted: Option<Preparation>,
     is_working: bool,
     ready: Option<Spare>,
-    failed: Option<Trouble>,
+    failed: Option<DiskError>,
     is_closing: bool,
 }
 
 impl Preparer {
-    /// One for files of `bytes` bytes. It does nothing until it is asked.
+    /// A preparer for files of `bytes` bytes. It is idle until a file is requested.
     pub(crate) fn new(disk: Arc<dyn Disk>, bytes: u64, rules: Rules) -> Preparer {
         Preparer { disk, rules, bytes, state: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Asks for a file, unless one is there or on its way.
+    /// Requests a file, unless one is ready or in preparation.
     pub(crate) fn want(&self) {
         self.want_in(&mut self.state());
     }
@@ -79,16 +79,16 @@ impl Preparer {
         self.state().recycled.len() < RECYCLED_SEGMENTS
     }
 
-    /// Takes a released segment, by its durable name.
+    /// Queues a released segment for reuse, by its durable name.
     pub(crate) fn recycle(&self, name: String) {
         self.state().recycled.push_back(name);
     }
 
-    /// Waits until a file is ready, or makes it here. What failed before is tried again only if it
-    /// was for lack of room.
-    pub(crate) fn finish(&self) -> Result<(), Trouble> {
+    /// Waits until a file is ready, or prepares it on this thread. An earlier failure is retried
+    /// only if the disk was full.
+    pub(crate) fn finish(&self) -> Result<(), DiskError> {
         let mut state = self.state();
-        if let Some(Trouble::Full) = state.failed {
+        if let Some(DiskError::Full) = state.failed {
             state.failed = None;
         }
         self.want_in(&mut state);
@@ -96,8 +96,8 @@ impl Preparer {
             if state.ready.is_some() {
                 return Ok(());
             }
-            if let Some(trouble) = state.failed.take() {
-                return Err(trouble);
+            if let Some(error) = state.failed.take() {
+                return Err(error);
             }
             state = match state.take_wanted() {
                 Some(preparation) => {
@@ -111,17 +111,17 @@ impl Preparer {
     }
 
     /// The file, once it is ready.
-    pub(crate) fn take(&self) -> Result<Spare, Trouble> {
+    pub(crate) fn take(&self) -> Result<Spare, DiskError> {
         self.finish()?;
-        // Nobody else takes what is ready.
-        self.state().ready.take().ok_or(Trouble::Full)
+        // Only the writer takes a ready file.
+        self.state().ready.take().ok_or(DiskError::Full)
     }
 
-    /// What ended a preparation, unless it was a full disk, which is looked at again in time.
-    pub(crate) fn check(&self) -> Result<(), Trouble> {
+    /// Returns the fatal error of a preparation, if any. A full disk is retried later instead.
+    pub(crate) fn check(&self) -> Result<(), DiskError> {
         let mut state = self.state();
         match state.failed.take() {
-            Some(trouble @ Trouble::Fatal { .. }) => Err(trouble),
+            Some(error @ DiskError::Fatal { .. }) => Err(error),
             full => {
                 state.failed = full;
                 Ok(())
@@ -129,7 +129,7 @@ impl Preparer {
         }
     }
 
-    /// Prepares what is wanted until it is closed; calls `failed` when the disk has.
+    /// Prepares requested files until it is closed. Calls `failed` after a fatal disk error.
     pub(crate) fn run(&self, failed: impl Fn()) {
         let mut state = self.state();
         while !state.is_closing {
@@ -156,7 +156,7 @@ impl Preparer {
         }
     }
 
-    /// One step of what is wanted, for a simulation.
+    /// Runs one step of the requested preparation, for a simulation.
     #[cfg(test)]
     pub(crate) fn step(&self) {
         let mut state = self.state();
@@ -164,7 +164,7 @@ impl Preparer {
         match preparation.step(self.disk.as_ref(), self.rules) {
             Ok(Progress::More(preparation)) => state.wanted = Some(preparation),
             Ok(Progress::Done(spare)) => state.ready = Some(spare),
-            Err(trouble) => state.failed = Some(trouble),
+            Err(error) => state.failed = Some(error),
         }
     }
 
@@ -179,19 +179,19 @@ impl Preparer {
 
     /// Does all steps. Returns whether the disk has failed.
     fn work(&self, preparation: Preparation) -> bool {
-        let mut outcome = PreparationOutcome { preparer: self, result: Err(Trouble::panicked()) };
+        let mut outcome = PreparationOutcome { preparer: self, result: Err(DiskError::panicked()) };
         let mut next = preparation;
         outcome.result = loop {
             match next.step(self.disk.as_ref(), self.rules) {
                 Ok(Progress::More(preparation)) => next = preparation,
                 Ok(Progress::Done(spare)) => break Ok(spare),
-                Err(trouble) => break Err(trouble),
+                Err(error) => break Err(error),
             }
         };
-        matches!(outcome.result, Err(Trouble::Fatal { .. }))
+        matches!(outcome.result, Err(DiskError::Fatal { .. }))
     }
 
-    /// A panic elsewhere cannot leave the state half changed: no code of others runs under it.
+    /// A panic cannot leave the state inconsistent: no foreign code runs under the lock.
     fn state(&self) -> MutexGuard<'_, PreparerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -205,26 +205,26 @@ impl PreparerState {
     }
 }
 
-/// Tells what became of a preparation, even if the disk's code panics.
+/// Publishes the result of a preparation, even if the disk's code panics.
 struct PreparationOutcome<'a> {
     preparer: &'a Preparer,
-    result: Result<Spare, Trouble>,
+    result: Result<Spare, DiskError>,
 }
 
 impl Drop for PreparationOutcome<'_> {
     fn drop(&mut self) {
         let mut state = self.preparer.state();
         state.is_working = false;
-        match std::mem::replace(&mut self.result, Err(Trouble::Full)) {
+        match std::mem::replace(&mut self.result, Err(DiskError::Full)) {
             Ok(spare) => state.ready = Some(spare),
-            Err(trouble) => state.failed = Some(trouble),
+            Err(error) => state.failed = Some(error),
         }
         self.preparer.changed.notify_all();
     }
 }
 
 impl Preparation {
-    fn step(self, disk: &dyn Disk, rules: Rules) -> Result<Progress, Trouble> {
+    fn step(self, disk: &dyn Disk, rules: Rules) -> Result<Progress, DiskError> {
         let Preparation { bytes, stage } = self;
         let stage = match stage {
             Stage::Recycle(name) => match zeroed(disk, &name, bytes, rules)? {
@@ -257,7 +257,7 @@ fn zeroed(
     name: &str,
     bytes: u64,
     rules: Rules,
-) -> Result<Option<Box<dyn DiskFile>>, Trouble> {
+) -> Result<Option<Box<dyn DiskFile>>, DiskError> {
     let mut file = disk.open(name).map_err(fatal("open a released segment"))?;
     if file.len().map_err(fatal("measure a released segment"))? != bytes {
         return Ok(None);
@@ -272,9 +272,9 @@ fn zeroed(
     }
 }
 
-/// A file of so many zeros under the name [`SPARE_FILE`].
-pub(crate) fn create(disk: &dyn Disk, bytes: u64) -> Result<Box<dyn DiskFile>, Trouble> {
+/// Creates a file of `bytes` zeros under the name [`SPARE_FILE`].
+pub(crate) fn create(disk: &dyn Disk, bytes: u64) -> Result<Box<dyn DiskFile>, DiskError> {
     disk.create(SPARE_FILE, bytes).map_err(|source| {
-        if is_full(&source) { Trouble::Full } else { fatal("create a segment")(source) }
+        if is_full(&source) { DiskError::Full } else { fatal("create a segment")(source) }
     })
 }

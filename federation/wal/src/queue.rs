@@ -15,21 +15,21 @@ pub const QUEUE_RECORDS: usize = 65_536;
 /// Bytes of records that may wait. One record may exceed it alone.
 pub const QUEUE_BYTES: usize = 64 << 20;
 
-/// One record and whom to tell.
+/// One record and its completion callback.
 pub(crate) struct Append {
     pub(crate) record: Vec<u8>,
-    pub(crate) wish: Durability,
+    pub(crate) durability: Durability,
     pub(crate) done: Done,
 }
 
-/// What the writer should do next.
+/// The writer's next task.
 pub(crate) enum Work {
     Write(Vec<Append>),
     Resume,
     Release(Seq),
-    /// The preparer has met trouble.
+    /// The preparer has failed.
     Check,
-    /// Nothing came for as long as the writer said.
+    /// No request arrived within the idle timeout.
     Idle,
     Close,
 }
@@ -45,7 +45,7 @@ pub(crate) enum NotQueued {
     Ended(Append, WriteError),
 }
 
-/// Told once that there may be room.
+/// Called once when the queue may have space.
 type RoomHook = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ struct QueueState {
     writer_gone: bool,
 }
 
-/// Whether the writer sleeps. Waking it costs a call to the system, even if it does not.
+/// Whether the writer sleeps. A wakeup costs a system call even if it is awake.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Waits {
     #[default]
@@ -89,7 +89,7 @@ enum Waits {
 }
 
 impl Queue {
-    /// Queues a record, and waits while the queue is full. Gives it back if the log has ended.
+    /// Queues a record, and waits while the queue is full. Returns the record if the log has ended.
     pub(crate) fn push(&self, append: Append) -> Result<(), (Append, WriteError)> {
         let mut state = self.state();
         let mut append = append;
@@ -100,7 +100,7 @@ impl Queue {
                 Err(NotQueued::NoRoom(append)) => append,
             };
             state = self.state();
-            // Room may have come between the two.
+            // Space may have been freed while the lock was released.
             if !state.has_room(&append) && state.ended.is_none() {
                 state.waiting += 1;
                 state = self.departed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -109,7 +109,7 @@ impl Queue {
         }
     }
 
-    /// As [`Queue::push`], but gives the record back also when there is no room.
+    /// Like [`Queue::push`], but also returns the record if the queue is full.
     pub(crate) fn try_push(&self, append: Append) -> Result<(), NotQueued> {
         self.push_in(self.state(), append)
     }
@@ -126,7 +126,7 @@ impl Queue {
         if !state.has_room(&append) {
             return Err(NotQueued::NoRoom(append));
         }
-        let is_urgent = append.wish != Durability::Ride;
+        let is_urgent = append.durability != Durability::Ride;
         state.bytes += record_bytes(append.record.len());
         state.urgent += usize::from(is_urgent);
         state.requests.push_back(Request::Append(append));
@@ -158,7 +158,7 @@ impl Queue {
 
     pub(crate) fn resume(&self) {
         let mut state = self.state();
-        // One behind another asks for nothing more.
+        // Consecutive resume requests are redundant.
         if !matches!(state.requests.back(), Some(Request::Resume)) {
             state.requests.push_back(Request::Resume);
             state.urgent += 1;
@@ -180,7 +180,7 @@ impl Queue {
         self.state().full = full;
     }
 
-    /// Wakes the writer, if it sleeps, when the state is unlocked: it would run into the lock.
+    /// Unlocks the state and then wakes a sleeping writer, which would otherwise block on the lock.
     fn unlock(&self, mut state: MutexGuard<'_, QueueState>, wakes: bool) {
         let wakes = wakes && std::mem::take(&mut state.writer_waits) != Waits::No;
         drop(state);
@@ -189,7 +189,7 @@ impl Queue {
         }
     }
 
-    /// Refuses what comes from here on, and waits until the writer has done the rest.
+    /// Refuses further records, and waits until the writer has written the queued ones.
     pub(crate) fn close(&self) -> Result<(), WriteError> {
         let mut state = self.state();
         state.closing = true;
@@ -210,10 +210,10 @@ impl Queue {
         }
     }
 
-    /// Waits for work: all that is queued, up to `batch_bytes` of records, or one larger record.
-    /// What only rides along is waited with for the time `idle`. After that, if the writer
-    /// `is_restless`, it is told that nothing came.
-    pub(crate) fn take(&self, batch_bytes: usize, idle: Duration, is_restless: bool) -> Work {
+    /// Waits for work: the queued records up to `batch_bytes`, or one larger record. Records with
+    /// [`Durability::Ride`] are held back for up to `idle`. If `needs_seal`, returns [`Work::Idle`]
+    /// after `idle` without a request.
+    pub(crate) fn take(&self, batch_bytes: usize, idle: Duration, needs_seal: bool) -> Work {
         let mut state = self.state();
         let mut is_late = false;
         loop {
@@ -238,11 +238,11 @@ impl Queue {
             if state.closing {
                 return Work::Close;
             }
-            if is_late && is_restless {
+            if is_late && needs_seal {
                 return Work::Idle;
             }
             is_late = false;
-            state = if is_restless || !state.requests.is_empty() {
+            state = if needs_seal || !state.requests.is_empty() {
                 state.writer_waits = Waits::ForTime;
                 let waited = self.arrived.wait_timeout(state, idle);
                 let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -256,7 +256,8 @@ impl Queue {
         }
     }
 
-    /// Ends the log with an error. Returns those who still wait; the writer must tell them.
+    /// Ends the log with an error. Returns the queued appends, whose callbacks the writer must
+    /// call.
     pub(crate) fn fail(&self, error: WriteError) -> Vec<Append> {
         let mut state = self.state();
         state.ended = Some(error);
@@ -298,7 +299,7 @@ impl Queue {
         hooks.into_iter().for_each(|hook| hook());
     }
 
-    /// A panic elsewhere cannot leave the state half changed: no code of others runs under it.
+    /// A panic cannot leave the state inconsistent: no foreign code runs under the lock.
     fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -336,7 +337,7 @@ impl QueueState {
                         break;
                     }
                     bytes += size;
-                    self.urgent -= usize::from(append.wish != Durability::Ride);
+                    self.urgent -= usize::from(append.durability != Durability::Ride);
                     batch.push(append);
                 }
             }

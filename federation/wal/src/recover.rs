@@ -1,16 +1,16 @@
-//! Tells a torn tail from rot, over the bytes of all segments in order.
+//! Scans all segments in order, and distinguishes a torn tail from corruption.
 //!
-//! Each batch header says up to where the log was durable when it was written. So at the first
-//! invalid byte the question is whether any later header vouches for the record expected there:
-//! if one does, acknowledged data has rotted, and if none does, the bytes were never acknowledged.
-//! A segment is made only after all before it is durable: one that has a successor has no torn
-//! tail.
+//! Each batch header attests up to which record the log was durable when it was written. At the
+//! first invalid byte, recovery therefore looks for a later header that attests the expected
+//! record. If there is one, acknowledged data is corrupt; otherwise the bytes were never
+//! acknowledged. A segment is created only after all earlier ones are durable, so a segment with a
+//! successor has no torn tail.
 
 use std::collections::VecDeque;
 
 use crate::format::{self, BATCH_HEADER_BYTES, BatchHeader, NoHeader, Seq};
 
-/// No log gets this far; so sums with a sequence number do not overflow.
+/// No log reaches this number, so arithmetic on sequence numbers cannot overflow.
 const MAX_FIRST_SEQ: Seq = 1 << 62;
 
 /// Zeros are looked for in pieces of this size.
@@ -59,7 +59,7 @@ pub enum RecoverError {
 /// How recovery knows that damaged data was acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// A later batch of the same segment, at this byte, vouches for the record.
+    /// A later batch of the same segment, at this byte, attests the record.
     LaterBatch {
         /// Bytes from the start of the file.
         offset: u64,
@@ -91,11 +91,11 @@ impl std::fmt::Display for Evidence {
     }
 }
 
-/// The rules in force. The others exist to prove that the tests would notice them.
+/// The rules in force. The broken variants exist to prove that the tests detect them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rules {
     Sound,
-    /// Recovery ends the log at the first invalid byte, and asks nothing.
+    /// Recovery ends the log at the first invalid byte, without looking for evidence.
     #[cfg(test)]
     TruncateAtFirstInvalid,
     /// A batch counts its own records as durable.
@@ -104,58 +104,58 @@ pub(crate) enum Rules {
     /// Any header is evidence, also one of another segment.
     #[cfg(test)]
     AnySalt,
-    /// A released segment is used again with the bytes that it has.
+    /// A released segment is reused without zeroing.
     #[cfg(test)]
     SkipZeroing,
-    /// A released segment may lose its bytes before it has lost its name.
+    /// A released segment may be zeroed before its rename is durable.
     #[cfg(test)]
     ZeroBeforeNamesAreDurable,
 }
 
 impl Rules {
     fn look_for_evidence(self) -> bool {
-        self.are_but(
+        self.are_not(
             #[cfg(test)]
             Rules::TruncateAtFirstInvalid,
         )
     }
 
     pub(crate) fn attest_own_batch(self) -> bool {
-        !self.are_but(
+        !self.are_not(
             #[cfg(test)]
             Rules::AttestOwnBatch,
         )
     }
 
     fn compare_salts(self) -> bool {
-        self.are_but(
+        self.are_not(
             #[cfg(test)]
             Rules::AnySalt,
         )
     }
 
     pub(crate) fn skip_zeroing(self) -> bool {
-        !self.are_but(
+        !self.are_not(
             #[cfg(test)]
             Rules::SkipZeroing,
         )
     }
 
     pub(crate) fn zero_before_names_are_durable(self) -> bool {
-        !self.are_but(
+        !self.are_not(
             #[cfg(test)]
             Rules::ZeroBeforeNamesAreDurable,
         )
     }
 
-    /// True if they are any but those.
+    /// True unless `broken` is in force.
     #[cfg(test)]
-    fn are_but(self, those: Rules) -> bool {
-        self != those
+    fn are_not(self, broken: Rules) -> bool {
+        self != broken
     }
 
     #[cfg(not(test))]
-    fn are_but(self) -> bool {
+    fn are_not(self) -> bool {
         true
     }
 }
@@ -168,7 +168,7 @@ pub struct Recovery {
     newest: Option<Newest>,
 }
 
-/// What a finished recovery found.
+/// The result of a recovery.
 #[derive(Debug)]
 pub struct Scan {
     /// Bytes that were never acknowledged follow the last record.
@@ -177,7 +177,7 @@ pub struct Scan {
     pub(crate) newest: Option<Newest>,
 }
 
-/// Is given each record, in order.
+/// Receives each record, in order.
 pub type Visit<'a> = dyn FnMut(Seq, &[u8]) + 'a;
 
 /// Which records a segment holds, and where.
@@ -195,17 +195,17 @@ pub struct SegmentSpan {
     pub used: u64,
 }
 
-/// The segment in which the log goes on.
+/// The segment to which the log appends.
 #[derive(Clone, Debug)]
 pub(crate) struct Newest {
     pub(crate) index: u64,
     pub(crate) salt: u32,
     pub(crate) next_seq: Seq,
-    /// Highest number that a batch of this segment vouches for.
+    /// The highest record that a batch of this segment attests.
     pub(crate) attested: Seq,
-    /// Where the first batch begins that nothing vouches for.
+    /// The offset of the first batch that is not attested.
     pub(crate) unattested_from: usize,
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     pub(crate) end: usize,
     /// Where the zeros to the end of the file begin; beyond `end` if the tail is torn.
     pub(crate) used: usize,
@@ -222,8 +222,8 @@ impl Recovery {
         Recovery { rules, segments: Vec::new(), newest: None }
     }
 
-    /// Takes the next segment, its number and all bytes of its file, and gives its records to
-    /// `visit`. They are durable only once the log is open.
+    /// Scans the next segment, given its number and the bytes of its file, and passes its records
+    /// to `visit`. They are durable only once the log is open.
     ///
     /// # Errors
     /// [`RecoverError`] as soon as it is certain that acknowledged records cannot be read.
@@ -318,7 +318,7 @@ impl Recovery {
                 evidence: Evidence::LaterBatch { offset: at as u64, expected: next_seq },
             });
         }
-        // A seal at the end counts too: it vouches for what is before it, nothing for itself.
+        // A seal at the end counts too: it attests the batches before it, but not itself.
         let unattested_from = batches.front().map_or(end, |(at, _)| *at);
         Ok(Newest { index, salt, next_seq, attested, unattested_from, end, used })
     }
@@ -332,9 +332,11 @@ impl Newest {
 
 /// Where the zeros to the end of the segment begin.
 fn used(segment: &[u8]) -> usize {
-    let is_zero = |piece: &[u8]| piece.iter().fold(0, |all, byte| all | byte) == 0;
     let pieces = segment.chunks(ZERO_CHECK_BYTES);
-    let last = pieces.enumerate().rev().find(|(_, piece)| !is_zero(piece));
+    let last = pieces
+        .enumerate()
+        .rev()
+        .find(|(_, piece)| piece.iter().fold(0, |all, byte| all | byte) != 0);
     last.map_or(0, |(number, piece)| {
         let used = piece.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         number * ZERO_CHECK_BYTES + used

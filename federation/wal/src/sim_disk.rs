@@ -1,4 +1,4 @@
-//! A disk in memory that loses power, runs out of room and fails, all on demand.
+//! An in-memory disk that loses power, fills up and fails on demand.
 //!
 //! What was not synced survives a power loss by chance: each sector of a file in one of the states
 //! it had since its last sync, and each change of the directory or not, independently of the
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::disk::{DirectoryLock, Disk, DiskFile};
 
-/// What survives or is lost as a whole, bytes.
+/// The unit that survives or is lost as a whole, in bytes.
 pub const SECTOR_BYTES: usize = 512;
 
 /// Calls that can be made to fail, and that are counted.
@@ -74,21 +74,21 @@ struct SimFile {
 /// A sector that differs from the medium.
 #[derive(Default)]
 struct Dirty {
-    /// What it held after each write since its last sync.
+    /// Its contents after each write since its last sync.
     versions: Vec<Vec<u8>>,
     /// A sync of it failed, and no write has come since.
     dropped: bool,
 }
 
 impl SimDisk {
-    /// An empty directory on a disk with so much room.
+    /// An empty directory on a disk with `free_bytes` of space.
     #[must_use]
     pub fn new(free_bytes: u64) -> SimDisk {
         let state = SimDiskState { free_bytes, ..SimDiskState::default() };
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Sets the room that is left, bytes.
+    /// Sets the free space, in bytes.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.state().free_bytes = bytes;
     }
@@ -101,7 +101,7 @@ impl SimDisk {
         state.faults.push((operation, done + others, kind));
     }
 
-    /// Cuts the power during the call after so many others: it and all later ones fail.
+    /// Cuts the power after `steps` further calls: the next call and all later ones fail.
     pub fn cut_power_after(&self, steps: u64) {
         self.state().steps_until_power_cut = Some(steps);
     }
@@ -112,7 +112,7 @@ impl SimDisk {
         self.state().counts.get(&operation).copied().unwrap_or(0)
     }
 
-    /// Loses the power and gets it back. Equal seeds choose equal survivors.
+    /// Simulates a power loss and a restart. With equal seeds, the same data survives.
     pub fn power_loss(&self, seed: u64) {
         let mut random = SplitMix64(seed);
         let mut state = self.state();
@@ -156,7 +156,7 @@ impl SimDisk {
         change(&mut file.durable);
     }
 
-    /// What a file reads as.
+    /// The current contents of a file.
     ///
     /// # Panics
     /// If there is no such file.
@@ -349,7 +349,7 @@ impl DiskFile for SimHandle {
 }
 
 impl SimDiskState {
-    /// True if a call failed because of that.
+    /// True if the power has been cut.
     fn power_is_off(&self) -> bool {
         self.steps_until_power_cut == Some(0)
     }

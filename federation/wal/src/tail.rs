@@ -1,29 +1,20 @@
-//! A look at the end of a log before it is opened: opening cuts a torn tail off for good, and its
-//! owner may have to take note of that first.
-
-use std::io;
+//! Checks for a torn tail before a log is opened. Opening truncates it permanently, and the owner
+//! may have to record that first.
 
 use crate::disk::Disk;
 use crate::recover::Recovery;
 use crate::wal::OpenError;
-use crate::writer::{read_segment, segment_indexes, segment_name};
+use crate::writer::{failed, lock_directory, read_segment, segment_indexes, segment_name};
 
-/// True if [`crate::Wal::open`] would cut off the end of the log in this directory. Changes
-/// nothing. Of a log that does not open at all it says no.
+/// True if [`crate::Wal::open`] would truncate the log in this directory. Changes nothing. False
+/// for a log that does not open at all.
 ///
 /// # Errors
 /// Another process has the log open, or the disk failed.
 pub fn has_torn_tail(disk: &dyn Disk) -> Result<bool, OpenError> {
-    let failed = |doing| move |source| OpenError::Disk { doing, source };
-    let _lock = disk.lock().map_err(|source| {
-        if source.kind() == io::ErrorKind::WouldBlock {
-            OpenError::InUse(source)
-        } else {
-            OpenError::Disk { doing: "lock the directory", source }
-        }
-    })?;
+    let _lock = lock_directory(disk)?;
     let names = disk.list().map_err(failed("list the directory"))?;
-    // Only the newest segment may be torn: one is made when all before it are durable.
+    // Only the newest segment may be torn: a segment is created when all earlier ones are durable.
     let Some(newest) = segment_indexes(&names).into_iter().max() else {
         return Ok(false);
     };

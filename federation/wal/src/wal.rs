@@ -1,4 +1,4 @@
-//! The log as its owner sees it: open, append, release, close.
+//! The public interface of the log: open, append, release, close.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::disk::Disk;
 use crate::format::Seq;
 use crate::queue::{Append, NotQueued, Queue, Work};
 use crate::recover::{RecoverError, Rules};
-use crate::writer::{Trouble, Writer, batch_room, record_bytes};
+use crate::writer::{DiskError, Writer, batch_room, record_bytes};
 
 /// Size of a segment file, bytes.
 pub const SEGMENT_BYTES: usize = 64 << 20;
@@ -26,50 +26,50 @@ pub const BATCH_BYTES: usize = 4 << 20;
 /// The largest record, bytes, if the segment is not smaller still.
 pub const MAX_RECORD_BYTES: usize = 16 << 20;
 
-/// How long the log is idle before a seal vouches for its last batch.
+/// How long the log is idle before a seal attests its last batch.
 pub const IDLE_SEAL: Duration = Duration::from_secs(1);
 
-/// Told once what became of a record, its number or why it was not written, and given it back. Runs
-/// on the writer thread, in the order of the records, and so must be short; it must not call
-/// [`Wal::append`], which may wait for that very thread.
+/// The completion callback of a record. It receives the record's number or the error, and the
+/// record itself. It runs on the writer thread, in the order of the records, and so must be short.
+/// It must not call [`Wal::append`], which may wait for that thread.
 pub type Done = Box<dyn FnOnce(Result<Seq, WriteError>, Vec<u8>) + Send>;
 
 /// When a record is to be written, and whether it is to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// At once, and durable before its owner is told.
+    /// At once, and durable before the callback runs.
     Sync,
-    /// At once. It is durable with the next one that is, or with the next seal.
+    /// At once. It becomes durable with the next synced record or the next seal.
     Write,
-    /// With the next record of another wish, or when the log has been idle for
-    /// [`Config::idle_seal`]: so it costs no write of its own while others come.
+    /// With the next record of another durability, or when the log has been idle for
+    /// [`Config::idle_seal`]. It costs no write of its own while other records arrive.
     Ride,
 }
 
-/// A record that was not queued for lack of room, and whom to tell of it.
+/// A record that did not fit in the queue, and its callback.
 pub type NoRoom = (Vec<u8>, Done);
 
-/// A source of random 32-bit numbers. They must not be predictable: whoever knew a segment's salt
-/// could forge a batch inside a record.
+/// A source of random 32-bit numbers. They must not be predictable: with a segment's salt, a batch
+/// could be forged inside a record.
 pub type Salts = Box<dyn FnMut() -> u32 + Send>;
 
-/// What runs on a thread of the log.
+/// The body of one of the log's threads.
 pub type Task = Box<dyn FnOnce() + Send>;
 
 /// Starts a thread of the given name that runs the task to its end.
 pub type Spawn = Box<dyn Fn(&str, Task) -> io::Result<()> + Send>;
 
-/// Called once, on the writer thread, when the log has failed and every waiter has been told.
-/// A product logs the text and aborts the process; the next start recovers.
+/// Called once, on the writer thread, after the log has failed and all callbacks have run. A
+/// production owner logs the text and aborts the process; the next start recovers.
 pub type OnFatal = Box<dyn Fn(&str) + Send>;
 
-/// Tells the time since some fixed moment. It never goes back.
+/// A monotonic clock: the time since some fixed moment.
 pub type Clock = Box<dyn Fn() -> Duration + Send + Sync>;
 
 /// Why the owner refuses a record that it wrote once.
 pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
 
-/// Everything the log takes from outside.
+/// The external dependencies of the log.
 pub struct Environment {
     /// The directory, for this log alone.
     pub disk: Arc<dyn Disk>,
@@ -79,7 +79,7 @@ pub struct Environment {
     pub spawn: Spawn,
     /// For [`Wal::stalled_for`].
     pub clock: Clock,
-    /// What to do when the disk has failed.
+    /// Called when the disk has failed.
     pub on_fatal: OnFatal,
 }
 
@@ -90,7 +90,7 @@ pub struct Config {
     pub segment_bytes: usize,
     /// Records gathered into one write, bytes.
     pub batch_bytes: usize,
-    /// How long the log is idle before a seal vouches for its last batch.
+    /// How long the log is idle before a seal attests its last batch.
     pub idle_seal: Duration,
 }
 
@@ -108,14 +108,14 @@ impl Config {
     }
 }
 
-/// What the log held when it was opened. All of it is durable.
+/// The state of the log when it was opened. All of it is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The number that the next record will get. If there were no records and this is not 1, all
     /// were released.
     pub next_seq: Seq,
-    /// Bytes that were never acknowledged were cut off. After an unclean stop this may also be a
-    /// rotten last batch, so a member of a group should not vote before it has caught up.
+    /// Bytes that were never acknowledged were truncated. After an unclean stop they may also have
+    /// been a corrupt last batch, so a member of a group should not vote before it has caught up.
     pub truncated_tail: bool,
 }
 
@@ -127,7 +127,7 @@ pub enum OpenError {
         "segment size {segment_bytes} is not within {MIN_SEGMENT_BYTES} and {MAX_SEGMENT_BYTES}"
     )]
     SegmentSize {
-        /// The size asked for, bytes.
+        /// The configured size, in bytes.
         segment_bytes: usize,
     },
     /// Another process has it open.
@@ -139,15 +139,15 @@ pub enum OpenError {
     /// The disk failed.
     #[error("cannot {doing} of the log")]
     Disk {
-        /// What was attempted.
+        /// The attempted operation.
         doing: &'static str,
-        /// What the disk said.
+        /// The error of the disk.
         source: io::Error,
     },
     /// Acknowledged records cannot be read.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// The owner makes no sense of a record. Nothing has been changed on disk.
+    /// The owner has rejected a record. Nothing has been changed on disk.
     #[error("record {seq} of the log makes no sense")]
     Refused {
         /// Its number.
@@ -178,9 +178,9 @@ pub enum WriteError {
     /// The disk failed. The record may or may not be there at the next start.
     #[error("cannot {doing} of the log")]
     Failed {
-        /// What was attempted.
+        /// The attempted operation.
         doing: &'static str,
-        /// What the disk said.
+        /// The error of the disk.
         source: Arc<io::Error>,
     },
     /// A callback has panicked, and with it the writer. The record may or may not be there.
@@ -194,15 +194,15 @@ pub enum WriteError {
 /// A log open for writing. Dropping it closes it.
 pub struct Wal {
     queue: Arc<Queue>,
-    pace: Arc<Pace>,
+    timer: Arc<DiskTimer>,
 }
 
 impl Wal {
     /// Opens the log in a directory, or begins one if there are no segments, and starts its writer.
     ///
-    /// `visit` is given all records of all segments, in order, without gaps, one segment in memory
-    /// at a time. The first may be older than what was last released, as whole segments go. They
-    /// are durable once this returns, and mean nothing if it fails.
+    /// `visit` receives all records of all segments, in order and without gaps, with one segment in
+    /// memory at a time. The first may be older than the last release, because only whole segments
+    /// are deleted. The records are durable once this returns, and must be discarded if it fails.
     ///
     /// # Errors
     /// [`OpenError`]; then no record was changed.
@@ -218,26 +218,27 @@ impl Wal {
         }
         let (writer, recovered) = Writer::open(disk, salts, &config, Rules::Sound, &mut visit)?;
         let queue = Arc::new(Queue::default());
-        let pace = Arc::new(Pace { clock, busy_since: AtomicU64::new(IDLE) });
+        let timer = Arc::new(DiskTimer { clock, busy_since: AtomicU64::new(IDLE) });
         let preparer = Arc::clone(writer.preparer());
-        let told = Arc::clone(&queue);
-        let prepare = move || preparer.run(|| told.check());
-        spawn("wal-preparer", Box::new(prepare)).map_err(OpenError::Spawn)?;
-        let gone = WriterGuard(Arc::clone(&queue));
-        let watched = Arc::clone(&pace);
-        let runner = Runner { writer, config, pace: watched, on_fatal, waiting: Vec::new(), gone };
+        let writer_queue = Arc::clone(&queue);
+        spawn("wal-preparer", Box::new(move || preparer.run(|| writer_queue.check())))
+            .map_err(OpenError::Spawn)?;
+        let guard = WriterGuard(Arc::clone(&queue));
+        let watched = Arc::clone(&timer);
+        let runner =
+            Runner { writer, config, timer: watched, on_fatal, waiting: Vec::new(), guard };
         spawn("wal-writer", Box::new(move || runner.run())).map_err(OpenError::Spawn)?;
-        Ok((Wal { queue, pace }, recovered))
+        Ok((Wal { queue, timer }, recovered))
     }
 
-    /// Queues a record. `done` is told its number once it is written, and durable if it or another
+    /// Queues a record. `done` receives its number once it is written. It is durable by then if any
     /// record of its batch has [`Durability::Sync`].
     ///
-    /// Waits while the queue holds [`crate::QUEUE_RECORDS`] or [`crate::QUEUE_BYTES`]; who must not
-    /// wait calls [`Wal::try_append`]. After the log has ended `done` is told so at once, on the
-    /// caller's thread.
-    pub fn append(&self, record: Vec<u8>, wish: Durability, done: Done) {
-        if let Err((append, error)) = self.queue.push(Append { record, wish, done }) {
+    /// Waits while the queue holds [`crate::QUEUE_RECORDS`] or [`crate::QUEUE_BYTES`];
+    /// [`Wal::try_append`] does not wait. If the log has ended, `done` receives the error at once,
+    /// on the caller's thread.
+    pub fn append(&self, record: Vec<u8>, durability: Durability, done: Done) {
+        if let Err((append, error)) = self.queue.push(Append { record, durability, done }) {
             (append.done)(Err(error), append.record);
         }
     }
@@ -245,10 +246,15 @@ impl Wal {
     /// As [`Wal::append`], but never waits.
     ///
     /// # Errors
-    /// Gives the record back if there is no room; [`Wal::when_room`] tells when to try again. The
-    /// caller queues no other record before it that must come after it.
-    pub fn try_append(&self, record: Vec<u8>, wish: Durability, done: Done) -> Result<(), NoRoom> {
-        match self.queue.try_push(Append { record, wish, done }) {
+    /// Returns the record if the queue is full; [`Wal::when_room`] signals when to retry. Until
+    /// then the caller must not queue a record that has to follow it.
+    pub fn try_append(
+        &self,
+        record: Vec<u8>,
+        durability: Durability,
+        done: Done,
+    ) -> Result<(), NoRoom> {
+        match self.queue.try_push(Append { record, durability, done }) {
             Ok(()) => Ok(()),
             Err(NotQueued::NoRoom(append)) => Err((append.record, append.done)),
             Err(NotQueued::Ended(append, error)) => {
@@ -264,8 +270,8 @@ impl Wal {
         self.queue.when_room(hook);
     }
 
-    /// Says that records up to and including `upto` are no longer needed. Whole segments of such
-    /// records are removed soon; the newest one stays.
+    /// Declares that records up to and including `upto` are no longer needed. Whole segments of
+    /// such records are removed soon; the newest one stays.
     pub fn release(&self, upto: Seq) {
         self.queue.release(upto);
     }
@@ -276,18 +282,18 @@ impl Wal {
         self.queue.is_full()
     }
 
-    /// For how long the disk has been at what it was last asked to do. `None` while it has nothing
-    /// to do. A watchdog of the owner decides what is too long.
+    /// The duration of the disk operation in progress; `None` while the disk is idle. The owner's
+    /// watchdog decides how long is too long.
     #[must_use]
     pub fn stalled_for(&self) -> Option<Duration> {
-        self.pace.busy_for()
+        self.timer.busy_for()
     }
 
-    /// Looks for room again; [`Wal::is_full`] tells whether it was found.
+    /// Retries after a full disk; [`Wal::is_full`] shows the result.
     ///
-    /// A full log does not accept records again by itself: one queued behind a refused one would
-    /// be written without it. Call this when every refusal has been dealt with. What was queued
-    /// before is refused, what is queued after it is written.
+    /// A full log does not resume by itself: a record that is queued behind a refused one would be
+    /// written without it. Call this after every refusal has been handled. Records that were queued
+    /// before the call are refused, and later ones are written.
     pub fn resume(&self) {
         self.queue.resume();
     }
@@ -296,7 +302,8 @@ impl Wal {
     /// other threads are refused from here on.
     ///
     /// # Errors
-    /// [`WriteError::Failed`] or [`WriteError::Panicked`] if the log has ended so, before or in this.
+    /// [`WriteError::Failed`] or [`WriteError::Panicked`] if the log has ended so, before or in
+    /// this.
     pub fn close(self) -> Result<(), WriteError> {
         self.queue.close()
     }
@@ -304,28 +311,28 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
-        // The hook has told of a failure already.
+        // `on_fatal` has already reported any failure.
         let _ = self.queue.close();
     }
 }
 
-/// How long the disk takes.
-struct Pace {
+/// Times the disk operation in progress.
+struct DiskTimer {
     clock: Clock,
-    /// When the disk was last asked for something, nanoseconds; [`IDLE`] if it is done.
+    /// The start of the operation, in nanoseconds; [`IDLE`] if there is none.
     busy_since: AtomicU64,
 }
 
 const IDLE: u64 = u64::MAX;
 
-impl Pace {
+impl DiskTimer {
     fn busy_for(&self) -> Option<Duration> {
-        // The clock comes second, so that it is not before the beginning.
+        // The clock is read second, so that it is not before the start.
         let since = self.busy_since.load(Ordering::Acquire);
         (since != IDLE).then(|| (self.clock)().saturating_sub(Duration::from_nanos(since)))
     }
 
-    /// Does what asks something of the disk.
+    /// Runs a disk operation, and records its start.
     fn time<T>(&self, work: impl FnOnce() -> T) -> T {
         let now = u64::try_from((self.clock)().as_nanos()).unwrap_or(IDLE - 1);
         self.busy_since.store(now, Ordering::Release);
@@ -338,12 +345,12 @@ impl Pace {
 struct Runner {
     writer: Writer,
     config: Config,
-    pace: Arc<Pace>,
+    timer: Arc<DiskTimer>,
     on_fatal: OnFatal,
     /// The callers that wait for the batch that failed.
     waiting: Vec<Append>,
-    /// The last field, so dropped last: who waits for the end finds the directory free.
-    gone: WriterGuard,
+    /// The last field, so it is dropped last: the directory is unlocked before `close` returns.
+    guard: WriterGuard,
 }
 
 impl Runner {
@@ -358,27 +365,27 @@ impl Runner {
                 Work::Write(batch) => self.write(batch),
                 Work::Resume => self.resume(),
                 Work::Check => self.writer.preparer().check(),
-                Work::Release(upto) => self.pace.time(|| self.writer.release(upto)),
-                Work::Idle | Work::Close => self.pace.time(|| self.writer.seal()),
+                Work::Release(upto) => self.timer.time(|| self.writer.release(upto)),
+                Work::Idle | Work::Close => self.timer.time(|| self.writer.seal()),
             };
             match result {
-                // Those whom a full disk concerns have been told.
-                Ok(()) | Err(Trouble::Full) if !is_last => {}
-                Ok(()) | Err(Trouble::Full) => return,
-                Err(Trouble::Fatal { doing, source }) => return self.fail(doing, source),
+                // The affected appends have already received `DiskFull`.
+                Ok(()) | Err(DiskError::Full) if !is_last => {}
+                Ok(()) | Err(DiskError::Full) => return,
+                Err(DiskError::Fatal { doing, source }) => return self.fail(doing, source),
             }
         }
     }
 
-    fn write(&mut self, batch: Vec<Append>) -> Result<(), Trouble> {
+    fn write(&mut self, batch: Vec<Append>) -> Result<(), DiskError> {
         let limit = self.config.max_record_bytes();
-        let fits = |append: &&Append| append.record.len() <= limit;
-        let sync = batch.iter().filter(fits).any(|append| append.wish == Durability::Sync);
+        let fitting = batch.iter().filter(|append| append.record.len() <= limit);
+        let sync = fitting.clone().any(|append| append.durability == Durability::Sync);
         let result = if self.queue().is_full() {
-            Err(Trouble::Full)
+            Err(DiskError::Full)
         } else {
-            let payloads = batch.iter().filter(fits).map(|append| append.record.as_slice());
-            self.pace.time(|| self.writer.write(payloads, sync))
+            let payloads = fitting.map(|append| append.record.as_slice());
+            self.timer.time(|| self.writer.write(payloads, sync))
         };
         match result {
             Ok(mut seq) => {
@@ -393,7 +400,7 @@ impl Runner {
                 }
                 Ok(())
             }
-            Err(Trouble::Full) => {
+            Err(DiskError::Full) => {
                 if !self.queue().is_full() {
                     self.queue().set_full(true);
                     tracing::error!("no space left for the next segment of the log: read-only");
@@ -403,15 +410,15 @@ impl Runner {
                 }
                 Ok(())
             }
-            Err(trouble @ Trouble::Fatal { .. }) => {
+            Err(error @ DiskError::Fatal { .. }) => {
                 self.waiting = batch;
-                Err(trouble)
+                Err(error)
             }
         }
     }
 
-    fn resume(&mut self) -> Result<(), Trouble> {
-        self.pace.time(|| self.writer.preparer().finish())?;
+    fn resume(&mut self) -> Result<(), DiskError> {
+        self.timer.time(|| self.writer.preparer().finish())?;
         if self.queue().is_full() {
             self.queue().set_full(false);
             tracing::info!("there is room for the log again: it takes records");
@@ -420,10 +427,10 @@ impl Runner {
     }
 
     fn queue(&self) -> &Queue {
-        &self.gone.0
+        &self.guard.0
     }
 
-    /// Tells every waiter, then the hook. Nothing is tried again.
+    /// Fails every waiting append, then calls `on_fatal`. Nothing is retried.
     fn fail(&mut self, doing: &'static str, source: io::Error) {
         let message = format!("cannot {doing} of the log: {source}");
         let error = WriteError::Failed { doing, source: Arc::new(source) };
@@ -435,7 +442,7 @@ impl Runner {
     }
 }
 
-/// Tells the queue that the writer has ended, even by a panic or because it was never run.
+/// Notifies the queue that the writer has ended, even by a panic or because it was never run.
 struct WriterGuard(Arc<Queue>);
 
 impl Drop for WriterGuard {

@@ -1,4 +1,4 @@
-//! What the one writer does to the disk, step by step. It knows no threads and no callbacks.
+//! The writer's disk operations, step by step. This module has no threads and no callbacks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,32 +10,32 @@ use crate::prepare::{self, Preparer, SPARE_FILE, Spare};
 use crate::recover::{Newest, Recovery, Rules, Scan};
 use crate::wal::{Config, OpenError, Recovered, Refusal, Salts};
 
-/// A released segment that is to be used again has this before its number.
+/// The prefix of the name of a released segment that will be reused.
 const RECYCLED_PREFIX: &str = "released-";
 const SEGMENT_SUFFIX: &str = ".wal";
 const SEGMENT_DIGITS: usize = 20;
 const FIRST_SEGMENT: u64 = 1;
 const FIRST_SEQ: Seq = 1;
 
-/// Why the writer could not do what it was asked.
+/// Why an operation of the writer failed.
 #[derive(Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum DiskError {
     /// There is no room for a segment. Nothing was written.
     Full,
     /// The state of the disk is unknown: never try again.
     Fatal { doing: &'static str, source: io::Error },
 }
 
-impl Trouble {
-    pub(crate) fn panicked() -> Trouble {
+impl DiskError {
+    pub(crate) fn panicked() -> DiskError {
         let source = io::Error::other("the code of the disk has panicked");
-        Trouble::Fatal { doing: "prepare a segment", source }
+        DiskError::Fatal { doing: "prepare a segment", source }
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Before the directory is let go.
+        // Before the directory is unlocked.
         self.preparer.close();
     }
 }
@@ -52,9 +52,9 @@ pub(crate) struct Writer {
     next_seq: Seq,
     /// Invariant: `attested <= durable_upto < next_seq`.
     durable_upto: Seq,
-    /// Highest number that a durable batch header vouches for.
+    /// The highest record that a durable batch header attests.
     attested: Seq,
-    /// What the last batch header vouches for, durable or not.
+    /// The attestation of the last batch header, durable or not.
     last_attestation: Seq,
     encoder: BatchEncoder,
     _lock: DirectoryLock,
@@ -81,7 +81,7 @@ pub(crate) fn batch_room(segment_bytes: usize) -> usize {
 }
 
 impl Writer {
-    /// Recovers the log, and makes what it returns durable and vouched for.
+    /// Recovers the log, and makes the recovered records durable and attested.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         mut salts: Salts,
@@ -89,15 +89,9 @@ impl Writer {
         rules: Rules,
         visit: &mut TryVisit<'_>,
     ) -> Result<(Writer, Recovered), OpenError> {
-        let lock = disk.lock().map_err(|source| {
-            if source.kind() == io::ErrorKind::WouldBlock {
-                OpenError::InUse(source)
-            } else {
-                OpenError::Disk { doing: "lock the directory", source }
-            }
-        })?;
+        let lock = lock_directory(disk.as_ref())?;
         let (scan, file) = recover(disk.as_ref(), rules, visit)?;
-        // A process that was killed may have named a segment and not come to this.
+        // A killed process may have renamed a segment without syncing the directory.
         disk.sync_directory().map_err(fatal("sync the directory"))?;
         let (current, next_seq, attested) = match (&scan.newest, file) {
             (Some(newest), Some((file, bytes))) => (
@@ -132,9 +126,9 @@ impl Writer {
         };
         writer.seal()?;
         match writer.preparer.finish() {
-            // A full disk stops a log when it needs the room, not before.
-            Ok(()) | Err(Trouble::Full) => {}
-            Err(trouble @ Trouble::Fatal { .. }) => return Err(trouble.into()),
+            // A full disk stops the log only when it needs the space.
+            Ok(()) | Err(DiskError::Full) => {}
+            Err(error @ DiskError::Fatal { .. }) => return Err(error.into()),
         }
         Ok((writer, Recovered { next_seq, truncated_tail: scan.truncated_tail }))
     }
@@ -146,7 +140,7 @@ impl Writer {
         &mut self,
         payloads: impl Iterator<Item = &'a [u8]> + Clone,
         sync: bool,
-    ) -> Result<Seq, Trouble> {
+    ) -> Result<Seq, DiskError> {
         let records: usize = payloads.clone().map(|payload| record_bytes(payload.len())).sum();
         if BATCH_HEADER_BYTES + records + BATCH_HEADER_BYTES > self.current.room() {
             self.roll()?;
@@ -159,8 +153,8 @@ impl Writer {
         Ok(first_seq)
     }
 
-    /// Lets go of whole segments that hold no number above `upto`: some are used again.
-    pub(crate) fn release(&mut self, upto: Seq) -> Result<(), Trouble> {
+    /// Releases the segments that hold no number above `upto`. Some are reused.
+    pub(crate) fn release(&mut self, upto: Seq) -> Result<(), DiskError> {
         while let Some((index, _)) = self.closed.front().filter(|(_, last)| *last <= upto) {
             let name = segment_name(*index);
             let recycled = format!("{RECYCLED_PREFIX}{index}");
@@ -170,8 +164,8 @@ impl Writer {
             } else {
                 self.disk.remove(&name).map_err(fatal("remove a segment"))?;
             }
-            // One by one, so that a power loss cannot leave a gap between two segments; and before
-            // its bytes go, so that it cannot come back as a segment without them.
+            // Sync after each segment, so that a power loss cannot leave a gap between two. Sync
+            // before zeroing, so that a zeroed file cannot reappear as a segment.
             if !(is_kept && self.rules.zero_before_names_are_durable()) {
                 self.disk.sync_directory().map_err(fatal("sync the directory"))?;
             }
@@ -183,13 +177,13 @@ impl Writer {
         Ok(())
     }
 
-    /// True if the last batch still lacks a later header that vouches for it.
+    /// True if no later header attests the last batch yet.
     pub(crate) fn needs_seal(&self) -> bool {
         self.attested + 1 < self.next_seq
     }
 
-    /// Makes everything durable, and vouches for it with an empty batch.
-    pub(crate) fn seal(&mut self) -> Result<(), Trouble> {
+    /// Makes everything durable, and attests it with an empty batch.
+    pub(crate) fn seal(&mut self) -> Result<(), DiskError> {
         if !self.needs_seal() {
             return Ok(());
         }
@@ -203,8 +197,8 @@ impl Writer {
         self.sync()
     }
 
-    /// The task that makes the next segment's file. Its space is reserved early, so that a full
-    /// disk is met where nothing is half written.
+    /// The preparer of the next segment's file. It allocates space early, so that a full disk is
+    /// detected when nothing is partly written.
     pub(crate) fn preparer(&self) -> &Arc<Preparer> {
         &self.preparer
     }
@@ -212,7 +206,7 @@ impl Writer {
     fn write_batch<'a>(
         &mut self,
         payloads: impl Iterator<Item = &'a [u8]> + Clone,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), DiskError> {
         let records = payloads.clone().count() as u64;
         let is_own = self.rules.attest_own_batch();
         let attestation = if is_own { self.next_seq + records - 1 } else { self.durable_upto };
@@ -226,15 +220,15 @@ impl Writer {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), Trouble> {
+    fn sync(&mut self) -> Result<(), DiskError> {
         self.current.file.sync_data().map_err(fatal("sync a batch"))?;
         self.durable_upto = self.next_seq - 1;
         self.attested = self.last_attestation;
         Ok(())
     }
 
-    /// Goes on in the next segment. All before it is durable first.
-    fn roll(&mut self) -> Result<(), Trouble> {
+    /// Continues in the next segment, after syncing the current one.
+    fn roll(&mut self) -> Result<(), DiskError> {
         self.preparer.finish()?;
         if self.durable_upto + 1 < self.next_seq {
             self.sync()?;
@@ -260,20 +254,28 @@ impl Segment {
 type OpenFile = (Box<dyn DiskFile>, Vec<u8>);
 type TryVisit<'a> = dyn FnMut(Seq, &[u8]) -> Result<(), Refusal> + 'a;
 
+pub(crate) fn lock_directory(disk: &dyn Disk) -> Result<DirectoryLock, OpenError> {
+    disk.lock().map_err(|source| {
+        if source.kind() == io::ErrorKind::WouldBlock {
+            OpenError::InUse(source)
+        } else {
+            OpenError::Disk { doing: "lock the directory", source }
+        }
+    })
+}
+
+pub(crate) fn failed(doing: &'static str) -> impl FnOnce(io::Error) -> OpenError {
+    move |source| OpenError::Disk { doing, source }
+}
+
 /// Reads all segments; returns the newest one's file and bytes too. Changes nothing but the spare.
 fn recover(
     disk: &dyn Disk,
     rules: Rules,
     visit: &mut TryVisit<'_>,
 ) -> Result<(Scan, Option<OpenFile>), OpenError> {
-    let failed = |doing| move |source| OpenError::Disk { doing, source };
     let names = disk.list().map_err(failed("list the directory"))?;
     let mut refused = None;
-    let mut visit_until_refused = |seq, record: &[u8]| {
-        if refused.is_none() {
-            refused = visit(seq, record).err().map(|source| OpenError::Refused { seq, source });
-        }
-    };
     let mut recovery = Recovery::with_rules(rules);
     let mut newest = None;
     // One buffer serves all segments.
@@ -281,7 +283,11 @@ fn recover(
     for index in segment_indexes(&names) {
         let mut file = disk.open(&segment_name(index)).map_err(failed("open a segment"))?;
         read_segment(file.as_mut(), &mut bytes).map_err(failed("read a segment"))?;
-        recovery.push(index, &bytes, &mut visit_until_refused)?;
+        recovery.push(index, &bytes, &mut |seq, record| {
+            if refused.is_none() {
+                refused = visit(seq, record).err().map(|source| OpenError::Refused { seq, source });
+            }
+        })?;
         newest = Some(file);
     }
     if let Some(refused) = refused {
@@ -305,20 +311,20 @@ fn repair_tail(
     newest: &Newest,
     mut file: Box<dyn DiskFile>,
     bytes: &[u8],
-) -> Result<Segment, Trouble> {
+) -> Result<Segment, DiskError> {
     let Newest { index, salt, end, .. } = *newest;
     if newest.is_torn() {
-        // A copy goes in its place. Left there, torn batches could come back behind shorter ones
-        // written over the first of them; and zeros in place could fail to reach the disk, and yet
-        // be what the kernel shows the next time.
+        // Replace the segment by a copy. If torn batches stayed, they could reappear behind shorter
+        // ones that overwrite the first of them. Zeros written in place could fail to reach the
+        // disk, and still be what the kernel returns the next time.
         file = prepare::create(disk, bytes.len() as u64)?;
         file.write_at(0, &bytes[..end]).map_err(fatal("copy the newest segment"))?;
         let mut spare = Spare { name: SPARE_FILE.to_owned(), file };
         name_spare(disk, &mut spare, index)?;
         file = spare.file;
     } else {
-        // What nothing vouches for is written again: after a failed sync the kernel shows bytes
-        // that it no longer means to write, and a bare sync would succeed without them.
+        // Rewrite the unattested batches. After a failed sync the kernel still returns bytes that
+        // it will never write, and a bare sync would succeed without them.
         let unattested = &bytes[newest.unattested_from..end];
         if !unattested.is_empty() {
             let offset = newest.unattested_from as u64;
@@ -342,7 +348,7 @@ fn start_segment(
     mut spare: Spare,
     opening: Opening,
     config: &Config,
-) -> Result<Segment, Trouble> {
+) -> Result<Segment, DiskError> {
     let Opening { index, salt, seq: first_seq } = opening;
     let header = BatchHeader::opening(index, salt, first_seq);
     spare.file.write_at(0, &header.encode()).map_err(fatal("write an opening"))?;
@@ -357,7 +363,7 @@ fn start_segment(
 }
 
 /// Makes the spare durable, and then a segment.
-fn name_spare(disk: &dyn Disk, spare: &mut Spare, index: u64) -> Result<(), Trouble> {
+fn name_spare(disk: &dyn Disk, spare: &mut Spare, index: u64) -> Result<(), DiskError> {
     spare.file.sync_data().map_err(fatal("sync the spare"))?;
     disk.rename(&spare.name, &segment_name(index)).map_err(fatal("name a segment"))?;
     disk.sync_directory().map_err(fatal("sync the directory"))
@@ -367,8 +373,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind())
 }
 
-pub(crate) fn fatal(doing: &'static str) -> impl FnOnce(io::Error) -> Trouble {
-    move |source| Trouble::Fatal { doing, source }
+pub(crate) fn fatal(doing: &'static str) -> impl FnOnce(io::Error) -> DiskError {
+    move |source| DiskError::Fatal { doing, source }
 }
 
 /// The numbers of the segments among `names`, oldest first.
@@ -378,7 +384,7 @@ pub(crate) fn segment_indexes(names: &[String]) -> Vec<u64> {
     indexes
 }
 
-/// True if a file of that name is a segment to be, or was one.
+/// True for a spare or a released segment.
 pub(crate) fn is_leftover(name: &str) -> bool {
     name == SPARE_FILE || name.starts_with(RECYCLED_PREFIX)
 }
@@ -393,11 +399,11 @@ pub(crate) fn segment_index(name: &str) -> Option<u64> {
     plain.then(|| digits.parse().ok())?
 }
 
-impl From<Trouble> for OpenError {
-    fn from(trouble: Trouble) -> OpenError {
-        match trouble {
-            Trouble::Full => OpenError::DiskFull,
-            Trouble::Fatal { doing, source } => OpenError::Disk { doing, source },
+impl From<DiskError> for OpenError {
+    fn from(error: DiskError) -> OpenError {
+        match error {
+            DiskError::Full => OpenError::DiskFull,
+            DiskError::Fatal { doing, source } => OpenError::Disk { doing, source },
         }
     }
 }

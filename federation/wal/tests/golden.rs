@@ -44,19 +44,19 @@ fn records() -> Records {
 }
 
 #[test]
-fn a_segment_is_written_as_ever() {
+fn a_segment_is_written_with_its_golden_bytes() {
     let disk = SimDisk::new(1 << 20);
     let (wal, ..) = open(&disk);
     // A batch of one, and a batch of three.
     for batch in [&records()[..1], &records()[1..]] {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let (last, first) = batch.split_last().unwrap();
         for (_, record) in first {
             wal.append(record.clone(), Durability::Ride, Box::new(|_, _| ()));
         }
-        let done = Box::new(move |result, _| tell.send(result).unwrap());
+        let done = Box::new(move |result, _| sender.send(result).unwrap());
         wal.append(last.1.clone(), Durability::Sync, done);
-        told.recv().unwrap().unwrap();
+        receiver.recv().unwrap().unwrap();
     }
     wal.close().unwrap();
     let bytes = disk.read(NAME);
@@ -69,7 +69,7 @@ fn a_segment_is_written_as_ever() {
 }
 
 #[test]
-fn a_segment_of_before_is_read() {
+fn the_golden_segment_is_read() {
     let disk = SimDisk::new(1 << 20);
     let digits: Vec<u8> = SEGMENT.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16).unwrap()).unwrap();

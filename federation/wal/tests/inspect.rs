@@ -1,4 +1,4 @@
-//! Looking at a log that somebody has open, and at one that is damaged.
+//! Inspection of a log that is open, and of one that is damaged.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
@@ -32,9 +32,9 @@ fn try_open(disk: &SimDisk) -> Result<Wal, OpenError> {
 }
 
 fn append(wal: &Wal, record: Vec<u8>) {
-    let (tell, told) = mpsc::channel();
-    wal.append(record, Durability::Sync, Box::new(move |result, _| tell.send(result).unwrap()));
-    told.recv().unwrap().unwrap();
+    let (sender, receiver) = mpsc::channel();
+    wal.append(record, Durability::Sync, Box::new(move |result, _| sender.send(result).unwrap()));
+    receiver.recv().unwrap().unwrap();
 }
 
 fn first_segment() -> String {
@@ -99,7 +99,7 @@ fn damage_is_reported_as_the_next_start_would() {
 type Gate = Arc<(Mutex<bool>, Condvar)>;
 
 #[test]
-fn a_disk_that_takes_long_is_seen_to() {
+fn a_stalled_disk_is_reported() {
     let now = Arc::new(Mutex::new(Duration::ZERO));
     let clock = Arc::clone(&now);
     let gate = Gate::default();
@@ -118,8 +118,8 @@ fn a_disk_that_takes_long_is_seen_to() {
     let (wal, _) = Wal::open(environment, config, |_, _| Ok(())).unwrap();
     assert_eq!(wal.stalled_for(), None);
     *gate.0.lock().unwrap() = false;
-    let (tell, told) = mpsc::channel();
-    wal.append(vec![1], Durability::Sync, Box::new(move |result, _| tell.send(result).unwrap()));
+    let (sender, receiver) = mpsc::channel();
+    wal.append(vec![1], Durability::Sync, Box::new(move |result, _| sender.send(result).unwrap()));
     while wal.stalled_for().is_none() {
         thread::yield_now();
     }
@@ -127,13 +127,13 @@ fn a_disk_that_takes_long_is_seen_to() {
     assert_eq!(wal.stalled_for(), Some(Duration::from_secs(3)));
     *gate.0.lock().unwrap() = true;
     gate.1.notify_all();
-    told.recv().unwrap().unwrap();
+    receiver.recv().unwrap().unwrap();
     while wal.stalled_for().is_some() {
         thread::yield_now();
     }
 }
 
-/// Lets no write pass until it is opened.
+/// Blocks all writes until the gate is opened.
 struct Held(Gate);
 
 impl DiskHook for Held {

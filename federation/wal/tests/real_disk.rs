@@ -40,13 +40,13 @@ fn open(path: &Path) -> Result<(Wal, Recovered, Records), OpenError> {
 }
 
 fn append(wal: &Wal, record: &[u8]) -> Outcome {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     wal.append(
         record.to_vec(),
         Durability::Sync,
-        Box::new(move |result, _| tell.send(result).unwrap()),
+        Box::new(move |result, _| sender.send(result).unwrap()),
     );
-    told
+    receiver
 }
 
 fn payload(seq: u64) -> Vec<u8> {

@@ -19,7 +19,7 @@ type Outcome = Result<u64, WriteError>;
 
 const SEGMENT: u64 = MIN_SEGMENT_BYTES as u64;
 
-/// What a log held.
+/// The recovered contents of a log.
 struct Log {
     records: Vec<(u64, Vec<u8>)>,
     next_seq: u64,
@@ -72,26 +72,26 @@ impl Site {
 }
 
 fn append(wal: &Wal, record: Vec<u8>) -> Receiver<Outcome> {
-    let (tell, told) = mpsc::channel();
-    wal.append(record, Durability::Sync, Box::new(move |result, _| tell.send(result).unwrap()));
-    told
+    let (sender, receiver) = mpsc::channel();
+    wal.append(record, Durability::Sync, Box::new(move |result, _| sender.send(result).unwrap()));
+    receiver
 }
 
 /// Keeps the writer in a callback until the returned sender is used or dropped.
 fn hold_writer(wal: &Wal) -> Sender<()> {
     let (release, released) = mpsc::channel::<()>();
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let done = move |_, _| {
-        tell.send(()).unwrap();
+        sender.send(()).unwrap();
         let _ = released.recv();
     };
     wal.append(b"hold".to_vec(), Durability::Sync, Box::new(done));
-    told.recv().unwrap();
+    receiver.recv().unwrap();
     release
 }
 
 #[test]
-fn what_gathers_during_a_write_shares_the_next_one() {
+fn records_queued_during_a_write_share_the_next_one() {
     let site = Site::new();
     let (wal, _) = site.open();
     let hold = hold_writer(&wal);
@@ -111,24 +111,24 @@ fn what_gathers_during_a_write_shares_the_next_one() {
 }
 
 #[test]
-fn a_batch_without_a_wish_to_sync_is_not_synced() {
+fn a_batch_without_a_sync_record_is_not_synced() {
     let site = Site::new();
     let (wal, _) = site.open();
     let hold = hold_writer(&wal);
     let before = site.disk.count(Operation::Sync);
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     wal.append(
         b"lazy".to_vec(),
         Durability::Write,
-        Box::new(move |result, _| tell.send(result).unwrap()),
+        Box::new(move |result, _| sender.send(result).unwrap()),
     );
     drop(hold);
-    told.recv().unwrap().unwrap();
+    receiver.recv().unwrap().unwrap();
     assert_eq!(site.disk.count(Operation::Sync), before);
 }
 
 #[test]
-fn after_a_failed_sync_every_waiter_is_told_then_the_hook_and_nothing_is_tried_again() {
+fn a_failed_sync_fails_every_waiter_calls_the_hook_and_is_not_retried() {
     let site = Site::new();
     let (wal, _) = site.open();
     let hold = hold_writer(&wal);
@@ -137,8 +137,8 @@ fn after_a_failed_sync_every_waiter_is_told_then_the_hook_and_nothing_is_tried_a
     site.disk.fail(Operation::Sync, 0, ErrorKind::Other);
     let syncs = site.disk.count(Operation::Sync);
     drop(hold);
-    for told in waiting {
-        let Err(WriteError::Failed { doing: "sync a batch", .. }) = told.recv().unwrap() else {
+    for receiver in waiting {
+        let Err(WriteError::Failed { doing: "sync a batch", .. }) = receiver.recv().unwrap() else {
             panic!("acknowledged without a sync")
         };
     }
@@ -155,15 +155,15 @@ fn a_failed_write_is_fatal_even_for_lack_of_space() {
         let site = Site::new();
         let (wal, _) = site.open();
         site.disk.fail(Operation::Write, 0, kind);
-        let told = append(&wal, b"half written".to_vec()).recv().unwrap();
-        assert!(matches!(told, Err(WriteError::Failed { doing: "write a batch", .. })));
+        let receiver = append(&wal, b"half written".to_vec()).recv().unwrap();
+        assert!(matches!(receiver, Err(WriteError::Failed { doing: "write a batch", .. })));
         assert!(wal.close().is_err());
         assert_eq!(site.fatal().len(), 1);
     }
 }
 
 #[test]
-fn a_full_disk_makes_the_log_read_only_until_it_is_told_to_look_for_room() {
+fn a_full_disk_makes_the_log_read_only_until_resume() {
     let site = Site::new();
     let (wal, _) = site.open();
     site.disk.set_free_bytes(0);
@@ -211,7 +211,7 @@ fn released_segments_make_room_on_a_full_disk() {
 }
 
 #[test]
-fn released_segments_are_used_again_and_hold_nothing_of_before() {
+fn recycled_segments_hold_no_stale_records() {
     let site = Site::new();
     let (wal, _) = site.open();
     let mut last = 0;
@@ -276,8 +276,8 @@ fn a_roll_that_fails_once_ends_the_log_although_the_disk_would_do_it_now() {
         for _ in 0..3 {
             append(&wal, vec![1; 1_000]).recv().unwrap().unwrap();
         }
-        let told = append(&wal, vec![1; 1_000]).recv().unwrap();
-        assert!(matches!(told, Err(WriteError::Failed { .. })));
+        let receiver = append(&wal, vec![1; 1_000]).recv().unwrap();
+        assert!(matches!(receiver, Err(WriteError::Failed { .. })));
         let tried = site.disk.count(operation);
         let late = append(&wal, b"late".to_vec()).recv().unwrap();
         assert!(matches!(late, Err(WriteError::Failed { .. })));
@@ -303,9 +303,10 @@ fn the_largest_record_fits_and_a_larger_one_is_refused_alone() {
     let limit = site.config.max_record_bytes();
     let hold = hold_writer(&wal);
     let sizes = [limit, limit + 1, 10, MIN_SEGMENT_BYTES * 2, 0];
-    let told = sizes.map(|bytes| append(&wal, vec![5; bytes]));
+    let receiver = sizes.map(|bytes| append(&wal, vec![5; bytes]));
     drop(hold);
-    let outcomes = told.map(|told| told.recv().unwrap().map_err(|error| error.to_string()));
+    let outcomes =
+        receiver.map(|receiver| receiver.recv().unwrap().map_err(|error| error.to_string()));
     let too_large = |bytes| Err(format!("a record of {bytes} bytes exceeds the limit of {limit}"));
     let expected = [Ok(2), too_large(limit + 1), Ok(3), too_large(MIN_SEGMENT_BYTES * 2), Ok(4)];
     assert_eq!(outcomes, expected);
@@ -322,9 +323,9 @@ fn a_full_queue_makes_callers_wait() {
     let queued = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let told = append(&wal, b"one too many".to_vec());
+            let receiver = append(&wal, b"one too many".to_vec());
             queued.store(true, Ordering::SeqCst);
-            assert_eq!(told.recv().unwrap().unwrap(), QUEUE_RECORDS as u64 + 2);
+            assert_eq!(receiver.recv().unwrap().unwrap(), QUEUE_RECORDS as u64 + 2);
         });
         for _ in 0..1_000 {
             thread::yield_now();
@@ -336,7 +337,7 @@ fn a_full_queue_makes_callers_wait() {
 }
 
 #[test]
-fn who_must_not_wait_gets_the_record_back_and_is_called_when_there_is_room() {
+fn try_append_returns_the_record_and_the_hook_signals_space() {
     let site = Site::new();
     let (wal, _) = site.open();
     let hold = hold_writer(&wal);
@@ -349,26 +350,26 @@ fn who_must_not_wait_gets_the_record_back_and_is_called_when_there_is_room() {
         }
     };
     assert_eq!((refused, queued), (vec![9; 7], QUEUE_RECORDS));
-    let (tell, told) = mpsc::channel();
-    wal.when_room(Box::new(move || tell.send(()).unwrap()));
-    assert!(told.try_recv().is_err());
+    let (sender, receiver) = mpsc::channel();
+    wal.when_room(Box::new(move || sender.send(()).unwrap()));
+    assert!(receiver.try_recv().is_err());
     drop(hold);
-    told.recv().unwrap();
-    let (tell, told) = mpsc::channel();
-    let done = move |result: Outcome, record| tell.send((result.unwrap(), record)).unwrap();
+    receiver.recv().unwrap();
+    let (sender, receiver) = mpsc::channel();
+    let done = move |result: Outcome, record| sender.send((result.unwrap(), record)).unwrap();
     assert!(wal.try_append(vec![9; 7], Durability::Sync, Box::new(done)).is_ok());
-    assert_eq!(told.recv().unwrap(), (QUEUE_RECORDS as u64 + 2, vec![9; 7]));
+    assert_eq!(receiver.recv().unwrap(), (QUEUE_RECORDS as u64 + 2, vec![9; 7]));
 }
 
 #[test]
-fn who_waits_for_room_is_called_when_the_log_ends() {
+fn a_waiting_hook_is_called_when_the_log_ends() {
     for ends_well in [true, false] {
         let site = Site::new();
         let (wal, _) = site.open();
         let hold = hold_writer(&wal);
         while wal.try_append(vec![1; 7], Durability::Write, Box::new(|_, _| ())).is_ok() {}
-        let (tell, told) = mpsc::channel();
-        wal.when_room(Box::new(move || tell.send(()).unwrap()));
+        let (sender, receiver) = mpsc::channel();
+        wal.when_room(Box::new(move || sender.send(()).unwrap()));
         if !ends_well {
             site.disk.fail(Operation::Write, 0, ErrorKind::Other);
         }
@@ -376,48 +377,48 @@ fn who_waits_for_room_is_called_when_the_log_ends() {
             scope.spawn(|| drop(hold));
             assert_eq!(wal.close().is_ok(), ends_well);
         });
-        told.recv().unwrap();
+        receiver.recv().unwrap();
     }
 }
 
 #[test]
-fn what_only_rides_along_costs_no_write_of_its_own() {
+fn ride_records_cost_no_write_of_their_own() {
     let site = Site::new();
     let (wal, _) = site.open();
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let before = site.disk.count(Operation::Write);
     for _ in 0..10 {
-        let tell = tell.clone();
-        let done = move |result: Outcome, _| tell.send(result.unwrap()).unwrap();
+        let sender = sender.clone();
+        let done = move |result: Outcome, _| sender.send(result.unwrap()).unwrap();
         wal.append(b"ride".to_vec(), Durability::Ride, Box::new(done));
     }
     assert_eq!(append(&wal, b"sync".to_vec()).recv().unwrap().unwrap(), 11);
-    assert_eq!(told.try_iter().collect::<Vec<_>>(), (1..=10).collect::<Vec<_>>());
+    assert_eq!(receiver.try_iter().collect::<Vec<_>>(), (1..=10).collect::<Vec<_>>());
     assert_eq!(site.disk.count(Operation::Write), before + 1);
 }
 
 #[test]
-fn what_only_rides_along_is_written_when_nothing_else_comes() {
+fn ride_records_are_written_when_the_log_is_idle() {
     let mut site = Site::new();
     site.config.idle_seal = Duration::from_millis(1);
     let (wal, _) = site.open();
-    let (tell, told) = mpsc::channel();
-    let done = move |result: Outcome, _| tell.send(result.unwrap()).unwrap();
+    let (sender, receiver) = mpsc::channel();
+    let done = move |result: Outcome, _| sender.send(result.unwrap()).unwrap();
     wal.append(b"ride".to_vec(), Durability::Ride, Box::new(done));
-    assert_eq!(told.recv().unwrap(), 1);
-    let (tell, told) = mpsc::channel();
+    assert_eq!(receiver.recv().unwrap(), 1);
+    let (sender, receiver) = mpsc::channel();
     wal.append(
         b"ride".to_vec(),
         Durability::Ride,
-        Box::new(move |_, record| tell.send(record).unwrap()),
+        Box::new(move |_, record| sender.send(record).unwrap()),
     );
     wal.close().unwrap();
-    assert_eq!(told.recv().unwrap(), b"ride");
+    assert_eq!(receiver.recv().unwrap(), b"ride");
     assert_eq!(site.open().1.next_seq, 3);
 }
 
 #[test]
-fn a_clean_stop_vouches_for_the_last_record() {
+fn a_clean_stop_attests_the_last_record() {
     let site = Site::new();
     let (wal, _) = site.open();
     append(&wal, b"the last".to_vec()).recv().unwrap().unwrap();
@@ -432,7 +433,7 @@ fn a_clean_stop_vouches_for_the_last_record() {
 }
 
 #[test]
-fn a_writer_whose_callback_panics_ends_the_log() {
+fn a_panicking_callback_ends_the_log() {
     let site = Site::new();
     let (wal, _) = site.open();
     wal.append(Vec::new(), Durability::Sync, Box::new(|_, _| panic!("a callback of the test")));
@@ -445,8 +446,8 @@ fn the_last_owner_may_be_a_callback() {
     let site = Site::new();
     let (wal, _) = site.open();
     let wal = Arc::new(wal);
-    let (tell, told) = mpsc::channel();
-    // The last owner goes on the writer thread itself, which must not wait for itself.
+    let (sender, receiver) = mpsc::channel();
+    // The last owner is dropped on the writer thread, which must not wait for itself.
     let last_owner = Arc::clone(&wal);
     let hold = hold_writer(&wal);
     wal.append(
@@ -455,12 +456,12 @@ fn the_last_owner_may_be_a_callback() {
         Box::new(move |_, _| {
             let queued = append(&last_owner, Vec::new());
             drop(last_owner);
-            tell.send(queued).unwrap();
+            sender.send(queued).unwrap();
         }),
     );
     drop(wal);
     drop(hold);
-    assert_eq!(told.recv().unwrap().recv().unwrap().unwrap(), 3);
+    assert_eq!(receiver.recv().unwrap().recv().unwrap().unwrap(), 3);
 }
 
 #[test]

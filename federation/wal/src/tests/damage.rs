@@ -1,5 +1,5 @@
-//! Flips every bit of a log and tears its tail in thousands of ways: recovery may refuse, and may
-//! lose what was never acknowledged, but may not lose the rest in silence.
+//! Flips every bit of a log and tears its tail in thousands of ways. Recovery may refuse the log,
+//! and may lose unacknowledged records, but may not lose others silently.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::sim_disk::{SECTOR_BYTES, SplitMix64};
 const RECORDS: u64 = 100;
 const REST: usize = 8 << 10;
 
-/// What recovery makes of a log.
+/// The result of a recovery.
 #[derive(Debug)]
 struct Found {
     records: Vec<(Seq, Vec<u8>)>,
@@ -123,9 +123,9 @@ enum Verdict {
     Reported,
     /// Nothing is missing.
     Unaffected,
-    /// The last batch is missing and damaged, and nothing vouches for it.
+    /// The last batch is missing and damaged, and no header attests it.
     Tail,
-    /// Acknowledged records are missing or wrong, and nobody is told.
+    /// Acknowledged records are missing or wrong, and no error is reported.
     Silent,
 }
 
@@ -165,7 +165,7 @@ fn an_undamaged_log_is_read_whole() {
 }
 
 #[test]
-fn no_flipped_bit_loses_an_acknowledged_record_in_silence() {
+fn no_flipped_bit_silently_loses_an_acknowledged_record() {
     let mut log = SyncedLog::filled(1, Rules::Sound, RECORDS, 1);
     let verdicts = flip_bits(&mut log, 1);
     assert!(!verdicts.contains_key(&Verdict::Silent), "{verdicts:?}");
@@ -175,7 +175,7 @@ fn no_flipped_bit_loses_an_acknowledged_record_in_silence() {
 }
 
 #[test]
-fn no_flipped_bit_of_several_segments_loses_an_acknowledged_record_in_silence() {
+fn no_flipped_bit_in_several_segments_silently_loses_an_acknowledged_record() {
     let mut log = SyncedLog::filled(2, Rules::Sound, 60, 3);
     let verdicts = flip_bits(&mut log, 1);
     assert!(!verdicts.contains_key(&Verdict::Silent), "{verdicts:?}");
@@ -185,7 +185,7 @@ fn no_flipped_bit_of_several_segments_loses_an_acknowledged_record_in_silence() 
 }
 
 #[test]
-fn a_seal_vouches_for_the_last_batch() {
+fn a_seal_attests_the_last_batch() {
     let mut log = SyncedLog::filled(3, Rules::Sound, 12, 1);
     let rest = log.current().len() - REST;
     log.current().truncate(rest);
@@ -212,7 +212,7 @@ fn zeroed_sectors_of_acknowledged_data_are_reported() {
     let whole = SyncedLog::filled(4, Rules::Sound, RECORDS, 3);
     for segment in 0..3 {
         let used = whole.segments[segment].iter().rposition(|byte| *byte != 0).unwrap() + 1;
-        // The end of the newest segment is the tail, which nothing vouches for.
+        // The end of the newest segment is the tail, which no header attests.
         let end = if segment == 2 { whole.last_batch.start - SECTOR_BYTES } else { used };
         for start in (0..end).step_by(SECTOR_BYTES) {
             let mut log = whole.clone();
@@ -272,7 +272,7 @@ fn tear_tails(rules: Rules, logs: u64) -> TornTails {
 }
 
 #[test]
-fn torn_tails_are_cut_off_and_never_called_rot() {
+fn torn_tails_are_truncated_and_never_reported_as_corruption() {
     let TornTails { trials, misjudged, lost } = tear_tails(Rules::Sound, 200);
     assert!(trials >= 10_000, "{trials}");
     assert_eq!((misjudged, lost), (0, 0), "of {trials}");
@@ -280,7 +280,7 @@ fn torn_tails_are_cut_off_and_never_called_rot() {
 }
 
 #[test]
-fn torn_tails_find_a_header_that_vouches_for_its_own_batch() {
+fn torn_tails_detect_a_header_that_attests_its_own_batch() {
     let TornTails { misjudged, .. } = tear_tails(Rules::AttestOwnBatch, 2);
     assert!(misjudged > 100, "{misjudged}");
 }
@@ -333,7 +333,7 @@ fn stale_batches_of_another_segment_are_no_evidence() {
     log.segments[0][end..].fill(0);
     log.segments[0][end..end + BATCH_HEADER_BYTES].copy_from_slice(&header.encode());
     assert!(log.recover().unwrap().truncated_tail);
-    // As would one that vouches for what is expected here, which is found if salts are not compared.
+    // A header that attests the expected record is evidence only if salts are not compared.
     let upto = log.len() + 5;
     let header = BatchHeader { durable_upto: upto, first_seq: upto + 1, ..header };
     log.segments[0][end + 100..end + 100 + BATCH_HEADER_BYTES].copy_from_slice(&header.encode());
@@ -353,7 +353,7 @@ fn a_sector_written_in_the_place_of_another_is_reported() {
         .collect();
     let mut verdicts = BTreeMap::new();
     for (segment, target) in &sectors {
-        // What nothing vouches for begins with the last batch.
+        // The unattested part begins with the last batch.
         if *segment == 2 && target + SECTOR_BYTES > whole.last_batch.start {
             continue;
         }
@@ -375,7 +375,7 @@ fn a_sector_written_in_the_place_of_another_is_reported() {
 /// The next batch begins in the sector in which the durable ones end, and a disk may lose that
 /// sector when it is written again.
 #[test]
-fn a_lost_sector_that_the_next_batch_shares_is_cut_off_aloud_until_a_later_one_vouches_for_it() {
+fn a_lost_shared_sector_is_a_reported_truncation_until_a_later_batch_attests_it() {
     for (seed, later) in (0..200).flat_map(|seed| [(seed, 0), (seed, 1)]) {
         let mut log = SyncedLog::filled(2_000 + seed, Rules::Sound, 40, 1 + seed % 3);
         let end = log.last_batch.end;

@@ -1,4 +1,4 @@
-//! What no single file shows: damage to the bytes, and power losses of a whole disk.
+//! Tests across modules: damaged bytes, and power losses of a whole disk.
 
 mod damage;
 mod oracle;

@@ -1,5 +1,4 @@
-//! The judge of damaged logs, over logs and damages drawn at random. The fuzz targets of `fuzz/`
-//! ask the same judge.
+//! Runs the oracle on random logs and damage. The fuzz targets in `fuzz/` use the same oracle.
 
 use crate::format::{BATCH_HEADER_BYTES, BatchEncoder, BatchHeader};
 use crate::oracle::{CaseOutcome, damage, damage_under, decode};
@@ -43,7 +42,7 @@ fn no_damage_is_misjudged() {
 }
 
 #[test]
-fn the_judge_finds_each_broken_rule() {
+fn the_oracle_detects_each_broken_rule() {
     for rules in [Rules::TruncateAtFirstInvalid, Rules::AttestOwnBatch] {
         let found = failures(rules, CASES / 4);
         assert!(found > 5, "{rules:?}: {found}");

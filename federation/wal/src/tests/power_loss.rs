@@ -1,5 +1,5 @@
-//! Cuts the power at every kind of step, again and again, and compares what comes back with a model
-//! of what was written and what was acknowledged.
+//! Cuts the power repeatedly, at every kind of step, and compares the recovered log with a model of
+//! the written and the acknowledged records.
 
 use std::io;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use crate::format::Seq;
 use crate::recover::Rules;
 use crate::sim_disk::{Operation, SimDisk, SplitMix64};
 use crate::wal::{Config, MIN_SEGMENT_BYTES, OpenError, Recovered};
-use crate::writer::{Trouble, Writer};
+use crate::writer::{DiskError, Writer};
 
 const SEEDS: u64 = 2_000;
 const CRASHES: u64 = 8;
 const DISK_BYTES: u64 = 1 << 30;
 /// The most steps of the disk between two crashes.
 const STEPS: usize = 80;
-/// What may fail at any time besides the power; most of all, syncs.
+/// The operations that may fail besides the power, weighted towards syncs.
 const FAILING: [Operation; 8] = [
     Operation::Sync,
     Operation::Sync,
@@ -28,7 +28,7 @@ const FAILING: [Operation; 8] = [
     Operation::SyncDirectory,
 ];
 
-/// What a run must have met to count.
+/// The coverage of a run.
 #[derive(Debug, Default)]
 struct Seen {
     acknowledged: u64,
@@ -68,7 +68,7 @@ impl Run {
         }
     }
 
-    /// Runs to the end, or to the first thing that must not be.
+    /// Runs to the end, or to the first violation.
     fn run(mut self) -> Result<Seen, String> {
         for _ in 0..CRASHES {
             let steps = self.random.below(STEPS) as u64;
@@ -85,7 +85,7 @@ impl Run {
                 self.make_room();
             }
             if let Some(writer) = self.open()? {
-                self.write_until_trouble(writer)?;
+                self.write_until_error(writer)?;
             }
             self.seen.crashes += 1;
             if self.random.below(4) == 0 {
@@ -118,7 +118,7 @@ impl Run {
                 let segments = self.disk.list().unwrap();
                 self.seen.most_segments = self.seen.most_segments.max(segments.len());
                 self.written.truncate(usize::try_from(recovered.next_seq - 1).unwrap());
-                // What recovery has returned, somebody may have acted on.
+                // The owner may have acted on any recovered record.
                 self.acknowledged = recovered.next_seq - 1;
                 Ok(Some(writer))
             }
@@ -153,7 +153,7 @@ impl Run {
         Ok(())
     }
 
-    fn write_until_trouble(&mut self, mut writer: Writer) -> Result<(), String> {
+    fn write_until_error(&mut self, mut writer: Writer) -> Result<(), String> {
         loop {
             let result = match self.random.below(19) {
                 0 => writer.seal(),
@@ -175,14 +175,14 @@ impl Run {
             };
             match result {
                 Ok(()) => {}
-                Err(Trouble::Full) => {
+                Err(DiskError::Full) => {
                     if self.has_room {
                         return Err("a full disk, with room".to_owned());
                     }
                     self.seen.full += 1;
                     self.make_room();
                 }
-                Err(Trouble::Fatal { source, .. }) => {
+                Err(DiskError::Fatal { source, .. }) => {
                     let cut = source.to_string() == "the power is off";
                     self.seen.failures += u64::from(!cut);
                     return Ok(());
@@ -196,7 +196,7 @@ impl Run {
         self.disk.set_free_bytes(DISK_BYTES);
     }
 
-    fn write(&mut self, writer: &mut Writer) -> Result<Result<(), Trouble>, String> {
+    fn write(&mut self, writer: &mut Writer) -> Result<Result<(), DiskError>, String> {
         let before = self.written.len();
         for _ in 0..=self.random.below(4) {
             let byte = self.random.next().to_le_bytes()[0];
@@ -212,11 +212,11 @@ impl Run {
                 }
                 Ok(Ok(()))
             }
-            Err(trouble) => {
-                if matches!(trouble, Trouble::Full) {
+            Err(error) => {
+                if matches!(error, DiskError::Full) {
                     self.written.truncate(before);
                 }
-                Ok(Err(trouble))
+                Ok(Err(error))
             }
         }
     }
@@ -244,20 +244,20 @@ fn power_losses_lose_no_acknowledged_record() {
 }
 
 #[test]
-fn power_losses_find_a_header_that_vouches_for_its_own_batch() {
+fn power_losses_detect_a_header_that_attests_its_own_batch() {
     let found =
         (0..SEEDS / 30).filter(|seed| Run::new(*seed, Rules::AttestOwnBatch).run().is_err());
     assert!(found.count() > 5);
 }
 
 #[test]
-fn power_losses_find_a_released_segment_that_is_used_as_it_is() {
+fn power_losses_detect_a_segment_reused_without_zeroing() {
     let found = (0..SEEDS / 30).filter(|seed| Run::new(*seed, Rules::SkipZeroing).run().is_err());
     assert!(found.count() > 5);
 }
 
 #[test]
-fn power_losses_find_a_segment_that_loses_its_bytes_before_its_name() {
+fn power_losses_detect_a_segment_zeroed_before_its_rename_is_durable() {
     let rules = Rules::ZeroBeforeNamesAreDurable;
     let found = (0..SEEDS / 10).filter(|seed| Run::new(*seed, rules).run().is_err());
     assert!(found.count() > 5);
@@ -269,14 +269,14 @@ fn eprint_seen(seen: &Seen) {
 }
 
 #[test]
-fn what_recovery_returned_after_a_failed_sync_survives_a_power_loss() {
+fn records_recovered_after_a_failed_sync_survive_a_power_loss() {
     let mut run = Run::new(1, Rules::Sound);
     let mut writer = run.open().unwrap().unwrap();
     run.disk.fail(Operation::Sync, 0, io::ErrorKind::Other);
     // Several sectors, or the seal that follows would write them again.
     run.written.push(vec![7; 2_000]);
     let payloads = run.written.iter().map(Vec::as_slice);
-    assert!(matches!(writer.write(payloads, true), Err(Trouble::Fatal { .. })));
+    assert!(matches!(writer.write(payloads, true), Err(DiskError::Fatal { .. })));
     run.disk.kill_process();
     let writer = run.open().unwrap().unwrap();
     assert_eq!(run.acknowledged, 1, "the record is read from memory");
