@@ -1,5 +1,5 @@
-//! A large member: what a snapshot takes from `apply` while it is written, and how long a start
-//! takes from a snapshot and a long log.
+//! A large member: how much writing a snapshot slows `apply`, and how long a start from a snapshot
+//! and a long log takes.
 //!
 //! ```text
 //!   cargo bench -p federation-controller --bench restart
@@ -45,13 +45,13 @@ use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{
     ControllerId, Epoch, GpuIndex, Incarnation, JobId, NodeId, Revision, SiteId, TokenId,
 };
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::JobSpec;
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::Inventory;
 use specs::wire::method::Method;
 
-/// The word that makes this program the member that restarts.
+/// The argument with which this program becomes the restarting member.
 const RESTART: &str = "restart-from";
 const AT: Timestamp = Timestamp(1_000);
 const GPUS_PER_NODE: u16 = 8;
@@ -98,18 +98,13 @@ fn main() {
 
 fn spec() -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
         priority: 10,
         gpus_per_node: GpuCount(GPUS_PER_NODE.into()),
         command: vec!["python".into(), "train.py".into(), "--config".into(), "large".into()],
         env: [("RUN".to_owned(), "1".to_owned())].into(),
         grace: Millis(30_000),
         retries: 3,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
         labels: [("team".to_owned(), "vision".to_owned())].into(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&"train".parse().unwrap())
     }
 }
@@ -128,7 +123,7 @@ fn admit(number: u64) -> Command {
     })
 }
 
-/// What takes a node in and gives it a job.
+/// The commands that add a node and give it a job.
 fn node(number: u64) -> Vec<Command> {
     let token = TokenId(u128::from(number));
     let node: NodeId = format!("node-{number:06}").parse().unwrap();
@@ -186,7 +181,7 @@ fn entry(number: u64, jobs: u64) -> Command {
     }
 }
 
-/// Answers no one: the member is alone.
+/// Answers no call: the member is alone.
 struct Alone;
 
 impl Service for Alone {
@@ -213,7 +208,7 @@ async fn member(dir: &Path) -> RaftNode {
     let config = EndpointConfig { listen, credentials: Some(credentials), trust };
     let endpoint = Endpoint::bind(&env, config, Arc::new(Alone)).unwrap();
     let mut config = RaftConfig::new(ControllerId(1), dir.to_owned());
-    // Only when it is asked for.
+    // Only on request.
     (config.snapshot_entries, config.snapshot_bytes) = (u64::MAX, u64::MAX);
     let on_fatal = Arc::new(|why: &str| panic!("{why}"));
     let storage = Storage::real(dir).unwrap();

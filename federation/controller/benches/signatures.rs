@@ -1,5 +1,5 @@
-//! What it costs a home to check who signed the proofs of one report of a host: as many as one may
-//! show, of GPUs of sixteen nodes. `cargo bench -p federation-controller --bench signatures`.
+//! The cost for a home of verifying the signatures in one report of a host: the maximum number of
+//! proofs, for GPUs of sixteen nodes. `cargo bench -p federation-controller --bench signatures`.
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first surprise")]
 #![allow(clippy::print_stdout, reason = "a benchmark prints what it found")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]

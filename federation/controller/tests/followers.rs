@@ -1,4 +1,4 @@
-//! What reaches a site through a controller that does not lead it. Two controllers run within the test.
+//! Requests that reach a site through a follower. Two controllers run within the test.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "a test is where the real environment is made")]
 
@@ -173,7 +173,7 @@ async fn connect(endpoint: &Endpoint, site: &SiteId, address: SocketAddr) -> Con
     }
 }
 
-/// Asks until there is an answer: a site that was just founded is not ready at once.
+/// Retries until there is an answer: a site that was just founded is not ready at once.
 async fn ask<A: Message>(client: &Connection, method: Method, question: &impl Message) -> A {
     let begun = Instant::now();
     loop {
@@ -201,7 +201,7 @@ async fn submit_array(client: &Connection, request: &str, count: u32) -> JobId {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn however_many_wait_through_a_follower_a_listing_answers_at_once() {
+async fn many_long_polls_through_a_follower_do_not_delay_a_listing() {
     let site = Box::pin(Site::start()).await;
     site.enrol(&NodeId::new("n1").unwrap()).await;
     let client = site.connect(site.follower).await;
@@ -238,7 +238,7 @@ async fn however_many_wait_through_a_follower_a_listing_answers_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn elements_of_an_array_that_wait_are_told_as_one_if_that_is_asked_for() {
+async fn queued_array_elements_are_folded_on_request() {
     let site = Box::pin(Site::start()).await;
     site.enrol(&NodeId::new("n1").unwrap()).await;
     let client = site.connect(site.follower).await;
@@ -263,7 +263,7 @@ async fn elements_of_an_array_that_wait_are_told_as_one_if_that_is_asked_for() {
     }
 }
 
-/// An agent that says when it is nudged, and has one line of output.
+/// An agent that reports its wakeups, and has one line of output.
 struct Agent(mpsc::UnboundedSender<()>);
 
 impl Service for Agent {
@@ -348,7 +348,7 @@ async fn an_agent_that_reaches_only_a_follower_gets_orders_and_is_reached() {
     let job = submit(&client, "one").await;
     let mut question = 3;
     let leased = loop {
-        // One for the job comes, and perhaps others before.
+        // One wakeup is for the job; others may precede it.
         tokio::time::timeout(PATIENCE, nudges.recv()).await.unwrap().unwrap();
         let report = report(&node, question);
         let orders = relay(&connection, &report, &[site.leader]).await.unwrap();

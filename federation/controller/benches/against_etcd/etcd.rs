@@ -50,7 +50,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// What to run; none if there is no etcd here.
+/// The etcd program; `None` if it is not installed.
 pub(crate) fn program() -> Option<String> {
     let program = std::env::var("ETCD").unwrap_or_else(|_| "etcd".to_owned());
     let mut version = Command::new(&program);
@@ -136,7 +136,7 @@ async fn status(address: &str) -> Option<StatusResponse> {
         .map(tonic::Response::into_inner)
 }
 
-/// Ports that nobody listens on at this moment.
+/// Ports that are free at this moment.
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     let listeners: Vec<_> =
         (0..count).map(|_| TcpListener::bind(("127.0.0.1", 0)).unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Clients in a closed loop, and what came of them.
+//! Clients in a closed loop, and their results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,7 +76,7 @@ pub(crate) async fn quiet(target: &Target<'_>, clients: usize, span: Duration) -
     best.expect("a cell without a refusal")
 }
 
-/// None if a write was refused: a busy machine may have cost a leader its office.
+/// `None` if a write was refused: a busy machine may have caused a change of leader.
 async fn cell(target: &Target<'_>, clients: usize, span: Duration) -> Option<Cell> {
     let (processes, loops) = match target {
         Target::Etcd(cluster) => {

@@ -1,4 +1,4 @@
-//! What the machine says of processes and of itself.
+//! Processor times of processes and of the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -112,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// Asks until the site answers.
+    /// Retries until the site answers.
     async fn ask<A: Message>(&self, method: Method, question: &impl Message) -> A {
         let connection = self.connect(self.addresses[0]).await;
         let begun = Instant::now();

@@ -65,7 +65,8 @@ impl<T> Staged<T> {
 }
 
 impl Setup {
-    /// Creates the directory if it is missing, locks it, and removes what an interrupted setup left.
+    /// Creates the directory if it is missing, locks it, and removes what an interrupted setup
+    /// left.
     pub(crate) fn claim(dir: &Path) -> Result<Self, ControllerError> {
         let created_dir = !dir.exists();
         private::create_dir(dir).map_err(|error| ControllerError::file("make", dir, error))?;
@@ -154,7 +155,8 @@ fn is_disposable(name: &OsStr, has_marker: bool) -> bool {
     IGNORED.contains(&name) || (has_marker && (name == MARKER || PARTS.contains(&name)))
 }
 
-/// `restore` creates the archive empty. Files in it were copied there by an operator, and may be the only copy.
+/// `restore` creates the archive empty. Files in it were copied there by an operator, and may be
+/// the only copy.
 fn has_archived_jobs(dir: &Path) -> bool {
     let mut entries = fs::read_dir(dir.join(ARCHIVE)).into_iter().flatten().flatten();
     entries.any(|entry| entry.file_name() != LOCK_FILE)

@@ -17,8 +17,8 @@ use crate::reachability::advertised_address;
 use crate::reachability::removal_check;
 use crate::serve::METRICS_FILE;
 
-/// Checks `controller.toml`, the keys, the owner of the log and the addresses. Returns a description of the
-/// controller that would start. Needs a runtime for its sockets.
+/// Checks `controller.toml`, the keys, the owner of the log and the addresses. Returns a
+/// description of the controller that would start. Needs a runtime for its sockets.
 ///
 /// # Errors
 /// The first problem found.
@@ -48,7 +48,8 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     Ok(format!("controller {name} at {}", advertised_address::preview(dir, config)))
 }
 
-/// The running controller releases its port at the restart, so only the IP address is tried in that case.
+/// The running controller releases its port at the restart, so only the IP address is tried in that
+/// case.
 fn probe_address(wanted: SocketAddr, held: Option<SocketAddr>) -> SocketAddr {
     let mut probe = wanted;
     if held.is_some_and(|held| held.port() == wanted.port()) {

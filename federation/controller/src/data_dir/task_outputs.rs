@@ -5,9 +5,9 @@
 //!   `job logs` ─▶ the node; if that is unreachable or has no output ─▶ any controller with a copy
 //! ```
 //!
-//! Each message of an agent becomes one file, `outputs/<job>.<epoch>.<node>.<first>`, which holds an
-//! [`OutputTail`]. Files are deleted after a week, or oldest first when there are too many. No file
-//! is written if the log may soon need the space.
+//! Each message of an agent becomes one file, `outputs/<job>.<epoch>.<node>.<first>`, which holds
+//! an [`OutputTail`]. Files are deleted after a week, or oldest first when there are too many. No
+//! file is written if the log may soon need the space.
 
 use std::fs;
 use std::io;

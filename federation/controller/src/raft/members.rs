@@ -90,9 +90,9 @@ impl MembersWithout {
 
 /// Since when each learner is seen to be close to the end of the log.
 #[derive(Debug, Default)]
-pub(crate) struct Close(BTreeMap<u64, Instant>);
+pub(crate) struct CaughtUpSince(BTreeMap<u64, Instant>);
 
-impl Close {
+impl CaughtUpSince {
     /// Records which learners are close now, and returns the ones that have been close for long
     /// enough.
     fn stable(&mut self, close: &BTreeSet<u64>, now: Instant) -> BTreeSet<u64> {
@@ -132,7 +132,7 @@ pub(crate) async fn reconcile(
     raft: &Raft,
     wanted: &BTreeMap<ControllerId, String>,
     unfit: &[ControllerId],
-    close: &mut Close,
+    close: &mut CaughtUpSince,
     now: Instant,
 ) -> Result<(), RaftError<Types, ClientWriteError<Types>>> {
     let metrics = raft.metrics().borrow_watched().clone();
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_learner_must_stay_close_for_a_while() {
-        let mut close = Close::default();
+        let mut close = CaughtUpSince::default();
         let both = BTreeSet::from([4, 5]);
         let one = BTreeSet::from([5]);
         let at = |millis| Instant::default().after(Millis(millis));

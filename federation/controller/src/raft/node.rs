@@ -52,7 +52,7 @@ pub(crate) struct NodeInner {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) calls: MemberCalls,
-    pub(super) changing: tokio::sync::Mutex<members::Close>,
+    pub(super) changing: tokio::sync::Mutex<members::CaughtUpSince>,
 }
 
 /// The leader, as this member knows it.

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::archive::Archive;
 use super::config::SnapshotRule;
-use super::snapshot::{Image, Latest, Since, SnapshotContent, Snapshots, is_full};
+use super::snapshot::{Image, Latest, LogGrowth, SnapshotContent, Snapshots, is_full};
 use super::types::{
     Answer, CommandReader, CommittedLeaderId, Entry, EntryPayload, LogId, OnFatal, PayloadError,
     SnapshotMeta, StoredMembership, Types,
@@ -60,7 +60,7 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     snapshots: Arc<Snapshots>,
     rule: SnapshotRule,
-    since: Since,
+    since: LogGrowth,
     /// The state that was captured when a snapshot became due, until openraft requests it.
     kept: Option<SnapshotTask>,
     gate: Gate,
@@ -87,7 +87,7 @@ impl StateMachine {
         let (meta, state) = newest.unwrap_or_default();
         let last = meta.last_log_id;
         let membership = meta.last_membership;
-        let since = Since::default();
+        let since = LogGrowth::default();
         let gate = Gate::default();
         let machine =
             Self { state, last, membership, snapshots, rule, since, kept: None, gate, outputs };
@@ -138,7 +138,7 @@ impl StateMachine {
         if !self.since.is_due(index, self.rule, || self.last_snapshot_bytes(), is_held) {
             return;
         }
-        self.since = Since::default();
+        self.since = LogGrowth::default();
         let outdated = self.kept.replace(self.builder());
         self.snapshots.trigger.kept();
         if outdated.is_some() {
@@ -225,10 +225,10 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotTask> {
         let trigger = &self.snapshots.trigger;
-        let is_asked = trigger.take_asked() || force;
+        let is_requested = trigger.take_requested() || force;
         trigger.taken();
         let kept = self.kept.take();
-        if is_asked { Some(self.builder()) } else { kept }
+        if is_requested { Some(self.builder()) } else { kept }
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotTask {
@@ -240,13 +240,13 @@ impl RaftStateMachine<Types> for StateMachine {
         let archive = self.outputs.archive.clone();
         let installing = self.snapshots.off_thread(move || {
             archive.settle()?;
-            snapshots.take_in(image)
+            snapshots.install_image(image)
         });
         let state = installing.await?.map_err(io::Error::other)?;
         let old = std::mem::replace(&mut self.state, state);
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.since = Since::default();
+        self.since = LogGrowth::default();
         self.snapshots.trigger.taken();
         let published = self.outputs.view.send_replace(self.state.clone());
         self.snapshots.discard((old, published, self.kept.take()));

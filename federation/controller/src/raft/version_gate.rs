@@ -2,10 +2,10 @@
 //! stops a member before it applies an unsupported entry.
 //!
 //! ```text
-//!   leader ── asks all ──▶ members: "I know 1 to 2" ──▶ SetVersion 2 ──▶ log ──▶ each member
-//!     │                                                                            │ does not
-//!     └─ proposes what `since` allows at the version that is applied here          ▼ know it:
-//!                                                                                stops, says so
+//!   leader ── queries all ──▶ members support 1 to 2 ──▶ SetVersion 2 ──▶ log ──▶ each member
+//!     │                                                                             │ unsupported
+//!     └─ proposes only commands that the locally applied version allows             ▼
+//!                                                                          stops with an error
 //! ```
 //!
 //! A member writes a marker next to its log for each version that it has applied. An older release

@@ -311,7 +311,8 @@ impl<'a> Call<'a> {
                                 {
                                     return Err(fault);
                                 }
-                                // The error of a direct route is more informative than that of a relay.
+                                // The error of a direct route is more informative than that of a
+                                // relay.
                                 Some(RouteResult { outcome: Err(error), route, .. }) => {
                                     if last.is_none() || !matches!(route, Route::Through(_)) {
                                         last = Some(error.into_fault());

@@ -148,8 +148,8 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
 /// Removes the dead controller if its replacement takes over its address, and returns its id. An
 /// address that any other member has is refused.
 ///
-/// The replacement gets a new id, and every connection verifies the id in the certificate. It therefore never
-/// receives a message for the old member, or votes in its name.
+/// The replacement gets a new id, and every connection verifies the id in the certificate. It
+/// therefore never receives a message for the old member, or votes in its name.
 async fn vacate_address(
     shared: &Arc<Shared>,
     state: &State,

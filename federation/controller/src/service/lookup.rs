@@ -112,7 +112,8 @@ async fn find_archived_by_id(shared: &Shared, text: &str) -> Result<Option<Job>,
     Ok(found.pop())
 }
 
-/// The selected elements of the array that the archived `member` belongs to; none if there are none.
+/// The selected elements of the array that the archived `member` belongs to; none if there are
+/// none.
 async fn elements_of<'a>(
     shared: &Shared,
     state: &'a State,

@@ -1,4 +1,4 @@
-//! Agreement, and what a death costs.
+//! Consensus, and the failure of members.
 
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ fn a_leader_without_a_majority_confirms_nothing() {
 }
 
 #[test]
-fn a_confirmed_state_has_all_that_was_answered_before() {
+fn a_confirmed_state_includes_all_acknowledged_commands() {
     let cluster = Cluster::founded(3, |_| ());
     let leader = cluster.leader();
     for number in 0..50 {

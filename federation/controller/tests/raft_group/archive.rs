@@ -2,10 +2,9 @@
 
 use federation_controller::raft::{ArchiveView, RaftConfig};
 use federation_core::{AdmitJobs, ArchiveJobs, CancelJob, Command, Job, PackedSpec};
-use specs::codec::OrDefault;
 use specs::id::JobId;
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::job::{JobSpec, PlacementSpec};
+use specs::unit::Timestamp;
 
 use crate::cluster::Cluster;
 
@@ -20,24 +19,14 @@ fn snapshots_often(config: &mut RaftConfig) {
 
 fn spec() -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
         priority: 0,
-        gpus_per_node: GpuCount(1),
         array: u32::try_from(AT_ONCE).unwrap(),
-        command: vec!["true".to_owned()],
-        env: std::collections::BTreeMap::new(),
-        grace: Millis(0),
-        retries: 0,
-        on_partition: OnPartition::Restart,
         placement: PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: false },
-        time_limit: Millis(0),
-        labels: std::collections::BTreeMap::new(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&"job".parse().unwrap())
     }
 }
 
-/// Takes jobs in, ends them, and lets them go.
+/// Admits, ends and archives jobs.
 fn archive(cluster: &Cluster, from: u128, to: u128) {
     for first in (from..to).step_by(usize::try_from(AT_ONCE).unwrap()) {
         let jobs: Vec<JobId> = (first..first + AT_ONCE).map(JobId).collect();
@@ -73,12 +62,12 @@ fn complete(cluster: &Cluster, id: u64, jobs: u128) {
 }
 
 #[test]
-fn what_the_others_have_dropped_is_not_missed() {
+fn jobs_dropped_by_the_others_are_not_missing() {
     let mut cluster = Cluster::founded(3, snapshots_often);
     cluster.converge();
     cluster.kill(3);
     archive(&cluster, 1, JOBS / 3);
-    // Each life begins a file, and whole files are dropped.
+    // Each start begins a file, and whole files are dropped.
     for id in 1..=2 {
         complete(&cluster, id, JOBS / 3);
         cluster.kill(id);
@@ -102,7 +91,7 @@ fn what_the_others_have_dropped_is_not_missed() {
 }
 
 #[test]
-fn who_missed_what_left_the_state_gets_it_from_the_others() {
+fn a_member_fetches_missed_archived_jobs_from_the_others() {
     let mut cluster = Cluster::founded(3, snapshots_often);
     archive(&cluster, 1, JOBS / 3);
     let leader = cluster.leader();

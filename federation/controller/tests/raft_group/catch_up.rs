@@ -11,11 +11,11 @@ fn snapshots_often(config: &mut federation_controller::raft::RaftConfig) {
 }
 
 #[test]
-fn who_is_far_behind_and_who_is_fresh_get_a_snapshot() {
+fn lagging_and_new_members_receive_a_snapshot() {
     catch_up(Cluster::founded(3, snapshots_often));
 }
 
-/// Nothing of the log is left behind the snapshot, so that there is no entry to compare with.
+/// No entry remains in the log after the snapshot, so there is none to compare with.
 #[test]
 fn a_snapshot_stands_in_for_a_log_that_is_wholly_gone() {
     catch_up(Cluster::founded(3, |config| {

@@ -33,7 +33,7 @@ const ELECTION_MIN: Millis = Millis(1_000);
 pub(crate) const ELECTION_MAX: Millis = Millis(2_000);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Hands what comes from other members to the group, once it is there.
+/// Passes the calls of other members to the Raft node, once it exists.
 struct Front {
     id: u64,
     group: OnceLock<RaftNode>,
@@ -80,14 +80,13 @@ impl Service for Front {
     }
 }
 
-/// Zero for who is no member.
+/// Zero for a caller that is not a member.
 fn number(identity: &Identity) -> u64 {
     if let Identity::Controller { id, .. } = identity { id.0 } else { 0 }
 }
 
-/// Which members do not hear which: who speaks, who should hear. A request that is not heard is
-/// never answered, and an answer that is not heard is lost after its request was obeyed; a lane
-/// needs both directions.
+/// The cut links, as pairs of sender and receiver. A lost request is never answered, and a lost
+/// answer follows a request that was executed. A lane needs both directions.
 #[derive(Clone)]
 pub(crate) struct Cuts(Arc<watch::Sender<BTreeSet<(u64, u64)>>>);
 
@@ -111,7 +110,7 @@ impl Cuts {
 pub(crate) struct Member {
     pub(crate) group: RaftNode,
     pub(crate) applied: mpsc::UnboundedReceiver<Applied>,
-    /// Why it cannot go on.
+    /// The reason of a fatal error.
     pub(crate) fatal: mpsc::UnboundedReceiver<String>,
     pub(crate) runtime: Runtime,
 }
@@ -214,7 +213,7 @@ impl Cluster {
         let _entered = runtime.enter();
         let identity = Identity::Controller { site: self.site.clone(), id: ControllerId(id) };
         let credentials = self.authority.credentials(&self.env, &identity).unwrap();
-        // An address of its own: no one takes the port while the member is down.
+        // An address of its own, so that the port stays free while the member is down.
         let [a, b] = self.env.random_bytes();
         let any: SocketAddr = ([127, a, b, 1], 0).into();
         let listen = self.addresses.get(&id).copied().unwrap_or(any);
@@ -231,7 +230,7 @@ impl Cluster {
         (self.tweak)(&mut config);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
         let on_fatal = Arc::new(move |why: &str| {
-            // No one listens once the member is killed.
+            // The receiver is gone once the member is killed.
             let _ = fatal_sender.send(why.to_owned());
         });
         let env = self.env.clone();
@@ -252,15 +251,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends a member without a word to anyone, as if its process were killed.
+    /// Stops a member without notifying the others, as if its process were killed.
     pub(crate) fn kill(&mut self, id: u64) {
         let Member { group, runtime, .. } = self.members.remove(&id).unwrap();
         drop(group);
         self.end(id, runtime);
     }
 
-    /// A killed process gives its locks back at once; a member that shares this one's process
-    /// does so when its log's thread has ended.
+    /// A killed process releases its locks at once. A member within this process releases them when
+    /// its log's thread has ended.
     fn end(&self, id: u64, runtime: Runtime) {
         runtime.shutdown_timeout(Duration::from_secs(10));
         let wal = self.root.path().join(format!("member-{id}/wal"));
@@ -298,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a member says why it cannot go on.
+    /// Waits until a member reports a fatal error.
     pub(crate) fn until_fatal(&mut self, id: u64) -> String {
         let mut member = self.members.remove(&id).unwrap();
         let why = self.until("a fatal error", |_| member.fatal.try_recv().ok());
@@ -323,7 +322,7 @@ impl Cluster {
         })
     }
 
-    /// Agrees on a command through whoever leads; only for commands that may be repeated.
+    /// Commits a command through the current leader; only for commands that may be repeated.
     pub(crate) fn propose(&self, command: &Command) -> Committed {
         self.until("an agreement", |cluster| {
             let leader = cluster.leader();
@@ -365,7 +364,7 @@ impl Cluster {
                 (member.group.state().revision >= state.revision).then_some(())
             });
         }
-        // A command whose proposal timed out may still be on its way.
+        // A command whose proposal timed out may still be in flight.
         let states = self.until("one revision on all members", |cluster| {
             let states: Vec<_> = cluster.members.values().map(|it| it.group.state()).collect();
             states.iter().all(|it| it.revision == states[0].revision).then_some(states)

@@ -1,4 +1,4 @@
-//! Members whose log was cut off at its start.
+//! Members whose log was truncated at startup.
 
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ fn at(id: u64) -> usize {
     usize::try_from(id - 1).unwrap()
 }
 
-/// A group of three after this: command 2 was acknowledged by `lost` and `rotten`, whose last
-/// write, which holds it, has rotted since; `late` never had it. All three are down.
+/// A group of three in which `lost` and `rotten` acknowledged command 2, and `late` never had it.
+/// The last write of `rotten`, which holds the command, is corrupt. All three are down.
 struct Rotten {
     cluster: Cluster,
     disks: Vec<GatedDisk>,
@@ -97,7 +97,7 @@ fn without_the_rule_rot_in_the_last_write_loses_an_acknowledged_command() {
 }
 
 #[test]
-fn a_member_with_a_cut_log_elects_no_one_who_lacks_what_was_cut() {
+fn a_member_with_a_cut_log_elects_no_candidate_that_lacks_the_cut_entries() {
     let Rotten { mut cluster, disks, lost, rotten, late } = rotten(small);
     cluster.start_on(rotten, disks[at(rotten)].storage());
     cluster.start_on(late, disks[at(late)].storage());
@@ -112,7 +112,7 @@ fn a_member_with_a_cut_log_elects_no_one_who_lacks_what_was_cut() {
         (!cluster.group(rotten).metrics().is_abstaining).then_some(())
     });
     assert!(!disks[at(rotten)].has_marker());
-    // And its vote is worth something.
+    // Its vote counts again.
     cluster.kill(lost);
     cluster.propose(&token(4));
     assert!(has_token(&cluster.converge(), 2));
@@ -125,7 +125,7 @@ fn a_second_restart_does_not_end_the_abstention() {
     assert!(cluster.group(rotten).metrics().is_abstaining);
     cluster.kill(rotten);
     let disk = disks[at(rotten)].again();
-    // Nothing on the disk tells of the cut any more, but the marker.
+    // Only the marker still records the truncation.
     assert!(!has_torn_tail(&disk.0).unwrap() && disk.has_marker());
     cluster.start_on(rotten, disk.storage());
     cluster.start_on(late, disks[at(late)].storage());

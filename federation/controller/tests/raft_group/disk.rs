@@ -1,4 +1,4 @@
-//! Disks that are full or rotten.
+//! Disks that are full or corrupt.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ fn a_full_disk_refuses_commands_and_still_answers_reads() {
         });
         match proposed {
             Ok(Ok(_)) => number += 1,
-            // The one that met the end of the disk waits for room.
+            // The command that hit the full disk waits for space.
             Err(_) => {}
             Ok(Err(error)) => break error,
         }

@@ -31,7 +31,8 @@ fn blind(config: &mut RaftConfig) {
 fn covering(config: &mut RaftConfig) {
     blind(config);
     config.snapshot_entries = 40;
-    // A member that lags must catch up from the log: a snapshot from the leader would replace its state.
+    // A member that lags must catch up from the log: a snapshot from the leader would replace its
+    // state.
     config.kept_entries = 100;
 }
 
@@ -168,7 +169,8 @@ fn comparing_ids_alone_notices_nothing() {
     let leader = cluster.leader();
     let (last, own) = cluster.until("the same last id", |cluster| {
         let ends = |id| (cluster.group(id).metrics().applied, cluster.group(id).state());
-        let ((last, state), (other, own)) = (ends(leader), ends(odd));
+        let (last, state) = ends(leader);
+        let (other, own) = ends(odd);
         (last == other && state.revision == own.revision).then_some((state, own))
     });
     assert!(last.encode() != own.encode(), "the forged command changed nothing");

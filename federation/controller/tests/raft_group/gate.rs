@@ -1,4 +1,4 @@
-//! A disk that a test can hold up.
+//! A disk that a test can block.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -20,7 +20,7 @@ pub(crate) enum Gate {
     Syncs,
     /// As [`Gate::Writes`], once a write with these bytes in it is durable.
     After(Vec<u8>),
-    /// The power is gone: what waited never happens.
+    /// The power has failed: blocked operations never complete.
     Cut,
 }
 

@@ -5,7 +5,7 @@ use specs::id::ControllerId;
 use crate::cluster::{Cluster, has_token, token};
 
 #[test]
-fn after_a_hand_over_that_did_not_happen_somebody_leads() {
+fn a_leader_is_elected_after_a_failed_hand_over() {
     let cluster = Cluster::founded(1, |_| ());
     cluster.propose(&token(1));
     let term = cluster.group(1).metrics().term;

@@ -1,11 +1,12 @@
-//! Is a recorded history linearizable? After Wing and Gong, with the memory of Lowe.
+//! Checks that a recorded history is linearizable: the algorithm of Wing and Gong, with Lowe's
+//! memoization.
 //!
-//! The object is a set that only grows: each write adds an element of its own, a read shows them
-//! all. What the set holds then follows from which writes came before, in whatever order.
+//! The object is a set that only grows: each write adds a distinct element, and a read returns all.
+//! The contents of the set then depend on which writes came before, but not on their order.
 
 use std::collections::BTreeSet;
 
-/// What was done, and what was seen.
+/// An operation and its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Done {
     /// Adds the element with this number, less than 64.
@@ -23,14 +24,14 @@ pub(crate) struct Operation {
     pub(crate) done: Done,
 }
 
-/// True if there is an order of the operations that agrees with what was seen and with which was
-/// answered before which was called.
+/// True if an order of the operations exists that is consistent with their results and with their
+/// real-time order.
 pub(crate) fn is_linearizable(history: &[Operation]) -> bool {
     let seen = history.iter().fold(0, |seen, it| match it.done {
         Done::Sees(set) => seen | set,
         Done::Add(_) => seen,
     });
-    // A write without an outcome that nobody saw may as well never have been.
+    // A write with an unknown outcome that no read has seen can be ignored.
     let matters = |it: &&Operation| match it.done {
         Done::Add(element) => it.answered.is_some() || seen & (1 << element) != 0,
         Done::Sees(_) => it.answered.is_some(),
@@ -44,7 +45,7 @@ pub(crate) fn is_linearizable(history: &[Operation]) -> bool {
 struct Search<'h> {
     operations: Vec<&'h Operation>,
     taken: Vec<bool>,
-    /// Sets of operations from which there is no way on.
+    /// The sets of operations that are known to be dead ends.
     visited: BTreeSet<Vec<bool>>,
 }
 
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_may_be_seen_or_not() {
+    fn a_concurrent_write_may_be_seen_or_not() {
         for set in 0..4 {
             assert!(is_linearizable(&[add(1, 9, 0), add(2, 8, 1), sees(3, 4, set)]), "{set}");
         }
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_come_late_or_never_but_not_go_again() {
+    fn an_unknown_write_may_apply_late_or_never_but_not_vanish() {
         assert!(is_linearizable(&[lost(1, 0), sees(2, 3, 0), sees(4, 5, 1), sees(6, 7, 1)]));
         assert!(is_linearizable(&[lost(1, 0), sees(2, 3, 0)]));
         assert!(!is_linearizable(&[lost(1, 0), sees(2, 3, 1), sees(4, 5, 0)]));
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_written_is_not_seen() {
+    fn a_read_of_an_unwritten_element_is_found() {
         assert!(!is_linearizable(&[add(1, 2, 0), sees(3, 4, 0b101)]));
     }
 }

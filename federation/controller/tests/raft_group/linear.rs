@@ -1,4 +1,4 @@
-//! What clients see of a group while members are killed and cut off from each other.
+//! The histories of clients while members are killed and partitioned.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,11 +24,11 @@ const FAULT_MILLIS: std::ops::Range<u64> = 300..1_300;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reads {
     Confirmed,
-    /// What the member has, whatever that is.
+    /// Reads the member's local state, which may be stale.
     Unconfirmed,
 }
 
-/// Equal seeds give equal faults; how the threads run is not ours.
+/// Equal seeds give equal faults, but thread scheduling is not controlled.
 #[derive(Clone)]
 struct Random(u64);
 
@@ -42,7 +42,7 @@ impl Random {
     }
 }
 
-/// What all clients share.
+/// The state that all clients share.
 struct Record {
     groups: Mutex<BTreeMap<u64, RaftNode>>,
     /// A call and an answer are one tick each.
@@ -123,7 +123,7 @@ impl Record {
     }
 }
 
-/// Kills the leader or cuts members off, and puts all right again.
+/// Kills the leader or partitions members, and then heals the fault.
 fn disturb(cluster: &mut Cluster, record: &Record, random: &mut Random) {
     let leader = cluster.leader();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();

@@ -19,11 +19,11 @@ fn term(cluster: &Cluster) -> u64 {
     terms.max().unwrap()
 }
 
-/// Agrees on commands while some do not hear others, and says how far the term has grown.
+/// Commits commands while links are cut, and returns the increase of the term.
 fn agrees_without(cluster: &Cluster, cuts: Vec<(u64, u64)>) -> u64 {
     let before = term(cluster);
     cluster.cuts.set(cuts);
-    // Long enough for those who hear nothing to stand for election several times.
+    // Long enough for the isolated members to start several elections.
     std::thread::sleep(Duration::from_millis(3 * ELECTION_MAX.0));
     cluster.propose(&token(1));
     let steady = term(cluster);
@@ -39,28 +39,28 @@ fn agrees_without(cluster: &Cluster, cuts: Vec<(u64, u64)>) -> u64 {
 }
 
 #[test]
-fn a_follower_that_does_not_hear_its_leader_unseats_nobody() {
+fn a_follower_without_inbound_traffic_does_not_depose_the_leader() {
     let (cluster, leader, others) = three();
     assert_eq!(agrees_without(&cluster, vec![(leader, others[0])]), 0);
     assert_eq!(cluster.leader(), leader);
 }
 
 #[test]
-fn a_follower_that_is_not_heard_unseats_nobody() {
+fn a_follower_without_outbound_traffic_does_not_depose_the_leader() {
     let (cluster, leader, others) = three();
     assert_eq!(agrees_without(&cluster, vec![(others[0], leader)]), 0);
     assert_eq!(cluster.leader(), leader);
 }
 
 #[test]
-fn a_leader_that_nobody_hears_is_replaced() {
+fn a_leader_without_outbound_traffic_is_replaced() {
     let (cluster, leader, others) = three();
     let grown = agrees_without(&cluster, others.iter().map(|id| (leader, *id)).collect());
     assert!(grown <= 4, "{grown} terms");
 }
 
 #[test]
-fn a_leader_that_hears_nobody_is_replaced() {
+fn a_leader_without_inbound_traffic_is_replaced() {
     let (cluster, leader, others) = three();
     let grown = agrees_without(&cluster, others.iter().map(|id| (*id, leader)).collect());
     assert!(grown <= 4, "{grown} terms");

@@ -1,4 +1,4 @@
-//! A leader that loses what it had not synced must not write something else in its place.
+//! A leader that loses unsynced entries must not write different ones in their place.
 
 use federation_controller::raft::RaftConfig;
 use specs::unit::Millis;
@@ -6,7 +6,7 @@ use specs::unit::Millis;
 use crate::cluster::{Cluster, has_token, token};
 use crate::gate::{Gate, GatedDisk};
 
-/// Long enough to restart a member before anyone misses it.
+/// Long enough to restart a member before an election starts.
 fn slow_elections(config: &mut RaftConfig) {
     config.election_min = Millis(3_000);
     config.election_max = Millis(5_000);
@@ -37,7 +37,7 @@ fn a_leader_that_lost_its_tail_does_not_go_on_in_its_term() {
         let has = |id: &u64| has_token(&cluster.group(*id).state(), 2);
         followers.iter().all(has).then_some(())
     });
-    // A majority has it on disk, so the leader may even say so.
+    // A majority has it on disk, so the leader may even acknowledge it.
     let answered = cluster.members[&leader].runtime.block_on(acknowledged).unwrap().unwrap();
     assert!(answered.revision > before.revision);
 

@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Changes of the membership.
 
 use specs::id::ControllerId;
 

@@ -110,7 +110,7 @@ fn a_group_is_rolled_to_the_next_release_and_back_and_keeps_all() {
 }
 
 #[test]
-fn the_version_rises_only_when_every_member_has_said_that_it_knows_the_next() {
+fn the_version_rises_only_when_every_member_supports_the_next() {
     let mut cluster = Cluster::founded(3, new);
     replace(&mut cluster, 3, old);
     let hindered = |cluster: &Cluster| match raise(cluster, TWO) {
@@ -149,7 +149,7 @@ fn an_old_release_refuses_the_directory_of_a_raised_member_and_changes_nothing()
     tokens_of(&cluster.converge(), 1..3);
 }
 
-/// Nothing tells it at its start: it was away when the version rose.
+/// It has no version marker: it was down when the version rose.
 #[test]
 fn an_old_release_that_meets_the_raise_in_the_log_stops_and_names_the_version() {
     let mut cluster = Cluster::founded(3, new);
@@ -190,7 +190,7 @@ fn an_old_release_does_not_take_in_a_snapshot_of_the_next_version() {
     assert_eq!(cluster.group(3).state().version, ONE);
     replace(&mut cluster, 3, new);
     tokens_of(&cluster.converge(), 0..300);
-    // Now it says so at its start.
+    // Now it refuses at startup.
     cluster.kill(3);
     cluster.retweak(old);
     let dir = cluster.root.path().join("member-3");
@@ -199,7 +199,7 @@ fn an_old_release_does_not_take_in_a_snapshot_of_the_next_version() {
 }
 
 #[test]
-fn who_does_not_know_the_version_of_the_site_never_votes() {
+fn a_learner_that_lacks_the_site_version_never_votes() {
     let mut cluster = raised();
     cluster.retweak(old);
     cluster.start(4);
@@ -218,7 +218,7 @@ fn who_does_not_know_the_version_of_the_site_never_votes() {
         if members.iter().any(|it| it.id == ControllerId(5) && it.matched > 0) {
             has_log_since.get_or_insert(cluster.now());
         }
-        // Long enough for a member that knows the version to be let vote, twice over.
+        // Twice the time in which a learner that supports the version is promoted.
         let span = specs::unit::Millis(2_500);
         has_log_since.is_some_and(|since| cluster.now() >= since.after(span)).then_some(())
     });

@@ -4,32 +4,17 @@ use std::collections::BTreeMap;
 
 use federation_controller::raft::look;
 use federation_core::{AdmitJobs, CancelJob, Command, PackedSpec, Reply};
-use specs::codec::OrDefault;
 use specs::id::{ControllerId, JobId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::job::JobSpec;
+use specs::unit::{Millis, Timestamp};
 
 use crate::cluster::{Cluster, token};
 
 fn spec() -> JobSpec {
-    JobSpec {
-        class: JobClass::Training,
-        priority: 1,
-        gpus_per_node: GpuCount(1),
-        command: vec!["true".into()],
-        env: BTreeMap::new(),
-        grace: Millis(1),
-        retries: 1,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
-        labels: BTreeMap::new(),
-        needs: OrDefault::default(),
-        ..JobSpec::named(&"job".parse().unwrap())
-    }
+    JobSpec { priority: 1, grace: Millis(1), retries: 1, ..JobSpec::sample() }
 }
 
-/// A request for two jobs; a controller that is asked again stamps other ids.
+/// A request for two jobs. A controller stamps different ids on a repeated request.
 fn admit(request: u64, first: u64) -> Command {
     Command::AdmitJobs(AdmitJobs {
         request: format!("request-{request}").parse().unwrap(),
@@ -53,7 +38,7 @@ fn a_request_repeated_after_its_leader_was_killed_makes_one_set_of_jobs() {
             cluster.cuts.set(others.flat_map(|id| [(leader, id), (id, leader)]));
         }
         let asked = cluster.members[&leader].runtime.spawn(async move {
-            // Nobody waits for the answer: the leader dies before or after the command is agreed.
+            // The answer is not awaited: the leader dies before or after the command is committed.
             let _ = group.propose(request).await;
         });
         std::thread::sleep(std::time::Duration::from_millis(round * 2));
@@ -67,7 +52,7 @@ fn a_request_repeated_after_its_leader_was_killed_makes_one_set_of_jobs() {
         let state = cluster.converge();
         assert_eq!(state.jobs.iter().count() as u64, 2 * (round + 1));
         assert!(jobs.iter().all(|id| state.jobs.get(id).is_some()), "{jobs:?}");
-        // And whoever leads by now says the same.
+        // The current leader returns the same answer.
         let Reply::Jobs { jobs: same, repeated } =
             cluster.propose(&admit(round, round * 100 + 70)).reply
         else {
@@ -92,7 +77,7 @@ fn two_changes_of_the_membership_at_once_end_in_one_configuration() {
         let other = other.clone();
         cluster.on(cluster.leader(), |group| async move {
             let both = tokio::join!(group.reconcile_members(one), group.reconcile_members(other));
-            // Refused or late is fine; whoever wants it calls again.
+            // A refusal or a timeout is fine: the caller retries.
             let _ = both;
         });
         cluster.propose(&token(1));

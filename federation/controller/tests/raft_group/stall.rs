@@ -31,7 +31,7 @@ fn disk(disks: &[GatedDisk], id: u64) -> &GatedDisk {
 }
 
 #[test]
-fn a_leader_whose_disk_does_not_answer_lets_another_lead_and_ends() {
+fn a_leader_with_a_stalled_disk_hands_over_and_ends() {
     let (mut cluster, disks) = three();
     let slow = cluster.leader();
     disk(&disks, slow).set(Gate::Syncs);
@@ -50,7 +50,7 @@ fn a_leader_whose_disk_does_not_answer_lets_another_lead_and_ends() {
 }
 
 #[test]
-fn a_follower_with_a_slow_disk_is_in_nobodys_way() {
+fn a_follower_with_a_slow_disk_delays_no_commit() {
     let (mut cluster, disks) = three();
     let leader = cluster.leader();
     let slow = (1..=3).find(|id| *id != leader).unwrap();

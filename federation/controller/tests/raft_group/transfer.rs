@@ -1,4 +1,4 @@
-//! Snapshots on their way to a member: broken off, gone on with, and never without end.
+//! Snapshot transfers: they resume after an interruption, and they always finish.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,7 +41,7 @@ fn only_when_asked(config: &mut RaftConfig) {
     config.kept_entries = 0;
 }
 
-/// Stops after so many large writes, for good.
+/// Blocks permanently after a number of large writes.
 struct Stop {
     at: usize,
     large_writes: AtomicUsize,
@@ -60,7 +60,7 @@ impl Stop {
         self.large_writes.load(Ordering::Relaxed)
     }
 
-    /// What waits fails, as nothing that a killed process did not write is written.
+    /// Blocked writes fail, like those of a killed process.
     fn end(&self) {
         *self.has_ended.lock().unwrap() = true;
         self.ended.notify_all();
@@ -79,7 +79,7 @@ impl DiskHook for Stop {
 }
 
 #[test]
-fn a_transfer_that_a_kill_broke_off_goes_on_and_no_one_loses_the_leader() {
+fn a_transfer_resumes_after_a_kill_without_a_change_of_leader() {
     let mut cluster = Cluster::founded(3, only_when_asked);
     for number in 0..BULKY {
         cluster.propose(&bulky(number));
@@ -134,7 +134,7 @@ fn a_transfer_that_a_kill_broke_off_goes_on_and_no_one_loses_the_leader() {
 }
 
 #[test]
-fn who_is_far_behind_catches_up_with_a_leader_that_keeps_writing() {
+fn a_lagging_member_catches_up_with_a_leader_that_keeps_writing() {
     let often = |config: &mut RaftConfig| {
         config.snapshot_entries = 200;
         config.kept_entries = 20;
@@ -167,8 +167,7 @@ fn who_is_far_behind_catches_up_with_a_leader_that_keeps_writing() {
         (cluster.group(leader).metrics().purged > had + 500).then_some(())
     });
     cluster.start(behind);
-    // It follows what is being written, not only what was written.
-    // Each step has its own limit, so a slow machine passes as long as the follower makes progress.
+    // It keeps up with new entries too.
     let start = cluster.group(leader).metrics().last_log;
     for target in (start..=start + 1_000).step_by(100) {
         cluster.until("a follower that follows", |cluster| {

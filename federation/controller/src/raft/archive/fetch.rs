@@ -112,7 +112,7 @@ impl Round {
                 continue;
             }
             self.turn += nth;
-            archive.off_thread(move |archive| archive.take_in(&records)).await?;
+            archive.off_thread(move |archive| archive.store_fetched(&records)).await?;
             return Ok(PIECE_GAP);
         }
         if have_all_answered
@@ -134,7 +134,7 @@ fn others(group: &RaftNode) -> Vec<Member> {
 impl RaftNode {
     /// Limits the archive on this member's disk to `bytes`. The newest file is never deleted.
     pub fn keep_archive_to(&self, bytes: u64) {
-        self.inner.own.archive.keep_to(bytes);
+        self.inner.own.archive.limit_to(bytes);
     }
 
     /// The status of this member's archive.

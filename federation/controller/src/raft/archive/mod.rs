@@ -94,7 +94,7 @@ impl Archive {
     }
 
     /// Sets the size limit. The newest file is never deleted. Does not block.
-    pub(crate) fn keep_to(self: &Arc<Self>, bytes: u64) {
+    pub(crate) fn limit_to(self: &Arc<Self>, bytes: u64) {
         if self.most.swap(bytes, Ordering::Relaxed) != bytes {
             self.clone().write_in_background();
         }
@@ -127,7 +127,7 @@ impl Archive {
     }
 
     /// Writes the pending jobs before a read. If the disk is full, they are read from memory.
-    fn write_what_fits(&self) -> io::Result<()> {
+    fn write_unless_full(&self) -> io::Result<()> {
         self.write_pending()
             .or_else(|error| if snapshot::is_full(&error) { Ok(()) } else { Err(error) })
     }
@@ -152,7 +152,7 @@ impl Archive {
             store.write(&next)?;
             self.pending().remove(&next.number);
         }
-        store.keep_to(self.most.load(Ordering::Relaxed));
+        store.limit_to(self.most.load(Ordering::Relaxed));
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl Archive {
         upto: u64,
         bytes: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
-        self.write_what_fits()?;
+        self.write_unless_full()?;
         self.with_store(Access::Reads, |store| {
             let mut found = Vec::new();
             let mut length = 0;
@@ -251,10 +251,10 @@ impl Archive {
     }
 
     /// Stores records that were fetched from another member. Blocks.
-    pub(crate) fn take_in(&self, records: &[ArchivedRecord]) -> io::Result<()> {
+    pub(crate) fn store_fetched(&self, records: &[ArchivedRecord]) -> io::Result<()> {
         self.with_store(Access::Writes, |store| {
             records.iter().try_for_each(|record| store.write(record))?;
-            store.keep_to(self.most.load(Ordering::Relaxed));
+            store.limit_to(self.most.load(Ordering::Relaxed));
             Ok(())
         })
     }
@@ -266,7 +266,7 @@ impl Archive {
         to: JobId,
         most: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
-        self.write_what_fits()?;
+        self.write_unless_full()?;
         self.with_store(Access::Reads, |store| {
             let pending = self.pending();
             let in_memory = pending.iter().filter(|(_, job)| (from..=to).contains(&job.id));
@@ -288,7 +288,7 @@ impl Archive {
         most: usize,
         accept: impl Fn(&Job) -> bool,
     ) -> io::Result<Vec<Job>> {
-        self.write_what_fits()?;
+        self.write_unless_full()?;
         self.with_store(Access::Reads, |store| {
             let pending = self.pending();
             let in_memory = pending.values().rev().filter(|job| job.spec.is_named(name));
@@ -321,7 +321,7 @@ impl Archive {
         most: usize,
         bytes: usize,
     ) -> io::Result<Vec<ArchivedRecord>> {
-        self.write_what_fits()?;
+        self.write_unless_full()?;
         self.with_store(Access::Reads, |store| {
             let mut found = Vec::new();
             let mut length = 0;

@@ -87,7 +87,7 @@ pub(super) fn dropped_upto(names: &[String]) -> u64 {
 
 impl Store {
     /// Drops the oldest files until the others fit in `bytes`.
-    pub(super) fn keep_to(&mut self, bytes: u64) {
+    pub(super) fn limit_to(&mut self, bytes: u64) {
         if let Some(upto) = self.files.beyond(bytes) {
             self.drop_upto(upto);
         }

@@ -235,7 +235,8 @@ impl Store {
         })
     }
 
-    /// Writes a record, unless its number is held or was dropped. Not durable before [`Store::sync`].
+    /// Writes a record, unless its number is held or was dropped. Not durable before
+    /// [`Store::sync`].
     pub(crate) fn write(&mut self, record: &ArchivedRecord) -> io::Result<()> {
         if record.number <= self.dropped || self.holds(record.number) {
             return Ok(());

@@ -218,7 +218,7 @@ fn the_oldest_jobs_are_dropped_at_the_limit_and_not_fetched_again() {
     let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
     archive(&mut state, &it, 200);
     assert!(bytes() > 5 * FILE_BYTES);
-    it.keep_to(3 * FILE_BYTES);
+    it.limit_to(3 * FILE_BYTES);
     assert!(bytes() <= 3 * FILE_BYTES + 1);
     let view = it.view(200);
     assert!(view.dropped > 0 && view.missing == 0, "{view:?}");
@@ -238,7 +238,7 @@ fn the_oldest_jobs_are_dropped_at_the_limit_and_not_fetched_again() {
     assert_eq!(it.missing(0, 200, 1_000).unwrap(), None);
     archive(&mut state, &it, 100);
     assert_eq!(it.view(300), ArchiveView { archived: 300, ..view });
-    it.keep_to(1);
+    it.limit_to(1);
     assert_eq!(bytes(), FILE_BYTES + 1, "the file that is written stays");
     let view = it.view(300);
     assert_eq!(numbers(&it, 300), (view.dropped + 1..=300).collect::<Vec<_>>());

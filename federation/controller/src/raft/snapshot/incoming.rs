@@ -118,8 +118,9 @@ impl Snapshots {
         verified
     }
 
-    /// Makes a file the newest snapshot, if it is not a snapshot already. Returns its state. Blocks.
-    pub(crate) fn take_in(&self, image: Image) -> Result<State, SnapshotError> {
+    /// Makes a file the newest snapshot, if it is not a snapshot already. Returns its state.
+    /// Blocks.
+    pub(crate) fn install_image(&self, image: Image) -> Result<State, SnapshotError> {
         let verified = match image {
             Image::Received(verified) => verified,
             Image::Stored { snapshots, latest } if std::ptr::eq(self, snapshots.as_ref()) => {

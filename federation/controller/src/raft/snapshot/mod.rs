@@ -34,7 +34,7 @@ use file::{FileFacts, SnapshotReader, Writer};
 pub(crate) use file::{FileId, SnapshotError, StateDigest};
 pub(crate) use incoming::{Incoming, Offer, Verified, read_piece};
 pub(crate) use pace::TransferLimit;
-pub(crate) use policy::{Since, Trigger};
+pub(crate) use policy::{LogGrowth, Trigger};
 
 /// Runs a task on a thread of the given name. A simulator may run it at once.
 pub type Threads = Arc<dyn Fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;

@@ -20,12 +20,12 @@ const REST_FACTOR: u64 = 8;
 
 /// The entries applied since the state was last captured for a snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct Since {
+pub(crate) struct LogGrowth {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
 }
 
-impl Since {
+impl LogGrowth {
     pub(crate) fn add(&mut self, command_bytes: usize) {
         self.entries += 1;
         self.bytes += ENTRY_BYTES + command_bytes as u64;
@@ -55,38 +55,38 @@ impl Since {
 #[derive(Debug, Default)]
 pub(crate) struct Trigger {
     is_held: AtomicBool,
-    is_asked: AtomicBool,
+    is_requested: AtomicBool,
     /// Milliseconds of the monotonic clock.
     rests_until: AtomicU64,
-    has_kept: AtomicBool,
+    has_captured: AtomicBool,
     pub(crate) wake: Notify,
 }
 
 impl Trigger {
     /// A state was captured for writing.
     pub(crate) fn kept(&self) {
-        self.has_kept.store(true, Ordering::Relaxed);
+        self.has_captured.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
     /// The captured state is being written.
     pub(crate) fn taken(&self) {
-        self.has_kept.store(false, Ordering::Relaxed);
+        self.has_captured.store(false, Ordering::Relaxed);
     }
 
     /// True if there is something to be written.
     pub(crate) fn is_pending(&self) -> bool {
-        self.has_kept.load(Ordering::Relaxed) || self.is_asked.load(Ordering::Relaxed)
+        self.has_captured.load(Ordering::Relaxed) || self.is_requested.load(Ordering::Relaxed)
     }
 
     /// Requests a snapshot of the current state, even if none is due.
     pub(crate) fn ask(&self) {
-        self.is_asked.store(true, Ordering::Relaxed);
+        self.is_requested.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
-    pub(crate) fn take_asked(&self) -> bool {
-        self.is_asked.swap(false, Ordering::Relaxed)
+    pub(crate) fn take_requested(&self) -> bool {
+        self.is_requested.swap(false, Ordering::Relaxed)
     }
 
     /// Sets whether snapshots are postponed.
@@ -116,14 +116,14 @@ mod tests {
     const RULE: SnapshotRule = SnapshotRule { entries: 10_000, bytes: 1 << 20 };
 
     fn is_due(entries: u64, bytes: u64, state_bytes: u64, is_held: bool) -> bool {
-        Since { entries, bytes }.is_due(10 * STEP, RULE, || state_bytes, is_held)
+        LogGrowth { entries, bytes }.is_due(10 * STEP, RULE, || state_bytes, is_held)
     }
 
     #[test]
     fn a_snapshot_is_due_after_many_entries_or_a_long_log() {
         assert!(!is_due(9_999, 0, 0, false) && is_due(10_000, 0, 0, false));
         assert!(!is_due(1, (1 << 20) - 1, 0, false) && is_due(1, 1 << 20, 0, false));
-        let since = Since { entries: 1 << 40, bytes: 1 << 40 };
+        let since = LogGrowth { entries: 1 << 40, bytes: 1 << 40 };
         assert!(!since.is_due(10 * STEP + 1, RULE, || 0, false), "only at common entries");
     }
 

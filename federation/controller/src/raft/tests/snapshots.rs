@@ -82,7 +82,7 @@ fn install(
     file: &[u8],
 ) -> Result<State, SnapshotError> {
     push_rest(&mut incoming, file)?;
-    snapshots.take_in(Image::Received(snapshots.verify(incoming)?))
+    snapshots.install_image(Image::Received(snapshots.verify(incoming)?))
 }
 
 #[test]
