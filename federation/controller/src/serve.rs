@@ -161,12 +161,7 @@ pub async fn serve(
     env.spawn(advertised_address::announce(shared.clone()));
     env.spawn(certificate_renewal::run(shared.clone(), data_dir.credentials.clone()));
     agent_redial::start(&shared, old_address);
-    let scraped = shared.clone();
-    env.spawn(async move {
-        if let Err(error) = metrics::serve(scraped, listener).await {
-            tracing::error!(%error, "metrics are no longer served");
-        }
-    });
+    env.spawn(serve_metrics(shared.clone(), listener));
     if let Some(spec) = &data_dir.founding {
         env.spawn(found(shared.clone(), spec.clone(), data_dir.config.advertise.clone()));
     }
@@ -191,6 +186,12 @@ pub async fn serve(
 fn write_metrics_address(dir: &Path, address: SocketAddr) {
     if let Err(error) = write_durably(&dir.join(METRICS_FILE), format!("{address}\n").as_bytes()) {
         tracing::warn!(%error, "where metrics are served is not written down");
+    }
+}
+
+async fn serve_metrics(shared: Arc<Shared>, listener: TcpListener) {
+    if let Err(error) = metrics::serve(shared, listener).await {
+        tracing::error!(%error, "metrics are no longer served");
     }
 }
 

@@ -1,8 +1,9 @@
 //! Detects a disk that does not complete a write.
 //!
 //! A follower with a stalled disk delays no commit, because the others are a majority. A leader
-//! does, so it transfers leadership. A very long stall ends the process: a member that hangs
-//! forever is worse than one that is gone, which a restart or an operator can repair.
+//! does, because its own disk no longer backs its messages, so it transfers leadership. A very long
+//! stall ends the process: a member that hangs forever is worse than one that is gone, which a
+//! restart or an operator can repair.
 //!
 //! If the process was stopped or its machine suspended, the write may have completed long ago. The
 //! timeouts then restart from zero.

@@ -175,8 +175,7 @@ async fn announce_once(shared: &Arc<Shared>) -> Result<(), Fault> {
     };
     // A controller that the leader cannot reach does not know the leader, but the others do.
     for other in other_controllers(shared) {
-        match call_controller(shared, &other, method, method, body.clone(), ANNOUNCE_TIMEOUT).await
-        {
+        match call_controller(shared, &other, method, body.clone(), ANNOUNCE_TIMEOUT).await {
             Ok(_) => return Ok(()),
             Err(error) => fault = error.into_fault(),
         }

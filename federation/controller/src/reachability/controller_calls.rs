@@ -64,19 +64,30 @@ async fn probe(shared: &Shared, other: &OtherController) -> Option<ControllerId>
     answer.is_ok().then_some(other.id)
 }
 
-/// Calls `method` on another controller. `carried` selects the class of the connection: it is the
-/// method of the inner request if the call wraps one.
 pub(crate) async fn call_controller(
     shared: &Shared,
     other: &OtherController,
+    method: Method,
+    body: Vec<u8>,
+    span: Millis,
+) -> Result<Bytes, CallError> {
+    call_carrying(shared, other.id, &other.address, method, method, body, span).await
+}
+
+/// Calls `method` on another controller, over the class of connection that suits `carried`: the
+/// method of the request that this call wraps.
+pub(crate) async fn call_carrying(
+    shared: &Shared,
+    id: ControllerId,
+    address: &str,
     carried: Method,
     method: Method,
     body: Vec<u8>,
     span: Millis,
 ) -> Result<Bytes, CallError> {
-    let expect = Expect::Member { site: shared.site.clone(), id: other.id };
+    let expect = Expect::Member { site: shared.site.clone(), id };
     let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
-    shared.pool.call(&other.address, &expect, class_of(carried), method, body, options).await
+    shared.pool.call(address, &expect, class_of(carried), method, body, options).await
 }
 
 /// Relays a call through another controller.
@@ -86,7 +97,9 @@ pub(crate) async fn relay(
     message: &PassOn,
     span: Millis,
 ) -> Result<Bytes, CallError> {
-    call_controller(shared, through, message.method, Method::PassOn, message.encode(), span).await
+    let OtherController { id, address } = through;
+    call_carrying(shared, *id, address, message.method, Method::PassOn, message.encode(), span)
+        .await
 }
 
 pub(crate) fn other_controllers(shared: &Shared) -> Vec<OtherController> {

@@ -43,8 +43,7 @@ async fn is_removed(shared: &Shared) -> bool {
     let method = Method::ControllerStatus;
     let own = shared.group.state().revision;
     for other in other_controllers(shared) {
-        let answer =
-            call_controller(shared, &other, method, method, Empty {}.encode(), CALL_TIMEOUT).await;
+        let answer = call_controller(shared, &other, method, Empty {}.encode(), CALL_TIMEOUT).await;
         if let Some(status) = answer.ok().and_then(|answer| ControllerStatus::decode(&answer).ok())
             && !status.agreed.is_empty()
             && status.revision >= own

@@ -327,9 +327,7 @@ pub(crate) async fn transfer(
 async fn check_reach(shared: &Shared, members: &[Member], to: ControllerId) -> Result<(), Fault> {
     let address = members.iter().find(|it| it.id == to).map(|it| it.address.clone());
     let target = OtherController { id: to, address: address.unwrap_or_default() };
-    let answer =
-        call_controller(shared, &target, Method::Reach, Method::Reach, Vec::new(), REACH_TIMEOUT)
-            .await;
+    let answer = call_controller(shared, &target, Method::Reach, Vec::new(), REACH_TIMEOUT).await;
     let Ok(answer) = answer else {
         // An earlier release lacks the method. If the controller is down, the transfer fails.
         return Ok(());

@@ -14,7 +14,7 @@ use specs::wire::agent::{NodeRelay, UnreachedController};
 use specs::wire::method::{Method, Plane};
 
 use crate::raft::Leadership;
-use crate::reachability::controller_calls::{OtherController, call_controller};
+use crate::reachability::controller_calls::call_carrying;
 use crate::service::{ClientRequest, Forwarded, answer, decode};
 use crate::shared::Shared;
 
@@ -155,13 +155,14 @@ async fn forward(shared: &Shared, known: &Leadership, request: &ClientRequest) -
         exporter: Blob(request.exporter.to_vec()),
         call: request.call,
     };
-    let target = OtherController { id: *leader, address: address.clone() };
-    let call = call_controller(
+    let body = message.encode();
+    let call = call_carrying(
         shared,
-        &target,
+        *leader,
+        address,
         request.method,
         Method::Forward,
-        message.encode(),
+        body,
         request.deadline,
     );
     let answer = tokio::select! {

@@ -62,7 +62,7 @@ async fn keep(shared: &Arc<Shared>, host: &SiteId, tail: OutputTail) -> Result<B
     let method = Method::OutputKeep;
     let calls = others
         .iter()
-        .map(|other| call_controller(shared, other, method, method, body.clone(), CALL_TIMEOUT));
+        .map(|other| call_controller(shared, other, method, body.clone(), CALL_TIMEOUT));
     let (own, others) = futures::join!(store_locally(shared, tail), join_all(calls));
     let kept = usize::from(own.is_ok()) + others.iter().filter(|it| it.is_ok()).count();
     if kept > members / 2 {
@@ -138,9 +138,9 @@ pub(crate) async fn read(shared: &Arc<Shared>, request: PeerLogs) -> Option<LogC
     }
     let others = other_controllers(shared);
     let method = Method::OutputRead;
-    let calls = others.iter().map(|other| {
-        call_controller(shared, other, method, method, request.encode(), CALL_TIMEOUT)
-    });
+    let calls = others
+        .iter()
+        .map(|other| call_controller(shared, other, method, request.encode(), CALL_TIMEOUT));
     join_all(calls).await.into_iter().find_map(|answer| LogChunk::decode(&answer.ok()?).ok())
 }
 
