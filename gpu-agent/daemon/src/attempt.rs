@@ -1,4 +1,4 @@
-//! Attempts on this node: their files, their supervisors, and the engine that starts those.
+//! Attempts on this node: their files, their supervisors, and the engine that starts supervisors.
 
 pub(crate) mod adopt;
 pub(crate) mod checkpoints;

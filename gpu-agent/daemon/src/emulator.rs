@@ -1,8 +1,8 @@
-//! The library that stands in for the driver's, for whoever has no GPU. The program carries it, so that it
-//! is there however the program was installed.
+//! The library that replaces the driver's on machines without a GPU. It is embedded in the program,
+//! so that it is available however the program was installed.
 //!
-//! This belongs to the program and not to the package's library: cargo begins a program only when all that
-//! it depends on is built, dynamic libraries among it.
+//! This module belongs to the binary and not to the package's library: cargo builds a binary only
+//! after all its dependencies, including dynamic libraries.
 
 use std::fs;
 use std::io;
@@ -13,11 +13,11 @@ static LIBRARY: &[u8] =
 /// The file names that programs look for.
 const NAMES: [&str; 2] = ["libcuda.so.1", "libnvidia-ml.so.1"];
 
-/// Writes the libraries into a directory, which is made.
+/// Writes the libraries into a directory, which is created if necessary.
 pub(crate) fn write_to(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let [first, others @ ..] = NAMES;
-    // Under a name of its own first: a program may have the old one open.
+    // Write under a temporary name: a program may have the old file open.
     let new = dir.join(format!(".{first}.new"));
     fs::write(&new, LIBRARY)?;
     fs::rename(&new, dir.join(first))?;

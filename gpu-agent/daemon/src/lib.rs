@@ -1,23 +1,23 @@
-//! The GPU agent: what a node does of itself. It says which GPUs the node has, asks the site's
-//! controllers what is wanted, runs it, and ends it when its right to run is over.
+//! The GPU agent, which runs on every node. It reports the node's GPUs to the site's controllers,
+//! runs the attempts that they order, and ends an attempt when its lease expires.
 //!
 //! ```text
-//!   controllers ◀══QUIC══▶ link ──orders──▶ agent ──wishes──▶ engine ══socket══▶ supervisor ─▶ tasks
-//!                   ▲                       (Runner)  ◀─progress─┘               one per attempt
-//!                   └── service: nudge, logs ◀── attempts/ on disk ◀───────────────┘
+//!   controllers ◀═QUIC═▶ link ──orders──▶ agent ──orders──▶ engine ═socket═▶ supervisor ─▶ tasks
+//!                 ▲                      (Runner) ◀─progress──┘              one per attempt
+//!                 └── service: nudge, logs ◀── attempts/ on disk ◀───────────────┘
 //! ```
 //!
 //! # Invariants
-//! * One task drives the `Runner` of `gpu-agent-core`, which decides; everything else tells it
-//!   what happened and does what it says.
-//! * An attempt outlives its agent until its deadline, and the agent's next process goes on with it
-//!   (`adopt`). So nothing runs for longer than a lease that no controller can stop.
-//! * Before its first report, an agent has ended whatever else an earlier one left.
-//! * The clock, chance, sockets and tasks come from [`fabric_quic::env::Env`], and supervisors from
-//!   a [`Launcher`].
+//! * One task drives the `Runner` of `gpu-agent-core`, which makes all decisions. The other parts
+//!   pass events to it and carry out its actions.
+//! * An attempt outlives its agent until its deadline, and the agent's next process adopts it
+//!   (`attempt::adopt`). So nothing that no controller can stop runs for longer than a lease.
+//! * Before its first report, an agent has killed all other processes that an earlier one left.
+//! * The clock, randomness, sockets and tasks come from [`fabric_quic::env::Env`], and supervisors
+//!   from a [`Launcher`].
 //!
-//! A service manager must send its signal to the agent alone (`KillMode=process`): a task that is
-//! sent one by somebody else has ended by itself.
+//! A service manager must signal only the agent (`KillMode=process`): a task that is killed by
+//! anything but its supervisor counts as having exited by itself.
 //!
 //! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers), containers, and
 //! cgroups.

@@ -33,18 +33,19 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::unit::Millis;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// Environment variable with the enrolment token.
 const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
-/// Stands for a file where a token is read.
+/// The file name that selects standard input for the token.
 const STANDARD_INPUT: &str = "-";
 /// Environment variable with the directory of the agent that a supervisor works for.
 const DIRECTORY_VARIABLE: &str = "SPILLWAY_AGENT_DIR";
-/// Threads that carry the agent's tasks. One that waits for a disk leaves enough others.
+/// Worker threads of the runtime. Enough remain if one blocks on a disk.
 const WORKERS: usize = 4;
-/// Tells systemd that the node has left: it starts an agent again after any other end but a wrong configuration.
+/// The exit code that tells systemd that the node has left. After any other exit, except for an
+/// invalid configuration, systemd restarts the agent.
 const LEFT: u8 = 9;
 /// Longest token file that is read.
 const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
@@ -319,10 +320,8 @@ fn main() -> ExitCode {
         Command::Leave { dir, config } => leave(dir, config.as_deref()),
         Command::BurnIn(args) => return exit_code(try_burn_in(&args)),
         Command::Replay(args) => return exit_code(try_replay(&args)),
-        Command::Emulator { dir } => emulator::write_to(&dir).map_err(|error| {
-            let message = format!("cannot write the emulator to {}: {error}", dir.display());
-            Fault::new(FaultCode::InvalidArgument, message)
-        }),
+        Command::Emulator { dir } => emulator::write_to(&dir)
+            .map_err(|error| file_fault("write the emulator to", &dir, &error)),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "gpu-agent", &mut io::stdout());
             Ok(())
@@ -336,7 +335,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(fault) => {
-            // Without standard error, the exit code has to do.
+            // Without standard error, only the exit code reports the fault.
             let _ = gpu_agent_daemon::print_fault(&fault, &mut io::stderr());
             ExitCode::from(fault.code.exit_code())
         }
@@ -366,20 +365,14 @@ fn run_remote_shell(arguments: std::env::ArgsOs) -> ExitCode {
 fn write_manual(dir: &Path) -> Result<(), Fault> {
     let made = std::fs::create_dir_all(dir);
     let written = made.and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
-    written.map_err(|error| {
-        let message = format!("cannot write to {}: {error}", dir.display());
-        Fault::new(FaultCode::InvalidArgument, message)
-    })
+    written.map_err(|error| file_fault("write to", dir, &error))
 }
 
 fn run(args: RunArgs) -> Result<ExitCode, Fault> {
     let log = start_log(args.log_file.clone().filter(|_| !args.check))?;
-    // Its supervisors see its end, as they see any other.
+    // Supervisors handle an abort like any other exit of the agent.
     abort_on_panic();
-    // A service names the file at each start; it may be deleted after the first.
-    let is_gone = |file: &PathBuf| file != Path::new(STANDARD_INPUT) && !file.exists();
-    let is_spent = |file: &PathBuf| is_gone(file) && gpu_agent_daemon::is_enrolled(&args.dir);
-    let token_file = args.token_file.filter(|file| !is_spent(file));
+    let token_file = args.token_file.filter(|file| !is_spent(file, &args.dir));
     let reboot_command = args.reboot_command.or(args.default_reboot_command);
     let options = AgentOptions {
         token: if args.renamed { None } else { token(token_file.as_deref())? },
@@ -418,14 +411,21 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
         let shutdown = shutdown(log.reopen(), left.clone())?;
         Box::pin(gpu_agent_daemon::run(Env::system(), options, shutdown)).await
     });
-    // A look-up that gets no answer must not hold up the end.
+    // A hanging name lookup must not delay the exit.
     runtime.shutdown_background();
     if ended? == AgentEnd::Renamed {
         drop(log);
         return Err(restart_renamed());
     }
-    let is_told = left.load(Ordering::Relaxed) && is_service;
-    Ok(if is_told { ExitCode::from(LEFT) } else { ExitCode::SUCCESS })
+    let has_left = left.load(Ordering::Relaxed) && is_service;
+    Ok(if has_left { ExitCode::from(LEFT) } else { ExitCode::SUCCESS })
+}
+
+/// A service names the token file at each start, but the file may be deleted after the first.
+fn is_spent(token_file: &Path, data_dir: &Path) -> bool {
+    token_file != Path::new(STANDARD_INPUT)
+        && !token_file.exists()
+        && gpu_agent_daemon::is_enrolled(data_dir)
 }
 
 /// Replaces this process with a new agent that has the same arguments. Returns only on an error.
@@ -455,13 +455,22 @@ fn runtime() -> Result<Runtime, Fault> {
     built.map_err(|error| internal("start a runtime", &error))
 }
 
-/// Ends at the first signal that asks the agent to end. Service managers send SIGTERM, and start it again; whoever sits at
-/// its terminal sends SIGINT. SIGHUP opens the log's file again, unless it means that the terminal is gone.
+fn single_threaded_runtime() -> Result<Runtime, Fault> {
+    let built = Builder::new_current_thread().enable_all().build();
+    built.map_err(|error| internal("start a runtime", &error))
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, Fault> {
+    signal(kind).map_err(|error| internal("listen to signals", &error))
+}
+
+/// Completes at the first signal that stops the agent. Service managers send SIGTERM and restart
+/// the agent; a user at its terminal sends SIGINT. SIGHUP reopens the log file, unless it means
+/// that the terminal is gone.
 fn shutdown(
     reopen: Reopen,
     left: Arc<AtomicBool>,
 ) -> Result<impl Future<Output = Departure>, Fault> {
-    let listen = |kind| signal(kind).map_err(|error| internal("listen to signals", &error));
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut hang_up = listen(SignalKind::hangup())?;
@@ -486,8 +495,8 @@ fn shutdown(
 }
 
 fn start_log(file: Option<PathBuf>) -> Result<Log, Fault> {
-    let said = std::env::var("RUST_LOG").ok().and_then(|said| said.parse::<Targets>().ok());
-    let filter = said.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    let configured = std::env::var("RUST_LOG").ok().and_then(|text| text.parse::<Targets>().ok());
+    let filter = configured.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
     let name = file.as_ref().map_or_else(|| "log".into(), |path| path.display().to_string());
     log::start(filter, file).map_err(|error| internal(&format!("open {name}"), &error))
 }
@@ -509,12 +518,9 @@ fn read_token(path: &Path) -> Result<String, Fault> {
         std::fs::File::open(path)
             .and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut bytes))
     };
-    let wrong = |error: &dyn std::fmt::Display| {
-        let message = format!("cannot read the token from {}: {error}", path.display());
-        Fault::new(FaultCode::InvalidArgument, message)
-    };
-    read.map_err(|error| wrong(&error))?;
-    specs::text::decode(bytes).map_err(|fault| wrong(&fault).with_hint(fault.hint()))
+    read.map_err(|error| file_fault("read the token from", path, &error))?;
+    specs::text::decode(bytes)
+        .map_err(|fault| file_fault("read the token from", path, &fault).with_hint(fault.hint()))
 }
 
 fn show_inventory(declared: &[Declared], output: Format) -> Result<(), Fault> {
@@ -526,7 +532,7 @@ fn show_inventory(declared: &[Declared], output: Format) -> Result<(), Fault> {
         Format::Json => inventory::write_json(&gpus, &mut out),
     };
     match written.and_then(|()| out.flush()) {
-        // The reader has seen enough.
+        // The reader has closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         other => other.map_err(|error| internal("write", &error)),
     }
@@ -568,8 +574,7 @@ fn try_burn_in(args: &BurnInArgs) -> Result<Outcome, Fault> {
         stop: Stop::never(),
         clock: Env::system().clock,
     };
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| internal("start a runtime", &error))?;
+    let runtime = single_threaded_runtime()?;
     let mut meter = Meter::new(args.output);
     let done = runtime.block_on(burn_in::run(&options, &mut |it| meter.show(it)));
     meter.end();
@@ -592,8 +597,8 @@ fn try_burn_in(args: &BurnInArgs) -> Result<Outcome, Fault> {
     }
 }
 
-/// Shows how far a burn-in is: a bar on a terminal, lines elsewhere, nothing beside a report for
-/// programs.
+/// Shows the progress of a burn-in: a bar on a terminal, lines elsewhere, and nothing with
+/// machine-readable output.
 struct Meter {
     format: ReportFormat,
     bar: Option<ProgressBar>,
@@ -623,7 +628,7 @@ impl Meter {
                 bar.set_position(it.done_permille);
             }
             None if self.format == ReportFormat::Table => {
-                // Nobody misses anything by not reading it.
+                // Progress lines are optional.
                 let _ = writeln!(io::stderr(), "{text}");
             }
             None => {}
@@ -638,25 +643,21 @@ impl Meter {
 }
 
 fn try_replay(args: &ReplayArgs) -> Result<Outcome, Fault> {
-    let bad = |action: &str, error: &io::Error| {
-        let message = format!("cannot {action} {}: {error}", args.file.display());
-        Fault::new(FaultCode::InvalidArgument, message)
-    };
+    let path = &args.file;
     if args.example {
-        let written = std::fs::File::create_new(&args.file)
+        let written = std::fs::File::create_new(path)
             .and_then(|mut file| file.write_all(&burn_in::example(1)));
-        return written.map(|()| Outcome::Pass).map_err(|error| bad("write", &error));
+        return written.map(|()| Outcome::Pass).map_err(|error| file_fault("write", path, &error));
     }
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(&args.file).map_err(|error| bad("read", &error))?;
-    // One byte more than the longest, so that a longer one is told apart.
+    let file = std::fs::File::open(path).map_err(|error| file_fault("read", path, &error))?;
+    // One byte more than the limit, so that a longer file is detected.
     let read = file.take(burn_in::DUMP_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
-    read.map_err(|error| bad("read", &error))?;
+    read.map_err(|error| file_fault("read", path, &error))?;
     let patience = Duration::from_secs(args.patience);
     let options = burn_in::ReplayOptions { gpu: args.gpu, patience };
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| internal("start a runtime", &error))?;
-    let name = args.file.display().to_string();
+    let runtime = single_threaded_runtime()?;
+    let name = path.display().to_string();
     let report = runtime.block_on(burn_in::replay(&options, &name, bytes))?;
     let mut out = io::stdout().lock();
     let written = match args.output {
@@ -688,18 +689,21 @@ fn supervise(is_probe: bool) -> Result<(), Fault> {
     let directory = std::env::var_os(DIRECTORY_VARIABLE).ok_or_else(|| {
         Fault::new(FaultCode::InvalidArgument, "a supervisor is started by an agent alone")
     })?;
-    // A signal that is meant for the agent must not end those who watch over its attempts: they
-    // end when it does. A handler is in place of the default as long as this runtime lives.
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| internal("start a runtime", &error))?;
+    // A signal that is meant for the agent must not kill its supervisors. The handlers replace the
+    // default action for as long as this runtime lives.
+    let runtime = single_threaded_runtime()?;
     let _entered = runtime.enter();
     let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
-    let handlers: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
-    let _handlers = handlers.map_err(|error| internal("listen to signals", &error))?;
+    let _handlers: Vec<Signal> = kinds.into_iter().map(listen).collect::<Result<_, _>>()?;
     let socket = io::stdin().as_fd().try_clone_to_owned();
     let socket = socket.map_err(|error| internal("take the socket", &error))?;
     gpu_agent_daemon::supervise(&Env::system(), directory.into(), socket)
         .map_err(|error| internal("supervise an attempt", &error))
+}
+
+/// The fault for a file or directory that the user named.
+fn file_fault(action: &str, path: &Path, error: &dyn std::fmt::Display) -> Fault {
+    Fault::new(FaultCode::InvalidArgument, format!("cannot {action} {}: {error}", path.display()))
 }
 
 fn internal(action: &str, error: &dyn std::error::Error) -> Fault {

@@ -1,4 +1,4 @@
-//! Holds the manual's page on this program to the program.
+//! Checks that the manual's reference page matches this program's command line.
 
 use std::path::Path;
 use std::{env, fs};

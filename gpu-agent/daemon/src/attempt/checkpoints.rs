@@ -1,8 +1,8 @@
-//! When attempts last saved their work: a job touches the file that [`FILE_VARIABLE`] names whenever a
-//! checkpoint of it is whole, and its agent tells when that was.
+//! Tracks when attempts last saved a checkpoint. A job touches the file that [`FILE_VARIABLE`]
+//! names whenever a checkpoint is complete, and the agent reports its modification time.
 //!
-//! The file is the evidence: whoever looks, and however often, sees the same. Disks may be slow, so the
-//! agent never waits for a look; it tells what the last one saw.
+//! The file is the only state, so every reader sees the same time. Disks may be slow, so the agent
+//! never waits for a scan: it reports the result of the last one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,10 +19,11 @@ use crate::attempt::files::Attempts;
 
 /// In the environment of each task.
 pub(crate) const FILE_VARIABLE: &str = "SPILLWAY_CHECKPOINT_FILE";
-/// Between two looks. Many short jobs make many reports, and each needs no look.
+/// The shortest interval between scans. Many short jobs cause many reports, and not each of them
+/// needs a scan.
 const LOOK_SPAN: Millis = Millis(500);
 
-/// The state at the last look.
+/// The result of the last scan.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Checkpoints {
     seen: Arc<Mutex<BTreeMap<LeaseId, Timestamp>>>,
@@ -31,7 +32,7 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Looks at the files of these attempts, unless a look was a moment ago or has not come back yet.
+    /// Starts a scan of these attempts, unless the last one is recent or still running.
     pub(crate) fn look(
         &mut self,
         now: Instant,
@@ -42,16 +43,18 @@ impl Checkpoints {
             return;
         }
         self.look_at = now.after(LOOK_SPAN);
-        let it = self.clone();
+        let shared = self.clone();
         let attempts = attempts.clone();
         let leases = leases.collect::<Vec<_>>();
-        let look = move || {
-            let saved = |lease| Some((lease, saved_at(&attempts, lease)?));
-            let seen = leases.into_iter().filter_map(saved).collect();
-            *it.seen.lock().unwrap_or_else(PoisonError::into_inner) = seen;
-            it.is_looking.store(false, Ordering::Relaxed);
-        };
-        if thread::Builder::new().name("checkpoints".into()).spawn(look).is_err() {
+        let spawned = thread::Builder::new().name("checkpoints".into()).spawn(move || {
+            let seen = leases
+                .into_iter()
+                .filter_map(|lease| Some((lease, saved_at(&attempts, lease)?)))
+                .collect();
+            *shared.seen.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+            shared.is_looking.store(false, Ordering::Relaxed);
+        });
+        if spawned.is_err() {
             self.is_looking.store(false, Ordering::Relaxed);
         }
     }
@@ -64,7 +67,7 @@ impl Checkpoints {
 
 /// When the file was last written or touched; none if it is not there.
 pub(crate) fn saved_at(attempts: &Attempts, lease: LeaseId) -> Option<Timestamp> {
-    let told = fs::metadata(attempts.checkpoint(lease)).ok()?;
-    let since = told.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let metadata = fs::metadata(attempts.checkpoint(lease)).ok()?;
+    let since = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok().map(Timestamp)
 }

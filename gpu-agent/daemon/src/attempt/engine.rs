@@ -1,4 +1,4 @@
-//! The process engine: a supervisor for each attempt, and what is done when one fails.
+//! The process engine: starts a supervisor for each attempt, and cleans up when one fails.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,16 +30,16 @@ use crate::attempt::protocol::{
 };
 use crate::gpu::cuda_order::CudaOrder;
 
-/// How much later than it should have, an attempt may end before its supervisor is given up.
+/// How long an attempt may be overdue before the agent abandons its supervisor.
 const KILL_BUDGET: Millis = Millis(3_000);
 /// How long a supervisor waits for another attempt.
 const IDLE_SPAN: Millis = Millis(5_000);
-/// How long a supervisor that has said all may take to exit.
+/// How long a supervisor may take to exit after its last message.
 const EXIT_SPAN: Millis = Millis(2_000);
-/// How long a supervisor may take to read a wish.
+/// How long a supervisor may take to read a request.
 const TELL_SPAN: Millis = Millis(2_000);
 const PAUSE: Millis = Millis(10);
-/// Pause between kills once many have not helped.
+/// The pause between kills after [`KILLS_QUICK`] of them have not helped.
 const PAUSE_LONG: Millis = Millis(200);
 const KILLS_QUICK: u32 = 200;
 
@@ -51,14 +51,14 @@ pub trait Launcher: fmt::Debug + Send + Sync {
     /// Any error of the system.
     fn launch(&self, socket: OwnedFd) -> io::Result<Child>;
 
-    /// True if all that a supervisor leaves ends with it.
+    /// True if all processes of an attempt die with its supervisor.
     fn has_namespaces(&self) -> bool;
 }
 
-/// Starts this very program as a supervisor.
+/// Starts this program again as a supervisor.
 #[derive(Debug)]
 pub struct SelfLauncher {
-    /// The agent's directory, by the name that marks its processes.
+    /// The agent's data directory, under the path that marks its processes.
     directory: PathBuf,
     /// See [`crate::data_dir::other_agents::mark`].
     node: String,
@@ -84,7 +84,7 @@ impl SelfLauncher {
 impl Launcher for SelfLauncher {
     fn launch(&self, socket: OwnedFd) -> io::Result<Child> {
         let mut command = Command::new(THIS_PROGRAM);
-        // Not the whole environment: the enrolment token may be in it.
+        // The enrolment token may be in the environment.
         command
             .env_remove("SPILLWAY_ENROL_TOKEN")
             .env(DIRECTORY_MARK, &self.directory)
@@ -119,7 +119,7 @@ enum SupervisorProcess {
 impl SupervisorProcess {
     fn has_ended(&mut self) -> bool {
         match self {
-            // An error says that there is nobody to wait for.
+            // An error means that there is no such child.
             Self::Child(child) => !matches!(child.try_wait(), Ok(None)),
             Self::Adopted(known) => !known.is_alive(),
         }
@@ -158,12 +158,12 @@ pub(crate) struct Engine {
 /// Children of this process that are not orphans of a supervisor.
 #[derive(Debug, Default)]
 struct Children {
-    /// Processes that were there before the first attempt.
+    /// Processes that existed before the first attempt.
     strangers: BTreeSet<i32>,
     supervisors: BTreeSet<i32>,
 }
 
-/// A supervisor whose attempt has ended, and nothing of it is left.
+/// A supervisor whose attempt has ended and has no processes left.
 #[derive(Debug)]
 struct IdleSupervisor {
     socket: UnixStream,
@@ -173,7 +173,7 @@ struct IdleSupervisor {
 
 impl Engine {
     /// # Errors
-    /// The system does not give orphans back to this process.
+    /// This process cannot become a child subreaper.
     pub(crate) fn new(
         env: &Env,
         launcher: Arc<dyn Launcher>,
@@ -182,7 +182,7 @@ impl Engine {
         gpus: &[GpuInfo],
         progress: mpsc::Sender<AttemptProgress>,
     ) -> io::Result<Self> {
-        // Orphans of a supervisor that was killed come back here and can be found.
+        // Orphans of a killed supervisor are reparented to this process, where they can be found.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let children =
             Children { strangers: process_table::children(), supervisors: BTreeSet::new() };
@@ -202,7 +202,7 @@ impl Engine {
         })
     }
 
-    /// Starts an attempt; how it goes is told as [`AttemptProgress`].
+    /// Starts an attempt. Its progress is sent as [`AttemptProgress`].
     pub(crate) fn start(&self, assignment: Assignment) -> watch::Sender<SupervisorOrders> {
         let (wishes, wanted) = watch::channel(assignment.wish.clone());
         let engine = self.clone();
@@ -214,11 +214,11 @@ impl Engine {
         wishes
     }
 
-    /// Goes on with an attempt of an earlier process of this agent.
-    pub(crate) fn adopt(&self, it: AdoptedSupervisor) -> watch::Sender<SupervisorOrders> {
-        let (wishes, wanted) = watch::channel(it.attendance.wish);
+    /// Follows an attempt that an earlier process of this agent started.
+    pub(crate) fn adopt(&self, adopted: AdoptedSupervisor) -> watch::Sender<SupervisorOrders> {
+        let (wishes, wanted) = watch::channel(adopted.attendance.wish);
         let engine = self.clone();
-        let AdoptedSupervisor { lease, socket, inbox, process, .. } = it;
+        let AdoptedSupervisor { lease, socket, inbox, process, .. } = adopted;
         self.env.spawn(async move {
             let line = AgentSocket { env: engine.env.clone(), socket, wanted, inbox };
             let exit = engine.oversee(lease, line, SupervisorProcess::Adopted(process)).await;
@@ -274,12 +274,11 @@ impl Engine {
         mut line: AgentSocket,
         mut process: SupervisorProcess,
     ) -> ExitRecord {
-        let heard = line.follow(|at| self.tell(AttemptProgress::Started { lease, at })).await;
-        match heard {
+        match line.follow(|at| self.tell(AttemptProgress::Started { lease, at })).await {
             Ok(exit) => {
                 match process {
                     SupervisorProcess::Child(child) => self.keep(line.socket, child),
-                    // It says so as its last deed.
+                    // An adopted supervisor exits after this message.
                     SupervisorProcess::Adopted(_) => self.bury(&mut process).await,
                 }
                 exit
@@ -302,7 +301,7 @@ impl Engine {
         self.exit_without_supervisor(lease, outcome)
     }
 
-    /// Keeps a supervisor for an attempt that may come soon.
+    /// Adds a supervisor to the idle pool, for an attempt that may start soon.
     fn keep(&self, socket: UnixStream, child: Child) {
         let engine = self.clone();
         let pid = child.id();
@@ -310,17 +309,18 @@ impl Engine {
         lock(&self.idle).push(IdleSupervisor { socket, child, since });
         self.env.spawn(async move {
             engine.env.sleep(IDLE_SPAN).await;
-            let is_due = |it: &mut IdleSupervisor| it.child.id() == pid && it.since == since;
-            let due: Vec<_> = lock(&engine.idle).extract_if(.., is_due).collect();
+            let due: Vec<_> = lock(&engine.idle)
+                .extract_if(.., |idle| idle.child.id() == pid && idle.since == since)
+                .collect();
             for IdleSupervisor { socket, child, .. } in due {
-                // It ends when nobody is there.
+                // The supervisor exits when its socket closes.
                 drop(socket);
                 engine.bury(&mut SupervisorProcess::Child(child)).await;
             }
         });
     }
 
-    /// The one that was idle for the shortest time: the others are sent away sooner.
+    /// Returns the most recently used supervisor, so that the others expire sooner.
     fn take_idle(&self) -> Option<(UnixStream, Child)> {
         loop {
             let IdleSupervisor { socket, mut child, .. } = lock(&self.idle).pop()?;
@@ -339,7 +339,7 @@ impl Engine {
         let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let socket = UnixStream::from_std(ours)?;
-        // Held while the child is made, so that nobody takes it for an orphan.
+        // Held during the spawn, so that the child is not mistaken for an orphan.
         let mut children = lock(&self.children);
         let child = self.launcher.launch(theirs.into())?;
         children.supervisors.insert(Pid::from_child(&child).as_raw_pid());
@@ -347,7 +347,7 @@ impl Engine {
     }
 
     async fn tell(&self, progress: AttemptProgress) {
-        // The agent that does not listen any more is on its way out.
+        // The receiver is gone only while the agent exits.
         let _ = self.progress.send(progress).await;
     }
 
@@ -369,7 +369,7 @@ impl Engine {
         let marks = self.marks.clone().and_lease(lease);
         let mut kills = 0;
         loop {
-            // Once it has been waited for, its pid may be another's.
+            // Once the supervisor is reaped, its pid may be reused.
             let root = Some(process.pid()).filter(|_| !process.has_ended());
             let victims = self.remains(&marks, root);
             for victim in &victims {
@@ -383,21 +383,22 @@ impl Engine {
         }
     }
 
-    /// The live processes of an attempt whose supervisor has failed: those below it, those that
-    /// came back from it to this process, and those that carry the attempt's marks.
+    /// The live processes of an attempt whose supervisor has failed: its descendants, its orphans
+    /// that were reparented to this process, and processes with the attempt's marks.
     fn remains(&self, marks: &Marks, supervisor: Option<i32>) -> Vec<Process> {
         let children = lock(&self.children);
         let all = process_table::processes();
         let own = process_table::own_pid();
-        // Other children of this process look after GPUs.
-        let is_orphan = |it: &&Process| {
+        // In a PID namespace, orphans die with their supervisor. Other children of this process
+        // then only monitor GPUs.
+        let orphans = all.iter().filter(|process| {
             !self.launcher.has_namespaces()
-                && it.parent == own
-                && !children.strangers.contains(&it.pid)
-                && !children.supervisors.contains(&it.pid)
-        };
+                && process.parent == own
+                && !children.strangers.contains(&process.pid)
+                && !children.supervisors.contains(&process.pid)
+        });
         let mut roots: BTreeSet<i32> = supervisor.into_iter().collect();
-        for orphan in all.iter().filter(is_orphan) {
+        for orphan in orphans {
             if orphan.zombie {
                 let _ = Pid::from_raw(orphan.pid).map(|it| waitpid(Some(it), WaitOptions::NOHANG));
             }
@@ -411,7 +412,7 @@ impl Engine {
     }
 
     fn exit_without_supervisor(&self, lease: LeaseId, outcome: Outcome) -> ExitRecord {
-        // It may have died after it wrote the end down.
+        // The supervisor may have died after it wrote the exit record.
         if let Some(exit) = self.attempts.exit(lease) {
             return exit;
         }
@@ -435,13 +436,13 @@ struct AgentSocket {
 }
 
 impl AgentSocket {
-    /// Passes on what is wanted and listens until the end is told. Otherwise says what to make of an
-    /// attempt whose supervisor is silent.
+    /// Forwards orders until the supervisor reports the attempt's end. If the supervisor fails or
+    /// is overdue, returns the outcome to record in its place.
     async fn follow<F: Future<Output = ()>>(
         &mut self,
         started: impl Fn(Timestamp) -> F,
     ) -> Result<ExitRecord, Outcome> {
-        // What was wanted when it was assigned; whatever has changed since is told below.
+        // The orders at the time of the assignment; later changes are sent below.
         let mut wish = self.wanted.borrow().clone();
         let mut end_by = end_by(&wish, self.env.clock.now(), None);
         let mut bytes = vec![0; 4_096];
@@ -450,7 +451,7 @@ impl AgentSocket {
                 match notice {
                     Notice::Started(it) => started(it.at).await,
                     Notice::Ended(exit) => return Ok(exit),
-                    // It was heard before.
+                    // Already handled during adoption.
                     Notice::Attends(_) => {}
                 }
             }
@@ -461,7 +462,7 @@ impl AgentSocket {
             if left == Millis::ZERO {
                 return Err(too_late(&wish));
             }
-            // Not in one piece: the timer stops while a machine sleeps.
+            // Sleep in short steps: the timer stops while the machine is suspended.
             let sleep = self.env.sleep(left.min(KILL_BUDGET));
             let heard = tokio::select! {
                 read = self.socket.read(&mut bytes) => Some(read),
@@ -493,7 +494,7 @@ impl AgentSocket {
     }
 }
 
-/// When an attempt that was told to end should long have ended. It does not get more time by being told again.
+/// When an attempt that was ordered to end is overdue. Repeating the order does not extend this.
 fn end_by(wish: &SupervisorOrders, now: Instant, before: Option<Instant>) -> Option<Instant> {
     let at = now.after(wish.end.as_ref()?.grace).after(KILL_BUDGET);
     Some(before.map_or(at, |before| before.min(at)))

@@ -1,23 +1,24 @@
 //! The files of each attempt on disk.
 //!
 //! ```text
-//!   attempts/<lease>/record       whose attempt it is; there before anything is started
+//!   attempts/<lease>/record       the job and epoch; written before anything starts
 //!                   /task-<n>.out, task-<n>.err
-//!                   /work         the job's own: where its tasks start if it names no other place, to empty as they like
-//!                   /checkpoint   touched by the job when it has saved its work
-//!                   /supervisor   a socket, where the agent's next process finds the attempt
+//!                   /work         the default working directory, which the job may empty
+//!                   /checkpoint   touched by the job when it has saved a checkpoint
+//!                   /supervisor   the socket by which the agent's next process adopts the attempt
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
-//!                   /spillway-rsh, gang   the remote shell, and the socket where it finds its supervisor
-//!                   /exit         how it ended; there once every process is gone
-//!                   /forgotten    the controllers have the end
-//!                   /sent         and the last of its output
+//!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
+//!                   /exit         the outcome; written once every process is gone
+//!                   /forgotten    the controllers have the outcome
+//!                   /sent         the controllers have the end of the output
 //! ```
 //!
-//! All this outlasts the agent and its supervisors. A loss of power may take what is younger than some seconds: the agent's next
-//! life has another number then, and no lease of this one is started in it. Attempts that wrote something are synced when they end, and
-//! so are ends that the controllers do not have at once.
+//! These files outlive the agent and its supervisors. A power loss may lose the last few seconds.
+//! The agent then has a new incarnation, in which no lease of the previous one is started. Attempts
+//! with output are synced when they end, and so are outcomes that the controllers do not receive at
+//! once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -33,18 +34,18 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome
 use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::data_dir::atomic_file;
 
-/// Attempts whose output is kept after the controllers have their end.
+/// The most attempts whose output is retained after the controllers have their outcome.
 const KEPT_MAX: usize = 1_000;
-/// How long it is tried to send the last of it home.
+/// How long the upload of an attempt's output is retried.
 pub(crate) const SEND_SPAN: Millis = Millis(24 * 3_600_000);
-/// How long it is kept at most.
+/// How long output is retained at most.
 const KEPT_SPAN: Millis = Millis(7 * 24 * 3_600_000);
-/// Room that is made for the exit record before anything runs.
+/// The space that is reserved for the exit record before anything runs.
 const EXIT_RECORD_BYTES: u16 = 4_096;
 
-/// With less room than this, nothing new is started.
+/// With less free space than this, nothing new is started.
 const ROOM_MIN_BYTES: u64 = 4 << 20;
-/// With less room than this, a write may not be taken.
+/// With less free space than this, a write may fail.
 const FULL_BYTES: u64 = 64 << 10;
 
 const PROBE: &str = "probe";
@@ -67,7 +68,7 @@ specs::message! {
         5 => tasks: u32,
         6 => created_at: Timestamp,
         7 => home: SiteId,
-        /// How many nodes the whole attempt has; zero from an earlier release.
+        /// The number of nodes of the whole attempt; zero from an earlier release.
         8 => nodes: u32,
     }
 }
@@ -88,12 +89,12 @@ impl Attempts {
         &self.directory
     }
 
-    /// Where everything of an attempt is.
+    /// The directory of an attempt.
     pub(crate) fn path(&self, lease: LeaseId) -> PathBuf {
         self.directory.join(lease.to_string())
     }
 
-    /// What the job may do with as it likes.
+    /// The default working directory, which belongs to the job.
     pub(crate) fn work(&self, lease: LeaseId) -> PathBuf {
         self.path(lease).join(WORK)
     }
@@ -107,7 +108,7 @@ impl Attempts {
         self.path(lease).join(format!("task-{task}.{ending}"))
     }
 
-    /// The file that a job touches when it has saved its work. Nobody else makes it.
+    /// The file that a job touches when it has saved a checkpoint. Only the job creates it.
     pub(crate) fn checkpoint(&self, lease: LeaseId) -> PathBuf {
         self.path(lease).join(CHECKPOINT)
     }
@@ -117,7 +118,7 @@ impl Attempts {
         self.directory.parent().map_or(Ok(()), atomic_file::sync)
     }
 
-    /// Tries what every start needs: a directory with a file in it, and some room besides.
+    /// Tests what every start needs: a new directory with a file in it, and some free space.
     pub(crate) fn probe(&self) -> io::Result<()> {
         let path = self.directory.join(PROBE);
         if path.exists() {
@@ -133,7 +134,7 @@ impl Attempts {
         }
     }
 
-    /// True if a task that writes here may lose what it writes.
+    /// True if a task's writes may fail.
     pub(crate) fn is_full(&self) -> bool {
         let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return false };
         let is_root = rustix::process::geteuid().is_root();
@@ -142,11 +143,11 @@ impl Attempts {
         is_locked || blocks.saturating_mul(disk.f_frsize) < FULL_BYTES
     }
 
-    /// Makes the directory of an attempt that is about to start, so that a lease that was started once is never started
-    /// again.
+    /// Creates the directory of an attempt that is about to start. Its existence prevents a second
+    /// start of the same lease.
     ///
     /// # Errors
-    /// `AlreadyExists` for an attempt that was there before.
+    /// `AlreadyExists` if the attempt was started before.
     pub(crate) fn create(&self, it: &Assignment, at: Timestamp) -> io::Result<()> {
         let path = self.path(it.lease);
         directory_builder().create(&path)?;
@@ -164,7 +165,7 @@ impl Attempts {
             .and_then(|()| directory_builder().create(path.join(WORK)))
             .and_then(|()| atomic_file::fill(&path.join(RECORD), &record.encode()));
         if written.is_err() {
-            // Nothing was started, and a full disk needs the room.
+            // Nothing was started, and a full disk needs the space.
             let _ = fs::remove_dir_all(&path);
         }
         written
@@ -175,9 +176,9 @@ impl Attempts {
         AttemptRecord::decode(&bytes).ok().filter(|record| record.lease == lease)
     }
 
-    /// How an attempt ended; none if it has not, or if nobody wrote it down.
+    /// The exit record; none if the attempt has not ended, or if the record is missing.
     pub(crate) fn exit(&self, lease: LeaseId) -> Option<ExitRecord> {
-        // After a loss of power it may be empty, or zeros.
+        // After a power loss the file may be empty or zeroed.
         let bytes = fs::read(self.path(lease).join(EXIT)).ok().filter(|it| !it.is_empty())?;
         ExitRecord::decode(&bytes).ok()
     }
@@ -186,7 +187,7 @@ impl Attempts {
         atomic_file::fill(&self.path(lease).join(EXIT), &exit.encode())
     }
 
-    /// Makes an attempt that has ended outlast a loss of power, but for its output.
+    /// Makes an ended attempt survive a power loss, except for its output.
     pub(crate) fn sync(&self, lease: LeaseId) -> io::Result<()> {
         let path = self.path(lease);
         for path in [&path.join(RECORD), &path.join(EXIT), &path, &self.directory] {
@@ -197,15 +198,14 @@ impl Attempts {
 
     /// True if no task of an attempt wrote anything.
     pub(crate) fn is_silent(&self, lease: LeaseId, tasks: u32) -> bool {
-        let is_empty = |path: PathBuf| fs::metadata(path).is_ok_and(|it| it.len() == 0);
         (0..tasks).all(|task| {
-            [LogStream::Stdout, LogStream::Stderr]
-                .into_iter()
-                .all(|stream| is_empty(self.output(lease, task, stream)))
+            [LogStream::Stdout, LogStream::Stderr].into_iter().all(|stream| {
+                fs::metadata(self.output(lease, task, stream)).is_ok_and(|file| file.len() == 0)
+            })
         })
     }
 
-    /// Where the supervisor of an attempt can be found.
+    /// Listens for the agent's next process.
     pub(crate) fn open_door(&self, lease: LeaseId) -> io::Result<UnixListener> {
         self.listen(lease, SUPERVISOR)
     }
@@ -227,29 +227,29 @@ impl Attempts {
         Ok(listener)
     }
 
-    /// Attempts that have not ended, as far as is known, and whose supervisors can be found.
+    /// Attempts that have a supervisor socket and no exit record.
     pub(crate) fn with_door(&self) -> Vec<LeaseId> {
-        let has_door = |lease: &LeaseId| {
+        let mut leases = self.leases().unwrap_or_default();
+        leases.retain(|lease| {
             let path = self.path(*lease);
             path.join(SUPERVISOR).exists() && !path.join(EXIT).exists()
-        };
-        self.leases().unwrap_or_default().into_iter().filter(has_door).collect()
+        });
+        leases
     }
 
-    /// Connects to the supervisor of an attempt.
     pub(crate) fn knock(&self, lease: LeaseId) -> io::Result<UnixStream> {
         let (_folder, path) = self.socket_path(lease, SUPERVISOR)?;
         UnixStream::connect(path)
     }
 
-    /// By way of the open folder: the path of a socket must be short.
+    /// A path through the open directory, because the path of a socket has to be short.
     fn socket_path(&self, lease: LeaseId, name: &str) -> io::Result<(File, PathBuf)> {
         let folder = File::open(self.path(lease))?;
         let path = format!("/proc/self/fd/{}/{name}", folder.as_raw_fd());
         Ok((folder, path.into()))
     }
 
-    /// The controllers have the end of an attempt.
+    /// Records that the controllers have the attempt's outcome.
     pub(crate) async fn forget(&self, lease: LeaseId) -> io::Result<()> {
         match tokio::fs::File::create(self.path(lease).join(FORGOTTEN)).await {
             // It was refused before it had a directory.
@@ -258,7 +258,7 @@ impl Attempts {
         }
     }
 
-    /// The job's home keeps the last of an attempt's output.
+    /// Records that the job's home has stored the end of the attempt's output.
     pub(crate) fn mark_sent(&self, lease: LeaseId) -> io::Result<()> {
         File::create(self.path(lease).join(SENT)).map(drop)
     }
@@ -267,8 +267,8 @@ impl Attempts {
         self.path(lease).join(SENT).exists()
     }
 
-    /// Attempts that earlier processes of the agent left and no controller has heard of, but for those that run on. The
-    /// caller has ended their processes.
+    /// Reports for the attempts that earlier processes left, except adopted ones and those whose
+    /// outcome the controllers have. The caller has killed their processes.
     pub(crate) fn left_behind(
         &self,
         at: Timestamp,
@@ -278,7 +278,8 @@ impl Attempts {
         for lease in self.leases()?.into_iter().filter(|lease| !adopted.contains(lease)) {
             let path = self.path(lease);
             let Some(record) = self.record(lease) else {
-                // Nothing was started, since the record comes first; or a loss of power took what it wrote, too.
+                // The record is written first, so nothing was started, or a power loss took the
+                // output too.
                 fs::remove_dir_all(path)?;
                 continue;
             };
@@ -310,45 +311,50 @@ impl Attempts {
         Ok(self.leases()?.into_iter().filter_map(|lease| self.record(lease)).collect())
     }
 
-    /// Attempts whose ends the controllers have, the oldest first; those last whose output is nowhere else.
+    /// Attempts whose outcome the controllers have, oldest first. Attempts whose output is not
+    /// uploaded yet come last.
     pub(crate) fn told(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
-        let all = self.forgotten()?.into_values();
+        let all = self.forgotten()?.into_iter().map(|(_, lease)| lease);
         let (unsent, sent): (Vec<_>, Vec<_>) = all.partition(|lease| self.is_to_send(*lease, now));
         Ok(sent.into_iter().chain(unsent).collect())
     }
 
-    /// True if the home may still get the last of an attempt's output.
+    /// True if the end of the attempt's output is still to be uploaded.
     pub(crate) fn is_to_send(&self, lease: LeaseId, now: Timestamp) -> bool {
-        let is_recent = |ended_at| now.minus(ended_at) < Timestamp(SEND_SPAN.0);
-        let is_due = |it: ExitRecord| !it.is_silent && is_recent(it.ended_at);
-        !self.is_sent(lease) && self.exit(lease).is_some_and(is_due)
+        if self.is_sent(lease) {
+            return false;
+        }
+        let Some(exit) = self.exit(lease) else { return false };
+        !exit.is_silent && now.minus(exit.ended_at) < Timestamp(SEND_SPAN.0)
     }
 
-    fn forgotten(&self) -> io::Result<BTreeMap<(Timestamp, LeaseId), LeaseId>> {
-        let mut forgotten = BTreeMap::new();
+    /// Attempts whose outcome the controllers have, ordered by the time of their end.
+    fn forgotten(&self) -> io::Result<BTreeSet<(Timestamp, LeaseId)>> {
+        let mut forgotten = BTreeSet::new();
         for lease in self.leases()? {
-            let path = self.path(lease);
-            if path.join(FORGOTTEN).exists() {
+            if self.path(lease).join(FORGOTTEN).exists() {
                 let ended_at = self.exit(lease).map_or(Timestamp(0), |exit| exit.ended_at);
-                forgotten.insert((ended_at, lease), lease);
+                forgotten.insert((ended_at, lease));
             }
         }
         Ok(forgotten)
     }
 
-    /// Attempts whose output has been kept for long enough.
+    /// Attempts whose output is past its retention limits.
     pub(crate) fn outdated(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
         let forgotten = self.forgotten()?;
         let surplus = forgotten.len().saturating_sub(KEPT_MAX);
-        let old = |ended_at: Timestamp| now.minus(ended_at) > Timestamp(KEPT_SPAN.0);
-        let outdated = forgotten.into_iter().enumerate();
-        let outdated = outdated.filter(|(nth, ((ended_at, _), lease))| {
-            old(*ended_at) || (*nth < surplus && !self.is_to_send(*lease, now))
-        });
-        Ok(outdated.map(|(_, (_, lease))| lease).collect())
+        let mut expired = Vec::new();
+        for (nth, (ended_at, lease)) in forgotten.into_iter().enumerate() {
+            let is_old = now.minus(ended_at) > Timestamp(KEPT_SPAN.0);
+            if is_old || (nth < surplus && !self.is_to_send(lease, now)) {
+                expired.push(lease);
+            }
+        }
+        Ok(expired)
     }
 
-    /// Bytes that may still be written here.
+    /// The free space on the disk, in bytes.
     pub(crate) fn disk_free(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(&self.directory).ok()?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -377,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_that_is_nowhere_else_stays_when_many_attempts_have_followed() {
+    fn unsent_output_survives_the_count_limit() {
         let directory = tempfile::tempdir().unwrap();
         let attempts = Attempts::below(directory.path());
         let now = Timestamp(SEND_SPAN.0 * 9);
@@ -404,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_output_of_a_told_attempt_stays_although_a_loss_of_power_took_its_end() {
+    fn output_survives_an_exit_record_lost_in_a_power_cut() {
         let directory = tempfile::tempdir().unwrap();
         let attempts = Attempts::below(directory.path());
         let lease = LeaseId(3);

@@ -1,7 +1,8 @@
-//! A PID namespace for each attempt, whose first process is the supervisor: the kernel ends all that is in there as soon as
-//! the supervisor is gone, whoever ended it. Tasks see a `/proc` of their own, in which only their attempt's processes are.
+//! A PID namespace for each attempt, with the supervisor as its first process. The kernel kills all
+//! processes in it as soon as the supervisor is gone, for whatever reason. Tasks see their own
+//! `/proc`, which lists only their attempt's processes.
 //!
-//! It takes the right to administer the system. An agent without it runs its attempts among all other processes.
+//! This requires `CAP_SYS_ADMIN`. An agent without it runs attempts in its own namespace.
 
 use std::fs;
 use std::io;
@@ -16,17 +17,18 @@ use rustix::process::getpid;
 
 /// The process id of a namespace's first process.
 pub(crate) const FIRST: i32 = 1;
-/// Systems have at least so many process ids, and start again above these.
+/// Systems have at least `PIDS_MIN` process ids, and wrap around to `PIDS_FIRST`.
 const PIDS_MIN: u64 = 32_768;
 const PIDS_FIRST: u64 = 300;
-/// A prime: neighbours get distant ones.
+/// A prime, so that consecutive supervisors get distant ranges.
 const PIDS_STEP: u64 = 4_099;
 const PROC: &str = "/proc";
 const PROBE: &str = "--probe";
 
 /// Starts a program as the first process of a new namespace.
 pub(crate) fn spawn_first(mut command: Command) -> io::Result<Child> {
-    // Only the children of the thread that made a namespace are in it, and no thread makes two.
+    // Only children of the thread that created a namespace are in it, and a thread cannot create
+    // two.
     let spawning = thread::Builder::new().name("launcher".into()).spawn(move || {
         unshare(CloneFlags::CLONE_NEWPID)?;
         command.spawn()
@@ -34,7 +36,8 @@ pub(crate) fn spawn_first(mut command: Command) -> io::Result<Child> {
     spawning.join().unwrap_or_else(|_| Err(io::Error::other("the launcher ended")))
 }
 
-/// Shows the first process of a namespace, and those after it, who else is there. Does nothing in any other process.
+/// In the first process of a namespace, mounts the namespace's own `/proc`. Does nothing in any
+/// other process.
 ///
 /// # Errors
 /// The system does not permit it.
@@ -44,7 +47,7 @@ pub fn settle() -> io::Result<()> {
     }
     let outside = fs::read_link("/proc/self").ok();
     unshare(CloneFlags::CLONE_NEWNS)?;
-    // Nothing but this is hidden from the machine, and nothing of the machine from here.
+    // Only this mount becomes private; the propagation of all other mounts is unchanged.
     mount(None::<&str>, PROC, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("proc"), PROC, Some("proc"), flags, None::<&str>)?;
@@ -54,22 +57,24 @@ pub fn settle() -> io::Result<()> {
     Ok(())
 }
 
-/// Has process ids begin elsewhere in each namespace: jobs share `/tmp` and more, and name things there by them.
+/// Makes process ids start at a different number in each namespace: jobs share `/tmp` and other
+/// places, and name files there by pid.
 fn spread(outside: u64) {
     let most =
         fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|it| it.trim().parse().ok());
     let room = most.unwrap_or(PIDS_MIN).saturating_sub(PIDS_FIRST).max(1);
     let last = PIDS_FIRST + outside.wrapping_mul(PIDS_STEP) % room;
-    // Then they begin at 2.
+    // If this fails, they start at 2.
     let _ = fs::write("/proc/sys/kernel/ns_last_pid", last.to_string());
 }
 
-/// Kills all that the first process of a namespace sees, but for itself. False if nobody was there, not even dead.
+/// From the first process of a namespace, kills all others. False if there were none, not even
+/// zombies.
 pub(crate) fn kill_others() -> bool {
     kill(Pid::from_raw(-1), Signal::SIGKILL).is_ok()
 }
 
-/// Tries it once, with a program that is this one.
+/// Tests whether namespaces work, by starting `program`, which is this program, in one.
 pub(crate) fn probe(program: &str) -> io::Result<()> {
     let mut command = Command::new(program);
     command.args(["supervise", PROBE]);

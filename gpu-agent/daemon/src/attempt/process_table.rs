@@ -1,5 +1,4 @@
-//! Lists the live processes of this machine with their parents, and ends all of a kind. Reads
-//! `/proc`.
+//! Reads the process table from `/proc`, and signals processes in it.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -20,7 +19,7 @@ pub(crate) const LEASE_MARK: &str = "SPILLWAY_LEASE";
 /// Environment variable of supervisors, which their tasks do not inherit.
 pub(crate) const SUPERVISOR_MARK: &str = "SPILLWAY_SUPERVISOR";
 
-/// A name of 64 bytes and 51 numbers.
+/// `/proc/<pid>/stat` has a name of 64 bytes and 51 numbers.
 const STAT_MAX: usize = 2_048;
 
 /// A live process.
@@ -28,14 +27,14 @@ const STAT_MAX: usize = 2_048;
 pub(crate) struct Process {
     pub(crate) pid: i32,
     pub(crate) parent: i32,
-    /// In clock ticks after the machine's start; with the pid it names a process for good.
+    /// In clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub(crate) started: u64,
-    /// Dead, and waiting for its parent to notice.
+    /// Exited, but not reaped by its parent yet.
     pub(crate) zombie: bool,
 }
 
 impl Process {
-    /// True while the very process that was seen runs.
+    /// True while this same process runs, not one that reuses its pid.
     pub(crate) fn is_alive(&self) -> bool {
         process(self.pid).is_some_and(|it| it.started == self.started && !it.zombie)
     }
@@ -43,7 +42,7 @@ impl Process {
 
 /// Shells, by the names of their programs.
 const SHELLS: [&str; 9] = ["ash", "bash", "busybox", "dash", "fish", "ksh", "mksh", "sh", "zsh"];
-/// Where the kernel has a process sleep that waits for its children.
+/// The kernel function in which a process sleeps while it waits for its children.
 const WAITS: &str = "do_wait";
 
 /// True if a process does nothing but wait for one of its children, as a shell does for a command.
@@ -51,7 +50,7 @@ pub(crate) fn waits_for_others(pid: i32) -> bool {
     let sleeps_in = fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
     match sleeps_in.trim() {
         WAITS => true,
-        // It does not sleep, or the system does not say where.
+        // The process is not sleeping, or the kernel hides where.
         "" | "0" => is_shell(pid),
         _ => false,
     }
@@ -65,7 +64,7 @@ pub(crate) fn is_shell_program(program: &Path) -> bool {
     program.file_name().is_some_and(|name| SHELLS.iter().any(|it| name == *it))
 }
 
-/// True if a process has a handler for a signal, which would otherwise end it or do nothing.
+/// True if a process has a handler for a signal.
 pub(crate) fn catches(pid: i32, signal: Signal) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
@@ -73,22 +72,20 @@ pub(crate) fn catches(pid: i32, signal: Signal) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
 
-/// False if a process surely does not have a file open. A pid that was read from a file may be that of another container.
+/// False if a process certainly does not have the file open. A pid that was read from a file may
+/// belong to another container.
 pub(crate) fn may_have_open(pid: i32, file: &File) -> bool {
     let Ok(wanted) = file.metadata() else { return true };
     let entries = match fs::read_dir(format!("/proc/{pid}/fd")) {
         Ok(entries) => entries,
-        // Of another user.
+        // The process belongs to another user.
         Err(error) => return error.kind() == std::io::ErrorKind::PermissionDenied,
     };
-    let is_it = |entry: fs::DirEntry| {
-        let found = fs::metadata(entry.path());
-        found.is_ok_and(|it| (it.dev(), it.ino()) == (wanted.dev(), wanted.ino()))
-    };
-    entries.flatten().any(is_it)
+    let mut open_files = entries.flatten().filter_map(|entry| fs::metadata(entry.path()).ok());
+    open_files.any(|open| open.dev() == wanted.dev() && open.ino() == wanted.ino())
 }
 
-/// The lease that a process says it belongs to.
+/// The lease in a process's environment.
 pub(crate) fn lease_of(pid: i32) -> Option<LeaseId> {
     std::str::from_utf8(&variable(pid, LEASE_MARK)?).ok()?.parse().ok()
 }
@@ -101,7 +98,7 @@ pub(crate) fn variable(pid: i32, name: &str) -> Option<Vec<u8>> {
     values.next().map(<[u8]>::to_vec)
 }
 
-/// True if a task of an agent's directory says that it runs on a node.
+/// True if a task of this data directory has this site and node in its environment.
 pub(crate) fn runs_on_node(directory: &Path, site: &SiteId, node: &NodeId) -> bool {
     let mut marks = Marks::of_directory(directory);
     marks.0.push(entry("SPILLWAY_SITE", OsStr::new(site.as_str())));
@@ -109,54 +106,68 @@ pub(crate) fn runs_on_node(directory: &Path, site: &SiteId, node: &NodeId) -> bo
     !marks.matching().is_empty()
 }
 
-/// Supervisors of other users that have a word among their arguments.
+/// Supervisors of other users that have `word` among their arguments.
 pub(crate) fn supervisors_of_others(user: u32, word: &str) -> Vec<i32> {
-    let is_others = |pid: &i32| {
-        let process = PathBuf::from(format!("/proc/{pid}"));
-        let owner = fs::metadata(&process).map(|it| it.uid());
-        let line = || fs::read(process.join("cmdline")).unwrap_or_default();
-        let has = |line: Vec<u8>| line.split(|byte| *byte == 0).any(|it| it == word.as_bytes());
-        owner.is_ok_and(|owner| owner != user) && has(line())
-    };
-    pids().filter(is_others).collect()
+    pids().filter(|pid| belongs_to_other_user(*pid, user) && has_argument(*pid, word)).collect()
 }
 
-/// The directories of the agents whose attempts run here. Machines that share a kernel have networks of their own.
+fn belongs_to_other_user(pid: i32, user: u32) -> bool {
+    fs::metadata(format!("/proc/{pid}")).is_ok_and(|process| process.uid() != user)
+}
+
+fn has_argument(pid: i32, word: &str) -> bool {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    arguments.split(|byte| *byte == 0).any(|argument| argument == word.as_bytes())
+}
+
+/// The data directories of the agents whose attempts run on this machine. A process in another
+/// network namespace counts as being on another machine.
 pub(crate) fn agent_directories() -> BTreeSet<PathBuf> {
-    let network = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    let own = network(own_pid());
-    let directory = |pid| variable(pid, DIRECTORY_MARK).filter(|_| network(pid) == own);
-    pids().filter_map(directory).map(|it| PathBuf::from(OsString::from_vec(it))).collect()
+    let own_network = network_namespace(own_pid());
+    let mut directories = BTreeSet::new();
+    for pid in pids() {
+        if let Some(directory) = variable(pid, DIRECTORY_MARK)
+            && network_namespace(pid) == own_network
+        {
+            directories.insert(OsString::from_vec(directory).into());
+        }
+    }
+    directories
 }
 
-/// The variables that the environment of a process must hold for it to be meant.
+fn network_namespace(pid: i32) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{pid}/ns/net")).ok()
+}
+
+/// The variables that a process's environment must contain to match.
 #[derive(Debug, Clone)]
 pub(crate) struct Marks(Vec<Vec<u8>>);
 
 impl Marks {
-    /// Everything that belongs to the agent of a directory.
+    /// Matches all processes of the agent with this data directory.
     pub(crate) fn of_directory(directory: &Path) -> Self {
         Self(vec![entry(DIRECTORY_MARK, directory.as_os_str())])
     }
 
-    /// The marks of one attempt of that agent.
+    /// Restricts the match to one attempt.
     pub(crate) fn and_lease(mut self, lease: LeaseId) -> Self {
         self.0.push(entry(LEASE_MARK, OsStr::new(&lease.to_string())));
         self
     }
 
-    /// Supervisors alone.
+    /// Restricts the match to supervisors.
     pub(crate) fn and_supervisor(mut self) -> Self {
         self.0.push(entry(SUPERVISOR_MARK, OsStr::new("1")));
         self
     }
 
-    /// A process that hides its environment does not match; its ancestry may still betray it.
+    /// A process that has cleared its environment does not match; it may still be found by its
+    /// ancestry.
     pub(crate) fn match_process(&self, pid: i32) -> bool {
         self.match_environment(pid, &mut Vec::new())
     }
 
-    /// All processes that match, but for this one.
+    /// All matching processes except this one.
     pub(crate) fn matching(&self) -> BTreeSet<i32> {
         let own = own_pid();
         let mut buffer = Vec::new();
@@ -169,8 +180,7 @@ impl Marks {
         if opened.and_then(|mut file| file.read_to_end(buffer)).is_err() {
             return false;
         }
-        let has = |mark: &Vec<u8>| buffer.split(|byte| *byte == 0).any(|it| it == mark);
-        self.0.iter().all(has)
+        self.0.iter().all(|mark| buffer.split(|byte| *byte == 0).any(|entry| entry == mark))
     }
 }
 
@@ -178,7 +188,7 @@ fn entry(name: &str, value: &OsStr) -> Vec<u8> {
     [name.as_bytes(), b"=", value.as_bytes()].concat()
 }
 
-/// All processes that can be seen.
+/// All visible processes.
 pub(crate) fn processes() -> Vec<Process> {
     pids().filter_map(process).collect()
 }
@@ -196,7 +206,7 @@ pub(crate) fn children() -> BTreeSet<i32> {
     })
 }
 
-/// The kernel lists them, unless it was built without that.
+/// None if the kernel was built without the list of children.
 fn children_by_thread() -> Option<BTreeSet<i32>> {
     let mut children = BTreeSet::new();
     for thread in fs::read_dir("/proc/self/task").ok()?.flatten() {
@@ -206,22 +216,22 @@ fn children_by_thread() -> Option<BTreeSet<i32>> {
     Some(children)
 }
 
-/// True if a process was told to stand still, as those are that are being killed.
+/// True if a process was stopped by a signal, as supervisors are before they are killed.
 pub(crate) fn is_stopped(process: &Process) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid)).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
 }
 
-/// One process, if it is there.
+/// One process, if it exists.
 pub(crate) fn process(pid: i32) -> Option<Process> {
-    // Read at once: a look at all processes is most of what a short task costs.
+    // A single read: scanning all processes is most of the cost of a short task.
     let mut stat = [0; STAT_MAX];
     let len = File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut stat).ok()?;
     parse_stat(pid, stat.get(..len)?)
 }
 
 fn parse_stat(pid: i32, stat: &[u8]) -> Option<Process> {
-    // The name stands in parentheses and may hold anything, also a parenthesis.
+    // The name is in parentheses and may contain anything, including a parenthesis.
     let after_name = stat.iter().rposition(|byte| *byte == b')')? + 2;
     let fields = std::str::from_utf8(stat.get(after_name..)?).ok()?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
@@ -251,7 +261,7 @@ pub(crate) fn descendants(roots: &BTreeSet<i32>, all: &[Process]) -> BTreeSet<i3
     }
 }
 
-/// The pids above a process, and its own.
+/// The pids of a process and of its ancestors.
 pub(crate) fn ancestors(pid: i32, all: &[Process]) -> BTreeSet<i32> {
     let mut line = BTreeSet::from([pid]);
     let mut next = all.iter().find(|it| it.pid == pid);
@@ -272,7 +282,7 @@ pub(crate) fn is_own_descendant(pid: i32) -> bool {
     std::iter::successors(process(pid), |it| process(it.parent)).any(|it| it.parent == own)
 }
 
-/// Sends a signal to the very process that was seen, not to one that has its pid since.
+/// Signals this same process, not one that has reused its pid.
 pub(crate) fn signal(process: &Process, signal: Signal) {
     let Some(pid) = Pid::from_raw(process.pid) else { return };
     match pidfd_open(pid, PidfdFlags::empty()) {
@@ -319,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_first_thread_does_not_make_a_dead_process() {
+    fn zombie_main_thread_does_not_make_a_zombie_process() {
         let stat =
             |threads: u32| format!("1 (x) Z 0 1 1 0 -1 0 1 2 3 4 5 6 7 8 20 0 {threads} 0 9");
         assert!(parse_stat(1, stat(1).as_bytes()).unwrap().zombie);
@@ -334,14 +344,14 @@ mod tests {
     }
 
     #[test]
-    fn ancestors_end_at_the_top_and_in_a_circle() {
+    fn ancestors_end_at_the_root_and_in_a_cycle() {
         let all = [of(5, 4), of(4, 2), of(2, 0), of(8, 9), of(9, 8)];
         assert_eq!(ancestors(5, &all), BTreeSet::from([0, 2, 4, 5]));
         assert_eq!(ancestors(8, &all), BTreeSet::from([8, 9]));
     }
 
     #[test]
-    fn children_are_found_whichever_thread_began_them() {
+    fn children_of_all_threads_are_found() {
         let sleep = || std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let mut begun = vec![sleep(), std::thread::scope(|it| it.spawn(sleep).join().unwrap())];
         let listed = children();

@@ -1,5 +1,6 @@
-//! The messages between an agent and the supervisor of an attempt, over a pair of sockets: an
-//! assignment first, then orders one way and notices the other; and after the end, perhaps the next assignment.
+//! The messages between an agent and the supervisor of an attempt, over a socket pair. An
+//! assignment comes first, then orders in one direction and notices in the other. After the
+//! attempt's end, another assignment may follow.
 //!
 //! A supervisor outlives its agent, and a job may run for months: every later release understands the messages of this
 //! one. Fields are only added.
@@ -16,7 +17,7 @@ const MESSAGE_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 4;
 
 specs::message! {
-    /// The task of a supervisor.
+    /// The attempt that a supervisor is to run.
     pub struct Assignment {
         1 => lease: LeaseId,
         2 => home: SiteId,
@@ -26,36 +27,40 @@ specs::message! {
         6 => incarnation: Incarnation,
         7 => launch: Launch,
         8 => wish: SupervisorOrders,
-        /// The attempt runs on without its agent, until its deadline: the agent's next process adopts it.
+        /// The attempt continues without its agent until its deadline, and the agent's next process
+        /// adopts it.
         9 => outlives_agent: bool,
-        /// The supervisor waits for another attempt when this one has ended: to start one takes longer than a short job.
+        /// The supervisor waits for another attempt when this one has ended: starting a supervisor
+        /// takes longer than a short job.
         10 => awaits_next: bool,
         /// The launch's GPUs as `CUDA_VISIBLE_DEVICES` has to name them. Empty for declared GPUs, which keep their indexes.
         11 => cuda_devices: Vec<String>,
     }
 
-    /// All that the agent wants.
+    /// The agent's complete orders for an attempt.
     pub struct SupervisorOrders {
-        /// Kill everything at this instant, whether the agent is heard or not.
+        /// Kill all processes at this instant, even without contact to the agent.
         1 => deadline: Option<Instant>,
         /// End now.
         2 => end: Option<End>,
-        /// Counted from the start, and zero for no limit; none for what the job's spec says.
+        /// Counted from the start; zero for no limit, none for the limit in the job's spec.
         3 => time_limit: Option<Millis>,
-        /// The attempt's own term, which the deadline takes in; for the agent that adopts it.
+        /// The attempt's own term, which the deadline already includes. Stored for the agent that
+        /// adopts the attempt.
         4 => limit: Option<Instant>,
-        /// Ask the tasks to end at this instant: the deadline is near.
+        /// Terminate the tasks at this instant, because the deadline is near.
         5 => warn_at: Option<Instant>,
     }
 
-    /// The first word of a supervisor to an agent that adopts its attempt. Small, so that it is said at once.
+    /// A supervisor's first message to an agent that adopts its attempt. Small, so that writing it
+    /// does not block.
     pub struct Attendance {
-        /// As it was last told.
+        /// The latest orders.
         1 => wish: SupervisorOrders,
         /// Zero if tasks are still being started.
         2 => started_at: Timestamp,
         3 => gpus: Vec<GpuIndex>,
-        /// As the job's spec says these.
+        /// This field and the following ones are from the job's spec.
         4 => gpu_milli: u32,
         5 => grace: Millis,
         6 => time_limit: Millis,
@@ -65,7 +70,7 @@ specs::message! {
     pub struct End {
         /// The outcome of the attempt unless its tasks ended by themselves.
         1 => outcome: Outcome,
-        /// Ask the tasks to end, and kill them after this span; zero kills at once.
+        /// Terminate the tasks, and kill them after this span; zero kills at once.
         2 => grace: Millis,
     }
 
@@ -110,7 +115,7 @@ impl ExitRecord {
     }
 }
 
-/// A message with its length before it.
+/// Encodes a message with a length prefix.
 pub fn frame(message: &impl Message) -> Vec<u8> {
     let body = message.encode();
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -119,22 +124,22 @@ pub fn frame(message: &impl Message) -> Vec<u8> {
     bytes
 }
 
-/// Bytes that came, to be taken out message by message.
+/// Buffers received bytes and splits them into messages.
 #[derive(Debug, Default)]
 pub struct Inbox {
     bytes: Vec<u8>,
 }
 
 impl Inbox {
-    /// Adds what came.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Reads until a whole message is there.
+    /// Reads until a whole message has arrived.
     ///
     /// # Errors
-    /// As [`Inbox::pop`], and where the other side is gone.
+    /// As [`Inbox::pop`], and if the other side has closed the stream.
     pub fn wait<M: Message>(&mut self, from: &mut impl Read) -> io::Result<M> {
         let mut bytes = [0; 4_096];
         loop {
@@ -148,10 +153,10 @@ impl Inbox {
         }
     }
 
-    /// The next whole message; none if it has not come yet.
+    /// The next whole message; none if it has not arrived yet.
     ///
     /// # Errors
-    /// Bytes that no supervisor and no agent of this build sends.
+    /// The bytes are not a valid message.
     pub fn pop<M: Message>(&mut self) -> io::Result<Option<M>> {
         let Some((head, rest)) = self.bytes.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_whole_whatever_the_pieces() {
+    fn messages_are_reassembled_from_any_fragments() {
         let bytes: Vec<u8> = [frame(&wish(0)), frame(&wish(7))].concat();
         let mut inbox = Inbox::default();
         let mut out = Vec::new();

@@ -1,20 +1,21 @@
-//! The supervisor: a small process of its own for each attempt on this node. It starts the tasks, and
-//! kills them when their time is up, whatever becomes of the agent. Its end comes with the attempt's.
+//! The supervisor: a small separate process for each attempt on this node. It starts the tasks and
+//! kills them at their deadline, even if the agent fails. When the attempt has ended, it exits or
+//! waits for another assignment.
 //!
 //! ```text
 //!   agent ══socket══ supervisor ──┬─ task 0 ── …
-//!     ✗ (killed, stopped, hung)   └─ task 1 ── …    every orphan comes back to the supervisor
+//!     ✗ (killed, stopped, hung)   └─ task 1 ── …    orphans are reparented to the supervisor
 //!   next agent ══attempts/<lease>/supervisor══▶ the same supervisor
 //! ```
 //!
 //! # Invariants
-//! * From the first task on, nothing here waits for the disk, the agent or a program that starts:
-//!   the deadline is always looked at.
-//! * It says that an attempt has ended only when no process of it is left.
-//! * A task has exited only if it did so before anything here sent it a signal.
+//! * Once the first task has started, nothing here blocks on the disk, the agent or a starting
+//!   program, so the deadline is always checked.
+//! * It reports an attempt's end only when no process of the attempt is left.
+//! * A task counts as exited only if it exited before the supervisor sent it a signal.
 //!
 //! Deliberately absent: logging. The reader of the agent's log may be slow, and nothing slow may
-//! stand in the way of a kill. The outcome's detail has all that there is to say.
+//! delay a kill. Diagnostics are in the outcome's detail.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -50,17 +51,18 @@ use disk_full::Room;
 use output_copy::OutputCopy;
 use reaper::Reaper;
 
-/// How long nothing is looked at. Timers stop while a machine sleeps, and the deadline does not.
+/// The longest sleep between checks. Timers stop while a machine is suspended, but the deadline
+/// does not.
 const TICK: Millis = Millis(200);
 /// The same while tasks are being started or killed.
 const TICK_BUSY: Millis = Millis(5);
-/// The same while processes end that are no tasks.
+/// The same while waiting for processes that are not tasks.
 const TICK_REST: Millis = Millis(50);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
 /// How long the copy of the output to a file may stall after the tasks have ended.
 const COPY_STALL_MAX: Millis = Millis(30_000);
-/// Kills after which the next one may take its time: what is left hangs in the kernel.
+/// After this many kills the pause between them grows: the remaining processes hang in the kernel.
 const KILLS_QUICK: u32 = 400;
 /// Tries to write the exit record to a disk that is full.
 const RECORD_TRIES: u32 = 5;
@@ -69,16 +71,17 @@ const RECORD_PAUSE: Millis = Millis(200);
 /// Runs one attempt that the agent at the other end of `socket` assigns.
 ///
 /// # Errors
-/// The socket is none, or ends before the assignment has come.
+/// The descriptor is not a socket, or it closes before the assignment has arrived.
 pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<()> {
-    // Its own session, so that no terminal's signal reaches it. It leads no group before this.
+    // A new session, so that signals from a terminal do not reach it. It is not a group leader
+    // before this.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let mut line = SupervisorSocket::new(UnixStream::from(socket));
     let room = Room::below(&directory);
     let mut next = Some(line.assignment()?);
     while let Some(assignment) = next {
-        let it = Supervisor {
+        let supervisor = Supervisor {
             env: env.clone(),
             directory: directory.clone(),
             assignment,
@@ -88,8 +91,8 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             room: room.clone(),
             started_at: Timestamp(0),
         };
-        line = it.run();
-        // An agent that has ended assigns no more.
+        line = supervisor.run();
+        // An agent that has exited sends no more assignments.
         next = if line.awaits_next { line.assignment().ok() } else { None };
     }
     Ok(())
@@ -99,11 +102,12 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
 struct SupervisorSocket {
     socket: Option<UnixStream>,
     inbox: Inbox,
-    /// The agent may have another attempt when this one has ended. One that adopted it has not.
+    /// The agent may assign another attempt after this one. An agent that adopted the attempt does
+    /// not.
     awaits_next: bool,
 }
 
-/// The agent's messages since it was asked last.
+/// What was received from the agent since the last poll.
 struct AgentWishes {
     wish: Option<SupervisorOrders>,
     is_closed: bool,
@@ -114,7 +118,7 @@ impl SupervisorSocket {
         Self { socket: Some(socket), inbox: Inbox::default(), awaits_next: false }
     }
 
-    /// Waits for it, whatever was still said of the one before.
+    /// Waits for the next assignment, and skips orders for the previous one.
     fn assignment(&mut self) -> io::Result<Assignment> {
         let Some(socket) = &mut self.socket else { return Err(io::ErrorKind::NotConnected.into()) };
         socket.set_nonblocking(false)?;
@@ -127,7 +131,7 @@ impl SupervisorSocket {
         }
     }
 
-    /// Each wish is whole, so that only the last one counts.
+    /// Reads without blocking. Orders are complete each time, so only the last ones count.
     fn listen(&mut self) -> AgentWishes {
         let mut bytes = [0; 4_096];
         let Some(socket) = &mut self.socket else {
@@ -147,7 +151,7 @@ impl SupervisorSocket {
             match self.inbox.pop() {
                 Ok(Some(SupervisorRequest::Change(latest))) => wish = Some(latest),
                 Ok(None) => return AgentWishes { wish, is_closed },
-                // An agent that makes no sense is as good as none.
+                // A protocol error counts as a closed socket.
                 Ok(Some(SupervisorRequest::Run(_))) | Err(_) => {
                     return AgentWishes { wish, is_closed: true };
                 }
@@ -155,13 +159,14 @@ impl SupervisorSocket {
         }
     }
 
-    /// Three notices in all: they fit into the socket's buffer, whoever reads it. False if nobody is there.
+    /// Returns false if no agent is connected. There are at most three notices, which fit into the
+    /// socket's buffer even if it is not read.
     fn tell(&mut self, notice: &Notice) -> bool {
         let Some(socket) = &mut self.socket else { return false };
         socket.write_all(&frame(notice)).is_ok()
     }
 
-    /// Another process of the agent is there.
+    /// Switches to a new process of the agent.
     fn replace(&mut self, socket: UnixStream) {
         *self = Self::new(socket);
     }
@@ -172,7 +177,7 @@ struct Supervisor {
     directory: PathBuf,
     assignment: Assignment,
     line: SupervisorSocket,
-    /// Where the agent's next process finds this one; none if the attempt ends with its agent.
+    /// The socket for the agent's next process; none if the attempt ends with its agent.
     door: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
     room: Room,
@@ -181,7 +186,7 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Gives back the socket, on which the attempt's end was told.
+    /// Runs the attempt and reports its end. Returns the socket for the next assignment.
     fn run(mut self) -> SupervisorSocket {
         let attempts = Attempts::below(&self.directory);
         let mut plan = match task::prepare(&self.env, &attempts, &self.assignment) {
@@ -220,16 +225,17 @@ impl Supervisor {
         self.finish(&attempts, outcome, started_at, family.remarks())
     }
 
-    /// Until every task has ended; on a node without tasks, until the attempt is stopped.
+    /// Returns when every task has ended; on a node without tasks, when the attempt is stopped.
     fn watch(&mut self, overseer: &mut AttemptState, family: &mut Reaper) {
-        let mut told = false;
+        let mut has_reported_start = false;
         loop {
             let now = self.env.clock.now();
-            // A task that ended by itself is seen before anything that could end it.
+            // Reap first, so that a task that exited by itself is seen before anything could end
+            // it.
             family.handle_births(now, overseer);
             family.handle_deaths(now, overseer);
-            if !told && family.is_complete() {
-                told = true;
+            if !has_reported_start && family.is_complete() {
+                has_reported_start = true;
                 overseer.handle_started(now);
                 self.started_at = self.env.clock.wall();
                 self.line.tell(&Notice::Started(Started { at: self.started_at }));
@@ -254,7 +260,7 @@ impl Supervisor {
                 return;
             }
             let busy = family.is_starting() || overseer.is_killing() || !family.has_handles();
-            // Only the end of a task wakes this loop.
+            // The exit of a process wakes this loop only if the process is a task.
             let rest = if is_over || family.has_sessions() { TICK_REST } else { TICK };
             self.wait(overseer, family, if busy { TICK_BUSY } else { rest });
         }
@@ -276,7 +282,7 @@ impl Supervisor {
         }
     }
 
-    /// Lets in the agent's next process, once the one before is gone.
+    /// Accepts the agent's next process, once the previous one is gone.
     fn let_in(&mut self) {
         let Some(door) = self.door.as_ref().filter(|_| self.line.socket.is_none()) else { return };
         let Ok((socket, _)) = door.accept() else { return };
@@ -295,11 +301,11 @@ impl Supervisor {
         }));
     }
 
-    /// Until something happens that is worth a look.
+    /// Sleeps until the next event or timeout.
     fn wait(&self, overseer: &AttemptState, family: &mut Reaper, tick: Millis) {
         let now = self.env.clock.now();
         let due = overseer.poll_timeout().map_or(tick, |at| at.since(now).min(tick));
-        // Once the kill has begun, the deadline lies behind and says nothing.
+        // Once the kill has begun, the deadline is in the past and irrelevant.
         let span = if overseer.is_killing() { tick } else { due };
         if family.is_starting() {
             family.wait_for_birth(span);
@@ -317,7 +323,7 @@ impl Supervisor {
         pause(&mut events, span);
     }
 
-    /// Every task has ended; what they left behind goes too.
+    /// Kills the processes that remain after all tasks have ended.
     fn bury(&mut self, family: &mut Reaper) {
         let mut kills = 0;
         family.reap();
@@ -363,7 +369,8 @@ impl Supervisor {
         copy.stop()
     }
 
-    /// Follows the agent's orders after the tasks have ended. An agent that comes back now hears how they ended.
+    /// Follows the agent's orders after the tasks have ended. An agent that reconnects now receives
+    /// their outcome.
     fn listen_after_end(&mut self) {
         let heard = self.line.listen();
         if let Some(wish) = heard.wish {
@@ -384,7 +391,7 @@ impl Supervisor {
     ) -> SupervisorSocket {
         let lease = self.assignment.lease;
         for remark in remarks {
-            // The outcome says it too.
+            // The outcome has the same information.
             let _ = remark.write(attempts, lease);
         }
         if let Err(why) = self.complete_output_files() {
@@ -401,7 +408,7 @@ impl Supervisor {
             add_detail(&mut exit.outcome, &format!("how it ended could not be kept: {error}"));
         }
         if !self.line.tell(&Notice::Ended(exit)) {
-            // Nobody else knows, and the agent may be away for long.
+            // The record is the only copy, and the agent may be down for long.
             let _ = attempts.sync(lease);
         }
         self.line
@@ -428,6 +435,6 @@ fn write_exit(attempts: &Attempts, it: &Assignment, exit: &ExitRecord) -> io::Re
 fn pause(events: &mut [PollFd<'_>], span: Millis) {
     let tv_sec = i64::try_from(span.0 / 1_000).unwrap_or(i64::MAX);
     let tv_nsec = i64::try_from(span.0 % 1_000 * 1_000_000).unwrap_or(0);
-    // A signal or an error shortens the wait, no more.
+    // A signal or an error only shortens the wait.
     let _ = poll(events, Some(&Timespec { tv_sec, tv_nsec }));
 }

@@ -1,5 +1,5 @@
-//! Ends of attempts that no controller has yet. Most are told within milliseconds. Those that have to wait are synced, so that a loss
-//! of power does not take them.
+//! Tracks ended attempts whose outcome no controller has yet. Most are reported within
+//! milliseconds. The others are synced to disk, so that they survive a power loss.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use specs::unit::{Instant, Millis};
 
 use crate::attempt::files::Attempts;
 
-/// An end that was not told for so long is synced.
+/// An outcome that is unreported for this long is synced.
 const PATIENCE: Millis = Millis(200);
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl UntoldEnds {
         self.due.insert(lease, now.after(PATIENCE));
     }
 
-    /// The controllers have it.
+    /// The controllers have the outcome.
     pub(crate) fn remove(&mut self, lease: LeaseId) {
         self.due.remove(&lease);
     }
@@ -38,7 +38,7 @@ impl UntoldEnds {
         self.due.values().min().copied()
     }
 
-    /// Syncs those that are due, on a thread of its own, for disks are slow.
+    /// Syncs the attempts that are due. Uses a thread, because disks are slow.
     pub(crate) fn handle_timeout(&mut self, now: Instant, attempts: &Attempts) {
         let due: Vec<LeaseId> =
             self.due.extract_if(.., |_, at| *at <= now).map(|it| it.0).collect();
@@ -46,21 +46,25 @@ impl UntoldEnds {
             return;
         }
         let attempts = attempts.clone();
-        let sync = move || {
+        let spawned = thread::Builder::new().name("untold".into()).spawn(move || {
             for lease in due {
-                match attempts.sync(lease) {
-                    // It was refused before it had a directory.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => {
-                        tracing::warn!(%lease, %error, "a loss of power may take how an attempt ended");
-                    }
-                    Ok(()) => {}
-                }
+                sync(&attempts, lease);
             }
-        };
-        if let Err(error) = thread::Builder::new().name("untold".into()).spawn(sync) {
+        });
+        if let Err(error) = spawned {
             tracing::warn!(%error, "a loss of power may take how attempts ended");
         }
+    }
+}
+
+fn sync(attempts: &Attempts, lease: LeaseId) {
+    match attempts.sync(lease) {
+        // It was refused before it had a directory.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => {
+            tracing::warn!(%lease, %error, "a loss of power may take how an attempt ended")
+        }
+        Ok(()) => {}
     }
 }
 

@@ -17,7 +17,7 @@ struct ChildTable {
     is_closed: bool,
     /// The number of spawns in progress.
     spawning: usize,
-    /// Where the exit code of each child goes, by process id.
+    /// The receiver of each child's exit code, by process id.
     waiting: BTreeMap<i32, Sender<i32>>,
     /// Exit codes of processes that were reaped during a spawn, which may have created them.
     early_exits: BTreeMap<i32, i32>,

@@ -1,5 +1,5 @@
-//! A supervisor's decisions: when to ask the tasks to end, when to kill, and what to say
-//! afterwards. No processes, no clock.
+//! A supervisor's decisions: when to terminate the tasks, when to kill them, and which outcome to
+//! report. Uses no processes and no clock.
 
 use specs::job::LimitSignal;
 use specs::unit::{Instant, Millis};
@@ -14,34 +14,34 @@ use crate::attempt::protocol::{End, SupervisorOrders};
 pub(super) enum Step {
     /// Nothing.
     LetRun,
-    /// Ask them to end, each once.
+    /// Send SIGTERM, once to each process.
     Terminate,
-    /// Kill them, again and again.
+    /// Send SIGKILL, repeatedly.
     Kill,
 }
 
-/// One attempt's part of this node.
+/// The state of an attempt on this node.
 #[derive(Debug)]
 pub(super) struct AttemptState {
     /// Tasks that have not ended.
     left: u32,
     grace: Millis,
     deadline: Option<Instant>,
-    /// When the tasks are asked to end, since the deadline is near.
+    /// When the tasks are terminated because the deadline is near.
     warn_at: Option<Instant>,
     time_limit: Millis,
     started_at: Option<Instant>,
-    /// Set once: the first reason to end is the one that is told.
+    /// Set once: the first reason to end is the one that is reported.
     verdict: Option<Outcome>,
     kill_at: Option<Instant>,
     /// Sent before the time limit comes, once for each limit.
     signal: Option<LimitSignal>,
-    /// The end of the limit for which it was sent last.
+    /// The end of the time limit for which the signal was last sent.
     signalled: Option<Instant>,
     terminate: bool,
-    /// When they were asked to end.
+    /// When the tasks were terminated.
     asked_at: Option<Instant>,
-    /// How long they had then, if it was too short.
+    /// How long they had between SIGTERM and SIGKILL, if they had to be killed.
     overran: Option<Millis>,
     killed: bool,
 }
@@ -77,8 +77,7 @@ impl AttemptState {
 
     /// The number of a signal that is due now.
     pub(super) fn poll_signal(&mut self, now: Instant) -> Option<u32> {
-        let is_due = self.verdict.is_none() && self.signal_at().is_some_and(|at| at <= now);
-        if !is_due {
+        if self.verdict.is_some() || !is_due(self.signal_at(), now) {
             return None;
         }
         self.signalled = self.time_limit_at();
@@ -112,7 +111,7 @@ impl AttemptState {
         self.end(now, why.outcome(), Millis::ZERO);
     }
 
-    /// The agent said what it wants.
+    /// Applies the agent's latest orders.
     pub(super) fn handle_wish(&mut self, now: Instant, wish: SupervisorOrders) {
         self.deadline = wish.deadline;
         self.warn_at = wish.warn_at;
@@ -128,20 +127,19 @@ impl AttemptState {
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.deadline) {
+        if is_due(self.deadline, now) {
             self.end(now, Outcome::of(Ending::Fenced, "its lease ran out"), Millis::ZERO);
         }
-        if is_due(self.warn_at) && self.verdict.is_none() {
+        if is_due(self.warn_at, now) && self.verdict.is_none() {
             let why = "its lease was about to run out";
             self.end(now, Outcome::of(Ending::Fenced, why), self.grace);
         }
-        if is_due(self.time_limit_at()) {
+        if is_due(self.time_limit_at(), now) {
             let seconds = self.time_limit.0 / 1_000;
             let why = format!("it ran for longer than its time limit of {seconds} s");
             self.end(now, Outcome::of(Ending::Stopped, why).by(Cause::TimeLimit), self.grace);
         }
-        if is_due(self.kill_at) {
+        if is_due(self.kill_at, now) {
             self.killed = true;
         }
         if self.killed && self.overran.is_none() {
@@ -172,7 +170,7 @@ impl AttemptState {
         GracePeriod { now, kill_at: kill_at.unwrap_or(now) }
     }
 
-    /// True once it is clear how it ends.
+    /// True once the outcome is decided.
     pub(super) fn is_ending(&self) -> bool {
         self.verdict.is_some()
     }
@@ -194,7 +192,7 @@ impl AttemptState {
         outcome
     }
 
-    /// A later reason changes nothing but the time that is left.
+    /// A later reason does not change the outcome; it can only shorten the remaining time.
     fn end(&mut self, now: Instant, outcome: Outcome, grace: Millis) {
         let is_first = self.verdict.is_none();
         self.verdict.get_or_insert(outcome);
@@ -207,6 +205,10 @@ impl AttemptState {
             self.asked_at = Some(now);
         }
     }
+}
+
+fn is_due(at: Option<Instant>, now: Instant) -> bool {
+    at.is_some_and(|at| at <= now)
 }
 
 #[cfg(test)]
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn it_has_exited_well_when_every_task_has() {
+    fn attempt_succeeds_when_all_tasks_succeed() {
         let mut overseer = started(2);
         overseer.handle_exit(Instant(1), Outcome::exited(0, 0));
         assert!(!overseer.is_ending());
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_ends_badly_ends_the_others_and_gives_the_exit_code() {
+    fn failed_task_ends_the_others_and_sets_the_exit_code() {
         let mut overseer = started(2);
         overseer.handle_exit(Instant(10), Outcome::exited(3, 0));
         overseer.handle_timeout(Instant(109));
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn before_its_lease_runs_out_it_is_asked_to_end() {
+    fn tasks_are_terminated_before_the_lease_expires() {
         let mut overseer = started(1);
         let warned =
             |at, deadline| SupervisorOrders { warn_at: Some(Instant(at)), ..until(deadline) };
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_comes_nearer_is_obeyed() {
+    fn earlier_deadline_is_obeyed() {
         let mut overseer = started(1);
         overseer.handle_wish(Instant(100), until(200));
         assert_eq!(overseer.poll_timeout(), Some(Instant(200)));
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_after_a_stop_was_stopped_and_it_is_told_if_its_time_was_too_short() {
+    fn exit_after_a_stop_counts_as_stopped_and_reports_an_overrun() {
         for (ended, detail) in [(20, ""), (120, "it was killed 1 s after it was asked to end")] {
             let mut overseer = started(1);
             overseer.handle_wish(Instant(10), stop(500));
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_exited_before_a_stop_has_exited() {
+    fn exit_before_a_stop_counts_as_exited() {
         let mut overseer = started(1);
         overseer.handle_exit(Instant(10), Outcome::exited(0, 0));
         overseer.handle_wish(Instant(20), stop(500));
@@ -327,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_limit_asks_first_and_the_deadline_still_kills() {
+    fn time_limit_terminates_first_and_deadline_still_kills() {
         let mut overseer = started(1);
         overseer.handle_wish(Instant(900), until(1_050));
         overseer.handle_timeout(Instant(1_000));
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_comes_once_before_the_time_limit_wherever_that_is() {
+    fn signal_is_sent_once_before_each_time_limit() {
         let signal = LimitSignal { number: 10, before: Millis(300) };
         let mut overseer = started(1).with_signal(Some(signal));
         overseer.handle_wish(Instant(10), until(9_000));

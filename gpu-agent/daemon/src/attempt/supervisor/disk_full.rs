@@ -1,5 +1,5 @@
-//! Tests whether the disk had room for all that the tasks wrote. They write to it without help, so
-//! a full disk cuts their output off, and only their supervisor can tell.
+//! Detects whether the disk was full while the tasks ran. Tasks write to their logs directly, so a
+//! full disk truncates their output, and only their supervisor can notice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::attempt::files::Attempts;
 
 const LOOK_SPAN: Millis = Millis(500);
 
-/// Cheap to clone; all clones are one.
+/// Cheap to clone; clones share their state.
 #[derive(Clone)]
 pub(super) struct Room {
     attempts: Attempts,
@@ -27,7 +27,7 @@ impl Room {
         Self { attempts, was_full: Arc::default(), is_watched: Arc::default() }
     }
 
-    /// Begins to look at the disk for an attempt; on a thread of its own, for a disk may hang.
+    /// Starts to watch the disk for an attempt. Uses a thread, because a disk may hang.
     pub(super) fn watch(&self) {
         self.was_full.store(false, Ordering::Relaxed);
         if self.is_watched.swap(true, Ordering::Relaxed) {
@@ -35,17 +35,16 @@ impl Room {
         }
         let flag = self.was_full.clone();
         let disk = self.attempts.clone();
-        let look = move || {
+        // Without the thread, the final check in `was_full` still works.
+        let _ = thread::Builder::new().name("room".into()).spawn(move || {
             loop {
                 flag.fetch_or(disk.is_full(), Ordering::Relaxed);
                 pause(&mut [], LOOK_SPAN);
             }
-        };
-        // Without the thread, the last look still tells.
-        let _ = thread::Builder::new().name("room".into()).spawn(look);
+        });
     }
 
-    /// True if some output may be missing. For when all tasks have ended.
+    /// True if some output may be missing. To be called when all tasks have ended.
     pub(super) fn was_full(&self) -> bool {
         self.was_full.load(Ordering::Relaxed) || self.attempts.is_full()
     }

@@ -19,20 +19,20 @@ use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
 use crate::attempt::protocol::Assignment;
 use crate::remote_shell;
 
-/// Variables that tasks take over from the agent's environment.
+/// Variables that tasks inherit from the agent's environment.
 const INHERITED: &[&str] =
     &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
-/// Where programs are looked for if the agent has no search path.
+/// The search path if the agent has none.
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Makes the environments of an attempt's tasks on this node.
+/// Builds the environments of an attempt's tasks on this node.
 pub(super) struct Environment<'a> {
     pub(super) assignment: &'a Assignment,
     pub(super) attempts: &'a Attempts,
     pub(super) files: &'a LauncherFiles,
 }
 
-/// The tasks among which a task counts itself.
+/// The tasks that `RANK` and `WORLD_SIZE` count.
 struct World {
     nodes: u32,
     node_rank: u32,
@@ -102,7 +102,7 @@ impl Environment<'_> {
         variables.0
     }
 
-    /// systemd gives these variables only to services with `User=`.
+    /// systemd sets these variables only for services with `User=`.
     fn set_user(&self, variables: &mut Variables) {
         if !["HOME", "USER", "LOGNAME", "SHELL"].iter().any(|name| variables.lacks(name)) {
             return;

@@ -1,4 +1,4 @@
-//! The processes of one attempt: the tasks, and everything that came of them.
+//! Starts, signals and reaps the processes of one attempt: the tasks and all their descendants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -37,15 +37,15 @@ struct TaskFailure {
 }
 
 pub(super) struct Reaper {
-    /// Tasks that were born and have not been seen to end, with a handle that tells of their end.
+    /// Tasks that have started and are not reaped yet, each with a pidfd that signals its exit.
     tasks: BTreeMap<i32, Option<OwnedFd>>,
-    /// The results of the starts; none once all have been heard of.
+    /// The results of the spawns; none once all have been received.
     births: Option<Receiver<SpawnResult>>,
-    /// One that was waited for.
+    /// A result that was received while waiting, and is not handled yet.
     next_birth: Option<SpawnResult>,
-    /// Tells the one who starts tasks to start no more.
+    /// Makes the starter thread stop spawning.
     enough: Arc<AtomicBool>,
-    /// Tasks that are not born yet.
+    /// The number of tasks that have not started yet.
     unborn: usize,
     /// Local ranks by process.
     ranks: BTreeMap<i32, u32>,
@@ -64,8 +64,8 @@ pub(super) struct Reaper {
 }
 
 impl Reaper {
-    /// Starts the tasks on a thread of its own: a program on a slow disk must not keep the
-    /// deadline waiting.
+    /// Starts the tasks on a separate thread: a program on a slow disk must not delay the check of
+    /// the deadline.
     pub(super) fn start(plan: Plan, directory: &Path, it: &Assignment) -> Self {
         let enough = Arc::new(AtomicBool::new(false));
         let (sender, births) = channel();
@@ -76,7 +76,7 @@ impl Reaper {
         let starter = thread::Builder::new().name("starter".into());
         if let Err(error) = starter.spawn(move || start(tasks, &flag, &sender)) {
             let why = Refusal::new(Cause::Start, format!("cannot start a thread: {error}"));
-            // The receiver stands three lines above.
+            // The receiver is still in scope.
             let _ = refusals.send(SpawnResult::Refused(why));
         }
         Self {
@@ -99,7 +99,7 @@ impl Reaper {
         }
     }
 
-    /// Says of a gang which task ended: if badly, its end is that of all.
+    /// Adds the task's rank to a failure in a gang, because that failure ends all tasks.
     fn with_task(&self, rank: u32, outcome: Outcome) -> Outcome {
         if self.gang < 2 || outcome.is_success() {
             return outcome;
@@ -112,7 +112,7 @@ impl Reaper {
         Outcome { detail, ..outcome }
     }
 
-    /// Takes in what came of the starts.
+    /// Handles the results of spawns.
     pub(super) fn handle_births(&mut self, now: Instant, overseer: &mut AttemptState) {
         while let Some(births) = &self.births {
             match self.next_birth.take().map_or_else(|| births.try_recv(), Ok) {
@@ -136,19 +136,20 @@ impl Reaper {
         }
     }
 
-    /// Waits for the next start while there may be one, but not for longer than this.
+    /// Waits at most `span` for the next spawn, if there may be one.
     pub(super) fn wait_for_birth(&mut self, span: Millis) {
         if let Some(births) = &self.births {
-            // That no more will come is seen at the next look.
+            // A disconnected channel is noticed in the next iteration.
             self.next_birth = births.recv_timeout(Duration::from_millis(span.0)).ok();
         }
     }
 
-    /// Sees which tasks have ended.
+    /// Reaps the tasks that have exited.
     pub(super) fn handle_deaths(&mut self, now: Instant, overseer: &mut AttemptState) {
         let mut ended = Vec::new();
         if self.is_starting() {
-            // The starter waits for a child that cannot run: only known ones are waited for here.
+            // The starter thread itself waits for a child whose exec fails, so only known children
+            // are reaped here.
             let pids = self.tasks.keys().filter_map(|pid| Pid::from_raw(*pid));
             ended.extend(pids.filter_map(|pid| waitpid(Some(pid), WaitOptions::NOHANG).ok()?));
         } else {
@@ -186,17 +187,17 @@ impl Reaper {
         self.remote_shell.as_ref().is_some_and(RemoteShellServer::has_sessions)
     }
 
-    /// True while tasks may still be born.
+    /// True while tasks may still start.
     pub(super) fn is_starting(&self) -> bool {
         self.births.is_some()
     }
 
-    /// True once every task was born.
+    /// True once every task has started.
     pub(super) fn is_complete(&self) -> bool {
         self.unborn == 0
     }
 
-    /// True once no task is there and none will be.
+    /// True once no task runs and none will start.
     pub(super) fn is_over(&self) -> bool {
         self.tasks.is_empty() && !self.is_starting()
     }
@@ -208,8 +209,8 @@ impl Reaper {
         }
     }
 
-    /// Asks the tasks and all that came of them to end, each once; to be called until they have. Where all tasks ended
-    /// by themselves there is nobody to ask.
+    /// Sends SIGTERM once to each task and descendant; to be called until all have exited. Does
+    /// nothing if all tasks exited by themselves.
     pub(super) fn terminate(&mut self, grace: GracePeriod) {
         let have_exited = self.has_tasks && self.is_over();
         if !self.request.has_begun() && (have_exited || self.is_failure_being_logged(grace.now)) {
@@ -217,16 +218,14 @@ impl Reaper {
         }
         let all = process_table::processes();
         let alive = process_table::own_descendants(&all);
-        let conduct = |process: &Process| Conduct {
-            catches: process_table::catches(process.pid, Signal::TERM),
-            waits: process_table::waits_for_others(process.pid),
-            works: worker_processes::is_worker(process, &alive, Signal::TERM),
-            leads: wrapper_processes::leads(process.pid),
-        };
         let server = self.remote_shell.as_ref();
-        let Asks { hold, ask } = self.request.next(grace, &alive, &all, conduct, || {
-            server.is_some_and(RemoteShellServer::are_other_nodes_saving)
-        });
+        let Asks { hold, ask } = self.request.next(
+            grace,
+            &alive,
+            &all,
+            |process| traits_of(process, &alive),
+            || server.is_some_and(RemoteShellServer::are_other_nodes_saving),
+        );
         if let Some(server) = server {
             server.report_stop(self.request.has_saved());
         }
@@ -241,13 +240,14 @@ impl Reaper {
         for process in ask {
             process_table::signal(&process, Signal::TERM);
             if self.request.leads(&process) {
-                // It takes note of the other signal first.
+                // The process handles the pending SIGTERM first.
                 process_table::signal(&process, Signal::CONT);
             }
         }
     }
 
-    /// Sends a signal to the processes that catch it, without those that work for them or lead them: it would end the others.
+    /// Sends a signal to the processes that catch it, except their workers and wrappers. It would
+    /// kill processes that do not catch it.
     pub(super) fn send_caught(&self, number: u32) {
         let Some(signal) = i32::try_from(number).ok().and_then(Signal::from_named_raw) else {
             return;
@@ -260,16 +260,18 @@ impl Reaper {
         let own: Vec<&Process> =
             catching.filter(|it| !worker_processes::is_worker(it, &alive, signal)).collect();
         let above: BTreeSet<i32> = own.iter().flat_map(|it| above(it, &all)).collect();
-        let passes_on = |it: &Process| {
-            above.contains(&it.pid) && wrapper_processes::leads(it.pid) != Leads::Nobody
-        };
-        for process in own.into_iter().filter(|it| !passes_on(it)) {
-            process_table::signal(process, signal);
+        for process in own {
+            let is_wrapper = above.contains(&process.pid)
+                && wrapper_processes::leads(process.pid) != Leads::Nobody;
+            if !is_wrapper {
+                process_table::signal(process, signal);
+            }
         }
     }
 
-    /// True if the attempt has to wait for processes after its tasks have ended. Processes that were asked to end have their
-    /// grace period, even if they ignore the signal. Others may finish their output.
+    /// True if the attempt has to wait for processes after its tasks have ended. Terminated
+    /// processes have their grace period, even if they ignore the signal. Others may finish their
+    /// output.
     pub(super) fn awaits_remaining_processes(&mut self, now: Instant) -> bool {
         if !self.request.has_begun() {
             return self.output_drain.poll(now);
@@ -285,8 +287,8 @@ impl Reaper {
         })
     }
 
-    /// Kills whatever is alive: every descendant, and whoever carries the attempt's marks. False
-    /// if no process is left and none can appear.
+    /// Kills every descendant, and every process with the attempt's marks. Returns false if no
+    /// process is left and none can appear.
     pub(super) fn kill(&self) -> bool {
         self.start_no_more();
         // Checked first: a spawn that completes during the kill may escape it.
@@ -298,10 +300,10 @@ impl Reaper {
         if process_table::own_pid() == namespace::FIRST {
             return namespace::kill_others();
         }
-        // The tasks at once, the others once they are found: after a pause of the whole machine
-        // they run on as soon as this process does, and a look at `/proc` takes its time.
+        // Kill the tasks before scanning for the others: after a suspend of the machine they resume
+        // together with this process, and a scan of `/proc` takes time.
         for pid in self.tasks.keys().filter_map(|pid| Pid::from_raw(*pid)) {
-            // It has not been waited for, so that the group is still its own.
+            // The task is not reaped yet, so the group id is still its own.
             let _ = kill_process_group(pid, Signal::KILL);
         }
         let all = process_table::processes();
@@ -311,9 +313,11 @@ impl Reaper {
         if victims.is_empty() {
             // The attempt's processes are no older than its supervisor, which is this process.
             let began = all.iter().find(|it| it.pid == own).map_or(0, |it| it.started);
-            let is_other = |it: &Process| it.pid != own && !it.zombie && it.started >= began;
-            let others = all.into_iter().filter(is_other);
-            victims = others.filter(|it| self.marks.match_process(it.pid)).collect();
+            victims = all;
+            victims.retain(|process| {
+                process.pid != own && !process.zombie && process.started >= began
+            });
+            victims.retain(|process| self.marks.match_process(process.pid));
         }
         for victim in &victims {
             process_table::signal(victim, Signal::KILL);
@@ -321,7 +325,7 @@ impl Reaper {
         !victims.is_empty()
     }
 
-    /// Lets go of those who have ended.
+    /// Reaps all children that have exited.
     pub(super) fn reap(&self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             self.report_to_session(pid, status);
@@ -334,13 +338,22 @@ impl Reaper {
         self.tasks.values().flatten().map(AsFd::as_fd).chain(listeners)
     }
 
-    /// True if the end of each task can be waited for.
+    /// True if every task has a pidfd.
     pub(super) fn has_handles(&self) -> bool {
         self.tasks.values().all(Option::is_some)
     }
 
     pub(super) fn remarks(&self) -> &[Remark] {
         &self.remarks
+    }
+}
+
+fn traits_of(process: &Process, alive: &[Process]) -> Conduct {
+    Conduct {
+        catches: process_table::catches(process.pid, Signal::TERM),
+        waits: process_table::waits_for_others(process.pid),
+        works: worker_processes::is_worker(process, alive, Signal::TERM),
+        leads: wrapper_processes::leads(process.pid),
     }
 }
 
@@ -357,7 +370,7 @@ fn start(tasks: Vec<Task>, enough: &AtomicBool, births: &Sender<SpawnResult>) {
     }
 }
 
-/// As a shell counts: a signal gives 128 and its number.
+/// As in a shell, death by a signal has the exit code 128 plus the signal's number.
 fn outcome(status: WaitStatus) -> Outcome {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => Outcome::exited(code, 0),

@@ -1,13 +1,15 @@
-//! Which processes of an attempt are asked to end, and in which order.
+//! Decides which processes of an attempt receive SIGTERM, and in which order.
 //!
-//! A trainer that catches SIGTERM saves its work, and needs its neighbours for that: a `tee` that ends first breaks the
-//! pipe to which it writes, and a process that loads data for it may be needed to the end. So whoever catches the signal for
-//! itself comes first, and the others when none of these is left. If those that catch it only wait for a process below them, as a shell with
-//! a trap does, that process is asked at once.
+//! A trainer that catches SIGTERM saves its work, and needs its neighbours for that: a `tee` that
+//! exits first breaks the trainer's pipe, and a data loader may be needed to the end. So processes
+//! that handle the signal for themselves receive it first, and the others when none of these is
+//! left. If the handlers only wait for a descendant, as a shell with a trap does, that descendant
+//! receives it at once.
 //!
-//! A leader of such a trainer is asked after it, too: a shell would run its trap, or a launcher pass the signal on, and
-//! many trainers take a second signal for an order to quit at once. Such shells are held meanwhile, or they would go on with the next command
-//! of their script as if the trainer had finished.
+//! A wrapper of such a trainer also receives it later. A shell would run its trap, or a launcher
+//! would forward the signal, and many trainers quit at once on a second signal. Such shells are
+//! paused meanwhile, or they would run the next command of their script as if the trainer had
+//! finished.
 //!
 //! A launcher gets time to exit by itself after its trainers. The launchers of a gang wait for each other before they exit, and
 //! `torchrun` does not handle signals while it waits for one that was terminated. The trainers of an MPI launcher are those of all
@@ -21,7 +23,7 @@ use crate::attempt::process_table::{self, Process};
 
 /// How long a launcher may take to exit after its trainers.
 const LAUNCHER_EXIT_SPAN: Millis = Millis(10_000);
-/// The end of the grace period, which is kept for the traps of shells.
+/// The last part of the grace period, which is reserved for the traps of shells.
 const TRAP_SPAN: Millis = Millis(2_000);
 
 /// The rest of an attempt's grace period.
@@ -37,19 +39,19 @@ impl GracePeriod {
     }
 }
 
-/// The state of a request to end.
+/// The progress of terminating an attempt.
 #[derive(Debug, Default)]
 pub(super) struct EndRequest {
-    /// Alive when it began. What was started since may be part of saving.
-    present: Option<BTreeSet<(i32, u64)>>,
-    /// Leaders among them: shells and launchers of those who catch the signal.
-    leaders: BTreeSet<(i32, u64)>,
-    /// Workers among them: they only work for another process.
-    workers: BTreeSet<(i32, u64)>,
-    asked: BTreeSet<(i32, u64)>,
-    /// Caught it when they were asked. Many ignore further signals from then on.
-    saving: BTreeSet<(i32, u64)>,
-    /// True if a leader belongs to MPI.
+    /// The processes at the beginning. Processes that started later may be part of saving.
+    present: Option<BTreeSet<ProcessKey>>,
+    /// The shells and launchers above processes that catch the signal.
+    leaders: BTreeSet<ProcessKey>,
+    /// The processes that only work for another process.
+    workers: BTreeSet<ProcessKey>,
+    asked: BTreeSet<ProcessKey>,
+    /// The processes that had a handler when they were signalled. Many ignore further signals.
+    saving: BTreeSet<ProcessKey>,
+    /// True if a wrapper belongs to MPI.
     uses_mpi: bool,
     /// True once the trainers of this node have exited.
     has_saved: bool,
@@ -57,47 +59,53 @@ pub(super) struct EndRequest {
     saved_at: Option<Instant>,
 }
 
-/// The processes to which something is to be done now.
+/// The signals to send now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Asks {
-    /// Shells that are to execute nothing until they are asked.
+    /// Shells to pause until they are terminated.
     pub(super) hold: Vec<Process>,
     pub(super) ask: Vec<Process>,
 }
 
-/// What a process does with the request, and whether it waits for one below it meanwhile.
+/// The properties of a process that decide when it is signalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Conduct {
     pub(super) catches: bool,
     pub(super) waits: bool,
-    /// It only works for another process that catches it.
+    /// It only works for another process that catches the signal.
     pub(super) works: bool,
     pub(super) leads: Leads,
 }
 
-/// What a process does for others that it has started.
+/// The role of a process towards the processes that it has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leads {
     Nobody,
-    /// A shell that waits for a command, and goes on with the next one.
+    /// A shell that waits for a command, and then runs the next one.
     AsShell,
-    /// It passes signals on, and ends with its command.
+    /// A launcher that forwards signals, and exits with its command.
     AsLauncher,
     /// An MPI launcher or daemon: it kills the ranks on all nodes when it or one of its children is terminated.
     AsMpi,
 }
 
-fn key(process: &Process) -> (i32, u64) {
-    (process.pid, process.started)
+/// Identifies a process even if its pid is reused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ProcessKey {
+    pid: i32,
+    started: u64,
+}
+
+fn key(process: &Process) -> ProcessKey {
+    ProcessKey { pid: process.pid, started: process.started }
 }
 
 impl EndRequest {
-    /// True once it has begun.
     pub(super) fn has_begun(&self) -> bool {
         self.present.is_some()
     }
 
-    /// What is to be done now, of those that are alive.
+    /// The signals to send now to the processes in `alive`.
     pub(super) fn next(
         &mut self,
         grace: GracePeriod,
@@ -106,23 +114,10 @@ impl EndRequest {
         conduct: impl Fn(&Process) -> Conduct,
         are_other_nodes_saving: impl FnOnce() -> bool,
     ) -> Asks {
-        let mut hold = Vec::new();
-        if self.present.is_none() {
-            // Later it may look as if the other one had nothing more to do.
-            self.workers = alive.iter().filter(|it| conduct(it).works).map(key).collect();
-            let leaders = leaders(alive, all, &conduct);
-            self.leaders = leaders.iter().map(key).collect();
-            self.uses_mpi = leaders.iter().any(|it| conduct(it).leads == Leads::AsMpi);
-            hold.extend(leaders.into_iter().filter(|it| conduct(it).leads == Leads::AsShell));
-        }
-        let present = self.present.get_or_insert_with(|| alive.iter().map(key).collect());
-        let was_there = |it: &&Process| present.contains(&key(it));
-        let is_unasked = |it: &&Process| {
-            let known = [&self.asked, &self.workers, &self.leaders];
-            !known.iter().any(|known| known.contains(&key(it)))
-        };
-        for process in alive.iter().filter(was_there).filter(is_unasked) {
-            if conduct(process).catches {
+        let hold = if self.has_begun() { Vec::new() } else { self.begin(alive, all, &conduct) };
+        for process in alive {
+            if self.was_present(process) && !self.is_classified(process) && conduct(process).catches
+            {
                 self.saving.insert(key(process));
             }
         }
@@ -137,29 +132,53 @@ impl EndRequest {
         {
             return Asks { hold, ask: Vec::new() };
         }
-        let is_next = |it: &&Process| {
-            if catching.is_empty() || catching.contains(&it.pid) {
-                return true;
+        let mut ask = Vec::new();
+        for process in alive.iter().filter(|process| !self.asked.contains(&key(process))) {
+            let is_next = catching.is_empty()
+                || catching.contains(&process.pid)
+                || (only_wait
+                    && self.was_present(process)
+                    && catching.is_subset(&process_table::ancestors(process.pid, all)));
+            if is_next {
+                ask.push(*process);
             }
-            let above = process_table::ancestors(it.pid, all);
-            only_wait && was_there(it) && catching.iter().all(|pid| above.contains(pid))
-        };
-        let mut ask: Vec<Process> = alive
-            .iter()
-            .filter(|it| !self.asked.contains(&key(it)))
-            .filter(is_next)
-            .copied()
-            .collect();
+        }
         self.saved_at = catching.is_empty().then(|| self.saved_at.unwrap_or(grace.now));
         if self.awaits_launchers(grace) {
             self.spare_launchers(&mut ask, all, &conduct);
         }
         self.asked.extend(ask.iter().map(key));
-        // What a shell's trap starts is part of saving.
+        // Commands that a shell's trap starts are part of saving.
         let trapped =
             ask.iter().filter(|it| self.leaders.contains(&key(it)) && conduct(it).catches);
         self.saving.extend(trapped.map(key));
         Asks { hold, ask }
+    }
+
+    /// Classifies the processes, and returns the shells to pause. This happens only once: a process may
+    /// later look as if it had nothing more to do.
+    fn begin(
+        &mut self,
+        alive: &[Process],
+        all: &[Process],
+        conduct: impl Fn(&Process) -> Conduct,
+    ) -> Vec<Process> {
+        self.present = Some(alive.iter().map(key).collect());
+        self.workers = alive.iter().filter(|process| conduct(process).works).map(key).collect();
+        let mut leaders = leaders(alive, all, &conduct);
+        self.leaders = leaders.iter().map(key).collect();
+        self.uses_mpi = leaders.iter().any(|process| conduct(process).leads == Leads::AsMpi);
+        leaders.retain(|process| conduct(process).leads == Leads::AsShell);
+        leaders
+    }
+
+    fn was_present(&self, process: &Process) -> bool {
+        self.present.as_ref().is_some_and(|present| present.contains(&key(process)))
+    }
+
+    /// True if the process was signalled already, or is a worker or a wrapper.
+    fn is_classified(&self, process: &Process) -> bool {
+        [&self.asked, &self.workers, &self.leaders].iter().any(|set| set.contains(&key(process)))
     }
 
     fn awaits_launchers(&self, grace: GracePeriod) -> bool {
@@ -169,7 +188,7 @@ impl EndRequest {
             && self.saved_at.is_some_and(|at| grace.now.since(at) < LAUNCHER_EXIT_SPAN)
     }
 
-    /// While a launcher is left, only the held shells that it waits for are signalled.
+    /// While a launcher is left, only the paused shells that it waits for are signalled.
     fn spare_launchers(
         &self,
         ask: &mut Vec<Process>,
@@ -193,20 +212,20 @@ impl EndRequest {
         self.has_saved
     }
 
-    /// True for one that was held, perhaps.
+    /// True for a wrapper, which may have been paused.
     pub(super) fn leads(&self, process: &Process) -> bool {
         self.leaders.contains(&key(process))
     }
 }
 
-/// The processes that started one, by way of others.
+/// The ancestors of a process, without the process itself.
 pub(super) fn above(process: &Process, all: &[Process]) -> impl Iterator<Item = i32> + use<> {
     let own = process.pid;
     process_table::ancestors(own, all).into_iter().filter(move |pid| *pid != own)
 }
 
-/// Shells and launchers above a process that catches the signal for itself. MPI always leads, because its trainers may be on
-/// other nodes.
+/// Shells and launchers above a process that handles the signal for itself. MPI always counts,
+/// because its trainers may be on other nodes.
 fn leaders(
     alive: &[Process],
     all: &[Process],
@@ -274,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_comes_once_to_a_trainer_whose_shell_and_launcher_would_pass_it_on() {
+    fn trainer_below_a_shell_and_a_launcher_is_signalled_once() {
         let shell = of(SHELL, 1);
         let launcher = of(LAUNCHER, SHELL);
         let all = [shell, launcher, of(TRAINER, LAUNCHER)];
@@ -287,7 +306,7 @@ mod tests {
         // Its trap copies the checkpoint.
         let copy = of(HELPER, SHELL);
         assert!(asked(&mut request, &[shell, copy], catching).is_empty());
-        // Who has nobody below that catches it is asked itself.
+        // A launcher without a handler below it is signalled itself.
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &all, &[LAUNCHER]), [LAUNCHER]);
     }
@@ -326,13 +345,13 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_of_a_trainer_that_saves_are_asked_after_it() {
+    fn neighbours_are_signalled_after_a_saving_trainer() {
         let shell = of(SHELL, 1);
         let trainer = of(TRAINER, SHELL);
         let tee = of(TEE, SHELL);
         let mut request = EndRequest::default();
         assert_eq!(asked(&mut request, &[shell, trainer, tee], &[TRAINER]), [TRAINER]);
-        // It saves by way of another program.
+        // The trainer saves through another program.
         let helper = of(HELPER, TRAINER);
         assert!(asked(&mut request, &[shell, trainer, tee, helper], &[TRAINER]).is_empty());
         assert_eq!(asked(&mut request, &[shell, tee], &[TRAINER]), [SHELL, TEE]);
@@ -340,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn who_loads_data_for_a_trainer_is_asked_after_it_though_it_ignores_further_signals() {
+    fn loader_waits_for_a_trainer_that_ignores_further_signals() {
         let shell = of(SHELL, 1);
         let trainer = of(TRAINER, SHELL);
         let loader = of(HELPER, TRAINER);
@@ -351,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn who_works_for_a_trainer_is_asked_after_it_though_it_catches_the_signal() {
+    fn worker_with_a_handler_is_signalled_after_its_trainer() {
         let trainer = of(TRAINER, 1);
         let loader = of(LOADER, TRAINER);
         let mut request = EndRequest::default();
@@ -369,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_catches_it_all_are_asked() {
+    fn without_a_handler_all_are_signalled_at_once() {
         let mut request = EndRequest::default();
         assert!(!request.has_begun());
         assert_eq!(asked(&mut request, &[of(SHELL, 1), of(TEE, SHELL)], &[]), [SHELL, TEE]);

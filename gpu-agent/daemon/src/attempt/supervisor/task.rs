@@ -1,4 +1,4 @@
-//! Tasks: what they are given, and starting them.
+//! Prepares and starts the tasks of an attempt.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -28,7 +28,7 @@ const NOT_FOUND: i32 = 127;
 /// Exit code of a shell whose command cannot be executed.
 const NOT_EXECUTABLE: i32 = 126;
 
-/// Everything that starting the tasks takes, opened and made beforehand.
+/// The files, sockets and environments for starting the tasks, all prepared beforehand.
 pub(super) struct Plan {
     /// Empty on a node that is only reserved for remote commands.
     pub(super) tasks: Vec<Task>,
@@ -51,9 +51,9 @@ pub(super) struct Task {
 pub(super) enum SpawnResult {
     /// With its local rank.
     Born(u32, Pid),
-    /// As a shell would say: an exit code and a line for the task's stderr.
+    /// The program cannot be run. As from a shell: an exit code, and a line for the task's stderr.
     Stillborn(Outcome, Remark),
-    /// Nothing that the job did is at fault.
+    /// The failure is not the job's fault.
     Refused(Refusal),
 }
 
@@ -97,7 +97,7 @@ impl Remark {
     }
 }
 
-/// Does all that may wait for a disk. Says why if the attempt cannot be started.
+/// Does all the work that may block on a disk. Fails if the attempt cannot be started.
 pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result<Plan, Refusal> {
     let spec = &it.launch.spec;
     spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
@@ -117,13 +117,6 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
         let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), it.node);
         Refusal::new(Cause::Directory, why)
     })?;
-    let open = |rank, stream| {
-        let path = attempts.output(it.lease, rank, stream);
-        let opened = atomic_file::private().append(true).create(true).open(&path);
-        opened.map_err(|error| {
-            Refusal::new(Cause::Disk, format!("cannot open `{}`: {error}", path.display()))
-        })
-    };
     let files = LauncherFiles::write(&attempts.path(it.lease), &it.launch)
         .map_err(|error| Refusal::new(Cause::Disk, format!("cannot write host files: {error}")))?;
     let environment = Environment { assignment: it, attempts, files: &files };
@@ -134,8 +127,8 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
             command: spec.command.clone(),
             env: environment.of_task(rank),
             workdir: workdir.clone(),
-            stdout: open(rank, LogStream::Stdout)?,
-            stderr: open(rank, LogStream::Stderr)?,
+            stdout: open_log(attempts, it.lease, rank, LogStream::Stdout)?,
+            stderr: open_log(attempts, it.lease, rank, LogStream::Stderr)?,
         });
     }
     if !it.launch.has_tasks() {
@@ -150,8 +143,8 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
         let context = CommandContext {
             env: environment.of_task(0),
             workdir: workdir.clone(),
-            stdout: open(0, LogStream::Stdout)?,
-            stderr: open(0, LogStream::Stderr)?,
+            stdout: open_log(attempts, it.lease, 0, LogStream::Stdout)?,
+            stderr: open_log(attempts, it.lease, 0, LogStream::Stderr)?,
         };
         remote_shell = Some(RemoteShellServer::new(env, &it.launch, listener, context));
     }
@@ -159,8 +152,21 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
     Ok(Plan { tasks, output_drain, output_copy, remote_shell })
 }
 
+fn open_log(
+    attempts: &Attempts,
+    lease: LeaseId,
+    rank: u32,
+    stream: LogStream,
+) -> Result<File, Refusal> {
+    let path = attempts.output(lease, rank, stream);
+    let opened = atomic_file::private().append(true).create(true).open(&path);
+    opened.map_err(|error| {
+        Refusal::new(Cause::Disk, format!("cannot open `{}`: {error}", path.display()))
+    })
+}
+
 impl Task {
-    /// Starts it. May take as long as the program's disk takes.
+    /// Spawns the task. May block on the program's disk.
     pub(super) fn start(self) -> SpawnResult {
         let Some((program, arguments)) = self.command.split_first() else {
             return SpawnResult::Refused(Refusal::new(None, "the job names no program"));
@@ -180,28 +186,23 @@ impl Task {
             Ok(child) => return SpawnResult::Born(self.rank, Pid::from_child(&child)),
             Err(error) => error,
         };
-        let stillborn = |code, what: &str| {
-            let text = format!("spillway: {program}: {what}");
-            let outcome = Outcome { detail: text.clone(), ..Outcome::exited(code, 0) };
-            SpawnResult::Stillborn(outcome, Remark { rank: self.rank, text })
+        let (code, what) = if error.kind() == io::ErrorKind::NotFound {
+            (NOT_FOUND, "command not found".to_owned())
+        } else if error.kind() == io::ErrorKind::PermissionDenied {
+            (NOT_EXECUTABLE, "permission denied".to_owned())
+        } else if is_programs_fault(&error) {
+            (NOT_EXECUTABLE, error.to_string())
+        } else {
+            let why = format!("cannot start `{program}`: {error}");
+            return SpawnResult::Refused(Refusal::new(Cause::Start, why));
         };
-        if error.kind() == io::ErrorKind::NotFound {
-            return stillborn(NOT_FOUND, "command not found");
-        }
-        if error.kind() == io::ErrorKind::PermissionDenied {
-            return stillborn(NOT_EXECUTABLE, "permission denied");
-        }
-        if is_programs_fault(&error) {
-            return stillborn(NOT_EXECUTABLE, &error.to_string());
-        }
-        SpawnResult::Refused(Refusal::new(
-            Cause::Start,
-            format!("cannot start `{program}`: {error}"),
-        ))
+        let text = format!("spillway: {program}: {what}");
+        let outcome = Outcome { detail: text.clone(), ..Outcome::exited(code, 0) };
+        SpawnResult::Stillborn(outcome, Remark { rank: self.rank, text })
     }
 }
 
-/// True if another machine, or a later try, would say the same.
+/// True if another machine, or a later try, would fail in the same way.
 fn is_programs_fault(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let program = [

@@ -1,8 +1,8 @@
-//! Which processes of an attempt only work for another one, such as those that load data for a trainer.
+//! Recognises processes that only work for another one, such as the data loaders of a trainer.
 //!
-//! Many of them catch signals: PyTorch's loaders have a handler of their own, and a forked process has that of its parent.
-//! The trainer fails when such a loader ends, and several processes that save at once spoil a checkpoint. So a
-//! signal is for the one they work for.
+//! Many of them catch signals: PyTorch's loaders have their own handler, and a forked process
+//! inherits its parent's. The trainer fails when such a loader exits, and several processes that
+//! save at once corrupt a checkpoint. So a signal is sent to the process that they work for.
 
 use std::fs;
 
@@ -11,11 +11,12 @@ use rustix::process::Signal;
 use super::wrapper_processes;
 use crate::attempt::process_table::{self, Process};
 
-/// How Python starts a process of its `multiprocessing` that is no copy of its parent.
+/// The command line of a Python `multiprocessing` worker that is not forked from its parent.
 const PYTHON: &[u8] = b"from multiprocessing.";
 const GPUS: &str = "/dev/nvidia";
 
-/// True if the process works for one above it that catches the signal. `attempt` are all processes that it may work for.
+/// True if the process works for an ancestor that catches the signal. `attempt` lists all
+/// candidates.
 pub(super) fn is_worker(process: &Process, attempt: &[Process], signal: Signal) -> bool {
     let above = process_table::ancestors(process.pid, attempt);
     attempt.iter().filter(|it| it.pid != process.pid && above.contains(&it.pid)).any(|it| {
@@ -36,17 +37,17 @@ fn is_spawned_rank(process: &Process, parent: &Process) -> bool {
         && wrapper_processes::program(process.pid) == wrapper_processes::program(parent.pid)
 }
 
-/// A trainer that another one started has GPUs that this one does not use.
+/// A process that uses GPUs while the other one does not is a trainer, not a worker.
 fn works_for(pid: i32, other: i32) -> bool {
-    let is_copy = || image(pid).is_some_and(|it| image(other) == Some(it));
-    (is_copy() || is_of_python(pid)) && (uses_gpus(other) || !uses_gpus(pid))
+    let is_fork = image(pid).is_some_and(|stack| image(other) == Some(stack));
+    (is_fork || is_of_python(pid)) && (uses_gpus(other) || !uses_gpus(pid))
 }
 
-/// Where the stack of a process began: another place for each program that is started, and the same for copies. None if the
-/// system does not say.
+/// The start address of a process's stack, which differs after each exec and is equal in forks.
+/// None if the kernel hides it.
 fn image(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in parentheses and may hold anything.
+    // The name is in parentheses and may contain anything.
     let (_, fields) = stat.rsplit_once(") ")?;
     fields.split(' ').nth(25)?.parse().ok().filter(|at| *at > 0)
 }

@@ -1,4 +1,5 @@
-//! Which processes of an attempt lead others: shells that wait for a command, and launchers that pass signals on to theirs.
+//! Recognises processes that wrap others: shells that wait for a command, and launchers that
+//! forward signals to theirs.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +7,8 @@ use std::path::Path;
 use super::signal_order::Leads;
 use crate::attempt::process_table;
 
-/// Programs that pass the signals which they get on to the program that they have started, and end when that has. Some of those for
-/// trainers also kill it soon after, whether it has saved or not.
+/// Programs that forward signals to the program that they started, and exit when it exits. Some
+/// launchers of trainers also kill it soon afterwards, whether it has saved or not.
 const LAUNCHERS: &[&str] = &[
     "accelerate",
     "accelerate-launch",
