@@ -1,11 +1,12 @@
 //! Errors in the form in which users see them.
 
+use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 
 use specs::fault::{Fault, FaultCode};
 
-/// Turns an error of the disk into a fault that says what was attempted.
+/// Converts an I/O error into a fault that names the attempted action.
 pub(crate) fn disk<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
     move |error| {
         let message = format!("cannot {action} {}: {error}", path.display());
@@ -20,10 +21,22 @@ pub(crate) fn disk<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error
     }
 }
 
-/// Writes a fault for people: what, and what to do about it.
+pub(crate) fn invalid_argument(message: impl Into<String>) -> Fault {
+    Fault::new(FaultCode::InvalidArgument, message)
+}
+
+pub(crate) fn internal(error: impl fmt::Display) -> Fault {
+    Fault::new(FaultCode::Internal, error.to_string())
+}
+
+pub(crate) fn not_connected() -> Fault {
+    Fault::new(FaultCode::Unreachable, "no controller is connected")
+}
+
+/// Prints a fault and its hint.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn print_fault(fault: &Fault, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "error[{}]: {}", fault.code, fault.message)?;
     if !fault.hint.is_empty() {

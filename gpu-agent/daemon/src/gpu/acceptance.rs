@@ -1,5 +1,5 @@
-//! The bars that a burn-in is held to on silicon: reads a folder of reports, as `on-gpu.sh` leaves
-//! it, and says of each bar what was measured beside it.
+//! The acceptance criteria ("bars") of the burn-in on real GPUs. Reads the folder of reports that
+//! `on-gpu.sh` writes, and prints each criterion with its measured value.
 
 use std::fs;
 use std::io::{self, Write};
@@ -7,11 +7,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-/// The peak of an H200's tensor cores: operations of a clock and an SM; and the size of one step of
-/// the load by `wgmma` (512 links of 4 repeats, 4 products each, of 2 groups of 64 x 256 x 16).
+/// The peak of an H200's tensor cores, in operations per clock and SM; and the operations in one
+/// step of the `wgmma` load (512 links of 4 repeats, 4 products each, of 2 groups of 64 x 256 x
+/// 16).
 const WGMMA_PEAK: f64 = 4_096.0;
 const WGMMA_STEP: f64 = 512.0 * 4.0 * 4.0 * 2.0 * (2.0 * 64.0 * 256.0 * 16.0);
-/// Kernels whose results the processor computes too; those of other GPUs were not run.
+/// Kernels whose results the CPU also computes. Kernels for other architectures were not run.
 const EXACT: [(&str, &str); 6] = [
     ("int8 as the processor computes", "tensor_int8"),
     ("a step as the processor computes", "golden_exact_bf16"),
@@ -20,16 +21,16 @@ const EXACT: [(&str, &str); 6] = [
     ("f8f6f4 as the processor computes", "tensor_f8f6f4_exact"),
     ("nvfp4 as the processor computes", "tensor_nvfp4"),
 ];
-/// Reports of equal seeds.
+/// The number of reports with equal seeds.
 const RUNS: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Word {
     Pass,
     Fail,
-    /// There is no number.
+    /// There is no measurement.
     NotRun,
-    /// An emulator cannot say.
+    /// An emulator cannot decide it.
     NotApplicable,
 }
 
@@ -41,10 +42,43 @@ struct Bar {
     word: Word,
 }
 
-/// Judges a folder of reports; true if no bar was missed.
+/// The criteria that are evaluated so far.
+struct Checklist {
+    is_emulated: bool,
+    bars: Vec<Bar>,
+}
+
+impl Checklist {
+    /// `measured` is the value as text, and whether it meets the criterion.
+    fn add(&mut self, name: &'static str, measured: Option<(String, bool)>, bar: &'static str) {
+        let (measured, word) = match measured {
+            None => ("-".to_owned(), Word::NotRun),
+            Some((text, true)) => (text, Word::Pass),
+            Some((text, false)) => (text, Word::Fail),
+        };
+        self.bars.push(Bar { name, measured, bar, word });
+    }
+
+    /// Adds a criterion that only a real GPU can meet.
+    fn add_for_hardware(
+        &mut self,
+        name: &'static str,
+        measured: Option<(String, bool)>,
+        bar: &'static str,
+    ) {
+        match measured {
+            Some((measured, _)) if self.is_emulated => {
+                self.bars.push(Bar { name, measured, bar, word: Word::NotApplicable });
+            }
+            measured => self.add(name, measured, bar),
+        }
+    }
+}
+
+/// Evaluates a folder of reports. Returns true if no criterion failed.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn judge(folder: &Path, out: &mut impl Write) -> io::Result<bool> {
     let bars = bars(folder);
     for it in &bars {
@@ -63,38 +97,43 @@ pub fn judge(folder: &Path, out: &mut impl Write) -> io::Result<bool> {
     Ok(bars.iter().all(|it| it.word != Word::Fail))
 }
 
-/// The evidence on questions that only silicon can decide: all findings, where the time went, how far
-/// apart SMs are, and what the link to the host did.
+/// Details that only a real GPU can provide: all findings, the duration of each check, the spread
+/// between SMs, and the state of the link to the host.
 fn evidence(folder: &Path) -> Vec<String> {
     let mut lines = Vec::new();
     for name in ["t1", "t2", "t3"] {
         let report = report(folder, name);
         for gpu in report["gpus"].as_array().into_iter().flatten() {
-            let it = &gpu["measured"];
+            let measured = &gpu["measured"];
             for finding in gpu["findings"].as_array().into_iter().flatten() {
-                let word = |field: &str| finding[field].as_str().unwrap_or("?");
-                let severity = word("severity");
-                let check = word("check");
-                lines.push(format!("{name}: {severity} ({check}): {}", word("message")));
+                let [severity, check, message] = ["severity", "check", "message"]
+                    .map(|field| finding[field].as_str().unwrap_or("?"));
+                lines.push(format!("{name}: {severity} ({check}): {message}"));
             }
-            lines.push(format!("{name}: ms of each check: {}", numbers(&it["checkMillis"], 8)));
-            let slowest = numbers(&it["slowestPermille"], 8);
-            lines.push(format!("{name}: slowest SM, thousandths of most others: {slowest}"));
-            let links = &it["links"];
-            let of = |field: &str| links[field].as_u64().map_or("?".into(), |it| it.to_string());
-            let lanes = of("lanes");
-            let lanes_max = of("lanesMax");
-            let is = of("generation");
-            let can = of("generationMax");
             lines.push(format!(
-                "{name}: link: {lanes} of {lanes_max} lanes, generation {is} of {can}"
+                "{name}: ms of each check: {}",
+                numbers(&measured["checkMillis"], 8)
+            ));
+            let slowest = numbers(&measured["slowestPermille"], 8);
+            lines.push(format!("{name}: slowest SM, thousandths of most others: {slowest}"));
+            let links = &measured["links"];
+            let lanes = number_text(&links["lanes"]);
+            let lanes_max = number_text(&links["lanesMax"]);
+            let generation = number_text(&links["generation"]);
+            let generation_max = number_text(&links["generationMax"]);
+            lines.push(format!(
+                "{name}: link: {lanes} of {lanes_max} lanes, generation {generation} of {generation_max}"
             ));
         }
     }
     lines
 }
 
-/// Some of an object's numbers, the highest first.
+fn number_text(value: &Value) -> String {
+    value.as_u64().map_or("?".into(), |number| number.to_string())
+}
+
+/// The largest numbers of an object, in descending order.
 fn numbers(of: &Value, most: usize) -> String {
     let all = of.as_object().into_iter().flatten();
     let mut all: Vec<(&String, u64)> =
@@ -115,42 +154,38 @@ fn bars(folder: &Path) -> Vec<Bar> {
     let t2 = report(folder, "t2");
     let gpu = &t2["gpus"][0];
     let is_emulated = gpu["name"].as_str().is_some_and(|it| it.contains("emulated"));
-    let mut bars = Vec::new();
-    let mut add = |name, silicon: bool, measured: Option<(String, bool)>, bar| {
-        let word = match &measured {
-            Some(_) if silicon && is_emulated => Word::NotApplicable,
-            None => Word::NotRun,
-            Some((_, true)) => Word::Pass,
-            Some((_, false)) => Word::Fail,
-        };
-        let measured = measured.map_or_else(|| "-".to_owned(), |it| it.0);
-        bars.push(Bar { name, measured, bar, word });
-    };
-    let it = &gpu["measured"];
-    add("memory under test", false, coverage(it), "at least 99 % of what is free");
-    add("memory beside a copy", true, beside_a_copy(it), "at least 90 % of a copy's rate");
-    add("14 passes over the memory", true, passes(it), "at most 3 s");
-    add("wgmma, each clock and SM", true, wgmma(it), "at least 97 % of 4,096");
-    add("t1", true, spent(&t1, 20_000), "at most 20 s");
-    add("t2", true, spent(&t2, 240_000), "at most 4 min");
-    add("t1 finds nothing", false, verdict(&t1), "pass, on all SMs");
-    add("t2 finds nothing", false, verdict(&t2), "pass, on all SMs");
-    add("digests of 10 runs", false, digests(folder), "equal");
+    let mut list = Checklist { is_emulated, bars: Vec::new() };
+    let measured = &gpu["measured"];
+    list.add("memory under test", coverage(measured), "at least 99 % of what is free");
+    list.add_for_hardware(
+        "memory beside a copy",
+        beside_a_copy(measured),
+        "at least 90 % of a copy's rate",
+    );
+    list.add_for_hardware("14 passes over the memory", passes(measured), "at most 3 s");
+    list.add_for_hardware("wgmma, each clock and SM", wgmma(measured), "at least 97 % of 4,096");
+    list.add_for_hardware("t1", spent(&t1, 20_000), "at most 20 s");
+    list.add_for_hardware("t2", spent(&t2, 240_000), "at most 4 min");
+    list.add("t1 finds nothing", verdict(&t1), "pass, on all SMs");
+    list.add("t2 finds nothing", verdict(&t2), "pass, on all SMs");
+    list.add("digests of 10 runs", digests(folder), "equal");
     for (name, kernel) in EXACT {
-        add(name, true, exact(gpu, kernel), "equal");
+        list.add_for_hardware(name, exact(gpu, kernel), "equal");
     }
-    for tool in ["memcheck", "racecheck", "initcheck"] {
-        let name = match tool {
-            "memcheck" => "compute-sanitizer memcheck",
-            "racecheck" => "compute-sanitizer racecheck",
-            _ => "compute-sanitizer initcheck",
-        };
-        let code = fs::read_to_string(folder.join(format!("sanitizer-{tool}.code"))).ok();
-        let code = code.map(|it| it.trim().to_owned());
-        let measured = code.map(|it| (format!("exit {it}"), it == "0"));
-        add(name, true, measured, "exit 0");
+    for (name, tool) in [
+        ("compute-sanitizer memcheck", "memcheck"),
+        ("compute-sanitizer racecheck", "racecheck"),
+        ("compute-sanitizer initcheck", "initcheck"),
+    ] {
+        list.add_for_hardware(name, sanitizer(folder, tool), "exit 0");
     }
-    bars
+    list.bars
+}
+
+fn sanitizer(folder: &Path, tool: &str) -> Option<(String, bool)> {
+    let text = fs::read_to_string(folder.join(format!("sanitizer-{tool}.code"))).ok()?;
+    let code = text.trim();
+    Some((format!("exit {code}"), code == "0"))
 }
 
 fn number(it: &Value, name: &str) -> Option<f64> {
@@ -193,16 +228,21 @@ fn verdict(report: &Value) -> Option<(String, bool)> {
 }
 
 fn digests(folder: &Path) -> Option<(String, bool)> {
-    let run = |nth: usize| report(folder, &format!("same-seed-{nth}"));
-    let of = |nth| Some(run(nth)["gpus"][0]["measured"]["digests"].as_object()?.clone());
-    let all: Option<Vec<_>> = (1..=RUNS).map(of).collect();
-    let all = all.filter(|all| all.iter().all(|it| !it.is_empty()))?;
+    let mut all = Vec::new();
+    for nth in 1..=RUNS {
+        let run = report(folder, &format!("same-seed-{nth}"));
+        let digests = run["gpus"][0]["measured"]["digests"].as_object()?;
+        if digests.is_empty() {
+            return None;
+        }
+        all.push(digests.clone());
+    }
     let equal = all.iter().filter(|it| **it == all[0]).count();
     Some((format!("{equal} of {RUNS}"), equal == RUNS))
 }
 
-/// Such a round is judged by what the processor computed: a finding would name it. A kernel that the
-/// driver did not take has no digest.
+/// Such a round is compared with the CPU's result, and a difference appears as a finding. A kernel
+/// that the driver rejected has no digest.
 fn exact(gpu: &Value, kernel: &str) -> Option<(String, bool)> {
     gpu["measured"]["digests"].get(kernel)?;
     let findings = gpu["findings"].as_array()?;
@@ -210,7 +250,7 @@ fn exact(gpu: &Value, kernel: &str) -> Option<(String, bool)> {
     let Some(finding) = about.next() else { return Some(("equal".into(), true)) };
     let message = finding["message"].as_str().unwrap_or_default();
     let differs = finding["severity"] == "fault" || message.contains("than the processor");
-    // Else not all SMs took part.
+    // Otherwise not all SMs took part.
     differs.then(|| ("differs".into(), false))
 }
 
@@ -230,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_from_the_processor_is_missed_also_where_it_is_no_fault() {
+    fn difference_from_the_cpu_fails_even_without_a_fault() {
         let mut report = t2("NVIDIA H200");
         let gpu = &mut report["gpus"][0];
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), Some(("equal".into(), true)));
@@ -243,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_decides_is_told_for_each_report() {
+    fn evidence_is_listed_for_each_report() {
         let folder = tempfile::tempdir().unwrap();
         let mut report = t2("NVIDIA H200");
         let gpu = &mut report["gpus"][0];
@@ -270,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bar_has_a_number_beside_it_or_was_not_run() {
+    fn each_criterion_has_a_measurement_or_was_not_run() {
         let bars = judged("NVIDIA H200");
         let word = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
         assert_eq!(word("memory under test"), Word::Pass);
@@ -285,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emulator_is_held_to_no_bar_that_only_silicon_can_meet() {
+    fn hardware_criteria_do_not_apply_to_an_emulator() {
         let bars = judged("NVIDIA H200 (emulated)");
         let word = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
         assert_eq!(word("memory under test"), Word::Pass);

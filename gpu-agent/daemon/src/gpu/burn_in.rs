@@ -1,15 +1,15 @@
-//! Burn-in: makes a GPU work, measures, and lets the core judge.
+//! Burn-in: loads a GPU, measures it, and passes the measurements to the core for a verdict.
 //!
 //! ```text
-//!   run ──one process for each check──▶ child ─▶ votes, golden, memory (cuda), management (NVML)
-//!    ▲                                    │
-//!    └──────── numbers, as JSON ◀─────────┘        judged by gpu_agent_core::burn_in
+//!   run ──one process for each check──▶ child_main ─▶ compute_units, golden, memory, links (CUDA)
+//!    ▲                                    │           nvml_counters (NVML)
+//!    └──── measurements, as JSON ◀────────┘           judged by gpu_agent_core::burn_in
 //! ```
 //!
 //! # Invariants
-//! * Code that may hang or die with the GPU runs in a child with a deadline: the driver is never
-//!   loaded into the agent. A deadline that is missed is evidence.
-//! * Results come through pinned host memory with checksums, never through the memory under test.
+//! * Code that may hang or crash with the GPU runs in a child with a deadline: the driver is never
+//!   loaded into the agent. A missed deadline is evidence.
+//! * Results are returned in pinned host memory with checksums, never in the memory under test.
 
 mod arch;
 mod caches;

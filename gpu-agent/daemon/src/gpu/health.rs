@@ -1,15 +1,15 @@
-//! Looks after the node's GPUs: burns them in, reads their counters, follows the kernel's log, signs
-//! proofs, and keeps on disk what the next life of the agent must know. [`gpu_agent_core::health`]
-//! decides what follows from all that.
+//! Monitors the node's GPUs: runs burn-ins, reads counters, follows the kernel log, signs proofs,
+//! and stores the state that the agent's next lifetime needs. [`gpu_agent_core::health`] makes the
+//! decisions.
 //!
 //! ```text
 //!   burn_in::run (children) ─┐
-//!   counters, every 10 s ────┼─ Evidence ─▶ Ward ─▶ reports ─▶ the Runner's next question
-//!   kernel's log (a thread) ─┤               └─▶ DIR/health.json
-//!   library's events (child) ┘
+//!   counters, every 10 s ────┼─ Evidence ─▶ Health ─▶ reports ─▶ the Runner's next NodeReport
+//!   kernel log (a thread) ───┤                └─▶ DIR/health.json
+//!   NVML events (a child) ───┘
 //! ```
 //!
-//! Nobody looks after GPUs that were only declared: there is nothing to ask.
+//! Declared GPUs are not monitored: there is no driver to query.
 
 mod gpu_tasks;
 mod kernel_log;
@@ -44,7 +44,7 @@ use kernel_log::HeardLines;
 use proof::Signer;
 
 const NEWS_QUEUE: usize = 256;
-/// How long a job waits for a check's process to end that was killed for it.
+/// How long a job waits for the exit of a check that was killed to make room for it.
 const CLEAR_SPAN: Millis = Millis(900);
 
 /// How burn-ins and resets are done here.
@@ -52,34 +52,34 @@ const CLEAR_SPAN: Millis = Millis(900);
 pub struct HealthOptions {
     /// The kernel's log.
     pub kernel_log: PathBuf,
-    /// How long units are kept at work in a burn-in for a proof.
+    /// How long a burn-in for a proof loads the units.
     pub burn_in_seconds: u32,
     /// How long a GPU is soaked before its first proof, and after a reset or a repair; 0 if not.
     pub soak_minutes: u32,
-    /// How long nothing must have used a GPU before its idle moments are used.
+    /// How long a GPU has to be unused before idle checks run on it.
     pub idle_after: Millis,
-    /// A program that resets: it is given a rung (gpu, machine, power) and the GPU's id.
+    /// A program that resets. Its arguments are a level (gpu, machine, power) and the GPU's UUID.
     pub reset_command: Option<PathBuf>,
-    /// Where each change of a GPU's state is told.
+    /// The file to which each change of a GPU's state is appended.
     pub events: Option<PathBuf>,
 }
 
-/// New evidence.
+/// A result from one of the background tasks.
 pub(crate) enum News {
     Learnt(GpuIndex, Evidence),
-    /// The driver told of an event; others may tell of the same.
+    /// A driver event. The other source may report the same one.
     Told(GpuIndex, DriverEvent, Source),
-    /// By the burn-in's number; none if it was stopped.
+    /// A burn-in with this number has ended; without a result if it was stopped.
     BurntIn(u64, BurnIn, Option<(Evidence, Compared)>),
     Reset(GpuIndex, Result<(), String>),
-    /// None if there was no answer.
+    /// None if NVML did not answer.
     Read(GpuIndex, Option<Box<Gauges>>),
 }
 
-/// How often it is looked whether the wall clock has stepped.
+/// How often proofs are checked for a step of the wall clock.
 const DATE_EVERY: Millis = Millis(5_000);
 
-/// A node's GPUs and all that looks after them.
+/// The health of a node's GPUs, and the tasks that monitor them.
 pub(crate) struct GpuHealthTask {
     env: Env,
     health: Health,
@@ -95,14 +95,14 @@ pub(crate) struct GpuHealthTask {
     directory: PathBuf,
     scribe: Scribe,
     node: NodeId,
-    /// None where its credentials name none: nothing is kept for one.
+    /// None if the credentials name no site; results are not stored then.
     site: Option<SiteId>,
     events: Option<PathBuf>,
-    /// When the dates of proofs are looked at next.
+    /// When the dates of proofs are checked next.
     date_at: Instant,
-    /// What lasts is logged once.
+    /// Persistent conditions, so that each is logged once.
     noted: BTreeMap<GpuIndex, Vec<Evidence>>,
-    /// Whose job started last on each GPU.
+    /// The submitter of the job that started last on each GPU.
     submitters: BTreeMap<GpuIndex, String>,
 }
 
@@ -137,7 +137,7 @@ impl GpuHealthTask {
         let events = options.events.clone();
         let signer = Signer::new(node.clone(), credentials);
         let heard = HeardLines::after(state_file::heard(directory));
-        let doctor = BurnInRunner::new(env, gpus, signer, options, (tell, heard));
+        let doctor = BurnInRunner::new(env, gpus, signer, options, tell, heard);
         doctor.watch();
         Self {
             env: env.clone(),
@@ -167,7 +167,7 @@ impl GpuHealthTask {
         }
     }
 
-    /// The next thing that was found out; never ends where there is nothing to look after.
+    /// Waits for the next update; forever if no GPU is monitored.
     pub(crate) async fn hear(&mut self) -> News {
         match self.news.recv().await {
             Some(news) => news,
@@ -187,16 +187,20 @@ impl GpuHealthTask {
                     self.weigh(now, gpu, Evidence::Event { event, submitter });
                 }
             }
-            News::BurntIn(run, it, told) => {
-                // One that was ended, and whose answer was on the way, says nothing.
-                let mine = self.under_way.get(&it.gpu).filter(|it| it.number == run);
-                let took = mine.map(|it| now.since(it.begun));
-                let Some(((evidence, compared), took)) = told.zip(took) else { return };
-                self.under_way.remove(&it.gpu);
-                self.metrics.count_burn_in(it.tier, Some((&evidence, took)));
-                note(it.gpu, &evidence);
-                self.health.handle_evidence(now, it.gpu, evidence);
-                if self.health.handle_numbers(it.gpu, compared) {
+            News::BurntIn(number, burn_in, result) => {
+                // Ignore a late result of a burn-in that was stopped.
+                let Some(run) = self.under_way.get(&burn_in.gpu).filter(|run| run.number == number)
+                else {
+                    return;
+                };
+                let Some((evidence, compared)) = result else { return };
+                let took = now.since(run.begun);
+                let gpu = burn_in.gpu;
+                self.under_way.remove(&gpu);
+                self.metrics.count_burn_in(burn_in.tier, Some((&evidence, took)));
+                note(gpu, &evidence);
+                self.health.handle_evidence(now, gpu, evidence);
+                if self.health.handle_numbers(gpu, compared) {
                     self.keep_results();
                 }
             }
@@ -216,13 +220,13 @@ impl GpuHealthTask {
             note(gpu, &evidence);
         }
         self.health.handle_evidence(now, gpu, evidence);
-        // Its burn-in has become pointless by now.
+        // A burn-in of this GPU is pointless now.
         if self.health.is_barred(gpu) {
             self.end_burn_in(now, gpu);
         }
     }
 
-    /// False for what the last readings said as well.
+    /// False if the previous readings had the same evidence.
     fn is_new(&mut self, gpu: GpuIndex, evidence: &Evidence) -> bool {
         let noted = self.noted.entry(gpu).or_default();
         match evidence {
@@ -250,8 +254,8 @@ impl GpuHealthTask {
         }
     }
 
-    /// A job needs GPUs: burn-ins of them end. Waits until their processes are gone, for less than
-    /// a second.
+    /// Stops the burn-ins on GPUs that a job needs. Waits less than a second for their processes to
+    /// exit.
     pub(crate) async fn clear(&mut self, gpus: &[GpuIndex]) {
         let now = self.env.clock.now();
         let wanted: Vec<UnderWay> =
@@ -269,7 +273,7 @@ impl GpuHealthTask {
         }
     }
 
-    /// Kills a burn-in, if one is under way.
+    /// Kills a burn-in, if one is running.
     fn end_burn_in(&mut self, now: Instant, gpu: GpuIndex) -> Option<UnderWay> {
         let ended = self.under_way.remove(&gpu)?;
         tracing::info!(%gpu, tier = %ended.tier, "the burn-in is ended");
@@ -279,7 +283,8 @@ impl GpuHealthTask {
         Some(ended)
     }
 
-    /// Goes on with what is due, and tells the runner. True if there is something new to report.
+    /// Starts the work that is due, and passes the GPUs' health to the runner. Returns true if
+    /// there is something new to report.
     pub(crate) fn tend(
         &mut self,
         now: Instant,
@@ -302,7 +307,7 @@ impl GpuHealthTask {
         let reset = self.health.poll_reset(now);
         while let Some(burn_in) = self.health.poll_burn_in(now) {
             self.runs += 1;
-            // Copies to a GPU that is at work would disturb it, and those to a sick one say nothing.
+            // Copies would disturb a busy GPU, and copies to a faulty one prove nothing.
             let peers = if is_alone { self.health.healthy().collect() } else { Vec::new() };
             self.under_way.insert(burn_in.gpu, self.doctor.burn_in(self.runs, burn_in, &peers));
         }
@@ -316,7 +321,7 @@ impl GpuHealthTask {
             self.keep(now);
         }
         runner.set_health(reports);
-        // Not before it is on disk: the machine may be gone soon.
+        // Store the state first: the reset may reboot the machine.
         if let Some(reset) = reset {
             self.scribe.flush();
             self.doctor.reset(reset);
@@ -324,7 +329,7 @@ impl GpuHealthTask {
         is_news
     }
 
-    /// Signs proofs anew whose dates or certificates are no longer right.
+    /// Signs proofs again whose dates or certificates are out of date.
     fn date_proofs(&mut self, now: Instant) {
         if now < self.date_at {
             return;
@@ -343,12 +348,14 @@ impl GpuHealthTask {
         }
     }
 
-    /// Adds what changed to the file of events.
+    /// Appends the changes to the file of health events.
     fn tell_events(&self, reports: &[GpuReport]) {
         let Some(path) = &self.events else { return };
-        let is_told = |it: &GpuReport| self.told.iter().any(|told| told.health == it.health);
         let mut lines = Vec::new();
-        for report in reports.iter().filter(|it| !is_told(it)) {
+        for report in reports {
+            if self.told.iter().any(|previous| previous.health == report.health) {
+                continue;
+            }
             let info = self.doctor.gpus.iter().find(|gpu| gpu.index == report.health.index);
             let origin = Origin {
                 node: self.node.as_str(),

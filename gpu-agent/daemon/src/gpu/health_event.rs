@@ -1,5 +1,5 @@
-//! Events of GPUs' health in the form that NVSentinel's platform connectors take, one line of JSON
-//! each. They are for others to store: what follows for a GPU is decided here.
+//! GPU health events in the format of NVSentinel's platform connectors, one line of JSON each. They
+//! are only for other systems to store: the agent decides what happens to a GPU.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -11,10 +11,10 @@ use serde::Serialize;
 use specs::gpu::{GpuHealth, GpuState};
 use specs::unit::Timestamp;
 
-/// Version of the form.
+/// The version of the JSON format.
 const VERSION: u32 = 1;
 const AGENT: &str = "spillway-gpu-agent";
-/// A file of events that is longer is put aside, for the next.
+/// A longer file of events is rotated.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Serialize)]
@@ -54,7 +54,6 @@ pub(crate) struct Origin<'a> {
 
 impl<'a> Origin<'a> {
     fn event(self, check: &'a str, message: &'a str) -> HealthEvent<'a> {
-        let entity = |entity_type, entity_value| Entity { entity_type, entity_value };
         HealthEvent {
             version: VERSION,
             agent: AGENT,
@@ -66,8 +65,8 @@ impl<'a> Origin<'a> {
             recommended_action: "NONE",
             error_code: Vec::new(),
             entities_impacted: vec![
-                entity("GPU", self.gpu.to_string()),
-                entity("GPU_UUID", self.uuid.to_owned()),
+                Entity { entity_type: "GPU", entity_value: self.gpu.to_string() },
+                Entity { entity_type: "GPU_UUID", entity_value: self.uuid.to_owned() },
             ],
             metadata: [("agentVersion", env!("CARGO_PKG_VERSION").to_owned())].into(),
             generated_timestamp: date_of(self.at),
@@ -76,18 +75,18 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// Nothing was found.
+    /// Writes the event for a burn-in without findings.
     ///
     /// # Errors
-    /// Nobody reads.
+    /// Writing to `out` fails.
     pub(crate) fn write_pass(self, out: &mut impl Write) -> io::Result<()> {
         write_line(&self.event("burn-in", "the burn-in found nothing"), out)
     }
 
-    /// Something was found.
+    /// Writes the event for one finding.
     ///
     /// # Errors
-    /// Nobody reads.
+    /// Writing to `out` fails.
     pub(crate) fn write_finding(self, finding: &Finding, out: &mut impl Write) -> io::Result<()> {
         let mut event = self.event(&finding.check, &finding.message);
         event.is_healthy = false;
@@ -105,19 +104,21 @@ impl<'a> Origin<'a> {
         write_line(&event, out)
     }
 
-    /// A GPU came into another state.
+    /// Writes the event for a GPU that changed its state.
     ///
     /// # Errors
-    /// Nobody reads.
+    /// Writing to `out` fails.
     pub(crate) fn write_state(self, health: &GpuHealth, out: &mut impl Write) -> io::Result<()> {
         let mut event = self.event("state", &health.why);
-        let (is_fatal, is_healthy, action) = match health.state {
-            GpuState::Healthy | GpuState::Discovered | GpuState::BurningIn => (false, true, "NONE"),
-            GpuState::Suspect | GpuState::Resetting => (false, false, "NONE"),
-            GpuState::Quarantined | GpuState::Rma => (true, false, "CONTACT_SUPPORT"),
-        };
-        (event.is_fatal, event.is_healthy, event.recommended_action) =
-            (is_fatal, is_healthy, action);
+        match health.state {
+            GpuState::Healthy | GpuState::Discovered | GpuState::BurningIn => {}
+            GpuState::Suspect | GpuState::Resetting => event.is_healthy = false,
+            GpuState::Quarantined | GpuState::Rma => {
+                event.is_healthy = false;
+                event.is_fatal = true;
+                event.recommended_action = "CONTACT_SUPPORT";
+            }
+        }
         event.metadata.insert("state", health.state.to_string());
         write_line(&event, out)
     }
@@ -144,10 +145,10 @@ fn write_line(event: &HealthEvent<'_>, out: &mut impl Write) -> io::Result<()> {
     writeln!(out)
 }
 
-/// Adds lines to a file; one that has grown long is put aside before.
+/// Appends lines to a file, after rotating it if it is too long.
 ///
 /// # Errors
-/// The disk refuses.
+/// The write fails.
 pub(crate) fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|it| it.len() > FILE_BYTES_MAX) {
         let mut aside = path.as_os_str().to_owned();
@@ -157,8 +158,8 @@ pub(crate) fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     OpenOptions::new().create(true).append(true).open(path)?.write_all(lines)
 }
 
-/// `2026-11-29T15:04:05.678Z`. The calendar is that of years that begin in March: then a leap day is
-/// the last of its year.
+/// Formats as `2026-11-29T15:04:05.678Z`. The calculation uses years that begin in March, so that a
+/// leap day is the last day of its year.
 fn date_of(at: Timestamp) -> String {
     const DAYS_TO_ZERO: u64 = 719_468;
     let days = at.0 / 86_400_000 + DAYS_TO_ZERO;
@@ -190,7 +191,7 @@ mod tests {
     const ORIGIN: Origin<'_> = Origin { node: "n01", gpu: 3, uuid: "GPU-x", at: Timestamp(1_000) };
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_follow_the_calendar() {
         for (millis, date) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_names_the_gpu_the_sm_and_what_to_do() {
+    fn finding_names_the_gpu_the_sm_and_the_action() {
         let blame = FaultLocation::Sm { sm: 5, unit: "unit_x".into() };
         let finding = Finding::new("unit_x", Severity::Fault, blame, "SM 5 differs");
         let mut out = Vec::new();
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quarantine_is_fatal_and_a_long_file_is_put_aside() {
+    fn quarantine_is_fatal_and_a_long_file_is_rotated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("events");
         let mut line = Vec::new();

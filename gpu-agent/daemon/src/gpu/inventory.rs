@@ -1,4 +1,4 @@
-//! Which GPUs this machine has: what the driver says, or what the operator declares.
+//! The GPUs of this machine, as the driver lists them or the operator declares them.
 
 use std::io::{self, Write};
 use std::sync::mpsc;
@@ -15,7 +15,7 @@ use specs::id::{GpuClass, GpuIndex};
 
 use crate::data_dir::config::Declared;
 
-/// Version of the JSON form.
+/// The version of the JSON format.
 const API_VERSION: &str = "spillway/v1";
 
 /// The GPUs of this machine and how they are known.
@@ -28,7 +28,7 @@ pub struct Gpus {
 /// The declared GPUs; the driver's if none are declared.
 ///
 /// # Errors
-/// Neither says anything.
+/// No GPUs are declared, and the driver lists none.
 pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
     let driver = from_driver();
     if !declared.is_empty() {
@@ -58,25 +58,32 @@ fn from_declaration(declared: &[Declared]) -> Vec<GpuInfo> {
         .collect()
 }
 
-/// How long the driver's library may take. A GPU that falls can block it for ever.
+/// The timeout for NVML, which a failing GPU can block indefinitely.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Asks the driver, and gives up when it does not answer.
+/// Queries the driver, with a timeout.
 fn from_driver() -> Result<Vec<GpuInfo>, String> {
-    let (answer, answered) = mpsc::channel();
-    let ask = move || {
-        // Nobody waits any more if this comes too late.
-        let _ = answer.send(ask_driver());
-    };
-    let asked = thread::Builder::new().name("ask-driver".into()).spawn(ask);
-    asked.map_err(|error| format!("cannot ask the driver: {error}"))?;
-    answered.recv_timeout(PATIENCE).unwrap_or_else(|_| {
+    let answer =
+        spawn_query(ask_driver).map_err(|error| format!("cannot ask the driver: {error}"))?;
+    answer.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         let seconds = PATIENCE.as_secs();
         Err(format!("the NVIDIA driver did not answer within {seconds} s"))
     })
 }
 
-/// Asks the driver's library, which is looked for only when the process runs.
+/// Runs a query on a separate thread, which may hang.
+fn spawn_query<T: Send + 'static>(
+    query: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<mpsc::Receiver<T>> {
+    let (sender, receiver) = mpsc::channel();
+    thread::Builder::new().name("ask-driver".into()).spawn(move || {
+        // The caller may have timed out.
+        let _ = sender.send(query());
+    })?;
+    Ok(receiver)
+}
+
+/// Queries NVML, whose library is loaded at run time.
 fn ask_driver() -> Result<Vec<GpuInfo>, String> {
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let count = nvml.device_count().map_err(|error| explain(&error))?;
@@ -96,7 +103,7 @@ fn device(nvml: &Nvml, index: u32) -> Result<GpuInfo, NvmlError> {
     let device = nvml.device_by_index(index)?;
     let name = device.name()?;
     let class = GpuClass::new(class_of_product(&name)).map_err(|_| NvmlError::InvalidArg)?;
-    // Older drivers do not tell how much memory there is in the way that is asked here.
+    // Older drivers lack this version of the memory query.
     let reported_mib = device.memory_info().ok().map(|memory| memory.total >> 20);
     Ok(GpuInfo {
         index: GpuIndex(u16::try_from(index).map_err(|_| NvmlError::InvalidArg)?),
@@ -141,22 +148,24 @@ fn explain(error: &NvmlError) -> String {
     }
 }
 
-/// Where GPUs stand, as the kernel's log names it. Empty if the driver does not say in time.
+/// The PCI addresses of the GPUs, as the kernel log writes them. Empty if the driver does not
+/// answer in time.
 pub(crate) fn places(gpus: &[GpuInfo]) -> Vec<(String, GpuIndex)> {
     let known: Vec<(String, GpuIndex)> =
         gpus.iter().map(|gpu| (gpu.uuid.clone(), gpu.index)).collect();
-    let (answer, answered) = mpsc::channel();
-    let ask = move || {
-        let nvml = Nvml::init().ok()?;
-        let place = |(uuid, index): (String, GpuIndex)| {
-            let place = nvml.device_by_uuid(uuid).ok()?.pci_info().ok()?.bus_id;
-            Some((xid::place_of(&place), index))
-        };
-        // Nobody waits any more if this comes too late.
-        answer.send(known.into_iter().filter_map(place).collect()).ok()
-    };
-    let asked = thread::Builder::new().name("ask-driver".into()).spawn(ask);
-    asked.ok().and_then(|_| answered.recv_timeout(PATIENCE).ok()).unwrap_or_default()
+    let Ok(answer) = spawn_query(move || query_places(known)) else { return Vec::new() };
+    answer.recv_timeout(PATIENCE).unwrap_or_default()
+}
+
+fn query_places(uuids: Vec<(String, GpuIndex)>) -> Vec<(String, GpuIndex)> {
+    let Ok(nvml) = Nvml::init() else { return Vec::new() };
+    let mut places = Vec::new();
+    for (uuid, index) in uuids {
+        if let Ok(pci) = nvml.device_by_uuid(uuid).and_then(|device| device.pci_info()) {
+            places.push((xid::place_of(&pci.bus_id), index));
+        }
+    }
+    places
 }
 
 #[derive(Serialize)]
@@ -177,10 +186,10 @@ struct GpuView<'a> {
     memory_mib: u64,
 }
 
-/// Writes the inventory for programs. The form is versioned.
+/// Writes the inventory as JSON. The format is versioned.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_json(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
     let gpus = it.gpus.iter().map(|gpu| GpuView {
         index: gpu.index.0,
@@ -198,10 +207,10 @@ pub fn write_json(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
     writeln!(out)
 }
 
-/// Writes the inventory for people. The form may change.
+/// Writes the inventory as text. The format may change.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_table(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
     let said = match it.source {
         InventorySource::Nvml => "as the driver says",
@@ -228,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn declared_gpus_are_numbered_through_and_said_to_be_declared() {
+    fn declared_gpus_are_numbered_consecutively_and_marked_as_declared() {
         let declared = ["b200:2", "odd-one:1"].map(|it| it.parse().unwrap());
         let gpus = from_declaration(&declared);
         let seen: Vec<_> = gpus.iter().map(|it| (it.index.0, it.class.as_str())).collect();

@@ -1,5 +1,5 @@
-//! Tensor kernels for one compute capability each. Their PTX is taken by that one alone, and by
-//! drivers that know it.
+//! Tensor kernels for one compute capability each. Their PTX loads only on that capability, and
+//! only with drivers that support it.
 
 use gpu_agent_core::burn_in::tensor::Exact;
 use gpu_agent_core::burn_in::{FaultLocation, Finding, Severity};
@@ -8,14 +8,14 @@ use super::compute_units::VoteTest;
 use super::kernels;
 use super::request::Check;
 
-/// One file.
+/// The kernels of one architecture, which share a PTX file.
 pub(super) struct GpuFamily {
-    /// Major and minor: no other may load it.
+    /// Major and minor; the PTX loads on no other.
     compute: (u32, u32),
     pub ptx: &'static str,
     pub tests: &'static [VoteTest],
-    /// Its instructions take operands by descriptors that no GPU has confirmed: a kernel that is
-    /// stopped, or does not end, may be wrong itself.
+    /// Its instructions take operands by descriptors that no real GPU has confirmed, so a trap or a
+    /// hang may be the kernel's own fault.
     pub is_untried: bool,
     pub power: Option<Power>,
 }
@@ -24,9 +24,10 @@ pub(super) struct GpuFamily {
 #[derive(Clone, Copy)]
 pub(super) struct Power {
     pub name: &'static str,
-    /// How long its chains are before they enter the digest: so long that little else counts.
+    /// The length of a chain of operations before it enters the digest: long enough that other work
+    /// is negligible.
     pub chain: u32,
-    /// The same for a load that is switched: a step should take some tens of microseconds.
+    /// The same for a cycled load, where a step should take some tens of microseconds.
     pub brief: u32,
 }
 
@@ -64,13 +65,13 @@ const FAMILIES: [GpuFamily; 3] = [
     },
 ];
 
-/// That of a GPU, if it has one.
+/// The kernels for a compute capability, if there are any.
 pub(super) fn family(compute: (u32, u32)) -> Option<&'static GpuFamily> {
     FAMILIES.iter().find(|it| it.compute == compute)
 }
 
-/// What tests of a GPU's own instructions found. Where no GPU has confirmed them they may be wrong themselves,
-/// whatever they find, and the GPU passes without them.
+/// Downgrades the findings of architecture-specific tests to warnings if no real GPU has confirmed
+/// those tests. They may be wrong themselves, and the GPU passes without them.
 pub(super) fn weighed(compute: (u32, u32), mut findings: Vec<Finding>) -> Vec<Finding> {
     if family(compute).is_some_and(|it| it.is_untried) {
         for it in &mut findings {
@@ -81,7 +82,7 @@ pub(super) fn weighed(compute: (u32, u32), mut findings: Vec<Finding>) -> Vec<Fi
     findings
 }
 
-/// The finding about a GPU of an architecture that has instructions of its own, and no test of them here.
+/// The warning for an architecture that has its own instructions, but no test of them here.
 pub(super) fn untested(compute: (u32, u32)) -> Option<Finding> {
     let (major, minor) = compute;
     let is_missing = major >= 9 && family(compute).is_none();
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_for_the_architecture_that_its_text_names() {
+    fn each_ptx_file_targets_its_architecture() {
         for it in &FAMILIES {
             let (major, minor) = it.compute;
             let target = format!(".target sm_{major}{minor}a");

@@ -1,6 +1,6 @@
-//! Checks the parts between an SM and the memory, and between the lanes of a warp. The first-level
-//! cache and the ways between lanes are an SM's own, and are voted on. In the second level lies what
-//! all SMs wrote and added to; what each reads of it is compared with what should be there.
+//! Checks the paths between an SM and the memory, and between the lanes of a warp. The L1 cache and
+//! the shuffle paths belong to one SM, and are checked by vote. The L2 cache holds data that all
+//! SMs wrote and added to; what each SM reads from it is compared with the expected values.
 
 use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::digest::{LANES, WARPS, join};
@@ -11,33 +11,34 @@ use super::kernels;
 use super::request::Request;
 use super::sm_launch::{About, Ballot};
 
-/// Tenths of the second level that are filled. The rest is for what else there is.
+/// Tenths of the L2 cache that are filled. The rest is left for other data.
 const TENTHS: u64 = 8;
-/// The bytes that a test of the first level reads, and the least that is filled.
+/// The bytes that the L1 test reads, which is also the least that is filled.
 const FIRST_BYTES: u64 = 16 << 10;
 const SECOND_BYTES_MAX: u64 = 1 << 30;
 const THREADS: u32 = 256;
 const STEPS: u32 = 8;
 const SHUFFLES: u32 = 64;
+const SHUFFLE: &str = "unit_shuffle";
 
 struct CacheCheck<'a> {
     ballot: Ballot<'a>,
-    /// Fills memory, adds to it.
+    /// The kernels that fill memory and add to it.
     fill: Kernel,
     add: Kernel,
     memory: u64,
-    /// Vectors of 16 bytes.
+    /// The number of 16-byte vectors.
     fours: u32,
 }
 
-/// All tests, each twice at least, and one lie.
+/// Runs each test at least twice, and one canary round.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
     use Argument::{Long, Word};
     const NAMES: [&str; 5] =
-        ["unit_shuffle", vote::FIRST_LEVEL, vote::SECOND_LEVEL, "cache_fill", "cache_add"];
+        [SHUFFLE, vote::FIRST_LEVEL, vote::SECOND_LEVEL, "cache_fill", "cache_add"];
     let ballot = Ballot::new(gpu)?;
     let loaded = ballot.load(kernels::CACHES, &NAMES)?;
     let Ok([shuffle, first, second, fill, add]) = <[Kernel; 5]>::try_from(loaded) else {
@@ -47,18 +48,12 @@ pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
     let memory = gpu.take(bytes).ok_or_else(|| Failure::driver("no memory is free for caches"))?;
     let fours = u32::try_from(bytes / 16).unwrap_or(u32::MAX);
     let bench = CacheCheck { ballot, fill, add, memory, fours };
-    let shuffles = |seed, canary| {
-        let name = NAMES[0];
-        let steps = SHUFFLES;
-        let about = About { name, canary, is_paced: true, steps, ..About::default() };
-        bench.ballot.round(about, &shuffle, &[Long(seed), Word(steps)])
-    };
-    let mut rounds = vote_on(request, |seed| shuffles(seed, None))?;
+    let mut rounds = vote_on(request, |seed| bench.shuffle(&shuffle, seed, None))?;
     let liar = Ballot::liar(request.seed, &rounds);
-    rounds.push(shuffles(request.seed, Some(liar))?.0);
+    rounds.push(bench.shuffle(&shuffle, request.seed, Some(liar))?.0);
     rounds.extend(vote_on(request, |seed| {
         bench.fill(seed)?;
-        let about = About { name: NAMES[1], steps: STEPS, ..About::default() };
+        let about = About { name: vote::FIRST_LEVEL, steps: STEPS, ..About::default() };
         bench.ballot.round(about, &first, &[Long(memory), Long(seed), Word(STEPS)])
     })?);
     rounds.extend(vote_on(request, |seed| bench.second(&second, seed, false))?);
@@ -69,6 +64,18 @@ pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
 impl CacheCheck<'_> {
     fn shape(&self) -> Shape {
         Shape { blocks: self.ballot.gpu.info.sms, threads: THREADS, shared: 0 }
+    }
+
+    fn shuffle(
+        &self,
+        kernel: &Kernel,
+        seed: u64,
+        canary: Option<u32>,
+    ) -> Result<(Round, u64), Failure> {
+        use Argument::{Long, Word};
+        let about =
+            About { name: SHUFFLE, canary, is_paced: true, steps: SHUFFLES, expected: None };
+        self.ballot.round(about, kernel, &[Long(seed), Word(SHUFFLES)])
     }
 
     fn fill(&self, seed: u64) -> Result<(), Failure> {
@@ -87,7 +94,7 @@ impl CacheCheck<'_> {
             self.ballot.gpu.launch(&self.add, shape, &[Long(self.memory), Word(self.fours)])?;
             added = (1..=shape.blocks).sum();
         }
-        // A right word adds nothing to a digest.
+        // A correct word adds nothing to a digest.
         let right = join([seed; LANES]);
         let expected =
             Some(Expected { by_warp: vec![right; WARPS], if_most_differ: Severity::Fault });
@@ -97,11 +104,11 @@ impl CacheCheck<'_> {
     }
 }
 
-/// Rounds with other seeds until the time is up, two at least: the first, the last, and all that are
-/// not unanimous.
+/// Runs at least two rounds with different seeds, until the time is up. Returns the first, the
+/// last, and all that are not unanimous.
 ///
 /// # Errors
-/// The votes of a round.
+/// A round fails.
 pub(super) fn vote_on(
     request: &Request,
     round: impl Fn(u64) -> Result<(Round, u64), Failure>,

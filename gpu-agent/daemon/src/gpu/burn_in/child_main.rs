@@ -1,5 +1,6 @@
-//! The child process: one check of one GPU. A question comes on standard input, the answer goes to
-//! standard output, both as one line of JSON; operands to replay follow the first.
+//! The child process, which runs one check of one GPU. It reads a request from standard input and
+//! writes the answer to standard output, each as one line of JSON. Operands to replay follow the
+//! request.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -11,8 +12,9 @@ use specs::fault::{Fault, FaultCode};
 use super::cuda::{self, CudaGpu, Failure, FailureKind};
 use super::request::{Check, CheckAnswer, Request};
 use super::{compute_units, golden, links, load_cycling, memory, nvml_counters};
+use crate::error;
 
-/// Longest question that is read.
+/// The longest request that is read.
 const QUESTION_BYTES_MAX: u64 = 64 << 10;
 
 fn answer(request: &Request) -> CheckAnswer {
@@ -55,8 +57,8 @@ fn answer(request: &Request) -> CheckAnswer {
     done.unwrap_or_else(CheckAnswer::Failed)
 }
 
-/// As [`answer`], where the driver's library is none: what is built on it panics when a function is
-/// absent, and this process is there to be lost.
+/// Like [`answer`], but catches panics. The bindings panic if the library is not a real driver's
+/// and lacks a function, and this process is expendable.
 fn answer_whatever(request: &Request) -> CheckAnswer {
     std::panic::set_hook(Box::new(|_| ()));
     let answered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer(request)));
@@ -69,49 +71,53 @@ fn answer_whatever(request: &Request) -> CheckAnswer {
     })
 }
 
-/// The GPU that is meant, wherever it stands by now: if one before it is gone, the driver's numbers are
-/// others, and another GPU may be at a job's work.
+/// Opens the requested GPU by its UUID. If an earlier GPU is gone, the driver's indexes have
+/// shifted, and the old index may name a GPU that runs a job.
 fn open(request: &Request) -> Result<CudaGpu, Failure> {
     let known = cuda::devices()?;
     say_that_the_driver_started();
     if request.uuid.is_empty() {
         return CudaGpu::open(request.gpu);
     }
-    let found = known.into_iter().find(|it| it.uuid == request.uuid);
-    let gone = || Failure::new(FailureKind::Device, "the driver does not know the GPU any more");
-    CudaGpu::open(found.ok_or_else(gone)?.index)
+    let Some(device) = known.into_iter().find(|device| device.uuid == request.uuid) else {
+        return Err(Failure::new(FailureKind::Device, "the driver does not know the GPU any more"));
+    };
+    CudaGpu::open(device.index)
 }
 
-/// From here on it is the GPU that is waited for. An empty line before the answer means nothing else.
+/// Writes an empty line before the answer. From here on, a timeout is attributed to the GPU rather
+/// than to the driver.
 fn say_that_the_driver_started() {
     let mut out = io::stdout().lock();
-    // Nobody who reads is nobody who waits.
+    // If nothing reads the pipe, nothing waits for this line.
     let _ = out.write_all(b"\n").and_then(|()| out.flush());
 }
 
-/// Answers the one question that standard input holds.
+/// Answers the one request on standard input.
 ///
 /// # Errors
-/// It is none, or nobody reads.
+/// The request is invalid, or the answer cannot be written.
 pub fn answer_stdin() -> Result<(), Fault> {
-    // The asker is gone, and with it the wish to keep a GPU at work. A question in a file has no asker who
-    // waits, and a parent may be a sanitizer's thread that ends early.
+    // Die with the parent, so that the GPU is not loaded for nothing. A request from a file has no
+    // waiting parent, and the parent may be a sanitizer's thread that exits early.
     let is_file = fstat(io::stdin()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
     if !is_file {
         let _ = set_parent_process_death_signal(Some(Signal::KILL));
     }
-    let bad = |what: String| Fault::new(FaultCode::InvalidArgument, what);
     let mut text = String::new();
-    let mut from = io::stdin().lock();
-    let read = from.by_ref().take(QUESTION_BYTES_MAX).read_line(&mut text);
-    read.map_err(|error| bad(format!("cannot read the question: {error}")))?;
+    let mut stdin = io::stdin().lock();
+    let read = stdin.by_ref().take(QUESTION_BYTES_MAX).read_line(&mut text);
+    read.map_err(|error| invalid("cannot read the question", error))?;
     let mut request: Request = serde_json::from_str(&text)
-        .map_err(|error| bad(format!("a check is started by a burn-in alone: {error}")))?;
-    let read = from.take(dump::BYTES_MAX as u64 + 1).read_to_end(&mut request.dump);
-    read.map_err(|error| bad(format!("cannot read what follows the question: {error}")))?;
-    let text = serde_json::to_string(&answer_whatever(&request))
-        .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
+        .map_err(|error| invalid("a check is started by a burn-in alone", error))?;
+    let read = stdin.take(dump::BYTES_MAX as u64 + 1).read_to_end(&mut request.dump);
+    read.map_err(|error| invalid("cannot read what follows the question", error))?;
+    let text = serde_json::to_string(&answer_whatever(&request)).map_err(error::internal)?;
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Fault::new(FaultCode::Internal, format!("cannot answer: {error}")))
+}
+
+fn invalid(context: &str, cause: impl std::error::Error) -> Fault {
+    error::invalid_argument(format!("{context}: {cause}"))
 }

@@ -1,4 +1,4 @@
-//! Asks a child for one check, and ends it if it is late or no longer wanted.
+//! Runs one check in a child process, and kills the child if it is late or the burn-in is stopped.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use crate::THIS_PROGRAM;
 
 /// Longest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
-/// How long a killed child may take to be gone before it is left behind.
+/// How long a killed child may take to exit before it is abandoned.
 const BURIAL: Duration = Duration::from_secs(5);
 
-/// Why a check has no numbers.
+/// Why a check has no measurements.
 pub(super) enum Missed {
     Deadline {
-        /// The driver had started by then: it is the GPU that does not end.
+        /// The driver had started by then, so the GPU is what hangs.
         is_of_gpu: bool,
     },
-    /// Its burn-in was stopped; the child has ended, or is left behind.
+    /// The burn-in was stopped; the child has exited or is abandoned.
     Stopped,
     Died(String),
     Failed(Failure),
 }
 
-/// Stops a burn-in, at once and for good.
+/// Stops a burn-in, immediately and permanently.
 #[derive(Debug)]
 pub struct StopHandle(watch::Sender<bool>);
 
@@ -38,21 +38,21 @@ pub struct StopHandle(watch::Sender<bool>);
 pub struct Stop(Option<watch::Receiver<bool>>);
 
 impl StopHandle {
-    /// A handle, and what it stops.
+    /// A handle, and the signal that it controls.
     #[must_use]
     pub fn new() -> (Self, Stop) {
         let (handle, stop) = watch::channel(false);
         (Self(handle), Stop(Some(stop)))
     }
 
-    /// Stops it. Its child is killed.
+    /// Stops the burn-in and kills its child.
     pub fn stop(&self) {
         self.0.send_replace(true);
     }
 }
 
 impl Stop {
-    /// Never.
+    /// A signal that never fires.
     #[must_use]
     pub const fn never() -> Self {
         Self(None)
@@ -68,27 +68,28 @@ impl Stop {
     }
 }
 
-/// Asks a child.
+/// Runs one check in a child.
 pub(super) async fn ask(
     request: &Request,
     patience: Duration,
     stop: &Stop,
 ) -> Result<CheckAnswer, Missed> {
-    let died = |what: String| Missed::Died(what);
-    let mut question = serde_json::to_vec(request).map_err(|error| died(error.to_string()))?;
+    let mut question =
+        serde_json::to_vec(request).map_err(|error| Missed::Died(error.to_string()))?;
     question.push(b'\n');
     question.extend(&request.dump);
     let mut command = Command::new(THIS_PROGRAM);
     command.arg("check").kill_on_drop(true);
     if !request.uuid.is_empty() && request.check != Check::Peers {
-        // Then another GPU that is sick does not keep the driver from starting.
+        // So that another, faulty GPU cannot prevent the driver from starting.
         command.env("CUDA_VISIBLE_DEVICES", &request.uuid);
     }
     if request.check == Check::Order {
         command.env_remove("CUDA_VISIBLE_DEVICES").env("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
     }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-    let mut child = command.spawn().map_err(|error| died(format!("cannot start: {error}")))?;
+    let mut child =
+        command.spawn().map_err(|error| Missed::Died(format!("cannot start: {error}")))?;
     let mut stop = stop.clone();
     let mut text = Vec::new();
     let talked = tokio::select! {
@@ -103,13 +104,13 @@ pub(super) async fn ask(
         Err(late) => {
             let is_of_gpu = !text.is_empty();
             let missed = late.map_or(Missed::Stopped, |()| Missed::Deadline { is_of_gpu });
-            // One that waits for the driver may not even be killed; it is not waited for then.
+            // A child that is blocked in the driver may not die; it is abandoned then.
             let _ = child.start_kill();
             let _ = timeout(BURIAL, child.wait()).await;
             return Err(missed);
         }
     };
-    talked.map_err(|error| died(format!("the check's process: {error}")))?;
+    talked.map_err(|error| Missed::Died(format!("the check's process: {error}")))?;
     match serde_json::from_slice(&text) {
         Ok(CheckAnswer::Failed(failure)) => Err(Missed::Failed(failure)),
         Ok(answer) => Ok(answer),
@@ -117,12 +118,13 @@ pub(super) async fn ask(
             let status = timeout(BURIAL, child.wait()).await;
             let status = status.ok().and_then(Result::ok);
             let how = status.map_or_else(|| "unknown".to_owned(), |it| it.to_string());
-            Err(died(format!("the check's process ended without an answer ({how})")))
+            Err(Missed::Died(format!("the check's process ended without an answer ({how})")))
         }
     }
 }
 
-/// Reads into `text` as it comes: an empty line says that the driver has started.
+/// Sends the request, and reads into `text` incrementally: an empty line signals that the driver
+/// has started.
 async fn talk(child: &mut Child, question: &[u8], text: &mut Vec<u8>) -> std::io::Result<()> {
     if let Some(mut to) = child.stdin.take() {
         to.write_all(question).await?;
@@ -131,8 +133,8 @@ async fn talk(child: &mut Child, question: &[u8], text: &mut Vec<u8>) -> std::io
     if let Some(from) = child.stdout.take() {
         from.take(ANSWER_BYTES_MAX).read_to_end(text).await?;
     }
-    // Its memory of the GPU is free, and the GPU anybody's, when it has ended: an end of its answer
-    // comes before. One that cannot end is left behind.
+    // The GPU and its memory are free only once the child has exited, which is after the end of its
+    // answer. A child that cannot exit is abandoned.
     let _ = timeout(BURIAL, child.wait()).await;
     Ok(())
 }

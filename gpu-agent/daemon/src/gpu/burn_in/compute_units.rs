@@ -1,4 +1,4 @@
-//! Votes of all SMs: the units and the tensor cores.
+//! Checks the arithmetic units and the tensor cores by a vote among all SMs.
 
 use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::tensor::{self, Exact};
@@ -9,21 +9,21 @@ use super::request::Request;
 use super::sm_launch::{self, About, Ballot};
 use super::{arch, caches, kernels, power};
 
-/// A launch that takes as long is long enough.
+/// The number of steps doubles until a launch takes this long.
 const LAUNCH_NANOS: u64 = 50_000_000;
 const STEPS_MAX: u32 = 1 << 20;
 
-/// The severity where most SMs may differ by a fault of the kernel, and hardly by one of the GPU.
+/// The severity if a difference in most SMs is more likely a fault of the kernel than of the GPU.
 const UNTRIED: Severity = Severity::Warning;
-/// So many steps are quickly computed by the host as well.
+/// The host computes the expected result for at most this many steps.
 const EXACT_STEPS_MAX: u32 = 16;
 
 pub(super) struct VoteTest {
     pub name: &'static str,
     steps: u32,
-    /// False where SMs share what is used.
+    /// False if SMs share the resource under test.
     is_paced: bool,
-    /// How the host computes it too.
+    /// How the host computes the expected result.
     exact: Option<(Exact, Severity)>,
 }
 
@@ -55,7 +55,7 @@ const UNITS: &[VoteTest] = &[
     VoteTest::new("unit_shared", 2),
     VoteTest::shared("unit_atomic", 32),
 ];
-// The cache of its table may be shared with a neighbour.
+// The cache that holds the table may be shared with a neighbouring SM.
 const CONSTANT: &[VoteTest] = &[VoteTest::shared("unit_constant", 64)];
 const TENSOR: &[VoteTest] = &[
     VoteTest::new("tensor_bf16", 8),
@@ -74,7 +74,7 @@ const TENSOR_FP8: &[VoteTest] = &[VoteTest::new("tensor_fp8", 8)];
 /// The tests of the SMs' units.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn units(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
     let mut rounds = family(gpu, request, kernels::UNITS, UNITS)?;
     rounds.extend(family(gpu, request, kernels::CONSTANT, CONSTANT)?);
@@ -85,10 +85,10 @@ pub(super) fn units(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fail
 /// The tests of the tensor cores, in the formats that the GPU has.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn tensor(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
     let mut rounds = family(gpu, request, kernels::TENSOR, TENSOR)?;
-    // On 9.0 and 10.0 this operation is done by the units for fp16: it would say nothing new.
+    // On 9.0 and 10.0 the fp16 units execute this operation, so it would test nothing new.
     if matches!(gpu.info.compute, (8, 9) | (12, _)) {
         rounds.extend(family(gpu, request, kernels::TENSOR_FP8, TENSOR_FP8)?);
     }
@@ -96,11 +96,11 @@ pub(super) fn tensor(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
     Ok(rounds)
 }
 
-/// The tests of instructions that GPUs like this one alone have; none for other GPUs. They have a process of their
-/// own: what they break is nobody else's.
+/// The tests of architecture-specific instructions; none for other GPUs. They run in their own
+/// process, so that a crash affects no other check.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn own(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
     let Some(it) = arch::family(gpu.info.compute) else { return Ok(Vec::new()) };
     let mut rounds = match family(gpu, request, it.ptx, it.tests) {
@@ -115,14 +115,15 @@ pub(super) fn own(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failur
     Ok(rounds)
 }
 
-/// A driver that does not take kernels for one architecture leaves them unjudged, and nothing else.
-fn refused(gpu: &CudaGpu, of: &arch::GpuFamily, failure: &Failure) -> Vec<Round> {
-    let round = |test: &VoteTest| {
+/// If the driver rejects the kernels of one architecture, only their tests remain unjudged.
+fn refused(gpu: &CudaGpu, family: &arch::GpuFamily, failure: &Failure) -> Vec<Round> {
+    let mut rounds = Vec::new();
+    for test in family.tests {
         let mut round = sm_launch::empty(gpu, About { name: test.name, ..About::default() });
         round.refused = Some(failure.message.clone());
-        round
-    };
-    of.tests.iter().map(round).collect()
+        rounds.push(round);
+    }
+    rounds
 }
 
 fn family(
@@ -138,7 +139,7 @@ fn family(
     let mut rounds = Vec::new();
     for (nth, (test, kernel)) in tests.iter().zip(&loaded).enumerate() {
         rounds.extend(bench.test(test, kernel, request)?);
-        // One lie in each family proves that who differs is seen.
+        // One canary round in each family proves that a deviating SM is detected.
         if nth == 0 {
             let liar = Ballot::liar(request.seed, &rounds);
             rounds.push(bench.round(test, kernel, request.seed, test.steps, Some(liar))?.0);
@@ -149,13 +150,14 @@ fn family(
 
 struct VoteCheck<'a> {
     ballot: Ballot<'a>,
-    /// Scratch memory of a test of atomic operations beside its own. It is the host's, so that no
-    /// broken cell is taken for a broken unit.
+    /// Scratch memory for the test of atomic operations. It is host memory, so that a broken memory
+    /// cell is not mistaken for a broken unit.
     scratch: Pinned,
 }
 
 impl VoteCheck<'_> {
-    /// Rounds until the time is up; all that are not unanimous are kept, and the last.
+    /// Runs rounds until the time is up. Returns the first, the last, and all that are not
+    /// unanimous.
     fn test(
         &self,
         test: &VoteTest,

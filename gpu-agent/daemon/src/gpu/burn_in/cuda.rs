@@ -1,7 +1,7 @@
-//! The driver, through cudarc: the only place that calls it. Its library is looked for when a
-//! process runs; nothing of it is needed to build.
+//! The only module that calls the CUDA driver, through cudarc. The library is loaded at run time;
+//! the build needs nothing of it.
 //!
-//! cudarc panics where the library or one of its functions is absent, so both are asked for first.
+//! cudarc panics if the library or one of its functions is absent, so both are checked first.
 #![expect(unsafe_code, reason = "the driver's interface is C")]
 
 mod copies;
@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use copies::Stream;
 
-/// The release of CUDA whose PTX and functions are used. Older drivers do not read it.
+/// The CUDA release whose PTX and functions are used. Older drivers cannot load that PTX.
 const RELEASE_MIN: i32 = 12_080;
 
-/// Why there are no numbers.
+/// Why there are no measurements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Failure {
     pub kind: FailureKind,
@@ -33,13 +33,13 @@ pub(super) struct Failure {
 pub(super) enum FailureKind {
     /// No driver, a stub, or no device.
     NoGpu,
-    /// The driver cannot be used, or refuses.
+    /// The driver is unusable, or a call failed.
     Driver,
-    /// The driver does not take kernels.
+    /// The driver rejects the kernels.
     Kernels,
-    /// The device broke while it worked.
+    /// The device failed while it worked.
     Device,
-    /// A kernel did what it may not: by the device's fault, or by its own where no GPU has run it yet.
+    /// A kernel trapped: by the device's fault, or by its own if no real GPU has run it yet.
     Trap,
 }
 
@@ -48,7 +48,7 @@ impl Failure {
         Self { kind, message: message.into() }
     }
 
-    /// True if it says that the GPU is not sound.
+    /// True if the failure shows that the GPU is faulty.
     pub(super) fn is_of_device(&self) -> bool {
         match self.kind {
             FailureKind::Device | FailureKind::Trap => true,
@@ -61,20 +61,20 @@ impl Failure {
     }
 }
 
-/// Codes that a device gives when it breaks: ECC, NVLink, contained, timeout, assertion, lost. That it
-/// is not available (46) is none: another process may hold it for itself, or be about to end.
+/// Error codes of a failed device: ECC, NVLink, contained, timeout, assertion, lost. "Unavailable"
+/// (46) is not one: another process may hold the device exclusively, or be about to exit.
 const DEVICE_CODES: &[u32] = &[214, 220, 226, 702, 710, UNKNOWN];
 
-/// What has no other name. Before a GPU has done anything it says nothing of it: so does one whose mode lets nobody
-/// use it, or a container that lacks a device file.
+/// The unspecific error. Before a GPU has done any work it proves nothing: a prohibited compute
+/// mode or a container without a device file also causes it.
 const UNKNOWN: u32 = 999;
 
-/// Codes of kernels that were stopped: bad address, stack, instruction, alignment, space, counter, and
-/// what has no other name.
+/// Error codes of trapped kernels: bad address, stack, instruction, alignment, address space,
+/// program counter, and unspecific.
 const TRAP_CODES: &[u32] = &[700, 714, 715, 716, 717, 718, 719];
 
-/// Codes that a driver gives for a text that it cannot compile for the GPU: no image, bad PTX, no
-/// compiler, a version or an architecture that it does not know.
+/// Error codes for PTX that the driver cannot compile for the GPU: no image, bad PTX, no compiler,
+/// an unknown version or architecture.
 const KERNEL_CODES: &[u32] = &[200, 209, 218, 221, 222, 223];
 
 fn failure(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
@@ -97,7 +97,7 @@ fn failure(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
     }
 }
 
-/// The same while a GPU is opened.
+/// Like [`failure`], for errors while a GPU is being opened.
 fn unopened(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
     move |error| {
         let code = error.0 as u32;
@@ -109,7 +109,7 @@ fn unopened(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
     }
 }
 
-/// A GPU as the driver numbers it, which is not as the management library does.
+/// A GPU with its CUDA index, which may differ from its NVML index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeviceInfo {
     pub index: u16,
@@ -121,7 +121,6 @@ pub(super) struct DeviceInfo {
 }
 
 fn init() -> Result<(), Failure> {
-    let no_gpu = |message: &str| Failure::new(FailureKind::NoGpu, message);
     // SAFETY: loads the driver's library, which is made to be loaded.
     if !unsafe { sys::is_culib_present() } {
         return Err(no_gpu("there is no NVIDIA driver: libcuda.so.1 is not found"));
@@ -135,9 +134,13 @@ fn init() -> Result<(), Failure> {
         803 => Failure::driver(
             "the NVIDIA driver's library and its kernel module are of different versions",
         ),
-        // No GPU was asked anything yet, so that none is to blame.
+        // No GPU has been used yet, so none is to blame.
         _ => Failure::driver(failure("start the NVIDIA driver")(error).message),
     })
+}
+
+fn no_gpu(message: &str) -> Failure {
+    Failure::new(FailureKind::NoGpu, message)
 }
 
 fn start() -> Result<(), Failure> {
@@ -147,14 +150,17 @@ fn start() -> Result<(), Failure> {
     let asked = unsafe { sys::cuDriverGetVersion(&raw mut release) }.result();
     asked.map_err(failure("ask for the driver's version"))?;
     if release < RELEASE_MIN {
-        let dotted = |it: i32| format!("{}.{}", it / 1_000, it % 1_000 / 10);
-        let has = dotted(release);
-        let needs = dotted(RELEASE_MIN);
+        let has = release_text(release);
+        let needs = release_text(RELEASE_MIN);
         let message =
             format!("the NVIDIA driver is too old: it knows CUDA {has}, needed is {needs}");
         return Err(Failure::new(FailureKind::Driver, message));
     }
     Ok(())
+}
+
+fn release_text(release: i32) -> String {
+    format!("{}.{}", release / 1_000, release % 1_000 / 10)
 }
 
 /// All GPUs that this process may use.
@@ -174,24 +180,25 @@ pub(super) fn devices_of_any_release() -> Result<Vec<DeviceInfo>, Failure> {
 }
 
 fn describe(index: i32) -> Result<DeviceInfo, Failure> {
-    let ask = || -> Result<DeviceInfo, DriverError> {
-        let device = result::device::get(index)?;
-        let uuid = result::device::get_uuid(device)?.bytes.map(|it| it.to_ne_bytes()[0]);
-        // SAFETY: the device is one that the driver gave.
-        let memory = unsafe { result::device::total_mem(device) }?;
-        Ok(DeviceInfo {
-            index: u16::try_from(index).unwrap_or(u16::MAX),
-            name: result::device::get_name(device)?,
-            uuid: uuid_text(uuid),
-            compute: (
-                attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR)?,
-                attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MINOR)?,
-            ),
-            sms: attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_MULTIPROCESSOR_COUNT)?,
-            memory_bytes: memory as u64,
-        })
-    };
-    ask().map_err(unopened("describe a GPU"))
+    device_info(index).map_err(unopened("describe a GPU"))
+}
+
+fn device_info(index: i32) -> Result<DeviceInfo, DriverError> {
+    let device = result::device::get(index)?;
+    let uuid = result::device::get_uuid(device)?.bytes.map(|byte| byte.to_ne_bytes()[0]);
+    // SAFETY: the driver returned this device.
+    let memory = unsafe { result::device::total_mem(device) }?;
+    Ok(DeviceInfo {
+        index: u16::try_from(index).unwrap_or(u16::MAX),
+        name: result::device::get_name(device)?,
+        uuid: uuid_text(uuid),
+        compute: (
+            attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR)?,
+            attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MINOR)?,
+        ),
+        sms: attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_MULTIPROCESSOR_COUNT)?,
+        memory_bytes: memory as u64,
+    })
 }
 
 use sys::CUdevice_attribute as Attribute;
@@ -200,25 +207,34 @@ use sys::CUdevice_attribute as Attribute;
 const PROHIBITED: u32 = 2;
 
 fn attribute(device: sys::CUdevice, which: Attribute) -> Result<u32, DriverError> {
-    // SAFETY: the device is one that the driver gave.
+    // SAFETY: the driver returned this device.
     let value = unsafe { result::device::get_attribute(device, which) }?;
     Ok(u32::try_from(value).unwrap_or(0))
 }
 
-fn uuid_text(bytes: [u8; 16]) -> String {
-    let hex = bytes.map(|byte| format!("{byte:02x}")).concat();
-    let a = &hex[..8];
-    let b = &hex[8..12];
-    let c = &hex[12..16];
-    let d = &hex[16..20];
-    let e = &hex[20..];
-    format!("GPU-{a}-{b}-{c}-{d}-{e}")
+fn make_current(device: sys::CUdevice) -> Result<(), DriverError> {
+    // SAFETY: the driver returned this device, and contexts are never released.
+    unsafe { result::ctx::set_current(result::primary_ctx::retain(device)?) }
 }
 
-/// One GPU, held by this process to its end.
+fn c_string(text: &str) -> Result<CString, Failure> {
+    CString::new(text).map_err(|_| Failure::driver("the PTX has a zero in it"))
+}
+
+fn create_event() -> Result<sys::CUevent, Failure> {
+    let created = result::event::create(sys::CUevent_flags_enum::CU_EVENT_DEFAULT);
+    created.map_err(failure("make an event"))
+}
+
+fn uuid_text(bytes: [u8; 16]) -> String {
+    let hex = bytes.map(|byte| format!("{byte:02x}")).concat();
+    format!("GPU-{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+}
+
+/// One GPU, held until this process exits.
 pub(super) struct CudaGpu {
     pub info: DeviceInfo,
-    /// Shared memory of an SM, and the most that a block may ask for.
+    /// The shared memory of an SM, and the most that a block may request.
     shared_sm: u32,
     shared_block: u32,
 }
@@ -231,7 +247,7 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    /// True if it has run before, so that its instructions lie in caches.
+    /// True if it has run before, so that its instructions are cached.
     pub(super) fn is_warm(&self) -> bool {
         self.is_warm.get()
     }
@@ -241,6 +257,16 @@ impl Kernel {
 pub(super) enum Argument {
     Word(u32),
     Long(u64),
+}
+
+impl Argument {
+    /// The pointer that the driver reads the value through.
+    fn pointer(&self) -> *mut c_void {
+        match self {
+            Self::Word(value) => std::ptr::from_ref(value).cast_mut().cast(),
+            Self::Long(value) => std::ptr::from_ref(value).cast_mut().cast(),
+        }
+    }
 }
 
 /// How a kernel is launched: blocks, threads of each, bytes of shared memory of each.
@@ -253,7 +279,7 @@ pub(super) struct Shape {
 
 impl CudaGpu {
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn open(index: u16) -> Result<Self, Failure> {
         start()?;
         let info = describe(i32::from(index))?;
@@ -263,21 +289,25 @@ impl CudaGpu {
                 "the GPU's compute mode lets nobody use it (nvidia-smi --compute-mode=DEFAULT)",
             ));
         }
-        let ask = || -> Result<Self, DriverError> {
-            // SAFETY: the context is never released; this process has one GPU.
-            unsafe { result::ctx::set_current(result::primary_ctx::retain(device)?) }?;
-            use Attribute::{
-                CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_BLOCK_OPTIN as BLOCK,
-                CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_MULTIPROCESSOR as SM,
-            };
-            let shared_sm = attribute(device, SM)?;
-            let shared_block = attribute(device, BLOCK)?;
-            Ok(Self { info, shared_sm, shared_block })
-        };
-        ask().map_err(unopened("open the GPU"))
+        Self::with_context(info, device).map_err(unopened("open the GPU"))
     }
 
-    /// Bytes of shared memory of which two blocks do not fit on an SM.
+    fn with_context(info: DeviceInfo, device: sys::CUdevice) -> Result<Self, DriverError> {
+        use Attribute::{
+            CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_BLOCK_OPTIN as BLOCK,
+            CU_DEVICE_ATTRIBUTE_MAX_SHARED_MEMORY_PER_MULTIPROCESSOR as SM,
+        };
+        make_current(device)?;
+        let shared_sm = attribute(device, SM)?;
+        let shared_block = attribute(device, BLOCK)?;
+        Ok(Self { info, shared_sm, shared_block })
+    }
+
+    fn device(&self) -> Result<sys::CUdevice, DriverError> {
+        result::device::get(i32::from(self.info.index))
+    }
+
+    /// An amount of shared memory so large that two blocks do not fit on one SM.
     pub(super) fn shared_alone(&self) -> u32 {
         (self.shared_sm / 2 + 1_024).min(self.shared_block.saturating_sub(1_024)) / 16 * 16
     }
@@ -285,27 +315,27 @@ impl CudaGpu {
     /// Compiles PTX for the GPU and finds kernels in it.
     ///
     /// # Errors
-    /// The driver does not take it.
+    /// The driver rejects it.
     pub(super) fn load(&self, ptx: &str, names: &[&str]) -> Result<Vec<Kernel>, Failure> {
-        let bad = |_| Failure::new(FailureKind::Driver, "the PTX has a zero in it");
-        let text = CString::new(ptx).map_err(bad)?;
+        let text = c_string(ptx)?;
         // SAFETY: the text ends with a zero and outlives the call.
         let module = unsafe { result::module::load_data(text.as_ptr().cast()) };
         let module = module.map_err(failure("load the kernels"))?;
-        let find = |name: &&str| {
-            let text = CString::new(*name).map_err(bad)?;
+        let mut kernels = Vec::new();
+        for name in names {
+            let name = c_string(name)?;
             // SAFETY: the module is never unloaded.
-            let function = unsafe { result::module::get_function(module, text) };
-            let kernel = function.map(|function| Kernel { function, is_warm: Cell::new(false) });
-            kernel.map_err(failure("find a kernel"))
-        };
-        names.iter().map(find).collect()
+            let function = unsafe { result::module::get_function(module, name) };
+            let function = function.map_err(failure("find a kernel"))?;
+            kernels.push(Kernel { function, is_warm: Cell::new(false) });
+        }
+        Ok(kernels)
     }
 
-    /// Lets a kernel have more shared memory than is usual.
+    /// Raises a kernel's limit of dynamic shared memory.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn allow_shared(&self, kernel: &Kernel, bytes: u32) -> Result<(), Failure> {
         use sys::CUfunction_attribute_enum::CU_FUNC_ATTRIBUTE_MAX_DYNAMIC_SHARED_SIZE_BYTES as MOST;
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
@@ -314,26 +344,20 @@ impl CudaGpu {
         set.map_err(failure("give a kernel shared memory"))
     }
 
-    /// Starts a kernel. Its errors show when it is waited for.
+    /// Starts a kernel. Its errors appear in [`CudaGpu::wait`].
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn launch(
         &self,
         kernel: &Kernel,
         shape: Shape,
         arguments: &[Argument],
     ) -> Result<(), Failure> {
-        let pointer = |it: &Argument| -> *mut c_void {
-            match it {
-                Argument::Word(value) => std::ptr::from_ref(value).cast_mut().cast(),
-                Argument::Long(value) => std::ptr::from_ref(value).cast_mut().cast(),
-            }
-        };
-        let mut pointers: Vec<*mut c_void> = arguments.iter().map(pointer).collect();
-        // SAFETY: the arguments are those of the kernel's declaration, which the callers beside this
-        // module keep to; the driver copies them before it returns; memory that they point to is
-        // kept until the kernel was waited for.
+        let mut pointers: Vec<*mut c_void> = arguments.iter().map(Argument::pointer).collect();
+        // SAFETY: the callers beside this module pass the arguments that the kernel declares. The
+        // driver copies them before it returns. Memory that they point to stays allocated until the
+        // kernel has finished.
         let launched = unsafe {
             result::launch_kernel(
                 kernel.function,
@@ -349,31 +373,28 @@ impl CudaGpu {
         Ok(())
     }
 
-    /// Waits for all that was started.
+    /// Waits for all work that was started.
     ///
     /// # Errors
-    /// Something went wrong on the GPU.
+    /// The work failed on the GPU.
     pub(super) fn wait(&self) -> Result<(), Failure> {
         result::ctx::synchronize().map_err(failure("finish a kernel"))
     }
 
-    /// Does something and says how many nanoseconds the GPU took.
+    /// Runs `work`, and returns the nanoseconds that the GPU took.
     ///
     /// # Errors
-    /// It goes wrong, or the driver refuses.
+    /// The work or a driver call fails.
     pub(super) fn timed(&self, work: impl FnOnce() -> Result<(), Failure>) -> Result<u64, Failure> {
-        use sys::CUevent_flags_enum::CU_EVENT_DEFAULT as DEFAULT;
-        let create = || result::event::create(DEFAULT).map_err(failure("make an event"));
-        let from = create()?;
-        let to = create()?;
-        let record = |event| {
-            // SAFETY: the event was made above and is not destroyed yet.
-            let recorded = unsafe { result::event::record(event, std::ptr::null_mut()) };
-            recorded.map_err(failure("record an event"))
-        };
-        record(from)?;
+        let from = create_event()?;
+        let to = create_event()?;
+        // SAFETY: the event was created above and is not destroyed yet.
+        unsafe { result::event::record(from, std::ptr::null_mut()) }
+            .map_err(failure("record an event"))?;
         work()?;
-        record(to)?;
+        // SAFETY: the same.
+        unsafe { result::event::record(to, std::ptr::null_mut()) }
+            .map_err(failure("record an event"))?;
         self.wait()?;
         // SAFETY: both were made above, recorded and waited for; they are not used again.
         let millis = unsafe {
@@ -387,30 +408,30 @@ impl CudaGpu {
         Ok((f64::from(millis) * 1e6) as u64)
     }
 
-    /// Bytes of the cache that all SMs share.
+    /// The size of the L2 cache, in bytes.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn second_level_bytes(&self) -> Result<u64, Failure> {
         use Attribute::CU_DEVICE_ATTRIBUTE_L2_CACHE_SIZE as BYTES;
-        let ask = || attribute(result::device::get(i32::from(self.info.index))?, BYTES);
-        ask().map(u64::from).map_err(failure("ask for the size of a cache"))
+        let bytes = self.device().and_then(|device| attribute(device, BYTES));
+        bytes.map(u64::from).map_err(failure("ask for the size of a cache"))
     }
 
-    /// Free and all memory, in bytes.
+    /// Free and total memory, in bytes.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn free_bytes(&self) -> Result<(u64, u64), Failure> {
         let asked = result::mem_get_info().map_err(failure("ask for free memory"))?;
         Ok((asked.0 as u64, asked.1 as u64))
     }
 
-    /// Free memory, once nothing more is given back. The driver may still hold some of a process that
-    /// has just ended for a moment.
+    /// Free and total memory, once the numbers have stopped changing. The driver may briefly hold
+    /// the memory of a process that has just exited.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn settled_bytes(&self) -> Result<(u64, u64), Failure> {
         const PAUSE: Duration = Duration::from_millis(25);
         const TRIES: u32 = 120;
@@ -426,36 +447,37 @@ impl CudaGpu {
         Ok(seen)
     }
 
-    /// Takes memory of the GPU; none if there is not as much in one piece. It is held to the end of
-    /// the process.
+    /// Allocates GPU memory; none if there is no contiguous range of that size. It is held until
+    /// the process exits.
     pub(super) fn take(&self, bytes: u64) -> Option<u64> {
-        // SAFETY: what is read of it was written before.
+        // SAFETY: the callers write the memory before they read it.
         unsafe { result::malloc_sync(usize::try_from(bytes).ok()?) }.ok()
     }
 
     /// Reads or writes 16 bytes of the GPU's memory from the host.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn change_vector(
         &self,
         address: u64,
         change: impl FnOnce(&mut [u32; 4]),
     ) -> Result<(), Failure> {
         let mut words = [0_u32; 4];
-        // SAFETY: the callers name memory that they took and have waited for what uses it.
+        // SAFETY: the callers pass memory that they allocated, and have waited for the work that
+        // uses it.
         unsafe { result::memcpy_dtoh_sync(&mut words, address) }.map_err(failure("read memory"))?;
         change(&mut words);
         // SAFETY: the same.
         unsafe { result::memcpy_htod_sync(address, &words) }.map_err(failure("write memory"))
     }
 
-    /// Takes memory of the host that the GPU reaches. It is held to the end of the process.
+    /// Allocates host memory that the GPU can access. It is held until the process exits.
     ///
     /// # Errors
-    /// There is none.
+    /// The allocation fails.
     pub(super) fn pinned(&self, words: usize) -> Result<Pinned, Failure> {
-        // SAFETY: the memory is zeroed before it is read, and never given back.
+        // SAFETY: the memory is zeroed before it is read, and never freed.
         let words = unsafe {
             let at = result::malloc_host(words * 4, 0).map_err(failure("pin memory"))?;
             at.cast::<u8>().write_bytes(0, words * 4);
@@ -465,13 +487,14 @@ impl CudaGpu {
     }
 }
 
-/// Memory of the host that kernels read or write. To be filled before they start, and to be read when they were waited for.
+/// Host memory that kernels read or write. To be filled before they start, and read after they have
+/// finished.
 pub(super) struct Pinned {
     words: &'static [AtomicU32],
 }
 
 impl Pinned {
-    /// Its address, for kernels: the driver uses one range of addresses for both.
+    /// The address for kernels: host and GPU share one address space.
     pub(super) fn address(&self) -> u64 {
         self.words.as_ptr() as u64
     }
@@ -480,7 +503,7 @@ impl Pinned {
         self.words.iter().map(|it| it.load(Ordering::Relaxed)).collect()
     }
 
-    /// Writes from the beginning on.
+    /// Writes from the beginning.
     pub(super) fn fill(&self, words: impl Iterator<Item = u32>) {
         self.words.iter().zip(words).for_each(|(it, word)| it.store(word, Ordering::Relaxed));
     }

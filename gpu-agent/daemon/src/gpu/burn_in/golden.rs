@@ -1,5 +1,5 @@
-//! The small training step on every SM: on operands of our own, of which one kind is computed by
-//! the host too, and on those of a failing job.
+//! Runs a small training step on every SM: on generated operands, of which the host can verify one
+//! kind, and on the operands of a failing job.
 
 use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::dump::{self, Dump};
@@ -13,7 +13,7 @@ use super::{caches, kernels};
 
 /// Repetitions of a step in one launch.
 const STEPS: u32 = 1;
-/// How often a job's operands go through.
+/// How often a job's operands are replayed.
 const REPLAYS: usize = 2;
 
 struct GoldenTest {
@@ -29,10 +29,11 @@ const TESTS: [GoldenTest; 4] = [
     GoldenTest { name: "golden_exact_fp16", format: OperandFormat::Fp16, is_exact: true },
 ];
 
-/// The step on operands made from the seed: each kind twice at least, and one lie.
+/// Runs the step on operands generated from the seed: each kind at least twice, and one canary
+/// round.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
     let ballot = Ballot::new(gpu)?;
     let kernels = ballot.load(kernels::GOLDEN, &TESTS.map(|it| it.name))?;
@@ -49,10 +50,10 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failu
     Ok(rounds)
 }
 
-/// A job's step, as often as it takes to see whether it comes out the same.
+/// Replays a job's step, often enough to see whether its result is repeatable.
 ///
 /// # Errors
-/// The file is none, the driver refuses, or the GPU breaks.
+/// The file is invalid, or a driver call or the GPU fails.
 pub(super) fn replay(gpu: &CudaGpu, file: &[u8]) -> Result<Vec<Round>, Failure> {
     let Dump { operands, seed, .. } =
         dump::parse(file).map_err(|error| Failure::driver(error.to_string()))?;
@@ -64,11 +65,12 @@ pub(super) fn replay(gpu: &CudaGpu, file: &[u8]) -> Result<Vec<Round>, Failure> 
     let kernels = ballot.load(kernels::GOLDEN, &[name])?;
     let bench = GoldenCheck { pinned: Places::new(gpu, operands.shape())?, ballot };
     bench.pinned.fill(&operands);
-    let one = |kernel: &Kernel| {
+    let mut rounds = Vec::new();
+    for kernel in kernels.iter().cycle().take(REPLAYS) {
         let about = About { name, steps: STEPS, ..About::default() };
-        Ok(bench.step(about, kernel, operands.shape(), seed)?.0)
-    };
-    kernels.iter().cycle().take(REPLAYS).map(one).collect()
+        rounds.push(bench.step(about, kernel, operands.shape(), seed)?.0);
+    }
+    Ok(rounds)
 }
 
 struct GoldenCheck<'a> {
@@ -76,7 +78,8 @@ struct GoldenCheck<'a> {
     pinned: Places,
 }
 
-/// Where operands lie: with the host, so that no broken cell is taken for a broken unit.
+/// The operands. They are in host memory, so that a broken memory cell is not mistaken for a broken
+/// unit.
 struct Places {
     x: Pinned,
     w: Pinned,
@@ -104,9 +107,9 @@ impl GoldenCheck<'_> {
         seed: u64,
         canary: Option<u32>,
     ) -> Result<(Round, u64), Failure> {
-        let unfit = |_: Unfit| Failure::driver("the step's own operands do not fit it");
         let make = if test.is_exact { Operands::whole } else { Operands::random };
-        let operands = make(test.format, Shape::TILE, seed).map_err(unfit)?;
+        let operands = make(test.format, Shape::TILE, seed)
+            .map_err(|_: Unfit| Failure::driver("the step's own operands do not fit it"))?;
         self.pinned.fill(&operands);
         let exact = if test.is_exact { exact_digests(&operands, seed, STEPS) } else { None };
         let expected =
@@ -123,13 +126,13 @@ impl GoldenCheck<'_> {
         seed: u64,
     ) -> Result<(Round, u64), Failure> {
         use Argument::{Long, Word};
-        let tiles = |side: u32| Word(side / gpu_agent_core::burn_in::golden::TILE);
+        use gpu_agent_core::burn_in::golden::TILE;
         let between = [
             Long(self.pinned.x.address()),
             Long(self.pinned.w.address()),
-            tiles(shape.rows),
-            tiles(shape.depth),
-            tiles(shape.columns),
+            Word(shape.rows / TILE),
+            Word(shape.depth / TILE),
+            Word(shape.columns / TILE),
             Long(seed),
             Word(STEPS),
         ];

@@ -1,4 +1,4 @@
-//! The kernels, as they are shipped.
+//! The PTX of the kernels, embedded in the program.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +30,11 @@ pub(super) fn sum(words: impl IntoIterator<Item = u32>) -> u32 {
     words.into_iter().fold(0, |sum, word| mix(sum ^ word))
 }
 
+/// Joins the two words in which a record stores a 64-bit number.
+pub(super) fn join_words(low: u32, high: u32) -> u64 {
+    u64::from(high) << 32 | u64::from(low)
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -37,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_what_the_manifest_says() {
+    fn every_file_matches_the_manifest() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("kernels");
         let mut named = Vec::new();
         for line in MANIFEST.lines() {

@@ -1,5 +1,5 @@
-//! Copies between the host and a GPU, within it, and to other GPUs. Copies are compared word by
-//! word: on the GPU by the kernels that test memory, on the host here.
+//! Checks copies between the host and a GPU, within the GPU, and to other GPUs. Copies are compared
+//! word by word: on the GPU by the kernels of the memory test, on the host by this module.
 
 use std::iter;
 use std::thread;
@@ -14,12 +14,12 @@ use super::request::Request;
 use super::sampler::{Sample, Sampler};
 use super::{kernels, memory};
 
-/// Bytes of one copy, at most, and the share of free memory that it may be.
+/// The largest copy, in bytes and as a share of the free memory.
 const BYTES_MAX: u64 = 256 << 20;
 const SHARE: u64 = 8;
 /// Copies that are timed together.
 const COPIES: u32 = 8;
-/// Wrong words that are told.
+/// The most wrong words that are reported.
 const TOLD_MAX: usize = 16;
 const THREADS: u32 = 256;
 /// Blocks of each SM.
@@ -62,7 +62,8 @@ struct LinkErrors {
     wrong: Vec<WrongWord>,
     /// There was a record for each vector that differed.
     is_all: bool,
-    /// It differed, and not in the same way when it was read again: the reader's doing.
+    /// A word differed, but not in the same way when it was read again, so the reading SM is at
+    /// fault.
     is_unsteady: bool,
 }
 
@@ -79,8 +80,8 @@ impl<'a> Checker<'a> {
     }
 
     fn take(&self) -> Result<u64, Failure> {
-        let none = || Failure::new(FailureKind::Driver, "no memory of the GPU is free");
-        self.gpu.take(self.bytes).ok_or_else(none)
+        let address = self.gpu.take(self.bytes);
+        address.ok_or_else(|| Failure::driver("no memory of the GPU is free"))
     }
 
     fn shape(&self) -> Shape {
@@ -99,8 +100,8 @@ impl<'a> Checker<'a> {
         self.gpu.wait()
     }
 
-    /// A wrong word is looked at twice, by other SMs the second time: one that computes something
-    /// else than was sent is no link's fault.
+    /// Checks a wrong word again with other SMs: an SM that miscomputes the expected value is not a
+    /// fault of the link.
     fn check(&self, at: u64, seed: u64) -> Result<LinkErrors, Failure> {
         let mut first = self.check_once(at, seed, 0)?;
         if !first.wrong.is_empty() {
@@ -141,7 +142,7 @@ impl<'a> Checker<'a> {
             let is_whole = record[memory::RECORD - 1] == kernels::sum(record[..16].iter().copied());
             let [want, got, again] = [2, 6, 10].map(|at| &record[at..at + 4]);
             seen.is_unsteady |= !is_whole || got != again;
-            let index = u64::from(record[1]) << 32 | u64::from(record[0]);
+            let index = kernels::join_words(record[0], record[1]);
             for (nth, (want, got)) in iter::zip(want, got).enumerate() {
                 if want != got {
                     let offset = index * 16 + nth as u64 * 4;
@@ -149,7 +150,7 @@ impl<'a> Checker<'a> {
                 }
             }
         }
-        // SMs write their records as they come.
+        // SMs write their records in any order.
         seen.wrong.sort_unstable_by_key(|it| it.offset);
         seen
     }
@@ -165,24 +166,25 @@ impl<'a> Checker<'a> {
 /// Tests the link between the host and a GPU.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Links, Failure> {
     LinkCheck::new(gpu, request)?.run(request)
 }
 
-/// Tests copies to other GPUs. What goes wrong with one of them is told, and is no fault of this one.
+/// Tests copies to other GPUs. A failure with one of them is reported, but is not a fault of this
+/// GPU.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn test_peers(gpu: &CudaGpu, request: &Request) -> Result<Links, Failure> {
     let bench = LinkCheck::new(gpu, request)?;
     let is_sound = bench.checker.holds(bench.here[0], bench.seed)?;
-    let is_meant = |it: &&DeviceInfo| {
-        let among = request.peers.as_ref();
-        it.uuid != gpu.info.uuid && among.is_none_or(|these| these.contains(&it.uuid))
-    };
     let mut links = Links::default();
-    for info in cuda::devices()?.iter().filter(is_meant) {
+    for info in &cuda::devices()? {
+        let is_requested = request.peers.as_ref().is_none_or(|peers| peers.contains(&info.uuid));
+        if info.uuid == gpu.info.uuid || !is_requested {
+            continue;
+        }
         match bench.peer(info, is_sound) {
             Ok(Some(it)) => {
                 links.transfers.push(it);
@@ -200,6 +202,16 @@ pub(super) fn test_peers(gpu: &CudaGpu, request: &Request) -> Result<Links, Fail
     Ok(links)
 }
 
+struct LinkCheck<'a> {
+    checker: Checker<'a>,
+    /// The addresses of two buffers on the GPU.
+    here: [u64; 2],
+    source: Pinned,
+    sink: Pinned,
+    streams: [Stream; 2],
+    seed: u64,
+}
+
 impl<'a> LinkCheck<'a> {
     fn new(gpu: &'a CudaGpu, request: &Request) -> Result<Self, Failure> {
         let (free, _) = gpu.settled_bytes()?;
@@ -215,21 +227,9 @@ impl<'a> LinkCheck<'a> {
             seed: request.seed,
         })
     }
-}
 
-struct LinkCheck<'a> {
-    checker: Checker<'a>,
-    /// Two places on the GPU.
-    here: [u64; 2],
-    source: Pinned,
-    sink: Pinned,
-    streams: [Stream; 2],
-    seed: u64,
-}
-
-impl LinkCheck<'_> {
     fn run(&self, request: &Request) -> Result<Links, Failure> {
-        self.source.write(words(self.seed));
+        self.source.fill(words(self.seed));
         let sampler = Sampler::start(&request.uuid);
         let host = [self.host_to_device()?, self.device_to_host()?, self.both_ways()?];
         let mut links = Links { transfers: host.into(), ..Links::default() };
@@ -243,19 +243,15 @@ impl LinkCheck<'_> {
         Ok(links)
     }
 
-    /// Copies on until the link is as fast as it can be, or it will not be: a GPU that idled wakes up
-    /// by and by.
+    /// Continues to copy until the link reaches its highest generation, or a timeout: the link of
+    /// an idle GPU speeds up gradually.
     fn wake(&self, sampler: &Sampler) -> Result<(), Failure> {
         const TRIES: u32 = 60;
         const PAUSE: Duration = Duration::from_millis(25);
         let [at, _] = self.here;
         for _ in 0..TRIES {
             let seen = sampler.seen();
-            let is_awake = |it: &Sample| match (it.generation, it.generation_max) {
-                (Some(is), Some(can)) => is >= can,
-                (None, _) | (_, None) => true,
-            };
-            if seen.is_empty() || seen.iter().any(is_awake) {
+            if seen.is_empty() || seen.iter().any(is_at_full_speed) {
                 break;
             }
             self.in_once(at, &self.streams[0])?;
@@ -283,16 +279,20 @@ impl LinkCheck<'_> {
         self.checker.gpu.copy_out(&self.sink, at, self.bytes(), stream)
     }
 
+    /// Runs [`COPIES`] copies, and returns their nanoseconds.
+    fn timed_copies(&self, copy: impl Fn() -> Result<(), Failure>) -> Result<u64, Failure> {
+        self.checker.gpu.timed(|| (0..COPIES).try_for_each(|_| copy()))
+    }
+
     fn host_to_device(&self) -> Result<Transfer, Failure> {
         let [at, _] = self.here;
-        let many = || (0..COPIES).try_for_each(|_| self.in_once(at, &self.streams[0]));
-        let nanos = self.checker.gpu.timed(many)?;
+        let nanos = self.timed_copies(|| self.in_once(at, &self.streams[0]))?;
         let mut it = self.transfer(Way::HostToDevice, COPIES, nanos);
         self.judge_arrival(at, &mut it)?;
         Ok(it)
     }
 
-    /// Judges a copy from the host to a place of the GPU.
+    /// Verifies a copy from the host to an address on the GPU.
     fn judge_arrival(&self, at: u64, it: &mut Transfer) -> Result<(), Failure> {
         let seen = self.checker.check(at, self.seed)?;
         if !seen.wrong.is_empty() {
@@ -306,32 +306,29 @@ impl LinkCheck<'_> {
         let [at, _] = self.here;
         let is_sound = self.checker.holds(at, self.seed)?;
         self.sink.clear();
-        let many = || (0..COPIES).try_for_each(|_| self.out_once(at, &self.streams[0]));
-        let nanos = self.checker.gpu.timed(many)?;
+        let nanos = self.timed_copies(|| self.out_once(at, &self.streams[0]))?;
         let mut it = self.transfer(Way::DeviceToHost, COPIES, nanos);
         it.wrong = self.arrived();
         it.is_doubtful = !is_sound;
         Ok(it)
     }
 
-    /// The wrong words that came to the host.
+    /// The wrong words that arrived at the host.
     fn arrived(&self) -> Vec<WrongWord> {
-        let differing = self.sink.differing(words(self.seed), TOLD_MAX).into_iter();
-        differing.map(|(nth, want, got)| WrongWord { offset: nth as u64 * 4, want, got }).collect()
+        self.sink.differing(words(self.seed), TOLD_MAX)
     }
 
     fn both_ways(&self) -> Result<Transfer, Failure> {
         let [here, there] = self.here;
         let mut is_sound = self.checker.holds(there, self.seed)?;
-        // Two addresses that are one place: what comes to one changes what goes from the other.
+        // Detects aliased addresses, where a copy to one buffer would change the copy from the
+        // other.
         self.checker.fill(here, !self.seed)?;
         is_sound &= self.checker.check(there, self.seed)?.wrong.is_empty();
         self.sink.clear();
-        let nanos = self.checker.gpu.timed(|| {
-            (0..COPIES).try_for_each(|_| {
-                self.in_once(here, &self.streams[0])?;
-                self.out_once(there, &self.streams[1])
-            })
+        let nanos = self.timed_copies(|| {
+            self.in_once(here, &self.streams[0])?;
+            self.out_once(there, &self.streams[1])
         })?;
         let mut it = self.transfer(Way::BothWays, 2 * COPIES, nanos);
         self.judge_arrival(here, &mut it)?;
@@ -345,24 +342,23 @@ impl LinkCheck<'_> {
     fn within(&self, links: &mut Links) -> Result<(), Failure> {
         let [from, to] = self.here;
         let gpu = self.checker.gpu;
-        links.copy_nanos =
-            gpu.timed(|| (0..COPIES).try_for_each(|_| gpu.copy_within(to, from, self.bytes())))?;
+        links.copy_nanos = self.timed_copies(|| gpu.copy_within(to, from, self.bytes()))?;
         // Each byte is read and written.
         links.copy_bytes = 2 * self.checker.bytes * u64::from(COPIES);
         Ok(())
     }
 
-    /// To another GPU; none if the driver gives no way there.
+    /// Tests copies to another GPU; none if the driver provides no access to it.
     fn peer(&self, info: &DeviceInfo, is_sound: bool) -> Result<Option<Transfer>, Failure> {
-        let (gpu, [from, _]) = (self.checker.gpu, self.here);
+        let gpu = self.checker.gpu;
+        let [from, _] = self.here;
         let other = CudaGpu::open(info.index)?;
         let Some(peer) = gpu.peer(&other)? else { return Ok(None) };
         other.enter()?;
         let there = Checker::new(&other, self.checker.bytes)?;
         let to = there.take()?;
         gpu.enter()?;
-        let copies = || (0..COPIES).try_for_each(|_| peer.copy(to, from, self.bytes()));
-        let nanos = gpu.timed(copies)?;
+        let nanos = self.timed_copies(|| peer.copy(to, from, self.bytes()))?;
         let mut it = self.transfer(Way::Peer, COPIES, nanos);
         it.peer.clone_from(&info.uuid);
         other.enter()?;
@@ -373,4 +369,9 @@ impl LinkCheck<'_> {
         }
         Ok(Some(it))
     }
+}
+
+/// Also true if the generation of the link is unknown.
+fn is_at_full_speed(sample: &Sample) -> bool {
+    sample.generation.zip(sample.generation_max).is_none_or(|(current, max)| current >= max)
 }

@@ -1,5 +1,5 @@
-//! The load of the tensor cores, steady at first, then switched on and off: half of each turn it
-//! works, half it rests, from one turn of a second to five thousand. In each turn all SMs vote.
+//! Loads the tensor cores steadily, then switches the load on and off with a duty cycle of 50 %, at
+//! 1 Hz to 5 kHz. All SMs vote in each cycle.
 
 use std::thread;
 use std::time::Duration;
@@ -12,22 +12,23 @@ use super::power::Load;
 use super::request::Request;
 use super::sampler::{Sample, Sampler};
 
-/// Turns of a second.
 const HERTZ: [u32; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000];
-/// One in so many seconds of the load's time is used here; a part of it for a steady load.
+/// This check uses one `SHARE`th of the requested time, and one `STEADY`th of that for the steady
+/// load.
 const SHARE: u64 = 3;
 const STEADY: u64 = 4;
 const TURNS_MAX: u64 = 20_000;
-/// A launch that takes as long tells how long a step takes.
+/// A launch that takes this long is enough to measure the duration of a step.
 const PROBE_NANOS: u64 = 1_000_000;
-/// Votes that are told, beside the first: such as are not unanimous.
+/// The most rounds that are reported besides the first. Only rounds that are not unanimous are.
 const TOLD_MAX: usize = 4;
-/// Samples that must name a reason for low clocks before it holds all the time, and pauses to wait for them.
+/// The samples that have to show a throttle reason before it counts as permanent, and the most
+/// pauses to wait for them.
 const HELD_MIN: usize = 3;
 const RESTS_MAX: u32 = 50;
 
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<(Wave, Vec<Round>), Failure> {
     let idle = Sampler::start(&request.uuid).end();
     let mut bench =
@@ -43,14 +44,14 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<(Wave, Vec<Round>
     for (nth, hertz) in HERTZ.into_iter().enumerate() {
         let period = 1_000_000_000 / u64::from(hertz);
         let turns = (each / period).min(TURNS_MAX);
-        // However short the time, the fastest is tried.
+        // The highest frequency is tested however short the time is.
         let turns = if nth + 1 == HERTZ.len() { turns.max(1) } else { turns };
         if turns > 0 {
             let turns = u32::try_from(turns).unwrap_or(u32::MAX);
             sweeps.push(bench.sweep(hertz, period / 2, turns)?);
         }
     }
-    // What holds all the time shows in some samples.
+    // A permanent throttle reason needs several samples.
     while !is_silent && sampler.seen().len() < HELD_MIN && bench.rests < RESTS_MAX {
         bench.rest()?;
     }
@@ -63,14 +64,14 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<(Wave, Vec<Round>
 struct WaveCheck<'a> {
     gpu: &'a CudaGpu,
     load: Load<'a>,
-    /// Nanoseconds.
+    /// The duration of a step, in nanoseconds.
     step: u64,
     rounds: Vec<Round>,
     rests: u32,
 }
 
 impl WaveCheck<'_> {
-    /// Works for a step, and waits for another sample.
+    /// Runs one step, and waits for another sample.
     fn rest(&mut self) -> Result<(), Failure> {
         self.rests += 1;
         self.load.start(1)?;
@@ -79,7 +80,7 @@ impl WaveCheck<'_> {
         Ok(())
     }
 
-    /// Finds out how long a step takes.
+    /// Measures how long a step takes.
     fn probe(&mut self) -> Result<(), Failure> {
         let mut steps = 1_u32;
         loop {
@@ -106,9 +107,9 @@ impl WaveCheck<'_> {
         Ok(())
     }
 
-    /// Keeps the GPU at work without a pause. False if there is no time for it.
+    /// Loads the GPU without a pause. Returns false if there is no time for it.
     fn steady(&mut self, budget: u64) -> Result<bool, Failure> {
-        /// So long is a launch.
+        /// The duration of one launch.
         const LAUNCH_NANOS: u64 = 100_000_000;
         let steps = self.steps_of(LAUNCH_NANOS);
         let mut spent = 0;
@@ -137,19 +138,20 @@ impl WaveCheck<'_> {
 fn sum_up(idle: &[Sample], steady: &[Sample], all: &[Sample], wave: &mut Wave) {
     let bits = all.iter().filter_map(|it| it.throttle);
     wave.throttle = bits.reduce(|all, it| all | it);
-    // Of a steady load, once clocks have settled; without one, of all that there is.
+    // The samples of the steady load once clocks have settled; all samples if there are too few.
     let settled = steady.get(steady.len() / 2..).filter(|it| it.len() >= HELD_MIN).unwrap_or(all);
     let bits = settled.iter().filter_map(|it| it.throttle);
     wave.throttle_held = bits.reduce(|held, it| held & it).filter(|_| settled.len() >= HELD_MIN);
     wave.idle_celsius = idle.iter().find_map(|it| it.celsius);
     wave.most_milliwatts = all.iter().filter_map(|it| it.power_milliwatts).max().map(u64::from);
-    // Its second half: by then the power that is told is that of the load.
+    // Only in the second half does the reported power reflect the load.
     let steady = steady.get(steady.len() / 2..).unwrap_or_default();
-    let mean = |of: fn(&Sample) -> Option<u32>| {
-        let values: Vec<u64> = steady.iter().filter_map(of).map(u64::from).collect();
-        values.iter().sum::<u64>().checked_div(values.len() as u64)
-    };
-    wave.load_milliwatts = mean(|it| it.power_milliwatts);
-    wave.load_megahertz = mean(|it| it.clock_megahertz);
+    wave.load_milliwatts = mean(steady, |sample| sample.power_milliwatts);
+    wave.load_megahertz = mean(steady, |sample| sample.clock_megahertz);
     wave.load_celsius = steady.iter().rev().find_map(|it| it.celsius);
+}
+
+fn mean(samples: &[Sample], field: fn(&Sample) -> Option<u32>) -> Option<u64> {
+    let values: Vec<u64> = samples.iter().filter_map(field).map(u64::from).collect();
+    values.iter().sum::<u64>().checked_div(values.len() as u64)
 }

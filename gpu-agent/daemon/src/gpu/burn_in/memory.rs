@@ -1,4 +1,4 @@
-//! The whole memory, by passes of patterns.
+//! Tests all free memory of a GPU with passes of patterns.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use super::request::Request;
 const THREADS: u32 = 256;
 /// Blocks of each SM.
 const BLOCKS: u32 = 8;
-/// The log's layout: words before the records, of a record, and records.
+/// The layout of the error log: words before the records, words per record, and records.
 pub(super) const HEAD: usize = 8 + 512;
 pub(super) const RECORD: usize = 20;
 pub(super) const RECORDS: usize = 512;
-/// Bytes of rows that are read in turns: where rows lie is not told, so several are tried.
+/// Row sizes for alternating reads. The real row layout is not published, so several are tried.
 const ROWS: [u64; 4] = [1 << 10, 2 << 10, 4 << 10, 8 << 10];
-/// How often all of a stretch of rows is read, and how many times the second-level cache's bytes a
-/// stretch is: what is read again must come from memory.
+/// How often a stretch of rows is read, and its size as a multiple of the L2 cache: repeated reads
+/// have to come from memory.
 const ROW_TIMES: u32 = 4;
 const STRETCH: u64 = 4;
-/// Mismatches that are told of one pass, so that an answer stays small.
+/// The most mismatches that are reported for one pass, so that an answer stays small.
 const TOLD_MAX: usize = 256;
-/// Largest and smallest piece that is asked for, and what is left to the driver.
+/// The largest and smallest allocation, and the memory that is left to the driver.
 const PIECE_MAX: u64 = 4 << 30;
 const PIECE_MIN: u64 = 1 << 10;
 const PIECES_MAX: usize = 256;
@@ -47,9 +47,9 @@ struct Pair {
 #[derive(Clone, Copy)]
 enum Between {
     Nothing,
-    /// Memory is left alone.
+    /// Memory is left untouched.
     Hold(Duration),
-    /// Rows are read in turns.
+    /// Rows are read alternately.
     Rows,
 }
 
@@ -63,10 +63,10 @@ struct MemoryCheck<'a> {
     log: Pinned,
 }
 
-/// Takes all free memory and tests it.
+/// Allocates all free memory and tests it.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Numbers, Failure> {
     let fills = PATTERNS.map(|(_, name)| format!("memory_fill_{name}"));
     let checks = PATTERNS.map(|(_, name)| format!("memory_check_{name}"));
@@ -90,7 +90,7 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Numbers, Failure>
     bench.run(request, free)
 }
 
-/// Pieces as large as can be had, until next to nothing is left.
+/// Allocates the largest possible pieces until almost nothing is left.
 fn take_all(gpu: &CudaGpu, total: u64) -> Result<Vec<Piece>, Failure> {
     let reserve = (total / 256).min(RESERVE_MAX);
     let mut pieces = Vec::new();
@@ -114,6 +114,21 @@ fn take_all(gpu: &CudaGpu, total: u64) -> Result<Vec<Piece>, Failure> {
     Ok(pieces)
 }
 
+/// Mixes the pass into the seed: with some seeds a pattern would otherwise repeat.
+fn pass_seed(request: &Request, pass: u32) -> u64 {
+    let mixed = u64::from(kernels::mix(pass.wrapping_add(1)));
+    request.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ mixed << 32 ^ mixed.rotate_left(7)
+}
+
+fn saturating_word(value: u64) -> Argument {
+    Argument::Word(u32::try_from(value).unwrap_or(u32::MAX))
+}
+
+/// The four words of a vector in a record.
+fn vector_at(record: &[u32; RECORD], at: usize) -> [u32; 4] {
+    std::array::from_fn(|nth| record[at + nth])
+}
+
 impl MemoryCheck<'_> {
     fn run(self, request: &Request, free: u64) -> Result<Numbers, Failure> {
         let mut numbers = Numbers {
@@ -122,20 +137,14 @@ impl MemoryCheck<'_> {
             passes: request.passes,
             ..Numbers::default()
         };
-        // Some seeds would leave a pattern as it was; these do not repeat.
-        let seed = |pass: u32| {
-            let mixed = u64::from(kernels::mix(pass.wrapping_add(1)));
-            request.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ mixed << 32 ^ mixed.rotate_left(7)
-        };
         for pass in 0..request.passes {
-            self.pass(pass, seed(pass), Between::Nothing, &mut numbers)?;
+            self.pass(pass, pass_seed(request, pass), Between::Nothing, &mut numbers)?;
         }
-        // With random numbers, each half of the bits can fall, and with their complements the
-        // others.
+        // A random pattern exposes half of the bits to decay, and its complement the other half.
         let random = (request.passes..).filter(|it| self.pattern(*it) == Pattern::Random);
-        let mut random = random.map(|pass| (pass, seed(pass)));
+        let mut random = random.map(|pass| (pass, pass_seed(request, pass)));
         if let Some((pass, seed)) = random.next().filter(|_| request.hold_seconds > 0) {
-            // Cells that lose what they hold need time to.
+            // Cells need time to lose their charge.
             let hold = Duration::from_secs(request.hold_seconds.into());
             self.pass(pass, seed, Between::Hold(hold), &mut numbers)?;
             numbers.held = Some(pass);
@@ -146,7 +155,7 @@ impl MemoryCheck<'_> {
             numbers.disturbed = Some(pass);
             numbers.passes += 1;
         }
-        self.canary(seed(numbers.passes), request.seed, &mut numbers)?;
+        self.canary(pass_seed(request, numbers.passes), request.seed, &mut numbers)?;
         Ok(numbers)
     }
 
@@ -154,7 +163,7 @@ impl MemoryCheck<'_> {
         self.pairs[pass as usize % self.pairs.len()].pattern
     }
 
-    /// Writes, checks while inverting, checks the complement; before each check something is done.
+    /// Writes, checks while inverting, and checks the complement. `between` runs before each check.
     fn pass(
         &self,
         pass: u32,
@@ -164,13 +173,13 @@ impl MemoryCheck<'_> {
     ) -> Result<(), Failure> {
         let pair = &self.pairs[pass as usize % self.pairs.len()];
         let blocks = self.gpu.info.sms * BLOCKS;
-        // Another SM writes, checks and checks again, and how far they are apart differs from pass
-        // to pass: whom all mismatches follow is then no matter of the map.
+        // Different SMs write, check and check again, and their distance varies from pass to pass.
+        // So mismatches that follow one SM are not an effect of the mapping from addresses to SMs.
         let apart = 1 + pass % self.gpu.info.sms.saturating_sub(1).max(1);
-        let shift = |nth: u32| pass.wrapping_mul(3).wrapping_add(nth * apart) % blocks;
-        let nanos = self.gpu.timed(|| self.fill(pair, seed, shift(0)))?;
+        let shifts = [0, 1, 2].map(|nth| pass.wrapping_mul(3).wrapping_add(nth * apart) % blocks);
+        let nanos = self.gpu.timed(|| self.fill(pair, seed, shifts[0]))?;
         numbers.nanos += nanos;
-        for (nth, flipped) in [(1, false), (2, true)] {
+        for (shift, flipped) in [(shifts[1], false), (shifts[2], true)] {
             self.gpu.wait()?;
             match between {
                 Between::Nothing => {}
@@ -178,17 +187,16 @@ impl MemoryCheck<'_> {
                 Between::Rows => self.read_rows()?,
             }
             self.log.clear();
-            numbers.nanos += self.gpu.timed(|| self.check(pair, seed, shift(nth), flipped))?;
+            numbers.nanos += self.gpu.timed(|| self.check(pair, seed, shift, flipped))?;
             self.collect(pass, pair.pattern, seed, flipped, numbers);
         }
         numbers.bytes_moved += numbers.bytes() * 4;
         Ok(())
     }
 
-    /// Reads rows in turns, of every second row of all memory and then of the others, for each size.
+    /// For each row size, reads every second row of all memory, and then the other rows.
     fn read_rows(&self) -> Result<(), Failure> {
         use Argument::{Long, Word};
-        let small = |it: u64| u32::try_from(it).unwrap_or(u32::MAX);
         let stretch = (self.gpu.second_level_bytes()? * STRETCH).next_multiple_of(1 << 20);
         for piece in &self.pieces {
             let end = piece.address + piece.count * VECTOR;
@@ -196,8 +204,8 @@ impl MemoryCheck<'_> {
             for begin in begins.take_while(|at| *at < end) {
                 let bytes = (end - begin).min(stretch);
                 for (row, odd) in ROWS.iter().flat_map(|row| [(*row, 0), (*row, 1)]) {
-                    let rows = Word(small(bytes / row));
-                    let row = Word(small(row));
+                    let rows = saturating_word(bytes / row);
+                    let row = saturating_word(row);
                     let arguments = [Long(begin), rows, row, Word(odd), Word(ROW_TIMES)];
                     self.gpu.launch(&self.rows, self.shape(), &arguments)?;
                 }
@@ -206,7 +214,7 @@ impl MemoryCheck<'_> {
         self.gpu.wait()
     }
 
-    /// Where the writers of each piece are noted.
+    /// The address at which the writing SMs of each piece are recorded.
     fn writers_of(&self, of: usize) -> impl Iterator<Item = u64> {
         let bytes = u64::from(self.gpu.info.sms * BLOCKS) * 4;
         let first = self.writers[of].address();
@@ -222,7 +230,7 @@ impl MemoryCheck<'_> {
         for (piece, writers) in self.pieces.iter().zip(self.writers_of(0)) {
             let arguments = [
                 Long(piece.address),
-                Word(u32::try_from(piece.count).unwrap_or(u32::MAX)),
+                saturating_word(piece.count),
                 Long(piece.first),
                 Long(seed),
                 Word(shift),
@@ -238,7 +246,7 @@ impl MemoryCheck<'_> {
         for (piece, writers) in self.pieces.iter().zip(self.writers_of(1)) {
             let arguments = [
                 Long(piece.address),
-                Word(u32::try_from(piece.count).unwrap_or(u32::MAX)),
+                saturating_word(piece.count),
                 Long(piece.first),
                 Long(seed),
                 Word(if flipped { u32::MAX } else { 0 }),
@@ -275,11 +283,10 @@ impl MemoryCheck<'_> {
             if told > TOLD_MAX {
                 break;
             }
-            let index = u64::from(record[1]) << 32 | u64::from(record[0]);
-            let four = |at: usize| std::array::from_fn(|nth| record[at + nth]);
-            let want = four(2);
-            let got = four(6);
-            let again = four(10);
+            let index = kernels::join_words(record[0], record[1]);
+            let want = vector_at(record, 2);
+            let got = vector_at(record, 6);
+            let again = vector_at(record, 10);
             let writer = writers.get(self.row_of(index)).copied().unwrap_or(u32::MAX);
             let reader = record[14];
             numbers.mismatches.push(Mismatch {
@@ -297,17 +304,17 @@ impl MemoryCheck<'_> {
         }
     }
 
-    /// Where a vector's writer is noted: by piece, then by block as kernels number them after their
-    /// turn.
+    /// The index at which a vector's writer is recorded: by piece, then by block, as the kernels
+    /// number blocks after their shift.
     fn row_of(&self, index: u64) -> usize {
         let blocks = u64::from(self.gpu.info.sms * BLOCKS);
-        let holds = |it: &Piece| it.first <= index;
-        let piece = self.pieces.iter().rposition(holds).unwrap_or(0);
+        let piece = self.pieces.iter().rposition(|piece| piece.first <= index).unwrap_or(0);
         let block = (index - self.pieces[piece].first) / u64::from(THREADS) % blocks;
         usize::try_from(piece as u64 * blocks + block).unwrap_or(0)
     }
 
-    /// Turns one bit round between writing and checking: it must be found, or nothing would be.
+    /// Flips one bit between writing and checking. If the check misses it, it would miss real
+    /// errors.
     fn canary(&self, seed: u64, chance: u64, numbers: &mut Numbers) -> Result<(), Failure> {
         let pair = &self.pairs[1];
         let piece = self.pieces[0];

@@ -1,4 +1,4 @@
-//! The management library's counters of one GPU.
+//! Reads the error counters and link state of one GPU from NVML.
 
 use gpu_agent_core::burn_in::Finding;
 use gpu_agent_core::burn_in::counters::Counters;
@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::cuda::{Failure, FailureKind};
 use super::nvml_gauges::{self, Gauges};
 
-/// The values that are read of a GPU again and again.
+/// The values that are read periodically from a GPU.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GpuSample {
     pub counters: Counters,
     pub gauges: Gauges,
 }
 
-/// The driver, firmware and settings of a GPU, which its numbers depend on. A value that the driver
-/// does not tell is empty, or zero.
+/// The driver, firmware and settings of a GPU, which its measurements depend on. A value that the
+/// driver does not report is empty or zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DriverInfo {
@@ -27,19 +27,19 @@ pub(crate) struct DriverInfo {
     /// The first number of the driver's version.
     pub driver: u32,
     pub power_limit_milliwatts: u64,
-    /// It is cut into instances.
+    /// The GPU is partitioned into MIG instances.
     pub is_cut: bool,
 }
 
 impl DriverInfo {
-    /// Why a burn-in says nothing of the GPU as a whole.
+    /// Why a burn-in cannot judge the GPU as a whole.
     pub(super) fn hindrance(&self) -> Option<Finding> {
         let message = "the GPU is cut into instances (MIG), and one of them is not the whole";
         self.is_cut.then(|| Finding::unknown("counters", message))
     }
 }
 
-/// One reading. A value that the GPU does not tell stays unknown.
+/// One reading. A value that the GPU does not report stays unknown.
 ///
 /// # Errors
 /// The library is absent, or does not know the GPU.
@@ -51,7 +51,7 @@ pub(super) fn read(uuid: &str) -> Result<(Counters, DriverInfo), Failure> {
     })
 }
 
-/// NVLinks that are up; none where the GPU has none.
+/// The number of active NVLinks; none if the GPU has no links.
 fn nvlinks(device: &Device) -> Option<u32> {
     let links = (0..nvml_gauges::LINKS_MAX).map(|link| device.link_wrapper_for(link).is_active());
     let known: Vec<bool> = links.flatten().collect();
@@ -59,15 +59,17 @@ fn nvlinks(device: &Device) -> Option<u32> {
     (!known.is_empty()).then(|| u32::try_from(up).unwrap_or(u32::MAX))
 }
 
-/// As many as each other GPU of the same product has, if there are two at least and all agree.
+/// The number of active NVLinks of the other GPUs of the same product, if there are at least two
+/// and all agree.
 fn usual_nvlinks(nvml: &Nvml, device: &Device) -> Option<u32> {
     let own = device.uuid().ok()?;
     let name = device.name().ok()?;
     let all = (0..nvml.device_count().ok()?).filter_map(|index| nvml.device_by_index(index).ok());
-    let is_like = |it: &Device| {
-        it.uuid().is_ok_and(|uuid| uuid != own) && it.name().is_ok_and(|other| other == name)
-    };
-    let up: Vec<Option<u32>> = all.filter(is_like).map(|it| nvlinks(&it)).collect();
+    let alike = all.filter(|other| {
+        other.uuid().is_ok_and(|uuid| uuid != own)
+            && other.name().is_ok_and(|product| product == name)
+    });
+    let up: Vec<Option<u32>> = alike.map(|other| nvlinks(&other)).collect();
     let first = up.first().copied().flatten()?;
     (up.len() >= 2 && up.iter().all(|it| *it == Some(first))).then_some(first)
 }
@@ -83,7 +85,7 @@ fn driven(nvml: &Nvml, device: &Device) -> DriverInfo {
     }
 }
 
-/// The same, and what else it says of a GPU at work.
+/// Reads the counters and the gauges.
 ///
 /// # Errors
 /// As [`read`].
@@ -107,11 +109,12 @@ fn with<T>(uuid: &str, ask: impl FnOnce(&Nvml, &Device) -> T) -> Result<T, Failu
 }
 
 fn counters(nvml: &Nvml, device: &Device) -> Counters {
-    let ecc = |kind| device.total_ecc_errors(kind, EccCounter::Volatile).ok();
     let rows = remapped(nvml, device);
     Counters {
-        ecc_corrected: ecc(MemoryError::Corrected),
-        ecc_uncorrected: ecc(MemoryError::Uncorrected),
+        ecc_corrected: device.total_ecc_errors(MemoryError::Corrected, EccCounter::Volatile).ok(),
+        ecc_uncorrected: device
+            .total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile)
+            .ok(),
         remapped_correctable: rows.map(|it| u64::from(it[0])),
         remapped_uncorrectable: rows.map(|it| u64::from(it[1])),
         remap_pending: rows.map(|it| it[2] != 0),
@@ -129,14 +132,16 @@ fn counters(nvml: &Nvml, device: &Device) -> Counters {
     }
 }
 
-/// True if errors of its caches have passed the limit for a field diagnosis. The wrapper lacks this question.
+/// True if the GPU's SRAM errors have passed the threshold for a field diagnosis. The wrapper crate
+/// lacks this call.
 #[expect(unsafe_code, reason = "a question that the wrapper of the library lacks")]
 fn sram_exceeded(nvml: &Nvml, device: &Device) -> Option<bool> {
-    /// The number of the structure's layout, behind its size (nvml.h, `nvmlEccSramErrorStatus_v1`).
+    /// The structure's version, which is combined with its size (nvml.h,
+    /// `nvmlEccSramErrorStatus_v1`).
     const LAYOUT: u32 = 1 << 24;
     let ask = nvml.lib().nvmlDeviceGetSramEccErrorStatus.as_ref().ok()?;
     let size = u32::try_from(size_of::<nvmlEccSramErrorStatus_v1_t>()).ok()?;
-    // SAFETY: the structure is made of numbers, for which zero is a value.
+    // SAFETY: the structure consists of numbers, for which zero is valid.
     let mut it: nvmlEccSramErrorStatus_v1_t = unsafe { std::mem::zeroed() };
     it.version = LAYOUT | size;
     // SAFETY: the device is of this library, and the structure is the one that its version names.
@@ -144,13 +149,13 @@ fn sram_exceeded(nvml: &Nvml, device: &Device) -> Option<bool> {
     (code == 0).then_some(it.bThresholdExceeded != 0)
 }
 
-/// Remapped rows: correctable, uncorrectable, pending, failed. The wrapper lacks this question.
+/// Remapped rows: correctable, uncorrectable, pending, failed. The wrapper crate lacks this call.
 #[expect(unsafe_code, reason = "a question that the wrapper of the library lacks")]
 fn remapped(nvml: &Nvml, device: &Device) -> Option<[u32; 4]> {
     let ask = nvml.lib().nvmlDeviceGetRemappedRows.as_ref().ok()?;
     let mut it = [0_u32; 4];
     let [correctable, uncorrectable, pending, failed] = &mut it;
-    // SAFETY: the device is of this library, and each answer has a place of its own.
+    // SAFETY: the device belongs to this library, and each output has its own location.
     let code = unsafe { ask(device.handle(), correctable, uncorrectable, pending, failed) };
     (code == 0).then_some(it)
 }

@@ -1,4 +1,4 @@
-//! The management library's gauges of a GPU at work, under the names that dashboards know.
+//! Reads the gauges of a GPU from NVML, under the metric names of NVIDIA's exporter.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// Fields of the library (nvml.h, `NVML_FI_DEV_*`).
 const MEMORY_TEMPERATURE: u32 = 82;
 const RECOVERY_ACTION: u32 = 230;
-/// Counters of links of the fifth generation, which have no others: the exporter's name, and the library's field
+/// The only counters that fifth-generation NVLinks have: the exporter's name, and NVML's field
 /// (nvml.h, `NVML_FI_DEV_NVLINK_COUNT_*`).
 const LINK_COUNTERS: [(&str, u32); 4] = [
     ("NVLINK_COUNT_RX_ERRORS", 208),
@@ -27,10 +27,10 @@ const LINK_COUNTERS: [(&str, u32); 4] = [
     ("NVLINK_COUNT_LINK_RECOVERY_EVENTS", 215),
     ("NVLINK_COUNT_RX_SYMBOL_ERRORS", 221),
 ];
-/// How long the units of a GPU are watched for how busy they are.
+/// How long utilization is sampled.
 const PROFILE_SPAN: Duration = Duration::from_millis(100);
-/// What is told of that: the exporter's name, the library's number, and what one of its units is there. It counts in
-/// percent, and in MiB per second (nvml.h, `nvmlGpmMetricId_t`).
+/// The utilization metrics: the exporter's name, NVML's id, and the factor between their units.
+/// NVML counts in percent and in MiB per second (nvml.h, `nvmlGpmMetricId_t`).
 const PROFILE: [(&str, GpmMetricId, f64); 9] = [
     ("GR_ENGINE_ACTIVE", GpmMetricId::GraphicsUtil, PERCENT),
     ("SM_ACTIVE", GpmMetricId::SmUtil, PERCENT),
@@ -54,74 +54,83 @@ pub(crate) struct Gauges {
     /// The driver's version.
     #[serde(default)]
     pub driver: String,
-    /// Its place on the bus.
+    /// The PCI bus id.
     pub place: String,
-    /// The recommended recovery, by the library's number.
+    /// The recommended recovery action, as NVML numbers it.
     pub recovery: Option<u64>,
     /// By name.
     pub values: BTreeMap<String, f64>,
 }
 
-/// Asks.
+impl Gauges {
+    fn set(&mut self, name: &str, value: Option<f64>) {
+        if let Some(value) = value {
+            self.values.insert(format!("DCGM_FI_DEV_{name}"), value);
+        }
+    }
+}
+
+/// `rows` are the counts of remapped rows, which the caller has read.
 pub(super) fn read(nvml: &Nvml, device: &Device, rows: Option<[u32; 4]>) -> Gauges {
-    let mut it = Gauges {
+    let mut gauges = Gauges {
         model: device.name().unwrap_or_default(),
         driver: nvml.sys_driver_version().unwrap_or_default(),
         place: device.pci_info().map(|it| it.bus_id).unwrap_or_default(),
         recovery: field(device, RECOVERY_ACTION),
         values: BTreeMap::new(),
     };
-    let mut put = |name: &str, value: Option<f64>| {
-        if let Some(value) = value {
-            it.values.insert(format!("DCGM_FI_DEV_{name}"), value);
-        }
-    };
-    put("SM_CLOCK", device.clock_info(Clock::SM).ok().map(f64::from));
-    put("MEM_CLOCK", device.clock_info(Clock::Memory).ok().map(f64::from));
-    put("GPU_TEMP", device.temperature(TemperatureSensor::Gpu).ok().map(f64::from));
-    put("MEMORY_TEMP", field(device, MEMORY_TEMPERATURE).map(real));
-    put("POWER_USAGE", device.power_usage().ok().map(|milli| f64::from(milli) / 1e3));
-    put("TOTAL_ENERGY_CONSUMPTION", device.total_energy_consumption().ok().map(real));
-    put("PCIE_REPLAY_COUNTER", device.pcie_replay_counter().ok().map(f64::from));
+    gauges.set("SM_CLOCK", device.clock_info(Clock::SM).ok().map(f64::from));
+    gauges.set("MEM_CLOCK", device.clock_info(Clock::Memory).ok().map(f64::from));
+    gauges.set("GPU_TEMP", device.temperature(TemperatureSensor::Gpu).ok().map(f64::from));
+    gauges.set("MEMORY_TEMP", field(device, MEMORY_TEMPERATURE).map(real));
+    gauges.set("POWER_USAGE", device.power_usage().ok().map(|milli| f64::from(milli) / 1e3));
+    gauges.set("TOTAL_ENERGY_CONSUMPTION", device.total_energy_consumption().ok().map(real));
+    gauges.set("PCIE_REPLAY_COUNTER", device.pcie_replay_counter().ok().map(f64::from));
     let rates = device.utilization_rates().ok();
-    put("GPU_UTIL", rates.as_ref().map(|it| f64::from(it.gpu)));
-    put("MEM_COPY_UTIL", rates.as_ref().map(|it| f64::from(it.memory)));
-    put("ENC_UTIL", device.encoder_utilization().ok().map(|it| f64::from(it.utilization)));
-    put("DEC_UTIL", device.decoder_utilization().ok().map(|it| f64::from(it.utilization)));
+    gauges.set("GPU_UTIL", rates.as_ref().map(|it| f64::from(it.gpu)));
+    gauges.set("MEM_COPY_UTIL", rates.as_ref().map(|it| f64::from(it.memory)));
+    gauges.set("ENC_UTIL", device.encoder_utilization().ok().map(|it| f64::from(it.utilization)));
+    gauges.set("DEC_UTIL", device.decoder_utilization().ok().map(|it| f64::from(it.utilization)));
     let memory = device.memory_info().ok();
-    put("FB_USED", memory.as_ref().map(|it| real(it.used >> 20)));
-    put("FB_FREE", memory.as_ref().map(|it| real(it.free >> 20)));
-    put("FB_RESERVED", memory.as_ref().map(|it| real(it.reserved >> 20)));
+    gauges.set("FB_USED", memory.as_ref().map(|it| real(it.used >> 20)));
+    gauges.set("FB_FREE", memory.as_ref().map(|it| real(it.free >> 20)));
+    gauges.set("FB_RESERVED", memory.as_ref().map(|it| real(it.reserved >> 20)));
     for (name, kind, since) in [
         ("ECC_SBE_VOL_TOTAL", MemoryError::Corrected, EccCounter::Volatile),
         ("ECC_DBE_VOL_TOTAL", MemoryError::Uncorrected, EccCounter::Volatile),
         ("ECC_SBE_AGG_TOTAL", MemoryError::Corrected, EccCounter::Aggregate),
         ("ECC_DBE_AGG_TOTAL", MemoryError::Uncorrected, EccCounter::Aggregate),
     ] {
-        put(name, device.total_ecc_errors(kind, since).ok().map(real));
+        gauges.set(name, device.total_ecc_errors(kind, since).ok().map(real));
     }
-    put("CORRECTABLE_REMAPPED_ROWS", rows.map(|it| f64::from(it[0])));
-    put("UNCORRECTABLE_REMAPPED_ROWS", rows.map(|it| f64::from(it[1])));
-    put("ROW_REMAP_PENDING", rows.map(|it| f64::from(it[2])));
-    put("ROW_REMAP_FAILURE", rows.map(|it| f64::from(it[3])));
-    let violation = |of| device.violation_status(of).ok().map(|it| real(it.violation_time));
-    put("POWER_VIOLATION", violation(PerformancePolicy::Power));
-    put("THERMAL_VIOLATION", violation(PerformancePolicy::Thermal));
+    gauges.set("CORRECTABLE_REMAPPED_ROWS", rows.map(|it| f64::from(it[0])));
+    gauges.set("UNCORRECTABLE_REMAPPED_ROWS", rows.map(|it| f64::from(it[1])));
+    gauges.set("ROW_REMAP_PENDING", rows.map(|it| f64::from(it[2])));
+    gauges.set("ROW_REMAP_FAILURE", rows.map(|it| f64::from(it[3])));
+    for (name, policy) in [
+        ("POWER_VIOLATION", PerformancePolicy::Power),
+        ("THERMAL_VIOLATION", PerformancePolicy::Thermal),
+    ] {
+        gauges.set(
+            name,
+            device.violation_status(policy).ok().map(|status| real(status.violation_time)),
+        );
+    }
     for (name, counter) in [
         ("NVLINK_CRC_FLIT_ERROR_COUNT_TOTAL", ErrorCounter::DlCrcFlit),
         ("NVLINK_REPLAY_ERROR_COUNT_TOTAL", ErrorCounter::DlReplay),
         ("NVLINK_RECOVERY_ERROR_COUNT_TOTAL", ErrorCounter::DlRecovery),
     ] {
-        put(name, links(device, counter).map(real));
+        gauges.set(name, links(device, counter).map(real));
     }
     for (name, field) in LINK_COUNTERS {
-        put(name, all_links(nvml, device, field).map(real));
+        gauges.set(name, all_links(nvml, device, field).map(real));
     }
-    it.values.extend(profile(nvml, device).unwrap_or_default());
-    it
+    gauges.values.extend(profile(nvml, device).unwrap_or_default());
+    gauges
 }
 
-/// How busy the GPU's units are; none where it does not tell.
+/// The utilization of the GPU's units; none if the GPU does not report it.
 fn profile(nvml: &Nvml, device: &Device) -> Option<BTreeMap<String, f64>> {
     if !device.gpm_support().ok()? {
         return None;
@@ -137,21 +146,23 @@ fn profile(nvml: &Nvml, device: &Device) -> Option<BTreeMap<String, f64>> {
     Some(known.filter(|(_, value)| value.is_finite()).collect())
 }
 
-/// The sum of a counter over all links; none if no link has it. The wrapper asks of the first link alone.
+/// The sum of a counter over all links; none if no link has it. The wrapper crate reads only the
+/// first link.
 #[expect(unsafe_code, reason = "a question that the wrapper of the library lacks")]
 fn all_links(nvml: &Nvml, device: &Device, field: u32) -> Option<u64> {
     let ask = nvml.lib().nvmlDeviceGetFieldValues.as_ref().ok()?;
-    // SAFETY: the structure is made of numbers, for which zero is a value.
+    // SAFETY: the structure consists of numbers, for which zero is valid.
     let mut all: Vec<nvmlFieldValue_t> =
         (0..LINKS_MAX).map(|_| unsafe { std::mem::zeroed() }).collect();
-    for (link, it) in (0_u32..).zip(&mut all) {
-        (it.fieldId, it.scopeId) = (field, link);
+    for (link, value) in (0_u32..).zip(&mut all) {
+        value.fieldId = field;
+        value.scopeId = link;
     }
     let count = i32::try_from(all.len()).ok()?;
-    // SAFETY: the device is of this library, and there are as many places as are named.
+    // SAFETY: the device belongs to this library, and the array has `count` elements.
     let code = unsafe { ask(device.handle(), count, all.as_mut_ptr()) };
     let known = all.iter().filter(|it| code == 0 && it.nvmlReturn == 0);
-    // SAFETY: these counters are whole numbers of 64 bits, and all of it was zero before.
+    // SAFETY: these counters are 64-bit integers, and the union was zeroed before.
     let values: Vec<u64> = known.map(|it| unsafe { it.value.ullVal }).collect();
     (!values.is_empty()).then(|| values.iter().sum())
 }

@@ -1,5 +1,5 @@
-//! A process of its own for as long as an agent lives: it waits for the events of the management
-//! library, and writes each as a line of JSON.
+//! A child process that runs for as long as its agent: it waits for NVML events, and writes each as
+//! a line of JSON.
 
 use std::io::{self, Write};
 
@@ -11,10 +11,10 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 use specs::fault::{Fault, FaultCode};
 
-/// How long the library is waited for at a time.
+/// The timeout of one wait for an event.
 const WAIT_MILLIS: u32 = 1_000;
 
-/// A line of it.
+/// A line of the listener's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum ChildLine {
@@ -22,16 +22,16 @@ pub(crate) enum ChildLine {
         uuid: String,
         code: u32,
     },
-    /// Nothing more is told, and why.
+    /// The listener has stopped, for this reason.
     Deaf(String),
 }
 
-/// Tells of events of the GPUs with these ids until the library cannot any more.
+/// Writes the events of the GPUs with these UUIDs until NVML fails.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn listen(uuids: &[String], out: &mut impl Write) -> Result<(), Fault> {
-    // Nobody is left to be told then.
+    // Die with the agent, which is the only reader.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let ended = match Nvml::init() {
         Ok(nvml) => tell(&nvml, uuids, out),
@@ -42,10 +42,10 @@ pub fn listen(uuids: &[String], out: &mut impl Write) -> Result<(), Fault> {
         .map_err(|error| Fault::new(FaultCode::Internal, format!("cannot tell of events: {error}")))
 }
 
-/// Why it ended.
+/// Returns the error that ended it.
 fn tell(nvml: &Nvml, uuids: &[String], out: &mut impl Write) -> io::Result<NvmlError> {
     let found = uuids.iter().filter_map(|uuid| {
-        // One that is gone says nothing, and must not keep others from being heard.
+        // A missing GPU must not suppress the events of the others.
         let device = nvml.device_by_uuid(uuid.as_str()).ok()?;
         let known = device.supported_event_types().ok()?;
         known.contains(EventTypes::CRITICAL_XID_ERROR).then_some((uuid, device))
@@ -73,7 +73,7 @@ fn tell(nvml: &Nvml, uuids: &[String], out: &mut impl Write) -> io::Result<NvmlE
     }
 }
 
-/// A set of events of as many devices as the library takes; the others leave the list.
+/// Registers as many devices as NVML accepts, and removes the others from the list.
 fn register<'a>(
     nvml: &'a Nvml,
     devices: &mut Vec<(&String, Device<'a>)>,
@@ -84,7 +84,7 @@ fn register<'a>(
         }
         let mut set = nvml.create_event_set()?;
         for (nth, (_, device)) in devices.iter().enumerate() {
-            // A set that a device does not fit into is lost with those that it had.
+            // A failed registration consumes the set, including the devices registered so far.
             match device.register_events(EventTypes::CRITICAL_XID_ERROR, set) {
                 Ok(it) => set = it,
                 Err(_) => {
@@ -97,10 +97,11 @@ fn register<'a>(
     }
 }
 
-/// True if two handles are of one device. A device that has just been lost no longer says its id.
+/// True if two handles refer to one device. A device that has just been lost no longer reports its
+/// UUID.
 #[expect(unsafe_code, reason = "the wrapper of the library gives a handle to the careful alone")]
 fn is_same(one: &Device, other: &Device) -> bool {
-    // SAFETY: the handles are compared, and nothing is asked by them.
+    // SAFETY: the handles are only compared.
     unsafe { one.handle() == other.handle() }
 }
 

@@ -1,5 +1,5 @@
-//! Work that draws as much power as the tensor cores can, in launches of a chosen length, so that a
-//! load can be switched on and off. Long chains hide some wrong bits; what shows is voted on.
+//! A load that draws as much power as the tensor cores can, in launches of a chosen length, so that
+//! it can be switched on and off. Long chains mask some wrong bits; the rest are detected by vote.
 
 use std::cell::Cell;
 
@@ -11,9 +11,8 @@ use super::kernels;
 use super::request::Request;
 use super::sm_launch::{About, Ballot};
 
-/// The load that all GPUs have.
-const COMMON: (&str, Power) =
-    (kernels::TENSOR, Power { name: "tensor_bf16", chain: 64, brief: 64 });
+/// The load that runs on all GPUs.
+const COMMON: Power = Power { name: "tensor_bf16", chain: 64, brief: 64 };
 
 /// A load on all SMs of a GPU.
 pub(super) struct Load<'a> {
@@ -27,10 +26,10 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// By the GPU's own instruction, or by one that all have.
+    /// Uses the architecture's own instruction, or one that all GPUs have.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn new(gpu: &'a CudaGpu, request: &Request, seed: u64) -> Result<Self, Failure> {
         Self::with(gpu, request, seed, |it| it.chain)
     }
@@ -38,7 +37,7 @@ impl<'a> Load<'a> {
     /// The same in steps of some tens of microseconds, to be switched thousands of times a second.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn brief(gpu: &'a CudaGpu, request: &Request) -> Result<Self, Failure> {
         Self::with(gpu, request, request.seed, |it| it.brief)
     }
@@ -50,39 +49,36 @@ impl<'a> Load<'a> {
         chain: impl Fn(Power) -> u32,
     ) -> Result<Self, Failure> {
         let ballot = Ballot::new(gpu)?;
-        let load = |(ptx, it): (&str, Power)| -> Result<(Kernel, Power), Failure> {
-            let mut kernels = ballot.load(ptx, &[it.name])?;
-            let kernel = kernels.pop();
-            Ok((kernel.ok_or_else(|| Failure::driver("the load's kernel is missing"))?, it))
+        let family = arch::family(gpu.info.compute).filter(|_| !request.plain);
+        let own = family.and_then(|family| Some((family.ptx, family.power?)));
+        let (ptx, power) = own.unwrap_or((kernels::TENSOR, COMMON));
+        let (kernel, power) = match load_kernel(&ballot, ptx, power) {
+            Err(failure) if failure.kind == FailureKind::Kernels => {
+                (load_kernel(&ballot, kernels::TENSOR, COMMON)?, COMMON)
+            }
+            loaded => (loaded?, power),
         };
-        let own = arch::family(gpu.info.compute).filter(|_| !request.plain);
-        let own = own.and_then(|it| Some((it.ptx, it.power?)));
-        let (kernel, it) = match load(own.unwrap_or(COMMON)) {
-            Err(failure) if failure.kind == FailureKind::Kernels => load(COMMON)?,
-            other => other?,
-        };
-        let name = it.name;
-        let chain = chain(it);
-        let name = format!("{}_power", name.trim_end_matches("_power"));
+        let chain = chain(power);
+        let name = format!("{}_power", power.name.trim_end_matches("_power"));
         Ok(Self { ballot, kernel, name, chain, seed, was_warm: Cell::new(false) })
     }
 
-    /// Starts a launch of so many steps on all SMs, and does not wait for it. Launches queue up. How
-    /// long a step takes is to be measured (`CudaGpu::timed`).
+    /// Starts a launch of `steps` steps on all SMs without waiting; launches are queued. The
+    /// duration of a step has to be measured with `CudaGpu::timed`.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn start(&self, steps: u32) -> Result<(), Failure> {
         use Argument::{Long, Word};
         self.was_warm.set(self.kernel.is_warm());
         self.ballot.start(&self.kernel, &[Long(self.seed), Word(steps), Word(self.chain)], None)
     }
 
-    /// Waits for all that was started, and says what the SMs said in the last launch, which had so
-    /// many steps, to be judged by `vote::judge`: SMs that differ among themselves were wrong. Equal steps give equal digests.
+    /// Waits for all launches, and returns the votes of the last one, which had `steps` steps.
+    /// Equal steps produce equal digests, so `vote::judge` treats SMs that disagree as wrong.
     ///
     /// # Errors
-    /// The GPU breaks.
+    /// The GPU fails.
     pub(super) fn finish(&self, steps: u32) -> Result<Round, Failure> {
         self.ballot.gpu.wait()?;
         let about = About { name: &self.name, is_paced: true, steps, ..About::default() };
@@ -94,22 +90,29 @@ impl<'a> Load<'a> {
     }
 }
 
-/// Rounds of the load for as long as is asked, two at least: the first, the last, and all that are
-/// not unanimous.
+fn load_kernel(ballot: &Ballot, ptx: &str, power: Power) -> Result<Kernel, Failure> {
+    let kernel = ballot.load(ptx, &[power.name])?.pop();
+    kernel.ok_or_else(|| Failure::driver("the load's kernel is missing"))
+}
+
+/// Runs at least two rounds of the load, for the requested time. Returns the first, the last, and
+/// all that are not unanimous.
 ///
 /// # Errors
-/// The driver refuses, or the GPU breaks.
+/// A driver call or the GPU fails.
 pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
-    /// A launch that takes as long is long enough.
+    /// The number of steps doubles until a launch takes this long.
     const LAUNCH_NANOS: u64 = 100_000_000;
     let budget_nanos = request.nanos_each();
     let mut load = Load::new(gpu, request, request.seed_of(0))?;
-    let (mut spent, mut steps, mut kept): (u64, u32, Vec<Round>) = (0, 1, Vec::new());
+    let mut spent = 0_u64;
+    let mut steps = 1_u32;
+    let mut kept = Vec::new();
     loop {
         let nanos = gpu.timed(|| load.start(steps))?;
         let round = load.finish(steps)?;
         spent = spent.saturating_add(nanos.max(1));
-        // The first waited for its instructions.
+        // The first round ran with a cold instruction cache.
         let is_last = round.is_warm && spent >= budget_nanos;
         if is_last || kept.is_empty() || !vote::is_unanimous(&round) {
             kept.push(round);

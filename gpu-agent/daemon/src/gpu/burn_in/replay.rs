@@ -1,4 +1,5 @@
-//! A failing job's operands, twice on every SM: whether all agree, both times, and on what.
+//! Replays a failing job's operands twice on every SM, and reports whether all results agree, and
+//! their digest.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::report::{API_VERSION, gravest};
 use super::request::{Check, CheckAnswer, Request};
 use super::run::{self, Outcome};
 
-/// The work to be replayed, and where.
+/// Where to replay, and the time limit.
 #[derive(Debug, Clone)]
 pub struct ReplayOptions {
     /// One GPU, as the driver numbers them; all if left out.
@@ -36,7 +37,7 @@ pub struct ReplayReport {
     format: OperandFormat,
     shape: Shape,
     seed: u64,
-    /// The file's own.
+    /// The checksum of the file.
     checksum: String,
     /// BLAKE3 of the PTX that ran.
     kernel: String,
@@ -68,7 +69,7 @@ impl ReplayReport {
     }
 }
 
-/// A file whose numbers are made from a seed: to try a replay, and to see what one looks like.
+/// A file with operands generated from a seed, to try a replay and to show the format.
 #[must_use]
 pub fn example(seed: u64) -> Vec<u8> {
     let shape = Shape { depth: 2 * Shape::TILE.depth, ..Shape::TILE };
@@ -82,18 +83,17 @@ fn unfit_file(name: &str, error: &DumpError) -> Fault {
     Fault::new(FaultCode::InvalidArgument, format!("{name}: {error}")).with_hint(hint)
 }
 
-/// Replays a file, which has this name, on all GPUs that are meant.
+/// Replays a file on the selected GPUs. `name` is for error messages.
 ///
 /// # Errors
-/// The file is none or the GPU is not there (invalid argument), there is no GPU (not found), or
-/// the driver cannot be used (unreachable).
+/// The file is invalid or the named GPU does not exist (invalid argument), there is no GPU (not
+/// found), or the driver is unusable (unreachable).
 pub async fn replay(
     options: &ReplayOptions,
     name: &str,
     file: Vec<u8>,
 ) -> Result<ReplayReport, Fault> {
     let dump = dump::parse(&file).map_err(|error| unfit_file(name, &error))?;
-    let stopped = || Fault::new(FaultCode::Internal, "the replay was stopped");
     let patience = options.patience;
     let stop = Stop::never();
     let devices = run::choose(options.gpu, None, patience, &stop).await?.ok_or_else(stopped)?;
@@ -117,6 +117,10 @@ pub async fn replay(
     })
 }
 
+fn stopped() -> Fault {
+    Fault::new(FaultCode::Internal, "the replay was stopped")
+}
+
 /// None if it was stopped.
 async fn on(device: DeviceInfo, request: &Request, patience: Duration) -> Option<ReplayOfGpu> {
     let (findings, digest) = match ask(request, patience, &Stop::never()).await {
@@ -133,7 +137,7 @@ async fn on(device: DeviceInfo, request: &Request, patience: Duration) -> Option
     Some(ReplayOfGpu { index, name, uuid, compute, sms, verdict, digest, findings })
 }
 
-/// Each time by vote, and both times the same.
+/// Judges each round by vote, and requires equal digests in all rounds.
 fn judge(rounds: &[Round]) -> Vec<Finding> {
     let name = Check::Replay.name();
     let mut findings: Vec<Finding> = rounds.iter().flat_map(vote::judge).collect();
@@ -150,19 +154,19 @@ fn judge(rounds: &[Round]) -> Vec<Finding> {
     findings
 }
 
-/// Writes the report for programs. The form is versioned.
+/// Writes the report as JSON. The format is versioned.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_replay_json(report: &ReplayReport, out: &mut impl Write) -> io::Result<()> {
     serde_json::to_writer_pretty(&mut *out, report)?;
     writeln!(out)
 }
 
-/// Writes the report for people. The form may change.
+/// Writes the report as text. The format may change.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_replay_text(report: &ReplayReport, out: &mut impl Write) -> io::Result<()> {
     for gpu in &report.gpus {
         let word = match gpu.verdict {

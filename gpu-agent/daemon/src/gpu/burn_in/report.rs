@@ -23,7 +23,7 @@ use super::nvml_counters::DriverInfo;
 use super::run::BurnInOptions;
 use crate::gpu::health_event::Origin;
 
-/// Version of the JSON form.
+/// The version of the JSON format.
 pub(super) const API_VERSION: &str = "spillway/v1";
 
 /// A node's burn-in.
@@ -34,19 +34,19 @@ pub struct Report {
     kind: &'static str,
     tier: Tier,
     seed: u64,
-    /// How long it took, and how long it should take at most on a GPU of today.
+    /// How long it took, and the budget for a current GPU.
     spent_millis: u64,
     budget_millis: u64,
     pub(super) verdict: Verdict,
     /// BLAKE3 of the PTX that ran.
     kernels: BTreeMap<String, String>,
     gpus: Vec<GpuReport>,
-    /// The seed of first rounds, if it is another one.
+    /// The seed of first rounds, if it differs from `seed`.
     #[serde(skip)]
     first: Option<u64>,
 }
 
-/// One GPU's.
+/// One GPU's burn-in.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct GpuReport {
@@ -55,43 +55,44 @@ pub(super) struct GpuReport {
     uuid: String,
     /// Compute capability: digests of equal ones are comparable.
     compute: String,
-    /// The product data that it was held to; none if none are known.
+    /// The product baseline that it was compared with; none if there is none.
     baseline: Option<&'static str>,
     verdict: Verdict,
     findings: Vec<Finding>,
     measured: Numbers,
 }
 
-/// Numbers that are no findings.
+/// Measurements besides the findings.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Numbers {
-    /// Rounds of the whole; more than one for a soak.
+    /// Repetitions of all checks; more than one for a soak.
     pub rounds: u32,
     /// The digest of most SMs in the first round of each vote. Equal for equal GPUs, seeds and
     /// kernels.
     digests: BTreeMap<String, String>,
     /// The median SM's cycles in that round.
     cycles: BTreeMap<String, u64>,
-    /// The time of the slowest SM in the last round of each vote whose pace is judged, in thousandths
-    /// of what most need at most.
+    /// The time of the slowest SM in the last round of each vote whose pace is judged, in
+    /// thousandths of the time within which most SMs finish.
     slowest_permille: BTreeMap<String, u64>,
-    /// How long each check took, with its process, the driver's start and its compiler.
+    /// How long each check took, including the start of its process and the driver, and
+    /// compilation.
     pub check_millis: BTreeMap<String, u64>,
     memory_bytes: u64,
     memory_bytes_free: u64,
     memory_bytes_per_second: u64,
-    /// Passes over the memory, and how long the GPU was at it.
+    /// Passes over the memory, and the GPU's time for them.
     memory_passes: u32,
     memory_nanos: u64,
     pub counters: Option<Counters>,
     pub driven: Option<DriverInfo>,
-    /// The last round's.
+    /// From the last round.
     links: Option<Links>,
     wave: Option<Wave>,
     /// The part that a site compares.
     pub compared: Measured,
-    /// The same of digests, if first rounds are made from what they are for all.
+    /// The digests that a site compares, if first rounds use the common seed.
     #[serde(skip)]
     said: BTreeMap<String, u64>,
 }
@@ -117,7 +118,7 @@ impl Numbers {
         }
     }
 
-    /// The part of it that a product's baseline is about.
+    /// The measurements that are compared with the product's baseline.
     pub(super) fn seen(&self, device: &DeviceInfo) -> ObservedGpu<'_> {
         let links = self.links.as_ref();
         ObservedGpu {
@@ -151,7 +152,8 @@ impl Numbers {
     pub(super) fn add_memory(&mut self, numbers: &memory::Numbers) {
         self.memory_bytes = numbers.bytes();
         self.memory_bytes_free = numbers.bytes_free;
-        (self.memory_passes, self.memory_nanos) = (numbers.passes, numbers.nanos);
+        self.memory_passes = numbers.passes;
+        self.memory_nanos = numbers.nanos;
         self.compared.add_rate(measured::MEMORY, numbers.bytes_moved, numbers.nanos);
         self.memory_bytes_per_second = measured::rate(numbers.bytes_moved, numbers.nanos);
     }
@@ -191,7 +193,7 @@ impl GpuReport {
 }
 
 impl Report {
-    /// What it says of the first GPU.
+    /// The conclusion for the first GPU.
     pub(crate) fn conclusion(&self) -> BurnInConclusion {
         conclude(self.gpus.first().map_or(&[], |gpu| &gpu.findings))
     }
@@ -208,52 +210,46 @@ impl Report {
 
     pub(super) fn new(of: &BurnInOptions, spent: Millis, gpus: Vec<GpuReport>) -> Self {
         let BurnInOptions { tier, seed, first, .. } = *of;
-        let verdict = gravest(gpus.iter().map(|it| it.verdict));
-        let api_version = API_VERSION;
-        let kind = "BurnIn";
-        let kernels = kernels::hashes();
-        let spent_millis = spent.0;
-        let budget_millis = tier.budget().0;
+        let verdict = gravest(gpus.iter().map(|gpu| gpu.verdict));
         Self {
-            api_version,
-            kind,
+            api_version: API_VERSION,
+            kind: "BurnIn",
             tier,
             seed,
-            spent_millis,
-            budget_millis,
+            spent_millis: spent.0,
+            budget_millis: tier.budget().0,
             verdict,
-            kernels,
+            kernels: kernels::hashes(),
             gpus,
             first,
         }
     }
 }
 
-/// The verdict of all.
-pub(super) fn gravest(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
-    let has = |wanted| verdicts.clone().any(|it| it == wanted);
-    if has(Verdict::Fault) {
+/// The most severe of the verdicts.
+pub(super) fn gravest(mut verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
+    if verdicts.clone().any(|verdict| verdict == Verdict::Fault) {
         Verdict::Fault
-    } else if has(Verdict::Unknown) {
+    } else if verdicts.any(|verdict| verdict == Verdict::Unknown) {
         Verdict::Unknown
     } else {
         Verdict::Pass
     }
 }
 
-/// Writes the report for programs. The form is versioned.
+/// Writes the report as JSON. The format is versioned.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_json(report: &Report, out: &mut impl Write) -> io::Result<()> {
     serde_json::to_writer_pretty(&mut *out, report)?;
     writeln!(out)
 }
 
-/// Writes what was found as events, one line of JSON each. The form is versioned.
+/// Writes the findings as health events, one line of JSON each. The format is versioned.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_events(
     report: &Report,
     node: &str,
@@ -272,16 +268,16 @@ pub fn write_events(
     Ok(())
 }
 
-/// MiB per second of the copies of one way.
+/// The rate of the copies in one direction, in MiB per second.
 fn mib_rate(links: &Links, way: Way) -> u64 {
     let found = links.transfers.iter().find(|it| it.way == way);
     found.map_or(0, |it| measured::rate(it.bytes, it.nanos)) >> 20
 }
 
-/// Writes the report for people. The form may change.
+/// Writes the report as text. The format may change.
 ///
 /// # Errors
-/// Nobody reads.
+/// Writing to `out` fails.
 pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
     for gpu in &report.gpus {
         let word = match gpu.verdict {
@@ -292,7 +288,7 @@ pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "GPU {} {}: {word}  ({})", gpu.index, gpu.name, gpu.uuid)?;
         let it = &gpu.measured;
         if it.memory_passes > 0 {
-            // An emulated GPU has little.
+            // An emulated GPU has little memory.
             let (shift, unit) =
                 if it.memory_bytes_free < 1 << 26 { (10, "KiB") } else { (20, "MiB") };
             let tested = it.memory_bytes >> shift;

@@ -14,17 +14,17 @@ use super::nvml_counters;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Check {
-    /// Which GPUs there are.
+    /// Lists the GPUs.
     Devices,
     /// All GPUs of the machine in bus order, also with a driver that is too old for a burn-in.
     Order,
     Units,
     Tensor,
-    /// The tensor instructions that GPUs like it alone have.
+    /// The architecture-specific tensor instructions.
     Own,
     /// The small training step.
     Golden,
-    /// The same on operands that follow the question.
+    /// The same on operands that follow the request.
     Replay,
     Memory,
     /// Copies between the host and the GPU.
@@ -33,9 +33,9 @@ pub(super) enum Check {
     Peers,
     /// A load that is switched on and off.
     Wave,
-    /// The management library's counters.
+    /// NVML's counters.
     Counters,
-    /// That, and what else it says.
+    /// NVML's counters and gauges.
     Watch,
 }
 
@@ -65,38 +65,39 @@ pub(super) struct Request {
     pub gpu: u16,
     pub uuid: String,
     pub seed: u64,
-    /// The seed of the first round of each vote, if it is another one.
+    /// The seed of the first round of each vote, if it differs from `seed`.
     #[serde(default)]
     pub first: Option<u64>,
     pub passes: u32,
-    /// How long votes go on, all together; each is taken at least twice.
+    /// The total time for all votes; each is taken at least twice.
     pub seconds: u32,
-    /// Which slice of an idle moment this is.
+    /// Counts the checks on an idle GPU.
     #[serde(default)]
     pub turn: u32,
-    /// How long memory is left alone between writing and checking, in a pass of its own; 0 is no
+    /// How long memory is left untouched between writing and checking, in an extra pass; 0 for no
     /// such pass.
     #[serde(default)]
     pub hold_seconds: u32,
-    /// True if rows of memory are read in turns, in a pass of its own.
+    /// True for an extra pass that reads rows of memory alternately.
     #[serde(default)]
     pub rows: bool,
     /// A file of operands to replay, which follows the line.
     #[serde(skip)]
     pub dump: Vec<u8>,
-    /// Other GPUs that copies go to, by their ids; none for all that there are.
+    /// The UUIDs of the other GPUs to copy to; none for all.
     #[serde(default)]
     pub peers: Option<Vec<String>>,
-    /// The load is made by instructions that all GPUs have.
+    /// The load uses only instructions that all GPUs have.
     #[serde(default)]
     pub plain: bool,
 }
 
-/// Votes that share the time: of units, caches, tensor cores, their power, and the training step.
+/// The number of votes that share the time: units, caches, tensor cores, their power load, and the
+/// training step.
 const VOTES: u64 = 25;
 
 impl Request {
-    /// A question that needs nothing but a GPU.
+    /// A request without parameters besides the GPU.
     pub(super) fn of(check: Check, uuid: &str) -> Self {
         Self {
             check,
@@ -121,7 +122,7 @@ impl Request {
         self.first.filter(|_| round == 0).unwrap_or(drawn)
     }
 
-    /// The share of one of the votes.
+    /// The time for one vote.
     pub(super) fn nanos_each(&self) -> u64 {
         u64::from(self.seconds) * 1_000_000_000 / VOTES
     }

@@ -19,7 +19,8 @@ use super::nvml_counters::GpuSample;
 use super::report::{GpuReport, Numbers, Report};
 use super::request::{Check, CheckAnswer, Request};
 
-/// A soak's rounds are as many, if units are kept at work no longer than in an admission.
+/// The number of rounds of a soak, unless a round would then load the units for longer than an
+/// admission does.
 const SOAK_ROUNDS: u32 = 30;
 
 /// The GPUs to burn in, and how.
@@ -28,26 +29,25 @@ pub struct BurnInOptions {
     pub tier: Tier,
     /// One GPU, as the driver numbers them; all if left out.
     pub gpu: Option<u16>,
-    /// One GPU, by its id.
+    /// One GPU, by its UUID.
     pub uuid: Option<String>,
-    /// How long votes go on, all together; for a soak, how long it lasts.
+    /// The total time for all votes; for a soak, its duration.
     pub seconds: u32,
     pub seed: u64,
-    /// The seed of the first round of each vote, if it is another one: its results can then be
+    /// The seed of the first round of each vote, if it differs from `seed`. Its results can then be
     /// compared with those of other GPUs.
     pub first: Option<u64>,
-    /// How long a check may take beyond that.
+    /// How long a check may take beyond `seconds`.
     pub patience: Duration,
-    /// Which slice of an idle moment this is: checks take turns.
+    /// Counts the checks on an idle GPU, which rotate.
     pub turn: u32,
-    /// Other GPUs that copies go to, by their ids; none for all that there are. They cost memory of those for a
-    /// moment.
+    /// The UUIDs of the other GPUs to copy to; none for all. The copies briefly use memory on them.
     pub peers: Option<Vec<String>>,
     pub stop: Stop,
     pub clock: Arc<dyn Clock>,
 }
 
-/// How far a burn-in is.
+/// The progress of a burn-in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BurnInProgress {
     pub gpu: u16,
@@ -57,10 +57,10 @@ pub struct BurnInProgress {
     pub done_permille: u64,
 }
 
-/// The function that hears of it.
+/// The callback that receives the progress.
 pub type Listener<'a> = &'a mut (dyn FnMut(BurnInProgress) + Send);
 
-/// The result, as the process's exit code tells it.
+/// The result, as the process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Pass = 0,
@@ -81,7 +81,7 @@ impl Outcome {
     }
 }
 
-/// Burns in, and says each step to `progress`. None if it was stopped.
+/// Runs a burn-in, and passes each step to `progress`. None if it was stopped.
 ///
 /// # Errors
 /// There is no GPU (not found), the one that was named is not there (invalid argument), or the
@@ -95,12 +95,14 @@ pub async fn run(options: &BurnInOptions, progress: Listener<'_>) -> Result<Opti
     let mut gpus = Vec::new();
     for (nth, device) in chosen.iter().enumerate() {
         let share = 1_000 / chosen.len() as u64;
-        let mut told = |it: BurnInProgress| {
-            let done_permille = share * nth as u64 + it.done_permille * share / 1_000;
-            progress(BurnInProgress { done_permille, ..it });
-        };
-        let bench = GpuChecks { options, device, begun: options.clock.now() };
-        match bench.burn_in(&mut told).await {
+        let checks = GpuChecks { options, device, begun: options.clock.now() };
+        let report = checks
+            .burn_in(&mut |step: BurnInProgress| {
+                let done_permille = share * nth as u64 + step.done_permille * share / 1_000;
+                progress(BurnInProgress { done_permille, ..step });
+            })
+            .await;
+        match report {
             Some(report) => gpus.push(report),
             None => return Ok(None),
         }
@@ -109,10 +111,10 @@ pub async fn run(options: &BurnInOptions, progress: Listener<'_>) -> Result<Opti
     Ok(Some(Report::new(options, spent, gpus)))
 }
 
-/// The GPUs that are meant: all, or one by its index or its id. None if it was stopped.
+/// The selected GPUs: all, or one by its index or UUID. None if the burn-in was stopped.
 ///
 /// # Errors
-/// As those of [`run`].
+/// As for [`run`].
 pub(super) async fn choose(
     gpu: Option<u16>,
     uuid: Option<&str>,
@@ -120,12 +122,11 @@ pub(super) async fn choose(
     stop: &Stop,
 ) -> Result<Option<Vec<DeviceInfo>>, Fault> {
     let known = devices(uuid.unwrap_or_default(), patience, stop).await?;
-    let Some(devices) = known else { return Ok(None) };
-    let known = devices.len();
-    let is_wanted = |it: &DeviceInfo| {
-        gpu.is_none_or(|wanted| wanted == it.index) && uuid.is_none_or(|wanted| wanted == it.uuid)
-    };
-    let chosen: Vec<DeviceInfo> = devices.into_iter().filter(is_wanted).collect();
+    let Some(mut chosen) = known else { return Ok(None) };
+    let known = chosen.len();
+    chosen.retain(|device| {
+        gpu.is_none_or(|index| index == device.index) && uuid.is_none_or(|uuid| uuid == device.uuid)
+    });
     if chosen.is_empty() {
         let by_index = gpu.map(|index| index.to_string());
         let wanted = uuid.map(str::to_owned).or(by_index).unwrap_or_default();
@@ -140,13 +141,13 @@ pub(crate) enum Reading {
     Watched(Box<GpuSample>),
     /// The device is gone.
     Broken(String),
-    /// The library answers, and refuses: that says nothing of any GPU.
+    /// NVML returned an error that is not about any GPU.
     Refused(String),
-    /// No answer in time, or the library does not know the GPU.
+    /// No answer in time, or NVML does not know the GPU.
     None,
 }
 
-/// Reads what the management library says of a GPU, in a child.
+/// Reads a GPU's counters and gauges from NVML, in a child.
 pub(crate) async fn watch(uuid: &str, patience: Duration) -> Reading {
     let request = Request::of(Check::Watch, uuid);
     match ask(&request, patience, &Stop::never()).await {
@@ -170,7 +171,7 @@ pub(crate) async fn cuda_uuids() -> Option<Vec<String>> {
     Some(devices.into_iter().map(|device| device.uuid).collect())
 }
 
-/// The GPUs that the driver knows; the one with this id alone, unless it is empty.
+/// The GPUs that the driver lists; only the one with this UUID, unless it is empty.
 async fn devices(
     uuid: &str,
     patience: Duration,
@@ -195,7 +196,7 @@ async fn devices(
     Err(Fault::new(FaultCode::Unreachable, message).with_hint("look at nvidia-smi and dmesg"))
 }
 
-/// The checks of a tier, in this order. A slice has one check alone.
+/// The checks of a tier, in order. Tier 4 has a single check, which rotates.
 fn steps(tier: Tier, turn: u32) -> Vec<Check> {
     use Check::{Counters, Golden, Links, Memory, Own, Peers, Tensor, Units, Wave};
     match tier {
@@ -211,7 +212,7 @@ fn steps(tier: Tier, turn: u32) -> Vec<Check> {
     }
 }
 
-/// One GPU on its bench.
+/// The checks of one GPU.
 struct GpuChecks<'a> {
     options: &'a BurnInOptions,
     device: &'a DeviceInfo,
@@ -244,7 +245,7 @@ impl GpuChecks<'_> {
         Some(GpuReport::new(self.device, verdict(&findings), findings, numbers))
     }
 
-    /// How much of a soak is left; nothing of any other tier, which has one round.
+    /// The remaining time of a soak; zero for the other tiers, which have one round.
     fn left(&self, now: Instant) -> Millis {
         match self.options.tier {
             Tier::T3 => {
@@ -265,7 +266,8 @@ impl GpuChecks<'_> {
         let mut steps = steps(self.options.tier, self.options.turn);
         steps.retain(|it| self.is_applicable(*it));
         let mut before = None;
-        // A load by the GPU's own instructions says something where these have just been right.
+        // A load with architecture-specific instructions is meaningful only if they have just
+        // passed.
         let mut is_plain = true;
         for (nth, check) in steps.iter().copied().enumerate() {
             let done_permille = self.done_permille(nth, steps.len());
@@ -317,7 +319,7 @@ impl GpuChecks<'_> {
                     findings.push(Finding::unknown(check.name(), "another question was answered"));
                 }
                 Err(missed) => {
-                    // Errors of memory, and a GPU that is lost, are no test's fault.
+                    // Memory errors and a lost GPU are never the test's fault.
                     let is_broken =
                         matches!(&missed, Missed::Failed(it) if it.kind == FailureKind::Device);
                     let mut missed = vec![missed_finding(check, missed)?];
@@ -368,7 +370,7 @@ impl GpuChecks<'_> {
         };
         Request {
             gpu: self.device.index,
-            // The rounds of a soak differ.
+            // Each round of a soak has its own seed.
             seed: it.seed.wrapping_add(u64::from(round).wrapping_mul(0xd134_2543_de82_ef95)),
             first: it.first.filter(|_| round == 0),
             passes: it.tier.memory_passes(),
@@ -385,9 +387,6 @@ impl GpuChecks<'_> {
 /// None if the burn-in was stopped.
 pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
     let name = check.name();
-    let fault = |what: String, message: String| {
-        Finding::new(name, Severity::Fault, FaultLocation::Device { what }, message)
-    };
     Some(match missed {
         Missed::Stopped => return None,
         Missed::Deadline { .. } if check == Check::Counters => {
@@ -396,13 +395,15 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
         Missed::Deadline { is_of_gpu: false } => {
             Finding::hindered(name, "the driver did not start in time")
         }
-        Missed::Deadline { is_of_gpu: true } if check != Check::Peers => {
-            fault("hung".into(), "the GPU did not finish in time; the check was ended".into())
-        }
+        Missed::Deadline { is_of_gpu: true } if check != Check::Peers => device_fault(
+            name,
+            "hung".into(),
+            "the GPU did not finish in time; the check was ended".into(),
+        ),
         Missed::Failed(failure) if failure.is_of_device() && check != Check::Peers => {
-            fault(failure.message.clone(), failure.message)
+            device_fault(name, failure.message.clone(), failure.message)
         }
-        // Which end it was, nobody can say.
+        // It is unknown which of the two GPUs is at fault.
         Missed::Deadline { .. } | Missed::Failed(_) | Missed::Died(_) if check == Check::Peers => {
             let blame = FaultLocation::Test { what: "other GPUs".into() };
             let message = "copies to other GPUs were not tested: they did not end, or ended badly";
@@ -415,4 +416,8 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
         Missed::Failed(failure) => Finding::hindered(name, failure.message),
         Missed::Died(how) => Finding::unknown(name, how),
     })
+}
+
+fn device_fault(check: &str, what: String, message: String) -> Finding {
+    Finding::new(check, Severity::Fault, FaultLocation::Device { what }, message)
 }

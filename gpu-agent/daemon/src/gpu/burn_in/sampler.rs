@@ -1,5 +1,5 @@
-//! Reads, on a thread of its own, what the management library says of a GPU under load. A library
-//! that does not answer costs samples, not the check.
+//! Samples a GPU under load through NVML, on a separate thread. If NVML hangs, samples are lost,
+//! but the check continues.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -16,14 +16,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 const SAMPLES_MAX: usize = 100_000;
 
-/// The values read at one time. None where the GPU does not say.
+/// The values read at one time. None if the GPU does not report the value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Sample {
     pub power_milliwatts: Option<u32>,
     pub clock_megahertz: Option<u32>,
     pub celsius: Option<u32>,
-    /// Bits of reasons for low clocks.
+    /// The bits of the throttle reasons.
     pub throttle: Option<u64>,
     pub lanes: Option<u32>,
     pub lanes_max: Option<u32>,
@@ -37,23 +37,23 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts, and waits for the first sample for a while.
+    /// Starts, and waits a limited time for the first sample.
     pub(super) fn start(uuid: &str) -> Self {
         Self::start_within(uuid, PATIENCE)
     }
 
-    /// Starts where the library has been silent: it may answer by now, and nobody waits for it.
+    /// Starts without waiting, after NVML was silent. It may answer by now.
     pub(super) fn start_again(uuid: &str) -> Self {
         Self::start_within(uuid, Duration::ZERO)
     }
 
     fn start_within(uuid: &str, patience: Duration) -> Self {
-        let it = Self { is_over: Arc::default(), samples: Arc::default() };
-        let is_over = it.is_over.clone();
-        let samples = it.samples.clone();
+        let sampler = Self { is_over: Arc::default(), samples: Arc::default() };
+        let is_over = sampler.is_over.clone();
+        let samples = sampler.samples.clone();
         let (first, came) = mpsc::channel();
         let uuid = uuid.to_owned();
-        let sample = move || {
+        let spawned = thread::Builder::new().name("sampler".into()).spawn(move || {
             let nvml = Nvml::init().ok()?;
             let device = nvml.device_by_uuid(uuid).ok()?;
             while !is_over.load(Ordering::Relaxed) {
@@ -68,12 +68,11 @@ impl Sampler {
                 thread::sleep(PAUSE);
             }
             Some(())
-        };
-        let spawned = thread::Builder::new().name("sampler".into()).spawn(sample);
+        });
         if spawned.is_ok() {
             let _ = came.recv_timeout(patience);
         }
-        it
+        sampler
     }
 
     /// All samples until now.

@@ -1,4 +1,4 @@
-//! One block on each SM, which all do the same, and what they say of it.
+//! Launches the same kernel as one block on each SM, and collects the SMs' results as votes.
 
 use std::collections::BTreeSet;
 
@@ -7,30 +7,30 @@ use gpu_agent_core::burn_in::vote::{Expected, Round, Vote};
 use super::cuda::{Argument, CudaGpu, Failure, Kernel, Pinned, Shape};
 use super::kernels;
 
-/// Threads of a block, and so warps of an SM.
+/// Threads per block, and the resulting warps per SM.
 const THREADS: u32 = 256;
 const WARPS: u32 = THREADS / 32;
 /// Words of a record.
 const RECORD: usize = 8;
-/// Nobody lies.
+/// No SM is the canary.
 const NOBODY: u32 = u32::MAX;
-/// Launches until every SM has taken part, at most.
+/// The most launches until every SM has taken part.
 const TRIES: u32 = 8;
 
 pub(super) struct Ballot<'a> {
     pub gpu: &'a CudaGpu,
-    /// Bytes of shared memory that each block has: so many that two do not fit on an SM.
+    /// Bytes of shared memory per block: so many that two blocks do not fit on one SM.
     pub shared: u32,
     pinned: Pinned,
 }
 
-/// The subject of a round.
+/// The parameters of a round.
 #[derive(Default)]
 pub(super) struct About<'a> {
     pub name: &'a str,
-    /// The SM that is told to lie.
+    /// The SM that is instructed to return a wrong result.
     pub canary: Option<u32>,
-    /// False where SMs share what is used.
+    /// False if SMs share the resource under test.
     pub is_paced: bool,
     /// How often each warp does the kernel's work.
     pub steps: u32,
@@ -45,18 +45,18 @@ impl<'a> Ballot<'a> {
         Ok(Self { gpu, shared: gpu.shared_alone(), pinned })
     }
 
-    /// Kernels that end with a vote.
+    /// Loads kernels that end with a vote.
     ///
     /// # Errors
-    /// The driver does not take them.
+    /// The driver rejects them.
     pub(super) fn load(&self, ptx: &str, names: &[&str]) -> Result<Vec<Kernel>, Failure> {
         let kernels = self.gpu.load(ptx, names)?;
         kernels.iter().try_for_each(|it| self.gpu.allow_shared(it, self.shared))?;
         Ok(kernels)
     }
 
-    /// An SM to lie, so that who differs is seen to be found: one that took part, because numbers of
-    /// SMs need not follow each other.
+    /// Chooses the SM that returns a wrong result, to prove that deviations are detected. It is one
+    /// that took part, because SM ids need not be consecutive.
     pub(super) fn liar(seed: u64, of: &[Round]) -> u32 {
         let votes = of.first().map_or(&[][..], |round| &round.votes);
         let sms: BTreeSet<u32> = votes.iter().map(|it| it.sm).collect();
@@ -64,11 +64,11 @@ impl<'a> Ballot<'a> {
         nth.and_then(|nth| sms.into_iter().nth(nth)).unwrap_or(0)
     }
 
-    /// Starts a kernel: its first argument is where records go, its last who lies, and these are
-    /// between. Records of an earlier launch are still there.
+    /// Starts a kernel. Its first argument is the address of the records, its last is the canary,
+    /// and `between` are the others. Records of an earlier launch are not cleared.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(super) fn start(
         &self,
         kernel: &Kernel,
@@ -76,17 +76,18 @@ impl<'a> Ballot<'a> {
         canary: Option<u32>,
     ) -> Result<(), Failure> {
         use Argument::{Long, Word};
-        let ends = (Long(self.pinned.address()), Word(canary.unwrap_or(NOBODY)));
-        let all: Vec<Argument> =
-            [ends.0].into_iter().chain(between.iter().copied()).chain([ends.1]).collect();
+        let records = Long(self.pinned.address());
+        let canary = Word(canary.unwrap_or(NOBODY));
+        let all = [&[records], between, &[canary]].concat();
         let shape = Shape { blocks: self.gpu.info.sms, threads: THREADS, shared: self.shared };
         self.gpu.launch(kernel, shape, &all)
     }
 
-    /// One round, and nanoseconds; launched again until all SMs took part.
+    /// Runs one round, with further launches until all SMs have taken part. Also returns its
+    /// nanoseconds.
     ///
     /// # Errors
-    /// The driver refuses, or the GPU breaks.
+    /// A driver call or the GPU fails.
     pub(super) fn round(
         &self,
         about: About,
@@ -111,18 +112,18 @@ impl<'a> Ballot<'a> {
         empty(self.gpu, about)
     }
 
-    /// Forgets records.
+    /// Clears the records.
     pub(super) fn clear(&self) {
         self.pinned.clear();
     }
 
-    /// Adds the records of what was waited for; those whose checksum is wrong are counted. True if
-    /// all SMs have taken part.
+    /// Adds the records of finished launches to the round, and counts those with a wrong checksum.
+    /// Returns true if all SMs have taken part.
     pub(super) fn take(&self, round: &mut Round) -> bool {
         let words = self.pinned.read();
         let (records, _) = words.as_chunks::<RECORD>();
         for [sm, block, warp, sum, low, high, spent_low, spent_high] in records.iter().copied() {
-            // This place was never written. The count of SMs misses those that are missing.
+            // This record was never written. The count of SMs below detects the gap.
             if low | high | spent_low | spent_high == 0 {
                 continue;
             }
@@ -131,9 +132,8 @@ impl<'a> Ballot<'a> {
                 round.spoiled += 1;
                 continue;
             }
-            let long = |low: u32, high: u32| u64::from(high) << 32 | u64::from(low);
-            let digest = long(low, high);
-            let cycles = long(spent_low, spent_high);
+            let digest = kernels::join_words(low, high);
+            let cycles = kernels::join_words(spent_low, spent_high);
             round.votes.push(Vote { sm, warp, digest, cycles });
         }
         let mut seen: Vec<u32> = round.votes.iter().map(|it| it.sm).collect();
@@ -143,7 +143,7 @@ impl<'a> Ballot<'a> {
     }
 }
 
-/// A round in which nobody has voted yet.
+/// A round without votes.
 pub(super) fn empty(gpu: &CudaGpu, about: About) -> Round {
     let About { name, canary, is_paced, steps, expected } = about;
     Round {

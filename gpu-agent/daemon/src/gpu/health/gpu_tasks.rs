@@ -1,5 +1,4 @@
-//! Finds things out about GPUs, and does what the core wants done to them; each in a task of its
-//! own.
+//! The background tasks that work on GPUs: burn-ins, resets, and reading counters and events.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -23,28 +22,28 @@ use crate::gpu::burn_in::{self, BurnInOptions, Reading, Stop, StopHandle};
 
 /// How often counters are read.
 const READ_SPAN: Millis = Millis(10_000);
-/// How often they are asked for that did not come.
+/// The pause before a read is retried that was not answered.
 const ASK_AGAIN_SPAN: Millis = Millis(1_000);
-/// In which processes that watch GPUs end before a reset.
+/// The time for monitoring processes to exit before a reset.
 const LET_GO_SPAN: Millis = Millis(1_000);
-/// How long a reading may take. With both spans, a library that stops to answer is known as one
-/// within half a minute.
+/// The timeout of a read. With the two intervals above, a hung NVML is detected within half a
+/// minute.
 const READ_PATIENCE: Duration = Duration::from_secs(5);
-/// How long one check of a burn-in may take beyond the time that it is kept at work.
+/// How long one check of a burn-in may take beyond its load time.
 const CHECK_PATIENCE: Duration = Duration::from_secs(120);
-/// How long a command that resets may take, and then how long a machine may take to go down.
+/// How long a reset command may take, and then how long a machine may take to shut down.
 const RESET_SPAN: Millis = Millis(600_000);
 
 /// The findings and measurements of a burn-in.
 type BurnInFindings = (Evidence, Compared);
 
-/// A burn-in that is under way.
+/// A running burn-in.
 pub(super) struct UnderWay {
     pub(super) number: u64,
     pub(super) tier: BurnInTier,
     pub(super) begun: Instant,
     stop: StopHandle,
-    /// Closed when its child has ended, or is left behind.
+    /// Closed when its child has exited or is abandoned.
     ended: oneshot::Receiver<()>,
 }
 
@@ -66,9 +65,10 @@ pub(super) struct BurnInRunner {
     options: HealthOptions,
     tell: mpsc::Sender<News>,
     pub(super) heard: HeardLines,
-    /// The driver was silent about a GPU: what it says of the others now tells whether the GPU is lost.
+    /// Notified when the driver did not answer for a GPU. Its answers for the other GPUs then show
+    /// whether that GPU is lost.
     silence: Notify,
-    /// True while a GPU is reset: the driver refuses that as long as anybody watches it.
+    /// True during a reset, which the driver refuses while any process monitors the GPU.
     is_resetting: watch::Sender<bool>,
 }
 
@@ -78,7 +78,8 @@ impl BurnInRunner {
         gpus: Vec<GpuInfo>,
         signer: Signer,
         options: HealthOptions,
-        (tell, heard): (mpsc::Sender<News>, HeardLines),
+        tell: mpsc::Sender<News>,
+        heard: HeardLines,
     ) -> Arc<Self> {
         let silence = Notify::new();
         let is_resetting = watch::Sender::new(false);
@@ -98,7 +99,7 @@ impl BurnInRunner {
         self.gpus.iter().find(|gpu| gpu.index == index)
     }
 
-    /// Starts a burn-in; what comes of it is told. Copies go to these `peers`.
+    /// Starts a burn-in, whose result is sent as an update. It tests copies to `peers`.
     pub(super) fn burn_in(
         self: &Arc<Self>,
         number: u64,
@@ -114,7 +115,7 @@ impl BurnInRunner {
         self.env.spawn(async move {
             let told = doctor.burnt_in(it, peers, stop).await;
             drop(end);
-            // Nobody listens once the agent has ended.
+            // The receiver is gone once the agent has exited.
             let _ = doctor.tell.send(News::BurntIn(number, it, told)).await;
         });
         UnderWay { number, tier: it.tier, begun: self.env.clock.now(), stop: handle, ended }
@@ -122,11 +123,8 @@ impl BurnInRunner {
 
     /// None if it was stopped.
     async fn burnt_in(&self, it: BurnIn, peers: Vec<String>, stop: Stop) -> Option<BurnInFindings> {
-        let hindered = |why: String, stops_jobs| {
-            Some((Evidence::Hindered { why, stops_jobs }, Compared::default()))
-        };
         let Some(info) = self.info(it.gpu) else {
-            return hindered("the GPU is gone".into(), true);
+            return Some(hindered("the GPU is gone".into()));
         };
         let tier = Tier::from(it.tier);
         let most = self.options.burn_in_seconds;
@@ -152,10 +150,11 @@ impl BurnInRunner {
         };
         let report = match burn_in::run(&options, &mut |_| ()).await {
             Ok(report) => report?,
-            Err(fault) => return hindered(fault.to_string(), true),
+            Err(fault) => return Some(hindered(fault.to_string())),
         };
-        let sound = |warning| self.passed(info, report.product(), it.tier, warning);
-        let evidence = Evidence::of_burn_in(report.conclusion(), sound);
+        let evidence = Evidence::of_burn_in(report.conclusion(), |warning| {
+            self.passed(info, report.product(), it.tier, warning)
+        });
         Some((evidence, report.compared(proof::kernels(&self.env))))
     }
 
@@ -175,7 +174,7 @@ impl BurnInRunner {
         }
     }
 
-    /// Resets a GPU, or the machine, by the operator's command; what comes of it is told.
+    /// Resets a GPU or the machine with the operator's command. The result is sent as an update.
     pub(super) fn reset(self: &Arc<Self>, it: Reset) {
         let Some(program) = self.options.reset_command.clone() else { return };
         tracing::warn!(gpu = %it.gpu, rung = %it.rung, program = %program.display(), "a reset begins");
@@ -188,7 +187,7 @@ impl BurnInRunner {
             let outcome = match (it.rung, outcome) {
                 (ResetLevel::Gpu, outcome) => outcome,
                 (ResetLevel::Machine | ResetLevel::Power, Ok(())) => {
-                    // This process ends with the machine; the next life sees that it was restarted.
+                    // This process ends with the machine; the next lifetime detects the reboot.
                     doctor.env.sleep(RESET_SPAN).await;
                     Err("the machine is still up".to_owned())
                 }
@@ -213,7 +212,7 @@ impl BurnInRunner {
         }
     }
 
-    /// Reads counters for ever, follows the kernel's log, and listens to the management library.
+    /// Starts the tasks that read counters, follow the kernel log, and listen to NVML.
     pub(super) fn watch(self: &Arc<Self>) {
         for info in &self.gpus {
             let doctor = self.clone();
@@ -237,7 +236,7 @@ impl BurnInRunner {
         let mut silences = 0;
         let mut resets = self.is_resetting.subscribe();
         loop {
-            // The sender lives as long as this.
+            // The sender lives as long as `self`.
             let _ = resets.wait_for(|is_resetting| !is_resetting).await;
             let read = tokio::select! {
                 read = burn_in::watch(&info.uuid, READ_PATIENCE) => read,
@@ -271,4 +270,9 @@ impl BurnInRunner {
             }
         }
     }
+}
+
+/// The result of a burn-in that could not run, for a reason that would also stop jobs.
+fn hindered(why: String) -> BurnInFindings {
+    (Evidence::Hindered { why, stops_jobs: true }, Compared::default())
 }

@@ -1,5 +1,5 @@
-//! The kernel's log, where the driver tells of its events: each of them, also when several come at
-//! once, which the management library does not ([`super::nvml_events`]).
+//! Reads the driver's events from the kernel log. The log has every event, even if several occur at
+//! once, which NVML does not ([`super::nvml_events`]).
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
@@ -20,10 +20,10 @@ use tokio::sync::mpsc;
 use super::News;
 use crate::gpu::inventory;
 
-/// How long a log that has nothing more is left alone.
+/// The pause at the end of the log.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The last line that was heard, by its number; 0 for none.
+/// The sequence number of the last line that was read; 0 for none.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HeardLines(Arc<AtomicU64>);
 
@@ -32,7 +32,7 @@ impl HeardLines {
         Self(Arc::new(AtomicU64::new(last.unwrap_or(0))))
     }
 
-    /// Takes all lines that are there for heard.
+    /// Marks all existing lines as read.
     fn note_last(&self, log: &Path) -> std::io::Result<()> {
         let mut lines = BufReader::new(open(log)?);
         let mut line = Vec::new();
@@ -57,13 +57,14 @@ impl HeardLines {
     }
 }
 
-/// The kernel gives one line at a time, from the oldest on, and says when there is no more.
+/// The kernel returns one line per read, from the oldest on, and `WouldBlock` at the end.
 fn open(path: &Path) -> std::io::Result<File> {
     let flags = OFlags::NONBLOCK.bits().cast_signed();
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
-/// Follows the log from what an earlier life heard last, or from its end on, on a thread of its own.
+/// Follows the log on a separate thread, from the last line that an earlier lifetime read, or else
+/// from its end.
 pub(super) fn follow(path: &Path, gpus: Vec<GpuInfo>, heard: HeardLines, tell: mpsc::Sender<News>) {
     let path = path.to_owned();
     let thread = thread::Builder::new().name("kernel-log".into());
@@ -85,7 +86,7 @@ fn read(
     tell: &mpsc::Sender<News>,
 ) -> std::io::Result<()> {
     let mut file = open(path)?;
-    // Without an earlier life, what was before is nobody's; of a copy of the log, too.
+    // Skip existing lines without an earlier lifetime, and always in a copy of the log.
     let is_kernels = file.metadata()?.file_type().is_char_device();
     let mut missed_after = if is_kernels { heard.get() } else { None };
     if missed_after.is_none() {
@@ -95,12 +96,12 @@ fn read(
         }
     }
     let mut lines = BufReader::new(file);
-    // Asked before anything happens: of a GPU that is gone the driver says nothing more.
+    // Query the bus ids now: the driver no longer reports them for a GPU that is lost.
     let mut places = inventory::places(gpus);
     let mut line = Vec::new();
     loop {
         match lines.read_until(b'\n', &mut line) {
-            // A file, or a pause; a line that is not whole yet is read on.
+            // The end of a regular file; an incomplete line is continued by the next read.
             Ok(_) if line.last() != Some(&b'\n') => thread::sleep(PAUSE),
             Ok(_) => {
                 let text = String::from_utf8_lossy(&line);

@@ -1,5 +1,5 @@
-//! The management library's events, as a second source beside the kernel's log: a process listens
-//! (`gpu-agent listen`), because the library may hang, and is started again when it ends.
+//! Receives NVML events, as a second source besides the kernel log. A child process listens
+//! (`gpu-agent listen`), because NVML may hang; it is restarted when it exits.
 
 use std::process::Stdio;
 
@@ -20,7 +20,7 @@ const PAUSE: Millis = Millis(10_000);
 /// Longest line that is read.
 const LINE_BYTES_MAX: u64 = 4 << 10;
 
-/// Listens for ever, except while a GPU is reset.
+/// Listens indefinitely, except during a reset.
 pub(super) async fn hear(
     env: &Env,
     gpus: &[GpuInfo],
@@ -40,7 +40,7 @@ pub(super) async fn hear(
             Ok(ended) => ended,
             Err(error) => error.to_string(),
         };
-        // A driver that has no events says so each time.
+        // A driver without events fails in the same way each time.
         if ended != why {
             tracing::warn!(why = ended, "the management library tells of no events");
             why = ended;
@@ -49,7 +49,7 @@ pub(super) async fn hear(
     }
 }
 
-/// Listens until the process ends, and says why it did.
+/// Listens until the child exits, and returns the reason.
 async fn listen(gpus: &[GpuInfo], tell: &mpsc::Sender<News>) -> std::io::Result<String> {
     let mut command = Command::new(THIS_PROGRAM);
     command.arg("listen").args(gpus.iter().map(|gpu| &gpu.uuid)).kill_on_drop(true);
@@ -66,11 +66,8 @@ async fn listen(gpus: &[GpuInfo], tell: &mpsc::Sender<News>) -> std::io::Result<
         match serde_json::from_str(&line) {
             Ok(ChildLine::Event { uuid, code }) => {
                 let Some(gpu) = gpus.iter().find(|gpu| gpu.uuid == uuid) else { continue };
-                if tell
-                    .send(News::Told(gpu.index, DriverEvent::of(code), Source::Library))
-                    .await
-                    .is_err()
-                {
+                let update = News::Told(gpu.index, DriverEvent::of(code), Source::Library);
+                if tell.send(update).await.is_err() {
                     return Ok("the agent ends".into());
                 }
             }

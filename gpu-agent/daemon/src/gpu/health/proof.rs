@@ -1,4 +1,4 @@
-//! The proof that an agent signs of a GPU that passed.
+//! Signs the health proof of a GPU that passed its burn-in.
 
 use fabric_quic::env::Env;
 use fabric_quic::pki::{Credentials, PkiError};
@@ -11,7 +11,7 @@ use specs::id::NodeId;
 use crate::gpu::burn_in;
 use crate::link::certificate_renewal::Current;
 
-/// Signs with the agent's own key: whoever trusts its site can tell that it did.
+/// Signs with the agent's own key, so that any site that trusts the agent's site can verify it.
 pub(super) struct Signer {
     node: NodeId,
     credentials: Current,
@@ -78,9 +78,9 @@ mod tests {
 
     use super::*;
 
-    /// Peers know a release's kernels by its version.
+    /// Peers identify a release's kernels by its version.
     #[test]
-    fn the_kernels_of_this_release_are_among_those_that_are_known() {
+    fn kernels_of_this_release_are_registered() {
         let said = HealthProof {
             site: "giga".parse().unwrap(),
             node: "g1".parse().unwrap(),

@@ -17,7 +17,7 @@ const BYTES_MAX: u64 = 4 << 20;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct ResultsFile {
-    /// The site whose permits the numbers are.
+    /// The site whose permits number these results.
     site: String,
     gpus: Vec<ResultsGpu>,
 }
@@ -26,7 +26,7 @@ struct ResultsFile {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct ResultsGpu {
     uuid: String,
-    /// As they are told, the latest last.
+    /// In wire encoding, oldest first.
     results: Vec<Vec<u8>>,
 }
 
@@ -48,8 +48,8 @@ pub(super) fn text<'a>(
     Ok(serde_json::to_vec(&raw)?)
 }
 
-/// The stored results of the GPUs that are here. A damaged file counts for nothing: the site hears
-/// the results from here on.
+/// The stored results of the GPUs that are present. A damaged file is ignored; the site then
+/// receives only new results.
 pub(super) fn load(
     directory: &Path,
     site: &SiteId,
@@ -73,9 +73,8 @@ fn read(
 ) -> io::Result<BTreeMap<GpuIndex, Vec<BurnInResult>>> {
     let mut bytes = Vec::new();
     File::open(path(directory))?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     if bytes.len() as u64 > BYTES_MAX {
-        return Err(bad(format!("the file is longer than {BYTES_MAX} bytes")));
+        return Err(invalid_data(format!("the file is longer than {BYTES_MAX} bytes")));
     }
     let raw: ResultsFile = serde_json::from_slice(&bytes)?;
     let mut all = BTreeMap::new();
@@ -86,7 +85,7 @@ fn read(
         let decoded = it.results.iter().map(|bytes| BurnInResult::decode(bytes));
         let mut results: Vec<BurnInResult> = decoded
             .collect::<Result<_, _>>()
-            .map_err(|error| bad(format!("a result of {}: {error}", it.uuid)))?;
+            .map_err(|error| invalid_data(format!("a result of {}: {error}", it.uuid)))?;
         results.drain(..results.len().saturating_sub(RESULTS_MAX));
         let known = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == it.uuid);
         if let Some(gpu) = known {
@@ -94,6 +93,10 @@ fn read(
         }
     }
     Ok(all)
+}
+
+fn invalid_data(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_follows_the_device_and_is_of_one_site() {
+    fn stored_results_follow_the_device_within_one_site() {
         let folder = tempfile::tempdir().unwrap();
         let [berlin, giga]: [SiteId; 2] = ["berlin", "giga"].map(|it| it.parse().unwrap());
         let before = [info(0, "GPU-a"), info(1, "GPU-b")];
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_damaged_file_nothing_is_believed() {
+    fn damaged_file_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let site: SiteId = "berlin".parse().unwrap();
         let gpus = [info(0, "GPU-a")];

@@ -1,4 +1,4 @@
-//! `health.json`: what a life of the agent knew of its GPUs.
+//! `health.json`: the health of each GPU, stored for the agent's next lifetime.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,10 +20,10 @@ const FILE: &str = "health.json";
 struct KeptFile {
     /// When this was written, by this machine's clock.
     at_millis: u64,
-    /// Which start of the machine that was; empty if it does not say.
+    /// The kernel's boot id at that time; empty if it is unavailable.
     #[serde(default)]
     boot_id: String,
-    /// The last line of the kernel's log that was heard in that start.
+    /// The last line of the kernel log that was read in that boot.
     #[serde(default)]
     heard: Option<u64>,
     gpus: Vec<KeptGpu>,
@@ -35,14 +35,14 @@ struct KeptGpu {
     uuid: String,
     state: String,
     why: String,
-    /// How long the proof held then.
+    /// The remaining validity of the proof when the file was written.
     valid_for_millis: u64,
     proof: Option<RawProof>,
     #[serde(default)]
     history: RawHistory,
 }
 
-/// Spans are how long ago it was then.
+/// Spans are ages at the time when the file was written.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RawHistory {
@@ -72,32 +72,32 @@ pub(super) fn text(
     heard: Option<u64>,
     at: Timestamp,
 ) -> io::Result<Vec<u8>> {
-    let raw = |it: &KeptHealth| {
-        let info = gpus.iter().find(|gpu| gpu.index == it.health.index)?;
-        let proof = it.proof.clone().map(|it| RawProof {
-            body: it.body.0,
-            signature: it.signature.0,
-            certificate: it.certificate.0,
-        });
-        Some(KeptGpu {
-            uuid: info.uuid.clone(),
-            state: it.health.state.to_string(),
-            why: it.health.why.clone(),
-            valid_for_millis: it.valid_for.0,
-            proof,
-            history: raw_history(&it.history),
-        })
-    };
     let boot_id = boot_id();
-    let gpus = kept.iter().filter_map(raw).collect();
+    let gpus = kept.iter().filter_map(|health| raw_gpu(health, gpus)).collect();
     let raw = KeptFile { at_millis: at.0, boot_id, heard, gpus };
     Ok(serde_json::to_vec(&raw)?)
 }
 
+fn raw_gpu(stored: &KeptHealth, gpus: &[GpuInfo]) -> Option<KeptGpu> {
+    let info = gpus.iter().find(|gpu| gpu.index == stored.health.index)?;
+    let proof = stored.proof.clone().map(|proof| RawProof {
+        body: proof.body.0,
+        signature: proof.signature.0,
+        certificate: proof.certificate.0,
+    });
+    Some(KeptGpu {
+        uuid: info.uuid.clone(),
+        state: stored.health.state.to_string(),
+        why: stored.health.why.clone(),
+        valid_for_millis: stored.valid_for.0,
+        proof,
+        history: raw_history(&stored.history),
+    })
+}
+
 fn raw_history(it: &History) -> RawHistory {
-    let millis = |all: &[Millis]| all.iter().map(|it| it.0).collect();
     RawHistory {
-        quarantines_millis: millis(&it.quarantines),
+        quarantines_millis: it.quarantines.iter().map(|ago| ago.0).collect(),
         resets_millis: it.resets.iter().map(|(rung, ago)| (rung.to_string(), ago.0)).collect(),
         needs: it.needs.map(|rung| rung.to_string()),
         is_soaked: !it.needs_soak,
@@ -105,19 +105,25 @@ fn raw_history(it: &History) -> RawHistory {
     }
 }
 
-/// `passed` is how long ago it was kept.
+/// `passed` is the age of the file, in milliseconds.
 fn history(raw: &RawHistory, passed: u64, is_restarted: bool) -> History {
-    let rung = |name: &str| ResetLevel::ALL.into_iter().find(|rung| rung.as_str() == name);
-    let ago = |then: &u64| Millis(then.saturating_add(passed));
-    let resets = raw.resets_millis.iter().filter_map(|(name, then)| Some((rung(name)?, ago(then))));
+    let quarantines = raw.quarantines_millis.iter().map(|ago| Millis(ago.saturating_add(passed)));
+    let resets = raw
+        .resets_millis
+        .iter()
+        .filter_map(|(name, ago)| Some((reset_level(name)?, Millis(ago.saturating_add(passed)))));
     History {
-        quarantines: raw.quarantines_millis.iter().map(ago).collect(),
+        quarantines: quarantines.collect(),
         resets: resets.collect(),
-        needs: raw.needs.as_deref().and_then(rung),
+        needs: raw.needs.as_deref().and_then(reset_level),
         needs_soak: !raw.is_soaked,
         is_restarted,
         rules: raw.rules,
     }
+}
+
+fn reset_level(name: &str) -> Option<ResetLevel> {
+    ResetLevel::ALL.into_iter().find(|level| level.as_str() == name)
 }
 
 fn read(directory: &Path) -> Option<KeptFile> {
@@ -131,13 +137,14 @@ fn read(directory: &Path) -> Option<KeptFile> {
     read.ok()
 }
 
-/// The last line of the kernel's log that an earlier life heard, if the machine was not restarted since.
+/// The last line of the kernel log that an earlier lifetime read, unless the machine has rebooted
+/// since.
 pub(super) fn heard(directory: &Path) -> Option<u64> {
     read(directory).filter(|it| !it.boot_id.is_empty() && it.boot_id == boot_id())?.heard
 }
 
-/// The stored health of the GPUs that are here; nothing of a file that cannot be read. A clock that
-/// went back leaves nothing of a proof.
+/// The stored health of the GPUs that are present; empty if the file is unreadable. If the clock
+/// went back, all proofs count as expired.
 pub(super) fn load(
     directory: &Path,
     gpus: &[GpuInfo],
@@ -146,20 +153,26 @@ pub(super) fn load(
     let Some(raw) = read(directory) else { return BTreeMap::new() };
     let passed = now.0.checked_sub(raw.at_millis);
     let is_restarted = !raw.boot_id.is_empty() && raw.boot_id != boot_id();
-    let kept = |it: KeptGpu| {
-        let index = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == it.uuid)?.index;
-        let state = GpuState::ALL.iter().copied().find(|state| state.as_str() == it.state)?;
-        let left = passed.map_or(0, |passed| it.valid_for_millis.saturating_sub(passed));
-        let proof = it.proof.map(|it| SignedProof {
-            body: Blob(it.body),
-            signature: Blob(it.signature),
-            certificate: Blob(it.certificate),
+    let mut loaded = BTreeMap::new();
+    for stored in raw.gpus {
+        let Some(gpu) = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == stored.uuid)
+        else {
+            continue;
+        };
+        let Some(state) = GpuState::ALL.iter().find(|state| state.as_str() == stored.state) else {
+            continue;
+        };
+        let left = passed.map_or(0, |passed| stored.valid_for_millis.saturating_sub(passed));
+        let proof = stored.proof.map(|proof| SignedProof {
+            body: Blob(proof.body),
+            signature: Blob(proof.signature),
+            certificate: Blob(proof.certificate),
         });
-        let health = GpuHealth::new(index, state, it.why);
-        let history = history(&it.history, passed.unwrap_or(0), is_restarted);
-        Some((index, KeptHealth { health, proof, valid_for: Millis(left), history }))
-    };
-    raw.gpus.into_iter().filter_map(kept).collect()
+        let health = GpuHealth::new(gpu.index, *state, stored.why);
+        let history = history(&stored.history, passed.unwrap_or(0), is_restarted);
+        loaded.insert(gpu.index, KeptHealth { health, proof, valid_for: Millis(left), history });
+    }
+    loaded
 }
 
 #[cfg(test)]
@@ -188,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_follows_the_device_and_grows_old() {
+    fn stored_health_follows_the_device_and_ages() {
         let folder = tempfile::tempdir().unwrap();
         let before = [info(0, "GPU-a"), info(1, "GPU-b")];
         let all = [kept(0, GpuState::Healthy), kept(1, GpuState::Quarantined)];
@@ -219,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_file_or_with_a_damaged_one_nothing_is_known() {
+    fn missing_or_damaged_file_loads_nothing() {
         let folder = tempfile::tempdir().unwrap();
         assert!(load(folder.path(), &[info(0, "GPU-a")], Timestamp(0)).is_empty());
         fs::write(path(folder.path()), "{\"atMillis\": 1, \"gpus\": [{}]}").unwrap();

@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 
 use cudarc::driver::result::{self, DriverError};
 use cudarc::driver::sys;
+use gpu_agent_core::burn_in::links::WrongWord;
 
-use super::{CudaGpu, Failure, Pinned, failure};
+use super::{CudaGpu, Failure, Pinned, failure, make_current};
 
-/// Work in one stream is done in order; two streams go on beside each other.
+/// Work in one stream runs in order; two streams run concurrently.
 pub(in super::super) struct Stream {
     stream: sys::CUstream,
 }
@@ -20,16 +21,16 @@ pub(in super::super) struct Peer {
 
 impl CudaGpu {
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn stream(&self) -> Result<Stream, Failure> {
         let made = result::stream::create(result::stream::StreamKind::Default);
         made.map(|stream| Stream { stream }).map_err(failure("make a stream"))
     }
 
-    /// Starts a copy of the beginning of memory of the host.
+    /// Starts a copy from the beginning of pinned host memory to the GPU.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn copy_in(
         &self,
         to: u64,
@@ -37,8 +38,8 @@ impl CudaGpu {
         bytes: usize,
         within: &Stream,
     ) -> Result<(), Failure> {
-        // SAFETY: pinned memory is never given back, and has that many bytes; the callers name
-        // memory of the GPU that they took.
+        // SAFETY: pinned memory is never freed, and has that many bytes. The callers pass GPU
+        // memory that they allocated.
         let started = unsafe {
             let from = std::slice::from_raw_parts(from.words.as_ptr().cast::<u8>(), bytes);
             result::memcpy_htod_async(to, from, within.stream)
@@ -46,10 +47,10 @@ impl CudaGpu {
         started.map_err(failure("copy to the GPU"))
     }
 
-    /// Starts a copy to the beginning of memory of the host.
+    /// Starts a copy from the GPU to the beginning of pinned host memory.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn copy_out(
         &self,
         to: &Pinned,
@@ -58,8 +59,8 @@ impl CudaGpu {
         within: &Stream,
     ) -> Result<(), Failure> {
         let to = to.words.as_ptr().cast_mut().cast();
-        // SAFETY: pinned memory is never given back, and has that many bytes; nobody reads it before
-        // the copy was waited for.
+        // SAFETY: pinned memory is never freed, and has that many bytes. It is not read before the
+        // copy has finished.
         let started = unsafe { sys::cuMemcpyDtoHAsync_v2(to, from, bytes, within.stream) };
         started.result().map_err(failure("copy from the GPU"))
     }
@@ -67,59 +68,55 @@ impl CudaGpu {
     /// Starts a copy within the GPU's memory.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn copy_within(
         &self,
         to: u64,
         from: u64,
         bytes: usize,
     ) -> Result<(), Failure> {
-        // SAFETY: the callers name memory that they took.
+        // SAFETY: the callers pass memory that they allocated.
         let started = unsafe { result::memcpy_dtod_async(to, from, bytes, std::ptr::null_mut()) };
         started.map_err(failure("copy within the GPU"))
     }
 
-    /// The way to another GPU, if there is one; this GPU is the current one after it.
+    /// Enables access to another GPU, if that is possible. Makes this GPU the current one.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn peer(&self, other: &CudaGpu) -> Result<Option<Peer>, Failure> {
-        let ask = || -> Result<Option<Peer>, DriverError> {
-            let device = |gpu: &CudaGpu| result::device::get(i32::from(gpu.info.index));
-            let from = device(self)?;
-            let to = device(other)?;
-            let mut can = 0;
-            // SAFETY: writes one number; both are devices that the driver gave.
-            unsafe { sys::cuDeviceCanAccessPeer(&raw mut can, from, to) }.result()?;
-            // SAFETY: contexts are never released; this process ends with its check.
-            let (own, other) =
-                unsafe { (result::primary_ctx::retain(from)?, result::primary_ctx::retain(to)?) };
-            // SAFETY: the context was just retained.
-            unsafe { result::ctx::set_current(own) }?;
-            if can == 0 {
-                return Ok(None);
-            }
-            // SAFETY: both contexts are retained.
-            let enabled = unsafe { sys::cuCtxEnablePeerAccess(other, 0) };
-            if enabled != sys::CUresult::CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED {
-                enabled.result()?;
-            }
-            Ok(Some(Peer { own, other }))
-        };
-        ask().map_err(failure("reach another GPU"))
+        self.enable_peer(other).map_err(failure("reach another GPU"))
     }
 
-    /// Makes this GPU the current one, of those that this process has opened.
+    fn enable_peer(&self, other: &CudaGpu) -> Result<Option<Peer>, DriverError> {
+        let from = self.device()?;
+        let to = other.device()?;
+        let mut can_access = 0;
+        // SAFETY: writes one number; the driver returned both devices.
+        unsafe { sys::cuDeviceCanAccessPeer(&raw mut can_access, from, to) }.result()?;
+        // SAFETY: contexts are never released; this process exits after its check.
+        let own = unsafe { result::primary_ctx::retain(from) }?;
+        // SAFETY: the same.
+        let other = unsafe { result::primary_ctx::retain(to) }?;
+        // SAFETY: the context was just retained.
+        unsafe { result::ctx::set_current(own) }?;
+        if can_access == 0 {
+            return Ok(None);
+        }
+        // SAFETY: both contexts are retained.
+        let enabled = unsafe { sys::cuCtxEnablePeerAccess(other, 0) };
+        if enabled != sys::CUresult::CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED {
+            enabled.result()?;
+        }
+        Ok(Some(Peer { own, other }))
+    }
+
+    /// Makes this GPU the current one of this process.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn enter(&self) -> Result<(), Failure> {
-        let enter = || -> Result<(), DriverError> {
-            let device = result::device::get(i32::from(self.info.index))?;
-            // SAFETY: contexts are never released.
-            unsafe { result::ctx::set_current(result::primary_ctx::retain(device)?) }
-        };
-        enter().map_err(failure("go to a GPU"))
+        self.device().and_then(make_current).map_err(failure("go to a GPU"))
     }
 }
 
@@ -127,9 +124,9 @@ impl Peer {
     /// Starts a copy to the other GPU's memory; this GPU must be the current one.
     ///
     /// # Errors
-    /// The driver refuses.
+    /// A driver call fails.
     pub(in super::super) fn copy(&self, to: u64, from: u64, bytes: usize) -> Result<(), Failure> {
-        // SAFETY: the callers name memory that they took of both.
+        // SAFETY: the callers pass memory that they allocated on both GPUs.
         let started = unsafe {
             result::memcpy_peer_async(self.other, to, self.own, from, bytes, std::ptr::null_mut())
         };
@@ -138,19 +135,18 @@ impl Peer {
 }
 
 impl Pinned {
-    /// Writes from the beginning on.
-    pub(in super::super) fn write(&self, words: impl Iterator<Item = u32>) {
-        self.words.iter().zip(words).for_each(|(at, word)| at.store(word, Ordering::Relaxed));
-    }
-
-    /// The words that are not these, and where: no more than so many.
+    /// The first `max` words that differ from the expected ones.
     pub(in super::super) fn differing(
         &self,
-        words: impl Iterator<Item = u32>,
+        expected: impl Iterator<Item = u32>,
         max: usize,
-    ) -> Vec<(usize, u32, u32)> {
-        let all = self.words.iter().zip(words).enumerate();
-        let read = all.map(|(nth, (at, want))| (nth, want, at.load(Ordering::Relaxed)));
-        read.filter(|(_, want, got)| want != got).take(max).collect()
+    ) -> Vec<WrongWord> {
+        let all = self.words.iter().zip(expected).enumerate();
+        let read = all.map(|(nth, (word, want))| WrongWord {
+            offset: nth as u64 * 4,
+            want,
+            got: word.load(Ordering::Relaxed),
+        });
+        read.filter(|word| word.want != word.got).take(max).collect()
     }
 }
