@@ -1,8 +1,9 @@
-//! The link to the controllers: a warm connection to every one of them, and one question at a
-//! time, which goes to the controller that led last, and to the others when that one is silent.
+//! The link to the controllers: an open connection to each of them, and one report in flight. A
+//! report is sent to the last known leader, and to the other controllers if that one is silent.
 //!
-//! Every answer tells where the site's controllers are. An address that is no longer among them is kept
-//! as long as it works, and for some time after: an operator may have written it down.
+//! Every response lists the addresses of the site's controllers. An address that is no longer
+//! listed stays in use while it works and for some time afterwards, because an operator may have
+//! configured it.
 
 pub(crate) mod certificate_renewal;
 pub(crate) mod enrol;
@@ -31,18 +32,20 @@ use specs::wire::join::ADDRESSES_MAX;
 use specs::wire::method::Method;
 use tokio::sync::{Notify, mpsc};
 
-/// How long a question may take to be answered, whichever controllers it goes to.
+use crate::error;
+
+/// The time limit of a report, over all controllers that it is sent to.
 pub(crate) const ASK_DEADLINE: Millis = Millis(2_000);
-/// Full jitter, so that many agents do not come back at once.
+/// Full jitter, so that many agents do not reconnect at once.
 const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
-/// A connection that lived this long was a good one.
+/// A connection that lasted this long resets the backoff.
 const GOOD_SPAN: Millis = Millis(5_000);
-/// Questions in a row without an answer after which a connection is taken for dead. The transport
-/// notices a restart of the other end by itself, unless something on the way keeps that from it.
+/// Consecutive unanswered reports after which a connection counts as dead. The transport detects a
+/// restart of the other end by itself, unless the network path hides it.
 const SILENCE_MAX: u32 = 2;
-/// An address that the site does not name is forgotten after so long without a connection.
+/// An address that the site does not list is dropped after this long without a connection.
 const FORGET_SPAN: Millis = Millis(3_600_000);
-/// Addresses that are tried: those of the site, and as many that it had before.
+/// The most addresses in use: the site's current ones, and as many former ones.
 const SLOTS_MAX: usize = 2 * ADDRESSES_MAX;
 /// The text before the leader's addresses in a fault's hint, and before its id.
 const LEADER_HINT: &str = "leader=";
@@ -54,14 +57,14 @@ pub(crate) struct Link {
     endpoint: Endpoint,
     expect: Expect,
     state: Arc<Mutex<State>>,
-    /// Told when a connection comes up.
+    /// Notified when a connection is established.
     connected: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct State {
     controllers: Vec<Controller>,
-    /// Which one is asked next.
+    /// The index of the controller that receives the next report.
     current: usize,
     pace: Pace,
 }
@@ -69,13 +72,13 @@ struct State {
 struct Controller {
     /// `host:port`.
     address: String,
-    /// The controller that was found there last.
+    /// The controller that was last seen at this address.
     id: Option<ControllerId>,
     connection: Option<Connection>,
     silence: u32,
-    /// Since when there is no connection.
+    /// When the connection was lost.
     lost_at: Instant,
-    /// Not tried any more. Its place is kept, since questions under way count the places.
+    /// No longer dialed. The entry stays, because reports in flight refer to entries by index.
     is_forgotten: bool,
 }
 
@@ -106,15 +109,14 @@ impl Link {
         link
     }
 
-    /// A connection that is up.
+    /// Any open connection.
     pub(crate) fn any(&self) -> Option<Connection> {
         self.nth(0)
     }
 
-    /// Another connection that is up for each number, if there are others.
+    /// One of the open connections; consecutive numbers rotate through them.
     pub(crate) fn nth(&self, number: u32) -> Option<Connection> {
-        let up = |it: &Controller| it.connection.clone().filter(|it| !it.is_closed());
-        let all: Vec<_> = self.with(|state| state.controllers.iter().filter_map(up).collect());
+        let all = self.with(|state| state.open_connections());
         let nth = usize::try_from(number).unwrap_or_default().checked_rem(all.len())?;
         all.into_iter().nth(nth)
     }
@@ -128,17 +130,17 @@ impl Link {
         self.with(|state| state.controllers.len())
     }
 
-    /// The site has told where its controllers are. Returns all addresses that are worth a try later.
-    pub(crate) fn learn_addresses(&self, told: &[String]) -> Vec<String> {
+    /// Updates the addresses from the site's list. Returns all addresses that are worth storing.
+    pub(crate) fn learn_addresses(&self, listed: &[String]) -> Vec<String> {
         let now = self.endpoint.env().clock.now();
-        let (is_known, others) = self.with(|state| state.learn_addresses(now, told));
-        for address in told.iter().filter(|address| !is_known.contains(address)) {
+        let (known, unlisted) = self.with(|state| state.learn_addresses(now, listed));
+        for address in listed.iter().filter(|address| !known.contains(address)) {
             self.add(address);
         }
-        told.iter().chain(&others).take(SLOTS_MAX).cloned().collect()
+        listed.iter().chain(&unlisted).take(SLOTS_MAX).cloned().collect()
     }
 
-    /// Connects to controllers that dialed this agent: they have moved.
+    /// Connects to controllers that dialed this agent, which they do after their address changed.
     pub(crate) async fn hear_callers(self, mut called: mpsc::UnboundedReceiver<String>) {
         while let Some(address) = called.recv().await {
             let leader = Leader { id: None, addresses: vec![address] };
@@ -146,17 +148,17 @@ impl Link {
         }
     }
 
-    /// Asks the controller that led last, and the others when it is silent.
+    /// Sends a report to the last known leader, and to the other controllers if it is silent.
     ///
     /// # Errors
-    /// A fault that every controller would answer, or no orders in time.
+    /// A fault that is not retryable, or no orders in time.
     pub(crate) async fn ask(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
         let env = self.endpoint.env();
         let report = Bytes::from(report);
         let begun = env.clock.now();
         let until = begun.after(ASK_DEADLINE);
         let mut search = self.with(|state| state.search());
-        let mut last = Fault::new(FaultCode::Unreachable, "no controller is connected");
+        let mut last = error::not_connected();
         let mut calls = FuturesUnordered::new();
         loop {
             let now = env.clock.now();
@@ -186,7 +188,7 @@ impl Link {
         Err(last)
     }
 
-    /// Asks one controller.
+    /// Sends the report to one controller.
     async fn call(
         &self,
         ask: Ask,
@@ -211,7 +213,7 @@ impl Link {
         ControllerAnswer { ask, span: clock.now().since(begun), outcome }
     }
 
-    /// Takes note of one controller's refusal or silence, and returns it as a fault.
+    /// Records one controller's refusal or silence, and returns it as a fault.
     ///
     /// # Errors
     /// A fault that ends the search.
@@ -236,14 +238,15 @@ impl Link {
             search.grow(self.len());
             search.handle_refusal(now, ask.server, leader);
         } else {
-            // Another controller may know better: the next question begins there.
+            // Another controller may have newer state, so the next report starts there.
             self.with(|state| state.turn(ask.server));
             return Err(fault);
         }
         Ok(fault)
     }
 
-    /// After a search: remembers who answered, and gives up connections that were silent too often.
+    /// Records which controller answered a search, and closes connections that were silent too
+    /// often.
     fn settle(&self, search: &Search, now: Instant, answered: Option<(Ask, Millis)>) {
         let dead = self.with(|state| state.settle(search, now, answered));
         for connection in dead {
@@ -251,7 +254,7 @@ impl Link {
         }
     }
 
-    /// Where the leader stands; connects to one that is not known yet.
+    /// The index of the leader. Connects to it if its address is unknown.
     fn index_of(&self, leader: &Leader) -> Option<usize> {
         let known = self.with(|state| state.index_of(leader));
         if known.is_none()
@@ -273,7 +276,7 @@ impl Link {
         index
     }
 
-    /// Keeps one connection up, for as long as the address is known.
+    /// Maintains a connection for as long as the address is known.
     async fn keep(&self, index: usize, address: &str) {
         let env = self.endpoint.env();
         let mut attempt = 0;
@@ -335,16 +338,20 @@ impl State {
         self.controllers.iter().filter(|it| !it.is_forgotten)
     }
 
-    fn index_of(&self, leader: &Leader) -> Option<usize> {
-        let is_there = |it: &&Controller| it.id.is_some() && it.id == leader.id;
-        let by_id = self.known().filter(is_there).max_by_key(|it| it.connection.is_some());
-        let by_address = || self.known().find(|it| leader.addresses.contains(&it.address));
-        let found = by_id.or_else(by_address)?;
-        self.controllers.iter().position(|it| std::ptr::eq(it, found))
+    fn open_connections(&self) -> Vec<Connection> {
+        (0..self.controllers.len()).filter_map(|index| self.connection(index)).collect()
     }
 
-    /// Forgets addresses that the site does not name and that have not worked for long. Returns those
-    /// that are known, and among them those that the site does not name.
+    fn index_of(&self, leader: &Leader) -> Option<usize> {
+        let same_id = self.known().filter(|known| known.id.is_some() && known.id == leader.id);
+        let found = same_id
+            .max_by_key(|known| known.connection.is_some())
+            .or_else(|| self.known().find(|known| leader.addresses.contains(&known.address)))?;
+        self.controllers.iter().position(|known| std::ptr::eq(known, found))
+    }
+
+    /// Drops addresses that the site does not list and that have not worked for long. Returns the
+    /// remaining addresses, and the unlisted ones among them.
     fn learn_addresses(&mut self, now: Instant, told: &[String]) -> (Vec<String>, Vec<String>) {
         for controller in &mut self.controllers {
             let is_old = now.since(controller.lost_at) >= FORGET_SPAN;
@@ -362,20 +369,21 @@ impl State {
     }
 
     fn unreached(&self, search: &Search, now: Instant) -> Vec<UnreachedController> {
-        let named = |(index, silence): (usize, Millis)| {
-            let controller = self.controllers.get(index)?;
+        let mut unreached = Vec::new();
+        for (index, silence) in search.unreached(now) {
+            let Some(controller) = self.controllers.get(index) else { continue };
             let address = controller.address.clone();
-            Some(UnreachedController { address, silence, controller: controller.id })
-        };
-        search.unreached(now).filter_map(named).collect()
+            unreached.push(UnreachedController { address, silence, controller: controller.id });
+        }
+        unreached
     }
 
-    /// The next question goes to the next controller.
+    /// Directs the next report to the next controller.
     fn turn(&mut self, from: usize) {
         self.current = (from + 1) % self.controllers.len().max(1);
     }
 
-    /// Returns connections that are to be given up.
+    /// Returns the connections to close.
     fn settle(
         &mut self,
         search: &Search,
@@ -411,7 +419,7 @@ fn id_of(connection: &Connection) -> Option<ControllerId> {
 /// A controller that another one names as the leader.
 #[derive(Debug, PartialEq, Eq)]
 struct Leader {
-    /// Unknown to an earlier release.
+    /// Earlier releases do not send it.
     id: Option<ControllerId>,
     addresses: Vec<String>,
 }
@@ -433,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_the_site_does_not_name_is_kept_for_a_while() {
+    fn unlisted_address_expires_after_a_while() {
         let mut state = State::default();
         let told = ["new:1".to_owned()];
         state.add(Instant(0), "old:1");
@@ -445,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_known_by_its_id_at_whichever_of_its_addresses() {
+    fn leader_is_matched_by_id_or_address() {
         let mut state = State::default();
         state.add(Instant(0), "c1:1");
         state.add(Instant(0), "inside:1");
@@ -457,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hint_of_one_who_does_not_lead_names_the_leader() {
+    fn not_leader_hint_names_the_leader() {
         let fault = |hint: &str| Fault::new(FaultCode::NotLeader, "").with_hint(hint);
         let leader = |id: Option<u64>, addresses: &[&str]| {
             let addresses = addresses.iter().map(|it| (*it).to_owned()).collect();

@@ -33,7 +33,7 @@ const REQUEST_MAX: usize = 8 * 1_024;
 const REQUEST_SPAN: Millis = Millis(5_000);
 /// Pause after the system could not accept a connection.
 const ACCEPT_PAUSE: Millis = Millis(100);
-/// From a look at a GPU's state to a soak of hours.
+/// Histogram buckets, from a read of a GPU's counters to a soak of hours.
 const BURN_IN_SECONDS: [f64; 10] =
     [1.0, 3.0, 10.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3_600.0, 14_400.0];
 
@@ -45,7 +45,8 @@ pub(crate) struct Metrics {
     pub(crate) attempts_running: IntGauge,
     pub(crate) attempts_ended: IntCounterVec,
     orders_age: Gauge,
-    /// When the orders last obeyed were asked for, in the clock's milliseconds; zero for never.
+    /// When the report was sent that the latest orders answered, in the clock's milliseconds; zero
+    /// for never.
     obeyed_at: Arc<AtomicU64>,
     pub(crate) reports: IntCounterVec,
     pub(crate) disk_free: IntGauge,
@@ -146,7 +147,7 @@ impl Metrics {
         self.registry.register(Box::new(ProcessCollector::for_self()))
     }
 
-    /// Sets the agent's node and life, and its GPUs.
+    /// Sets the node's name, the incarnation and the GPUs.
     pub(crate) fn set_node(&self, node: &NodeId, incarnation: Incarnation, found: &Gpus) {
         let source = found.source;
         let gpus = &found.gpus;
@@ -159,12 +160,12 @@ impl Metrics {
         }
     }
 
-    /// From now on the end of this certificate is told.
+    /// Exports the expiry of this certificate.
     pub(crate) fn watch_certificate(&self, credentials: Current) {
         let _ = self.credentials.set(credentials);
     }
 
-    /// A burn-in ended; without evidence if it was stopped.
+    /// Counts a burn-in. There is no evidence if it was stopped.
     pub(crate) fn count_burn_in(&self, tier: BurnInTier, found: Option<(&Evidence, Millis)>) {
         let outcome = match found {
             None => "stopped",
@@ -179,25 +180,21 @@ impl Metrics {
         self.burn_ins.with_label_values(&[tier.as_str(), outcome]).inc();
     }
 
-    /// Somebody told of an event of the driver.
+    /// Counts a driver event from one source.
     pub(crate) fn count_event(&self, source: Source) {
         self.events.with_label_values(&[source.as_str()]).inc();
     }
 
-    /// Orders are obeyed that were asked for at an instant.
+    /// Records when the report was sent that the latest orders answered.
     pub(crate) fn obeyed(&self, asked_at: Instant) {
         self.obeyed_at.fetch_max(asked_at.0, Ordering::Relaxed);
     }
 
-    /// Serves `/metrics`; says where.
+    /// Serves `/metrics`, and returns the bound address.
     pub(crate) async fn serve(&self, env: &Env, address: SocketAddr) -> Result<SocketAddr, Fault> {
-        let failed = |error: std::io::Error| {
-            let message = format!("cannot serve metrics on {address}: {error}");
-            Fault::new(FaultCode::Conflict, message)
-                .with_hint("take another address; port 0 takes any free port")
-        };
-        let listener = metrics_port::bind(address, metrics_port::AGENT).await.map_err(failed)?;
-        let local = listener.local_addr().map_err(failed)?;
+        let listener = metrics_port::bind(address, metrics_port::AGENT).await;
+        let listener = listener.map_err(|error| cannot_serve(address, &error))?;
+        let local = listener.local_addr().map_err(|error| cannot_serve(address, &error))?;
         let metrics = self.clone();
         let task_env = env.clone();
         env.spawn(async move { metrics.accept(&task_env, &listener).await });
@@ -206,7 +203,7 @@ impl Metrics {
 
     async fn accept(&self, env: &Env, listener: &TcpListener) {
         loop {
-            // One at a time, each for a bounded span: this is for a scraper or two.
+            // One request at a time, each with a timeout: there are only one or two scrapers.
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let _ = env.timeout(REQUEST_SPAN, self.answer(env, stream)).await;
@@ -260,6 +257,12 @@ impl Metrics {
             Err(_) => ("500 Internal Server Error", Vec::new()),
         }
     }
+}
+
+fn cannot_serve(address: SocketAddr, error: &std::io::Error) -> Fault {
+    let message = format!("cannot serve metrics on {address}: {error}");
+    Fault::new(FaultCode::Conflict, message)
+        .with_hint("take another address; port 0 takes any free port")
 }
 
 fn is_whole(request: &[u8]) -> bool {

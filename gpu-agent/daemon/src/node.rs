@@ -4,3 +4,10 @@ pub(crate) mod facts;
 pub(crate) mod leave;
 pub(crate) mod reboot;
 pub(crate) mod self_test;
+
+use specs::wire::agent::{Cause, NodeTrouble};
+
+/// A reason to place nothing new on this node, which does not affect running attempts.
+pub(crate) fn trouble(cause: Cause, why: &str) -> NodeTrouble {
+    NodeTrouble { cause_number: cause.number(), why: why.into(), restarts: false, leaves: false }
+}

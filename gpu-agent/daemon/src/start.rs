@@ -174,7 +174,7 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
             inventory::find(&options.declared)?;
             let address = options.address.clone().unwrap_or_else(host_name);
             let node = enrol::node_of(token, options.node.as_ref(), &host_name())?;
-            enrol::enrol(env, home, (token, node), address, options.declared.clone()).await?
+            enrol::enrol(env, home, token, node, address, options.declared.clone()).await?
         }
         (None, None) => {
             let message = format!("{} is not enrolled", home.path.display());

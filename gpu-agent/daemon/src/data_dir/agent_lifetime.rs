@@ -1,7 +1,8 @@
-//! The life of an agent: it has its directory to itself, it is numbered, and nothing of an earlier life runs any more.
+//! The lifetime of an agent: it locks the data directory, has an incarnation number, and starts
+//! only when no process of an earlier lifetime is left.
 //!
-//! A life lasts as long as attempts of it run, whichever process goes on with them. A restart of the machine ends it, and
-//! a directory that was copied begins one of its own.
+//! A lifetime continues across restarts of the agent's process as long as some of its attempts run.
+//! A reboot ends it, and a copied directory begins a lifetime of its own.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -23,47 +24,47 @@ use crate::attempt::process_table::{self, Marks, Process};
 use crate::data_dir::atomic_file;
 use crate::error;
 
-/// How long supervisors of an earlier life may take to end their attempts by themselves.
+/// How long supervisors of an earlier lifetime may take to end their attempts by themselves.
 const SUPERVISORS_SPAN: Millis = Millis(3_000);
-/// How long they may take beyond that to write down how an attempt ended.
+/// How much longer they may take to write the exit record.
 const WRITING_SPAN: Millis = Millis(20_000);
-/// How long the kernel may take to end what was killed.
+/// How long killed processes may take to exit.
 const KILL_SPAN: Millis = Millis(10_000);
 pub(crate) const PAUSE: Millis = Millis(20);
-/// How often it is looked whose directory it is.
+/// How many times the owner of the lock is read.
 const OWNER_LOOKS: u32 = 10;
-/// Pids that a message names.
+/// The most pids in an error message.
 const NAMED_MAX: usize = 8;
 
 const LOCK: &str = "lock";
 const BOOT: &str = "boot";
 const LIFE: &str = "life.json";
-/// Another text after each start of the machine.
+/// Changes with each boot of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// One life of an agent.
+/// One lifetime of an agent, as stored in `life.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AgentLife {
     #[serde(rename = "boot")]
     pub(crate) incarnation: u64,
-    /// Drawn anew for each life: two that have copies of one directory differ in nothing else.
+    /// Random for each lifetime: agents with copies of one directory differ in nothing else.
     pub(crate) process: u64,
-    /// Which start of the machine it is.
+    /// The kernel's boot id.
     machine: String,
-    /// The directory itself: a copy has another number.
+    /// The device and inode of the directory, which differ in a copy.
     directory: (u64, u64),
-    /// Where it was: processes are known by that.
+    /// The path of the directory, by which the agent's processes are marked.
     path: PathBuf,
 }
 
-/// Names this start of the machine; empty if it does not say.
+/// The kernel's boot id; empty if it is unavailable.
 pub(crate) fn boot_id() -> String {
     fs::read_to_string(BOOT_ID).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
-/// A number for this start of the machine; zero if it has no name. Containers count as machines, since what runs in another one
-/// cannot be ended.
+/// A number that identifies this boot of the machine; zero without a boot id. Each container counts
+/// as a machine, because processes in another one cannot be killed.
 pub(crate) fn machine() -> u64 {
     let digits: String = boot_id().chars().filter(|it| *it != '-').take(16).collect();
     let boot = u64::from_str_radix(&digits, 16).unwrap_or_default();
@@ -71,20 +72,22 @@ pub(crate) fn machine() -> u64 {
     if boot == 0 { 0 } else { (boot ^ processes).max(1) }
 }
 
-/// An agent's directory, held by this process alone.
+/// An agent's data directory, locked by this process.
 #[derive(Debug)]
 pub(crate) struct DataDir {
-    /// The same for each life while it leads there, so that marks of one directory are equal.
+    /// Stays the same across lifetimes while it resolves to the directory, so that the marks of all
+    /// its processes are equal.
     pub(crate) path: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the directory if it is not there, and takes it.
+    /// Creates the directory if necessary, and locks it.
     pub(crate) fn take(path: &Path) -> Result<Self, Fault> {
         private::create_dir(path).map_err(error::disk("create", path))?;
         let mut path = path.canonicalize().map_err(error::disk("find", path))?;
-        // One that was moved, and linked to from its old place, keeps that name: what runs there knows no other.
+        // A directory that was moved and linked from its old path continues to use that path: its
+        // running processes know no other.
         if let Some(life) = kept_life(&path).filter(|it| leads_to(&it.path, &path)) {
             path = life.path;
         }
@@ -100,15 +103,15 @@ impl DataDir {
                 .with_hint("stop it first, or give this one a directory of its own"));
         }
         for file in [BOOT, LIFE] {
-            // It is there already, or the disk has none.
+            // Fails if the space is reserved already, or if the disk is full.
             let _ = atomic_file::reserve(&path.join(file), atomic_file::ROOM_BYTES);
         }
-        // For people; the lock itself is the kernel's.
+        // The pid is informational; the lock itself is the kernel's.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         Ok(Self { path, _lock: lock })
     }
 
-    /// The process that has a directory; none if nobody has.
+    /// The process that holds the lock of a directory, if any.
     pub(crate) fn owner(path: &Path) -> Result<Option<i32>, Fault> {
         let path = path.join(LOCK);
         let mut lock = match File::open(&path) {
@@ -129,7 +132,7 @@ impl DataDir {
             if owner.is_some() {
                 return Ok(owner);
             }
-            // It begins or ends just now.
+            // The owner is just starting or exiting.
             std::thread::sleep(Duration::from_millis(PAUSE.0));
         }
         let message = format!("the agent that has {} cannot be seen from here", path.display());
@@ -137,11 +140,13 @@ impl DataDir {
             .with_hint("it runs in another container: do this there"))
     }
 
-    /// Says which life was before the first: zero, or the last one whose directory is lost.
+    /// Stores the incarnation that precedes the first one: zero, or the last one of a lost
+    /// directory.
     pub(crate) fn write_first_incarnation(&self, before: Incarnation) -> Result<(), Fault> {
         let path = self.path.join(BOOT);
         let text = fs::read_to_string(&path).unwrap_or_default();
-        // One that cannot be read is not replaced: its life could be taken for an earlier one.
+        // An unreadable file is not replaced: the next incarnation could be mistaken for an earlier
+        // one.
         let is_later = text.trim().parse().map_or(path.exists(), |known: u64| known >= before.0);
         if is_later {
             return Ok(());
@@ -150,7 +155,7 @@ impl DataDir {
             .map_err(error::disk("write", &path))
     }
 
-    /// The number of this life, durably one more than the last.
+    /// Increments the stored incarnation durably, and returns it.
     pub(crate) fn next_incarnation(&self) -> Result<Incarnation, Fault> {
         let path = self.path.join(BOOT);
         let text = fs::read_to_string(&path).map_err(|error| {
@@ -181,7 +186,7 @@ impl DataDir {
         })
     }
 
-    /// The last life, if it may go on: on the same machine, which has not been restarted since.
+    /// The previous lifetime, if it may continue: same directory, same machine, no reboot since.
     pub(crate) fn last_life(&self) -> Option<AgentLife> {
         let kept = kept_life(&self.path)?;
         let incarnation =
@@ -190,7 +195,7 @@ impl DataDir {
         (now == kept && !now.machine.is_empty()).then_some(kept)
     }
 
-    /// Begins a new life.
+    /// Begins a new lifetime.
     pub(crate) fn begin_life(&self, env: &Env) -> Result<AgentLife, Fault> {
         let incarnation = self.next_incarnation()?;
         let path = self.path.join(LIFE);
@@ -203,24 +208,24 @@ impl DataDir {
         Ok(life)
     }
 
-    /// The next process begins a new life, whatever runs then.
+    /// Makes the next process begin a new lifetime, even if attempts still run.
     pub(crate) fn end_life(&self) {
-        // It was not there if this fails, or cannot be read either.
+        // If this fails, the file is absent or unreadable anyway.
         let _ = fs::remove_file(self.path.join(LIFE));
     }
 
-    /// Ends whatever earlier lives left running.
+    /// Kills all processes that earlier lifetimes left running.
     pub(crate) async fn end_orphans(&self, env: &Env) -> Result<(), Fault> {
-        // A directory that was moved leaves processes under its old name.
+        // A directory that was moved leaves processes marked with its old path.
         let before = kept_life(&self.path).map(|life| life.path).filter(|path| !path.exists());
-        let find = || {
+        end_all(env, || {
             let mut orphans = Orphans::find(&self.path, &[]);
             if let Some(before) = &before {
                 orphans.add(Orphans::find(before, &[]));
             }
             orphans
-        };
-        end_all(env, find).await
+        })
+        .await
     }
 }
 
@@ -232,10 +237,10 @@ fn leads_to(path: &Path, directory: &Path) -> bool {
     path.canonicalize().is_ok_and(|it| it == directory)
 }
 
-/// Ends all that is found, until nothing is.
+/// Kills the processes that `find` returns, until it returns none.
 ///
 /// # Errors
-/// The kernel does not end it.
+/// Killed processes do not exit.
 pub(crate) async fn end_all(env: &Env, find: impl Fn() -> Orphans) -> Result<(), Fault> {
     let begun = env.clock.now();
     let mut seen = false;
@@ -248,13 +253,14 @@ pub(crate) async fn end_all(env: &Env, find: impl Fn() -> Orphans) -> Result<(),
             return Ok(());
         }
         seen = true;
-        // One of an earlier release ends its attempt by itself when its agent is gone, and knows best.
+        // A supervisor of an earlier release ends its attempt by itself when its agent is gone, and
+        // records the outcome most accurately.
         orphans.end_when_due(env.clock.now().since(begun), orphans.patience())?;
         env.sleep(PAUSE).await;
     }
 }
 
-/// Processes of earlier lives.
+/// Processes of earlier lifetimes.
 #[derive(Default)]
 pub(crate) struct Orphans {
     supervisors: Vec<Process>,
@@ -262,12 +268,12 @@ pub(crate) struct Orphans {
 }
 
 impl Orphans {
-    /// Finds those of a directory, but for some supervisors and all that is theirs.
+    /// Finds the processes of a directory, except the `spared` supervisors and their attempts.
     pub(crate) fn find(directory: &Path, spared: &[(Process, LeaseId)]) -> Self {
         let marks = Marks::of_directory(directory);
         let mut marked = marks.matching();
         if marked.is_empty() {
-            // As nearly always.
+            // The common case.
             return Self::default();
         }
         let all = process_table::processes();
@@ -275,16 +281,13 @@ impl Orphans {
         if !spared.is_empty() {
             let supervisors: BTreeSet<i32> =
                 spared.iter().map(|(process, _)| process.pid).collect();
-            let theirs = process_table::descendants(&supervisors, &all);
-            let is_spared = |pid: &i32| {
-                // A parent that ended while all were listed breaks the line to one's supervisor.
-                let has_lease = || {
-                    process_table::lease_of(*pid)
-                        .is_some_and(|it| spared.iter().any(|(_, lease)| *lease == it))
-                };
-                supervisors.contains(pid) || theirs.contains(pid) || has_lease()
-            };
-            marked.retain(|pid| !is_spared(pid));
+            let descendants = process_table::descendants(&supervisors, &all);
+            marked.retain(|pid| !supervisors.contains(pid) && !descendants.contains(pid));
+            // A parent that exits during the listing breaks the chain to the supervisor.
+            marked.retain(|pid| {
+                let Some(lease) = process_table::lease_of(*pid) else { return true };
+                !spared.iter().any(|(_, spared_lease)| *spared_lease == lease)
+            });
         }
         let mut pids = process_table::descendants(&marked, &all);
         pids.extend(&marked);
@@ -308,18 +311,18 @@ impl Orphans {
         &self.supervisors
     }
 
-    /// How long they may take to end by themselves. One that has no task any more writes down how its attempt ended, and the
-    /// disk may be busy.
+    /// How long the orphans may take to exit by themselves. A supervisor without tasks is writing
+    /// its exit record, and the disk may be busy.
     pub(crate) fn patience(&self) -> Millis {
         let writes =
             self.others.is_empty() && !self.supervisors.iter().all(process_table::is_stopped);
         if writes { SUPERVISORS_SPAN.plus(WRITING_SPAN) } else { SUPERVISORS_SPAN }
     }
 
-    /// Ends all of them, once their supervisors had time to do so.
+    /// Kills all orphans, once their supervisors have had time to do so.
     ///
     /// # Errors
-    /// The kernel does not end them.
+    /// Killed processes do not exit.
     pub(crate) fn end_when_due(&self, waited: Millis, patience: Millis) -> Result<(), Fault> {
         if waited >= patience || self.supervisors.is_empty() {
             self.kill();
@@ -334,8 +337,8 @@ impl Orphans {
         self.supervisors.is_empty() && self.others.is_empty()
     }
 
-    /// Supervisors last: orphans come back to them and can be found, and one that is stopped
-    /// cannot take a kill of ours for an end of the task's own.
+    /// Supervisors are stopped first and killed last. Their orphans are reparented to them and can
+    /// be found, and a stopped supervisor cannot mistake this kill for a task's own exit.
     fn kill(&self) {
         for supervisor in &self.supervisors {
             process_table::signal(supervisor, Signal::STOP);
@@ -382,12 +385,12 @@ mod tests {
     }
 
     #[test]
-    fn a_number_in_the_lock_is_no_pid_unless_that_process_has_it() {
+    fn pid_in_lock_file_counts_only_if_that_process_holds_it() {
         let directory = tempfile::tempdir().unwrap();
         let home = DataDir::take(directory.path()).unwrap();
         let own = i32::try_from(std::process::id()).unwrap();
         assert_eq!(DataDir::owner(&home.path).unwrap(), Some(own));
-        // As another container counts.
+        // A pid from another container's namespace.
         let other = std::os::unix::process::parent_id();
         fs::write(home.path.join(LOCK), format!("{other}\n")).unwrap();
         let fault = DataDir::owner(&home.path).unwrap_err();
@@ -399,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn each_life_has_a_higher_number_and_the_number_is_never_guessed() {
+    fn incarnation_increases_and_is_never_guessed() {
         let directory = tempfile::tempdir().unwrap();
         let home = DataDir::take(directory.path()).unwrap();
         assert!(home.next_incarnation().is_err());
@@ -415,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_write_of_the_number_does_not_lose_it() {
+    fn interrupted_write_does_not_lose_the_incarnation() {
         let directory = tempfile::tempdir().unwrap();
         let home = DataDir::take(directory.path()).unwrap();
         home.write_first_incarnation(Incarnation(0)).unwrap();

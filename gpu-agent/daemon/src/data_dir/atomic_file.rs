@@ -1,4 +1,4 @@
-//! Writing files that must still be there after a crash, and some that must only outlast this process.
+//! Atomic replacement of files, with or without a sync to disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-/// Ending of a file that is being written.
+/// The extension of a file that is being written.
 const DRAFT_ENDING: &str = "tmp";
-/// Room for a small file.
+/// The space that is reserved for a small file.
 pub(crate) const ROOM_BYTES: u16 = 4_096;
 
-/// Replaces a file at once and durably: a crash leaves the old one or the new one.
+/// Replaces a file atomically and durably: a crash leaves the old content or the new.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension(DRAFT_ENDING);
     let mut file = private().write(true).create(true).truncate(true).open(&draft)?;
@@ -23,36 +23,37 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync)
 }
 
-/// Replaces a file as [`replace`] does, also when the disk is full: in room that was made before.
+/// Like [`replace`], but writes into reserved space, so that it also works on a full disk.
 pub(crate) fn replace_in_room(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (draft, file) = draft_in_room(path, bytes)?;
     file.sync_all()?;
     fs::rename(draft, path)?;
     path.parent().map_or(Ok(()), sync)?;
-    // For the next time; the disk may have none.
+    // For the next call; fails if the disk is full.
     let _ = reserve(path, ROOM_BYTES);
     Ok(())
 }
 
-/// Makes room for a file that will be written when the disk may be full.
+/// Reserves space for a file that will be written when the disk may be full.
 pub(crate) fn reserve(path: &Path, len: u16) -> io::Result<()> {
     let draft = path.with_extension(DRAFT_ENDING);
     let mut file = private().write(true).create_new(true).open(&draft)?;
     let made = match fallocate(&file, FallocateFlags::empty(), 0, u64::from(len)) {
-        // Some disks make room only for what has come to them.
+        // Some file systems allocate space only for data that was written to them.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
             file.write_all(&vec![0; usize::from(len)]).and_then(|()| file.sync_all())
         }
         other => other.map_err(io::Error::from),
     };
     if made.is_err() {
-        // Or the next try would take it for room.
+        // Otherwise the next call would mistake the file for reserved space.
         let _ = fs::remove_file(draft);
     }
     made
 }
 
-/// Writes a file at once, in the room that [`reserve`] made, if there is any. A loss of power may take it.
+/// Writes a file atomically, into the space from [`reserve`] if there is any. Does not sync, so a
+/// power loss may lose it.
 pub(crate) fn fill(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (draft, _file) = draft_in_room(path, bytes)?;
     fs::rename(draft, path)
@@ -71,7 +72,7 @@ pub(crate) fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Files of an agent hold what tenants wrote; nobody else reads them.
+/// Opens files for the owner alone: an agent's files hold the output of tenants.
 pub(crate) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.mode(0o600);

@@ -1,5 +1,5 @@
-//! `agent.toml`: which node of which site a directory belongs to, where the controllers are, and
-//! what the operator said of the machine.
+//! `agent.toml`: the site and node of a data directory, the addresses of the controllers, and the
+//! operator's description of the machine.
 
 use std::fmt;
 use std::io;
@@ -18,7 +18,6 @@ use crate::data_dir::atomic_file;
 use crate::error;
 use crate::node::facts::{Attribute, Topology};
 
-/// Name of the file.
 const FILE: &str = "agent.toml";
 
 /// GPUs that an operator declares: `b200:8`.
@@ -60,7 +59,7 @@ pub(crate) struct Config {
     pub controllers: Vec<String>,
     /// Where other nodes of a gang reach this one.
     pub address: String,
-    /// Empty where the driver knows the GPUs.
+    /// Empty if the driver lists the GPUs.
     pub declared: Vec<Declared>,
     pub topology: Topology,
     pub attributes: Vec<Attribute>,
@@ -85,7 +84,7 @@ impl Config {
     /// Reads the file of an agent's directory; none if the directory is not enrolled.
     ///
     /// # Errors
-    /// A file that makes no sense.
+    /// The file is unreadable or invalid.
     pub(crate) fn load(directory: &Path) -> Result<Option<Self>, Fault> {
         let path = path(directory);
         let text = match fabric_daemon::text_file::read(&path) {
@@ -100,7 +99,7 @@ impl Config {
     /// Writes the file, durably.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// The write fails.
     pub(crate) fn save(&self, directory: &Path) -> Result<(), Fault> {
         let raw = RawConfig {
             site: self.site.to_string(),
@@ -123,7 +122,8 @@ fn path(directory: &Path) -> PathBuf {
 }
 
 fn convert(raw: RawConfig) -> Result<Config, JobFileError> {
-    // One usable address is enough to learn the others, and sites of earlier releases sent them unchecked.
+    // One usable address is enough to learn the others, and sites of earlier releases sent
+    // addresses unchecked.
     let addresses = raw.controllers.join(",");
     if !each_address(&addresses).any(|one| address::check(one).is_ok()) {
         let checked = address::check_list(&addresses);
@@ -158,7 +158,7 @@ fn invalid(key: &str, reason: &dyn fmt::Display) -> JobFileError {
     JobFileError::new(jobfile::Path::of(key), reason.to_string())
 }
 
-/// A node has a limit, whatever it is declared to have.
+/// Checks the total against the limit of GPUs per node.
 pub(crate) fn check_declared(declared: &[Declared]) -> Result<(), String> {
     let sum: u32 = declared.iter().map(|it| u32::from(it.count)).sum();
     if sum > GPUS_PER_NODE_MAX {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn saved_config_reads_back() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(Config::load(directory.path()).unwrap(), None);
         config().save(directory.path()).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_makes_no_sense_is_said_to_be_so() {
+    fn invalid_file_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(FILE), "site = 7").unwrap();
         let fault = Config::load(directory.path()).unwrap_err();

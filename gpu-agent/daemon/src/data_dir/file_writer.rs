@@ -1,5 +1,5 @@
-//! Replaces files beside the agent's only loop: a disk on which jobs save their work may take a minute for it, and the leases of
-//! all jobs need the agent's questions meanwhile.
+//! Replaces files on a background thread. A disk on which jobs write checkpoints may take a minute
+//! for that, and meanwhile the agent's loop has to send the reports that renew all leases.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use crate::data_dir::atomic_file;
 
-/// How long anybody waits until all is written.
+/// The longest wait for pending writes.
 const FLUSH_SPAN: Duration = Duration::from_secs(5);
 
 enum ScribeTask {
     Replace(PathBuf, Vec<u8>),
-    /// Tells when all that was asked for before is written.
+    /// Acknowledges when all earlier requests are written.
     Tell(Sender<()>),
 }
 
-/// Files are replaced in the order in which that was asked for. Of several versions that wait, the last one is written.
+/// Replaces files in batches, in the order of the requests. If several versions of a file are
+/// pending, only the last one is written.
 pub(crate) struct Scribe(Sender<ScribeTask>);
 
 impl Scribe {
@@ -31,11 +32,11 @@ impl Scribe {
     }
 
     pub(crate) fn replace(&self, path: PathBuf, bytes: Vec<u8>) {
-        // Without its thread nothing is kept, as was said.
+        // Fails only without the thread, which `start` has logged.
         let _ = self.0.send(ScribeTask::Replace(path, bytes));
     }
 
-    /// Waits for the disk, but not for ever.
+    /// Waits for pending writes, with a timeout.
     pub(crate) fn flush(&self) {
         let (done, is_done) = mpsc::channel();
         if self.0.send(ScribeTask::Tell(done)).is_ok() {
@@ -62,12 +63,13 @@ fn write(tasks: Receiver<ScribeTask>) {
         }
         for (path, bytes) in files {
             if let Err(error) = atomic_file::replace(&path, &bytes) {
-                // Then the next life burns in again, or hears of a quarantine from the controllers.
+                // The next lifetime then repeats the burn-in, or learns of a quarantine from the
+                // controllers.
                 tracing::warn!(path = %path.display(), %error, "cannot keep what is known of the GPUs");
             }
         }
         for done in waiting {
-            // Nobody may wait any more.
+            // The caller may have timed out.
             let _ = done.send(());
         }
     }
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_version_is_there_when_the_scribe_is_gone() {
+    fn flush_and_drop_write_the_last_version() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         let scribe = Scribe::start();

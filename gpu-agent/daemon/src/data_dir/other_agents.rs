@@ -1,6 +1,11 @@
-//! Whatever else runs jobs of this very node on this machine: another user's agent, whose jobs this one can neither see nor end, and other
-//! directories with which an agent ran: the original of a copy, or one from before the node
-//! was enrolled anew. Jobs run on without their agent, and the site places them again once it hears of a new life.
+//! Finds jobs of this node that other agents started on this machine:
+//!
+//! * an agent of another user, whose jobs this one can neither see nor kill;
+//! * an agent with another data directory: the original of a copy, or the directory from before
+//!   the node was enrolled again.
+//!
+//! Jobs continue without their agent, and the site places them again once it learns of a new
+//! incarnation.
 
 use std::path::Path;
 
@@ -15,10 +20,10 @@ use crate::data_dir::agent_lifetime::{DataDir, Orphans, end_all};
 use crate::data_dir::config::Config;
 use crate::link::enrol;
 
-/// Ends what runs from other directories of the node, before a new life begins.
+/// Kills the processes from other directories of this node, before a new lifetime begins.
 ///
 /// # Errors
-/// An agent looks after it.
+/// An agent is running with such a directory.
 pub(crate) async fn end(env: &Env, home: &DataDir, config: &Config) -> Result<(), Fault> {
     let others = process_table::agent_directories().into_iter().filter(|it| *it != home.path);
     for directory in others.filter(|it| is_of_same_node(env, home, config, it)) {
@@ -35,7 +40,8 @@ pub(crate) async fn end(env: &Env, home: &DataDir, config: &Config) -> Result<()
     Ok(())
 }
 
-/// Names a node among all of all sites, in the arguments of its supervisors: that is all that another user sees of them.
+/// Identifies a node across all sites. Supervisors carry it in their arguments, because another
+/// user can see nothing else of them.
 pub(crate) fn mark(env: &Env, home: &DataDir, config: &Config) -> Result<String, Fault> {
     let credentials = enrol::load(env, &home.path, config)?;
     let [a, b, c, d, ..] = env.crypto.sha256(credentials.ca());
@@ -43,7 +49,7 @@ pub(crate) fn mark(env: &Env, home: &DataDir, config: &Config) -> Result<String,
     Ok(format!("{}/{}/{authority:08x}", config.site, config.node))
 }
 
-/// Makes sure that this agent can see and end what was left running.
+/// Checks that this agent can see and kill the processes that were left running.
 ///
 /// # Errors
 /// Jobs of the node run as another user.
@@ -53,7 +59,7 @@ pub(crate) fn check_user(home: &DataDir, mark: &str) -> Result<(), Fault> {
         return Ok(());
     }
     let mut strangers = process_table::supervisors_of_others(own.as_raw(), mark);
-    // Those of earlier releases do not name their node, but they answer.
+    // Supervisors of earlier releases lack the mark, but they accept connections.
     let attempts = Attempts::below(&home.path);
     for socket in attempts.with_door().into_iter().filter_map(|lease| attempts.knock(lease).ok()) {
         let asked = socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket));
@@ -68,17 +74,20 @@ pub(crate) fn check_user(home: &DataDir, mark: &str) -> Result<(), Fault> {
     ))
 }
 
-/// Names may be the same by chance; the authority of a site is its own.
+/// Names may be equal by chance, so the sites' certificate authorities are compared too.
 fn is_of_same_node(env: &Env, home: &DataDir, config: &Config, directory: &Path) -> bool {
-    let its = match Config::load(directory) {
-        Ok(Some(its)) => its,
-        // It was deleted or renamed.
+    let other = match Config::load(directory) {
+        Ok(Some(other)) => other,
+        // The directory was deleted or renamed.
         Ok(None) => return process_table::runs_on_node(directory, &config.site, &config.node),
         Err(_) => return false,
     };
-    let authority = |path: &Path, config: &Config| {
-        enrol::load(env, path, config).ok().map(|it| it.ca().to_vec())
-    };
-    (&its.site, &its.node) == (&config.site, &config.node)
-        && authority(directory, &its) == authority(&home.path, config)
+    other.site == config.site
+        && other.node == config.node
+        && authority(env, directory, &other) == authority(env, &home.path, config)
+}
+
+fn authority(env: &Env, directory: &Path, config: &Config) -> Option<Vec<u8>> {
+    let credentials = enrol::load(env, directory, config).ok()?;
+    Some(credentials.ca().to_vec())
 }

@@ -1,5 +1,5 @@
-//! The agent's certificate: made new by its site, over the connection that is up, before it ends. One
-//! that has ended while the agent was off is made new at the start.
+//! Renews the agent's certificate before it expires, over an open connection to the site. A
+//! certificate that expired while the agent was down is renewed at start-up.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,22 +12,23 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
 use crate::data_dir::config::Config;
+use crate::error;
 use crate::link::Link;
 use crate::link::enrol::{self, IDENTITY, directory};
 
-/// How often it is looked at: a clock may step.
+/// How often the expiry is checked; the clock may step.
 const LOOK_EVERY: Millis = Millis(10_000);
-/// After a failure, and after a certificate that did not help.
+/// The pause after a failure, and after a new certificate that is already due for renewal.
 const AGAIN_AFTER: Millis = Millis(60_000);
-/// How often an agent that nobody accepts asks for a new one.
+/// How often an agent with an expired certificate requests a new one.
 const LATE_EVERY: Millis = Millis(2_000);
 
-/// The credentials as they are at present. Clones share them.
+/// The current credentials. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Current(Arc<RwLock<Credentials>>);
 
 impl Current {
-    /// The certificate of an agent that runs: renewed as long as it does.
+    /// Spawns a task that renews the certificate for as long as the agent runs.
     pub(crate) fn tended(
         credentials: Credentials,
         endpoint: &Endpoint,
@@ -55,10 +56,11 @@ fn keep(home: &Path, own: &Credentials) {
     }
 }
 
-/// At the start: as long as its certificate has ended, an agent can do nothing else.
+/// Loads the credentials. If the certificate has expired, waits until it is renewed: the agent can
+/// do nothing else without it.
 ///
 /// # Errors
-/// The site gives no new one.
+/// The site refuses a new certificate.
 pub(crate) async fn at_start(
     env: &Env,
     home: &Path,
@@ -91,7 +93,6 @@ pub(crate) async fn at_start(
     Ok(own)
 }
 
-/// As long as the agent lives.
 async fn tend(current: Current, endpoint: Endpoint, link: Link, home: PathBuf) {
     let env = endpoint.env().clone();
     loop {
@@ -102,7 +103,7 @@ async fn tend(current: Current, endpoint: Endpoint, link: Link, home: PathBuf) {
         }
         let over = match link.any() {
             Some(connection) => ask(&connection, &own).await,
-            None => Err(Fault::new(FaultCode::Unreachable, "no controller is connected")),
+            None => Err(error::not_connected()),
         };
         let renewed = match over {
             Err(fault) if fault.code.is_retryable() => {

@@ -1,6 +1,6 @@
-//! Enrolment: a machine with a one-time token becomes a node. Safe to interrupt at any point and
-//! to repeat: the key is kept before it is sent, and the directory counts as enrolled only once
-//! `agent.toml` is written, last of all.
+//! Enrolment: a machine with a one-time token becomes a node. It is safe to interrupt at any point
+//! and to repeat. The key is stored before it is sent, and the directory counts as enrolled only
+//! once `agent.toml` is written, which is the last step.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -28,26 +28,27 @@ use specs::wire::method::Method;
 
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared};
+use crate::error;
 use crate::node::facts::Topology;
 
-/// Names of the files of a node's identity, without their endings.
+/// The file stems of a node's identity.
 pub(crate) const IDENTITY: &str = "agent";
 const PENDING: &str = "pending";
-/// How long is tried with a token that has expired, while nobody answers, or nobody leads. With one that is
-/// good it is tried for ever: machines may be switched on before their controllers, and many at once.
+/// How long an expired token is retried while no controller answers or leads. A valid token is
+/// retried indefinitely: machines may be switched on before their controllers, and many at once.
 const TRY_SPAN: Millis = Millis(15_000);
 const RETRY: Backoff = Backoff { base: Millis(200), cap: Millis(10_000) };
 
-/// Reads the text of an enrolment token.
+/// Parses an enrolment token.
 ///
 /// # Errors
-/// `token-invalid`, in words for the one who typed it.
+/// `token-invalid`, with a message for the user.
 pub fn parse_token(text: &str) -> Result<Token, Fault> {
     Token::parse_as(TokenKind::Enrol, text)
         .map_err(|error| Fault::new(FaultCode::TokenInvalid, error.to_string()))
 }
 
-/// The credentials of a directory that is enrolled.
+/// Loads the credentials of an enrolled directory.
 pub(crate) fn load(env: &Env, home: &Path, config: &Config) -> Result<Credentials, Fault> {
     let credentials = Credentials::load(env, &directory(home), IDENTITY).map_err(broken)?;
     let expected = identity(config);
@@ -84,11 +85,12 @@ pub(crate) fn check_same(config: &Config, former: &[NodeId], token: &Token) -> R
         .with_hint("take another --dir for another node; an enrolled one needs no token"))
 }
 
-/// Redeems a token and keeps what comes of it.
+/// Redeems a token, and stores the credentials and the configuration.
 pub(crate) async fn enrol(
     env: &Env,
     home: &DataDir,
-    (token, node): (&Token, NodeId),
+    token: &Token,
+    node: NodeId,
     address: String,
     declared: Vec<Declared>,
 ) -> Result<Config, Fault> {
@@ -119,7 +121,7 @@ pub(crate) async fn enrol(
     home.write_first_incarnation(accept.incarnation)?;
     config.save(&home.path)?;
     for ending in ["key", "csr"] {
-        // It is of no use any more, and does no harm.
+        // A leftover file is useless but harmless.
         let _ = fs::remove_file(directory.join(format!("{PENDING}.{ending}")));
     }
     tracing::info!(site = %config.site, node = %config.node, "enrolled");
@@ -134,22 +136,20 @@ fn identity(config: &Config) -> Identity {
     Identity::Agent { site: config.site.clone(), node: config.node.clone() }
 }
 
-/// Which node the machine becomes. A token for many has the names that it may have; then it is what was
-/// asked for, or what the machine is called.
+/// The name under which the machine enrols. A token for many nodes has a pattern of names; the name
+/// is then the requested one, or the machine's.
 pub(crate) fn node_of(
     token: &Token,
     asked: Option<&NodeId>,
     machine: &str,
 ) -> Result<NodeId, Fault> {
-    let malformed = |why: String| {
-        Fault::new(FaultCode::TokenInvalid, why).with_hint("ask for another token for this node")
-    };
     let bound = token.bound.as_deref();
     let bound = bound.ok_or_else(|| malformed("the token does not say which node it is".into()))?;
-    let invalid = |why: String| Fault::new(FaultCode::InvalidArgument, why);
     if let Ok(node) = NodeId::new(bound) {
         return match asked.filter(|asked| **asked != node) {
-            Some(asked) => Err(invalid(format!("the token is for {node}, and not for {asked}"))),
+            Some(asked) => Err(error::invalid_argument(format!(
+                "the token is for {node}, and not for {asked}"
+            ))),
             None => Ok(node),
         };
     }
@@ -162,17 +162,22 @@ pub(crate) fn node_of(
     };
     let hint = "--node NAME says what the node is called";
     if asked.is_none() && name == "localhost" {
-        return Err(invalid("this machine has no name of its own".into()).with_hint(hint));
+        return Err(error::invalid_argument("this machine has no name of its own").with_hint(hint));
     }
-    let node = NodeId::new(&name).map_err(|error| invalid(error.to_string()).with_hint(hint))?;
+    let node = NodeId::new(&name)
+        .map_err(|why| error::invalid_argument(why.to_string()).with_hint(hint))?;
     if names.matches(&name) {
         return Ok(node);
     }
-    Err(invalid(format!("the token is for nodes named {names}, and this one is {node}"))
-        .with_hint(hint))
+    let message = format!("the token is for nodes named {names}, and this one is {node}");
+    Err(error::invalid_argument(message).with_hint(hint))
 }
 
-/// The key of an enrolment that was interrupted, or a new one; on disk before anybody hears of it.
+fn malformed(why: String) -> Fault {
+    Fault::new(FaultCode::TokenInvalid, why).with_hint("ask for another token for this node")
+}
+
+/// The key of an interrupted enrolment, or a new one. It is stored before it is used.
 fn pending_key(env: &Env, directory: &Path) -> Result<KeyRequest, Fault> {
     if directory.join(format!("{PENDING}.csr")).exists() {
         return KeyRequest::load(env, directory, PENDING).map_err(broken);
@@ -217,8 +222,7 @@ async fn redeem_at(
 ) -> Result<EnrolAccept, Fault> {
     let listen = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let config = EndpointConfig { listen, credentials: None, trust: Arc::new(TrustStore::new()) };
-    let endpoint = Endpoint::bind(env, config, Arc::new(NoService))
-        .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
+    let endpoint = Endpoint::bind(env, config, Arc::new(NoService)).map_err(error::internal)?;
     let connected = endpoint.reach(address, &Expect::Pin(token.pin), CONTROL).await;
     let connection = connected.map_err(|unreached| {
         let ConnectError::Untrusted(refusal) = &unreached.error else {
@@ -241,7 +245,7 @@ async fn redeem_at(
     Ok(accept)
 }
 
-/// Says what to do about a token that was not taken.
+/// Adds a hint to the fault for a rejected token.
 fn hinted(fault: Fault) -> Fault {
     let of_token = matches!(
         fault.code,
@@ -253,7 +257,7 @@ fn hinted(fault: Fault) -> Fault {
     fault
 }
 
-/// If nobody answers, the token's own date may be why.
+/// The fault for an expired token when no controller answers.
 fn explain(fault: &Fault) -> Fault {
     let message = format!("the token has expired, and no controller answers: {}", fault.message);
     hinted(Fault::new(FaultCode::TokenExpired, message))
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_the_node_that_its_token_names_or_its_own_name() {
+    fn node_name_comes_from_the_token_or_the_machine() {
         assert_eq!(node("n1", None, "other"), Ok("n1".into()));
         assert_eq!(node("n1", Some("n2"), "other"), Err(FaultCode::InvalidArgument));
         let many = "dgx[01-16]";

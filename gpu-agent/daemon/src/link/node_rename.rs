@@ -1,7 +1,7 @@
 //! Adopts the new name of a renamed node.
 //!
-//! The certificate is written last and decides. `agent.toml` follows at the next start, so a crash
-//! at any point leaves a directory that works under one of the two names.
+//! The certificate is written last and is the commit point. `agent.toml` follows at the next start,
+//! so a crash at any point leaves a directory that works under one of the two names.
 
 use std::fs;
 use std::path::Path;
@@ -42,7 +42,7 @@ pub(crate) async fn adopt(
     let query = NameQuery { certificate: Blob(own.certificate().to_vec()), incarnation };
     let connection = link
         .nth(u32::try_from(env.random_u64() >> 32).unwrap_or_default())
-        .ok_or_else(|| Fault::new(FaultCode::Unreachable, "no controller is connected"))?;
+        .ok_or_else(error::not_connected)?;
     let answer = connection.call(Method::NodeName, query.encode(), Some(ASK_DEADLINE)).await;
     let new = NewName::decode(&answer.map_err(CallError::into_fault)?).map_err(internal)?;
     let identity = Identity::Agent { site: config.site.clone(), node: new.node.clone() };

@@ -16,15 +16,15 @@ use tokio::sync::{Notify, mpsc};
 use crate::output::logs::Logs;
 
 pub(crate) struct AgentService {
-    /// Makes the agent ask at once.
+    /// Makes the agent send a report at once.
     wake: Arc<Notify>,
     logs: Logs,
-    /// Told where a controller is that dialed this agent.
+    /// Receives the address of each controller that dials this agent.
     callers: mpsc::UnboundedSender<String>,
 }
 
 impl AgentService {
-    /// The receiver hears where controllers are that dial this agent.
+    /// The receiver yields the addresses of controllers that dial this agent.
     pub(crate) fn new(wake: Arc<Notify>, logs: Logs) -> (Self, mpsc::UnboundedReceiver<String>) {
         let (callers, called) = mpsc::unbounded_channel();
         (Self { wake, logs, callers }, called)
@@ -32,11 +32,11 @@ impl AgentService {
 }
 
 impl Service for AgentService {
-    /// A controller that has moved looks for its agents.
+    /// A controller whose address has changed dials its agents.
     fn connected(&self, connection: &Connection) {
         let is_controller = matches!(connection.peer(), Identity::Controller { .. });
         if is_controller && !connection.is_dialed() {
-            // Nobody listens once the agent has ended.
+            // The receiver is gone once the agent has exited.
             let _ = self.callers.send(connection.remote_address().to_string());
         }
     }

@@ -1,6 +1,5 @@
-//! GPUs' numbers for a scraper, under the names and labels of the maker's exporter, so that its
-//! dashboards and alerts work; and what is known of their health. A value that was not read is left
-//! out.
+//! Exports GPU metrics under the names and labels of NVIDIA's exporter, so that its dashboards and
+//! alerts work, and the health state of each GPU. A value that was not read is omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -12,7 +11,7 @@ use specs::id::{GpuIndex, NodeId};
 
 use crate::gpu::burn_in::Gauges;
 
-/// The meaning of each name. Names that are left out are gauges without a help text.
+/// The name, type and help text of each metric. Other names are gauges with a generic help text.
 const FIELDS: &[(&str, &str, &str)] = &[
     ("DCGM_FI_DEV_SM_CLOCK", "gauge", "SM clock frequency (in MHz)."),
     ("DCGM_FI_DEV_MEM_CLOCK", "gauge", "Memory clock frequency (in MHz)."),
@@ -71,6 +70,15 @@ struct ExportedGpu {
     state: Option<GpuState>,
 }
 
+impl ExportedGpu {
+    fn value(&self, name: &str) -> Option<f64> {
+        if name == XID {
+            return self.xid.map(f64::from);
+        }
+        self.gauges.as_ref()?.values.get(name).copied()
+    }
+}
+
 #[derive(Debug, Default)]
 struct ExporterSample {
     host: String,
@@ -87,12 +95,13 @@ impl Exporter {
     }
 
     pub(crate) fn set_node(&self, node: &NodeId, gpus: &[GpuInfo]) {
-        let gpu = |it: &GpuInfo| {
-            (it.index, ExportedGpu { uuid: it.uuid.clone(), ..ExportedGpu::default() })
-        };
         let mut told = self.told();
         told.host = node.to_string();
-        told.gpus = gpus.iter().map(gpu).collect();
+        told.gpus.clear();
+        for gpu in gpus {
+            let exported = ExportedGpu { uuid: gpu.uuid.clone(), ..ExportedGpu::default() };
+            told.gpus.insert(gpu.index, exported);
+        }
     }
 
     fn change(&self, index: GpuIndex, change: impl FnOnce(&mut ExportedGpu)) {
@@ -101,7 +110,7 @@ impl Exporter {
         }
     }
 
-    /// None if there was no answer.
+    /// `gauges` is none if the driver did not answer.
     pub(crate) fn set(&self, index: GpuIndex, gauges: Option<Gauges>) {
         self.change(index, |gpu| gpu.gauges = gauges);
     }
@@ -116,7 +125,7 @@ impl Exporter {
         }
     }
 
-    /// In the text form of metrics.
+    /// All metrics in the Prometheus text format.
     pub(crate) fn text(&self) -> String {
         let told = self.told();
         let mut out = String::new();
@@ -125,11 +134,8 @@ impl Exporter {
             read.flat_map(|it| it.values.keys().map(String::as_str)).collect();
         names.insert(XID);
         for name in names {
-            let value = |gpu: &ExportedGpu| match name {
-                XID => gpu.xid.map(f64::from),
-                _ => gpu.gauges.as_ref().and_then(|it| it.values.get(name).copied()),
-            };
-            let found = told.gpus.iter().filter_map(|(index, gpu)| Some((index, gpu, value(gpu)?)));
+            let found =
+                told.gpus.iter().filter_map(|(index, gpu)| Some((index, gpu, gpu.value(name)?)));
             let lines: Vec<_> = found.collect();
             if lines.is_empty() {
                 continue;
@@ -171,14 +177,13 @@ fn line(out: &mut String, name: &str, labels: &str, value: f64) {
 }
 
 fn labels(host: &str, index: GpuIndex, gpu: &ExportedGpu) -> String {
-    let read = gpu.gauges.as_ref();
-    let of = |text: fn(&Gauges) -> &str| escaped(read.map_or("", text));
-    let place = of(|it| &it.place);
-    let model = of(|it| &it.model);
-    let driver = of(|it| &it.driver);
+    let gauges = gpu.gauges.as_ref();
+    let place = escaped(gauges.map_or("", |gauges| &gauges.place));
+    let model = escaped(gauges.map_or("", |gauges| &gauges.model));
+    let driver = escaped(gauges.map_or("", |gauges| &gauges.driver));
     let uuid = escaped(&gpu.uuid);
     let host = escaped(host);
-    // Releases of the maker's exporter differ in how they write the host's label.
+    // Releases of NVIDIA's exporter differ in the spelling of the host label.
     format!(
         "gpu=\"{index}\",UUID=\"{uuid}\",pci_bus_id=\"{place}\",device=\"nvidia{index}\",\
          modelName=\"{model}\",Hostname=\"{host}\",hostname=\"{host}\",\
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_said_is_absent_and_not_zero() {
+    fn unread_values_are_absent_rather_than_zero() {
         let it = exporter();
         assert_eq!(it.text(), "");
         let values = [("DCGM_FI_DEV_GPU_TEMP".to_owned(), 45.0)].into();

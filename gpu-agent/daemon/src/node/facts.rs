@@ -1,5 +1,5 @@
-//! The facts of a node besides its GPUs: its place and its attributes, as the operator gives them;
-//! CPU and memory, as the machine reports them.
+//! The facts of a node besides its GPUs: topology and attributes from the operator, CPU and memory
+//! from the machine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,15 +10,14 @@ use std::thread;
 use specs::job::is_attribute;
 use specs::wire::agent::NodeFacts;
 
-/// Where the kernel says how much memory there is.
 const MEMORY: &str = "/proc/meminfo";
 
-/// Where a node stands: `hall=h1,rack=r07,domain=nvl-3`, each of which may be left out.
+/// The location of a node: `hall=h1,rack=r07,domain=nvl-3`. Each part is optional.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Topology {
-    /// Names of halls are the site's.
+    /// Unique within the site.
     pub hall: String,
-    /// Names of racks and domains are the hall's.
+    /// Names of racks and domains are unique within the hall.
     pub rack: String,
     /// Nodes whose GPUs share one NVLink fabric.
     pub domain: String,
@@ -60,7 +59,7 @@ impl fmt::Display for Topology {
     }
 }
 
-/// A name and a value that jobs may ask for: `fabric=ndr`.
+/// A name and a value that jobs may require: `fabric=ndr`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attribute {
     pub name: String,
@@ -86,10 +85,10 @@ impl fmt::Display for Attribute {
     }
 }
 
-/// The facts reported of this machine.
+/// The facts that are reported for this machine.
 ///
 /// # Errors
-/// A given fact goes beyond a limit.
+/// A configured fact exceeds a limit.
 pub(crate) fn of_machine(
     topology: &Topology,
     attributes: &[Attribute],
@@ -119,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_reads_back_as_it_is_written() {
+    fn topology_round_trips() {
         for text in ["", "hall=h1", "rack=r07", "hall=h1,rack=r07,domain=nvl-3"] {
             assert_eq!(text.parse::<Topology>().unwrap().to_string(), text);
         }
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_says_how_many_cores_and_how_much_memory_it_has() {
+    fn cores_and_memory_are_read_from_the_machine() {
         let attributes: Vec<Attribute> = vec!["fabric=ndr".parse().unwrap()];
         let facts = of_machine(&"rack=r1".parse().unwrap(), &attributes).unwrap();
         assert!(facts.cpu_milli >= 1_000 && facts.memory_mib > 0, "{facts:?}");

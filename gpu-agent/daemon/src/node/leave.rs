@@ -1,4 +1,4 @@
-//! Telling an agent from outside that its node leaves for good.
+//! `gpu-agent leave`: makes a running agent remove its node from the site.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,21 +24,22 @@ use crate::data_dir::config::Config;
 
 const LOOK_SPAN: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);
-/// Beyond what an agent takes to end its attempts, and to say so.
+/// Longer than an agent takes to end its attempts and report that.
 const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + 10_000);
 
 const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";
 const PACKAGE_DIRECTORY: &str = "/var/lib/spillway/agent";
 
-/// There if no controller heard that the node left. Agents of earlier releases do not say.
+/// Exists if no controller received the final report. Agents of earlier releases do not create it.
 const UNHEARD: &str = "unheard";
 
 pub(crate) fn note_unheard(home: &Path) {
-    // Without it nobody is told to look, no more.
+    // Without the file, `leave` merely omits its warning.
     let _ = File::create(home.join(UNHEARD));
 }
 
-/// Ends attempts that have no agent, with their grace, but not beyond their deadlines. How many there were.
+/// Ends attempts that have no agent, with their grace period but not beyond their deadlines.
+/// Returns their number.
 pub(crate) fn end_alone(home: &DataDir) -> usize {
     let attempts = Attempts::below(&home.path);
     let clock = Env::system().clock;
@@ -50,7 +51,7 @@ pub(crate) fn end_alone(home: &DataDir) -> usize {
             let Attendance { grace, wish, .. } = attendance(&mut socket)?;
             let outcome = Outcome::of(Ending::Lost, "its node leaves").by(Cause::Evicted);
             let end = Some(End { outcome, grace });
-            // After that the job may run elsewhere.
+            // After the deadline the job may run elsewhere.
             let end_by = clock.now().after(grace).after(Millis(1_000));
             let deadline = Some(wish.deadline.map_or(end_by, |known| known.min(end_by)));
             let wish =
@@ -78,8 +79,8 @@ fn attendance(socket: &mut UnixStream) -> io::Result<Attendance> {
     }
 }
 
-/// The `dir` of an agent's configuration file, or of the package's if none is given. Other keys are not checked, so that an
-/// error in them does not cost jobs their grace period.
+/// The `dir` of an agent's configuration file, or of the package's if none is given. Other keys are
+/// not checked, so that an error in them does not cost jobs their grace period.
 ///
 /// # Errors
 /// The file cannot be read, or has no `dir`.
@@ -102,10 +103,11 @@ fn read_directory(config: &Path) -> Result<PathBuf, String> {
     directory.map(PathBuf::from).ok_or_else(|| "it is not set to a path".to_owned())
 }
 
-/// Asks the agent of a directory to leave its site, and waits until it has. Says which node it was.
+/// Signals the agent of a directory to leave its site, and waits until it has. Returns a
+/// description of the node.
 ///
 /// # Errors
-/// No agent runs there, or it does not end.
+/// No agent runs there, or it does not exit.
 pub fn leave(directory: &Path) -> Result<String, Fault> {
     let Some(config) = Config::load(directory)? else {
         let message = format!("{} is no agent's directory", directory.display());
@@ -122,7 +124,7 @@ pub fn leave(directory: &Path) -> Result<String, Fault> {
         return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
     };
     let unheard = directory.join(UNHEARD);
-    // It is seldom there.
+    // The file rarely exists.
     let _ = fs::remove_file(&unheard);
     kill_process(pid, Signal::INT).map_err(|error| {
         let message = format!("cannot signal the agent of {name}: {error}");

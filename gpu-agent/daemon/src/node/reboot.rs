@@ -104,7 +104,7 @@ impl RebootCommand {
     }
 }
 
-/// The command's text stays out of the failure: every user of the site can read that.
+/// The error omits the command's text, because every user of the site can read it.
 async fn run(command: &str) -> Result<(), String> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::null());

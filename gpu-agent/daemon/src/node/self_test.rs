@@ -1,9 +1,9 @@
-//! Tests whether new attempts can start on this node: its disk takes files, and processes start. If
-//! not, the node says so with each question, and its site places nothing new here.
+//! Tests whether new attempts can start on this node: its disk is writable, and processes start. If
+//! not, each report includes the reason, and the site places nothing new here.
 //!
 //! ```text
-//!   a look every few seconds ──┐
-//!   a start that did not work ─┴─▶ trouble ─▶ NodeReport ─▶ the site places jobs elsewhere
+//!   a probe every few seconds ─┐
+//!   a failed start ────────────┴─▶ trouble ─▶ NodeReport ─▶ the site places jobs elsewhere
 //! ```
 
 use std::io;
@@ -17,14 +17,15 @@ use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::Notify;
 
 use crate::attempt::files::Attempts;
+use crate::node;
 use crate::output::disk_cleanup;
 use crate::output::logs::Shelf;
 
-/// How often the disk is looked at.
+/// How often the disk is probed.
 const LOOK_SPAN: Millis = Millis(5_000);
-/// A disk that takes longer for one small file does not answer.
+/// A disk that takes longer for one small file counts as hung.
 const ANSWER_SPAN: Millis = Millis(60_000);
-/// Pause after a start that did not work; it doubles until one does.
+/// The pause after a failed start. It doubles until a start succeeds.
 const PAUSE_MIN: Millis = Millis(10_000);
 const PAUSE_MAX: Millis = Millis(300_000);
 
@@ -58,7 +59,7 @@ impl Disk {
     }
 }
 
-/// The last look, as the thread that takes it leaves it.
+/// The result of the last probe, shared with the thread that runs it.
 #[derive(Debug, Default)]
 struct DiskLook {
     disk: AtomicU8,
@@ -72,22 +73,22 @@ impl DiskLook {
         all.into_iter().find(|disk| *disk as u8 == found).unwrap_or(Disk::Unwritable)
     }
 
-    /// True if it was something else before.
+    /// Returns true if the state has changed.
     fn set(&self, disk: Disk) -> bool {
         self.disk.swap(disk as u8, Ordering::Relaxed) != disk as u8
     }
 }
 
-/// The reason that keeps new attempts from starting here.
+/// Tracks the conditions that prevent new attempts from starting here.
 #[derive(Debug)]
 pub(crate) struct Soundness {
     attempts: Attempts,
     shelf: Shelf,
-    /// Told when the disk is found in another state than before.
+    /// Notified when the state of the disk changes.
     wake: Arc<Notify>,
     seen: Arc<DiskLook>,
     looked_at: Option<Instant>,
-    /// Until when nothing is started, after a start that did not work.
+    /// The end of the pause after a failed start, and the reason for the failure.
     resting: Option<(Instant, String)>,
     pause: Millis,
 }
@@ -98,7 +99,8 @@ impl Soundness {
         Self { attempts, shelf, wake, seen, looked_at: None, resting: None, pause: PAUSE_MIN }
     }
 
-    /// Looks at the disk if it is time to, and makes room. On a thread of its own, for a disk may hang.
+    /// Frees disk space and probes the disk when that is due. Uses a thread, because a disk may
+    /// hang.
     pub(crate) fn tend(&mut self, now: Instant, wall: Timestamp) {
         let is_due = self.looked_at.is_none_or(|at| now.since(at) >= LOOK_SPAN);
         if !is_due || self.seen.is_looking.swap(true, Ordering::Relaxed) {
@@ -109,20 +111,20 @@ impl Soundness {
         let seen = self.seen.clone();
         let wake = self.wake.clone();
         let shelf = self.shelf.clone();
-        let look = move || {
+        let spawned = thread::Builder::new().name("disk".into()).spawn(move || {
             disk_cleanup::make(&attempts, &shelf, wall);
-            let is_news = seen.set(Disk::of(&attempts.probe()));
+            let has_changed = seen.set(Disk::of(&attempts.probe()));
             seen.is_looking.store(false, Ordering::Relaxed);
-            if is_news {
+            if has_changed {
                 wake.notify_one();
             }
-        };
-        if thread::Builder::new().name("disk".into()).spawn(look).is_err() {
+        });
+        if spawned.is_err() {
             self.seen.is_looking.store(false, Ordering::Relaxed);
         }
     }
 
-    /// An attempt ended. One that this node refused tells that others would be refused, too.
+    /// An attempt has ended. If this node refused it, it would refuse others too.
     pub(crate) fn learn(&mut self, now: Instant, outcome: &Outcome) {
         if outcome.ending != Ending::Refused {
             return;
@@ -162,22 +164,16 @@ impl Soundness {
 
     /// Why nothing new can start here; none if it can.
     pub(crate) fn trouble(&self, now: Instant) -> Option<NodeTrouble> {
-        let trouble = |cause: Cause, why: &str| NodeTrouble {
-            cause_number: cause.number(),
-            why: why.into(),
-            restarts: false,
-            leaves: false,
-        };
         let is_hanging = self.seen.is_looking.load(Ordering::Relaxed)
             && self.looked_at.is_some_and(|at| now.since(at) >= ANSWER_SPAN);
         if is_hanging {
-            return Some(trouble(Cause::Disk, "its disk does not answer"));
+            return Some(node::trouble(Cause::Disk, "its disk does not answer"));
         }
         if let Some(why) = self.seen.disk().why() {
-            return Some(trouble(Cause::Disk, why));
+            return Some(node::trouble(Cause::Disk, why));
         }
-        let resting = self.resting.as_ref().filter(|(until, _)| now < *until);
-        resting.map(|(_, why)| trouble(Cause::Start, why))
+        let (until, why) = self.resting.as_ref()?;
+        (now < *until).then(|| node::trouble(Cause::Start, why))
     }
 }
 
@@ -197,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_did_not_work_is_not_repeated_for_a_while() {
+    fn failed_start_pauses_new_attempts_with_backoff() {
         let directory = tempfile::tempdir().unwrap();
         let mut soundness = soundness(&directory);
         assert_eq!(cause(&soundness, 0), None);
@@ -212,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_job_does_wrong_is_not_the_node_s_trouble() {
+    fn job_errors_are_not_node_trouble() {
         let directory = tempfile::tempdir().unwrap();
         let mut soundness = soundness(&directory);
         for outcome in [
@@ -226,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_full_until_a_look_finds_room() {
+    fn disk_is_full_until_a_probe_succeeds() {
         let directory = tempfile::tempdir().unwrap();
         let mut soundness = soundness(&directory);
         let refused = Outcome::of(Ending::Refused, "no space left").by(Cause::Disk);
@@ -238,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_takes_no_files_says_why() {
+    fn unwritable_disk_reports_its_reason() {
         let failed = |errno: Errno| Disk::of(&Err(errno.into())).why();
         assert_eq!(failed(Errno::NOSPC), Some("its disk is full"));
         assert_eq!(failed(Errno::ROFS), Some("its disk is read-only"));

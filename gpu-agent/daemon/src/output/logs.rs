@@ -1,4 +1,4 @@
-//! Reading what tasks wrote, while they run and afterwards.
+//! Serves the output of tasks, while they run and afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, SeekFrom};
@@ -18,20 +18,20 @@ use crate::attempt::files::{AttemptRecord, Attempts};
 use crate::attempt::protocol::Assignment;
 use crate::output::disk_cleanup::next_data;
 
-/// Largest piece.
+/// The largest chunk in a response.
 const CHUNK_MAX: u32 = 1 << 20;
-/// How much of a file's end is searched for its last lines, and how much of that at a time.
+/// How much of a file's end is searched for its last lines, and the block size of that search.
 const TAIL_BYTES_MAX: u64 = 64 << 20;
 const TAIL_BLOCK: u64 = 64 << 10;
-/// How often a file is looked at by one who waits for more.
+/// How often a file is polled while a reader waits for more output.
 const LOOK_SPAN: Millis = Millis(100);
-/// The part of a call's time that is kept to send the answer.
+/// The part of a call's time limit that is reserved for sending the response.
 const ANSWER_SPAN: Millis = Millis(500);
 
-/// An attempt, as those know it who ask for its output.
+/// How readers identify an attempt.
 type Key = (SiteId, JobId, Epoch);
 
-/// The attempts whose output is here.
+/// The attempts whose output is on this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shelf(Arc<Mutex<ShelvedAttempts>>);
 
@@ -48,7 +48,7 @@ struct Entry {
 }
 
 impl Shelf {
-    /// Takes in what earlier lives left.
+    /// Indexes the attempts that earlier lifetimes left.
     pub(crate) fn of(records: Vec<AttemptRecord>) -> Self {
         let shelf = Self::default();
         for AttemptRecord { home, job, epoch, lease, tasks, .. } in records {
@@ -64,7 +64,7 @@ impl Shelf {
         shelved.running.insert(it.lease);
     }
 
-    /// An attempt of an earlier process runs on.
+    /// Marks an adopted attempt as running.
     pub(crate) fn go_on(&self, lease: LeaseId) {
         self.lock().running.insert(lease);
     }
@@ -79,7 +79,7 @@ impl Shelf {
         shelved.running.remove(&lease);
     }
 
-    /// With whether it runs.
+    /// The attempt's entry, and whether it is running.
     fn get(&self, asked: &NodeLogs) -> Option<(Entry, bool)> {
         let shelved = self.lock();
         let entry = *shelved.all.get(&(asked.home.clone(), asked.job, asked.epoch))?;
@@ -91,7 +91,7 @@ impl Shelf {
     }
 }
 
-/// Gives out the output of attempts.
+/// Reads the output of attempts.
 #[derive(Debug, Clone)]
 pub(crate) struct Logs {
     env: Env,
@@ -104,18 +104,18 @@ impl Logs {
         Self { env: env.clone(), attempts, shelf }
     }
 
-    /// A piece of a task's output; waits for it if the task may write more.
+    /// Reads a chunk of a task's output. Waits for it if the task may write more.
     pub(crate) async fn read(&self, asked: &NodeLogs, left: Millis) -> Result<LogChunk, Fault> {
         let wait = asked.wait.min(left.minus(ANSWER_SPAN));
         let give_up_at = self.env.clock.now().after(wait);
         loop {
-            // Looked up before the file is read: what an ended attempt wrote is all there.
+            // Looked up before the file is read, so that an ended attempt's output is complete.
             let (entry, is_running) = self.shelf.get(asked).ok_or_else(|| not_here(asked))?;
             check_task(asked, entry.tasks)?;
             let path = self.attempts.output(entry.lease, asked.task, asked.stream);
             let piece = match read_piece(&path, asked).await {
                 Ok(piece) => piece,
-                // A running one has not opened its files yet.
+                // A running attempt has not opened its files yet.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && is_running => {
                     Piece { offset: asked.offset, data: Vec::new(), is_last: false }
                 }
@@ -148,7 +148,7 @@ async fn read_piece(path: &Path, asked: &NodeLogs) -> io::Result<Piece> {
     let mut file = File::open(path).await?;
     let len = file.metadata().await?.len();
     let offset = match asked.tail_lines {
-        // A file that is shorter than what was read of it has lost its end.
+        // The file may have been truncated since the previous read.
         0 => asked.offset.min(len),
         lines => last_lines(&mut file, len, lines).await?,
     };
@@ -165,7 +165,7 @@ async fn read_piece(path: &Path, asked: &NodeLogs) -> io::Result<Piece> {
     Ok(Piece { offset, data, is_last })
 }
 
-/// Where the last lines of a file begin. Looks at its last [`TAIL_BYTES_MAX`] only.
+/// The offset of the last lines of a file. Searches only its last [`TAIL_BYTES_MAX`].
 async fn last_lines(file: &mut File, len: u64, lines: u32) -> io::Result<u64> {
     let least = len.saturating_sub(TAIL_BYTES_MAX);
     let mut left = lines;
@@ -177,7 +177,7 @@ async fn last_lines(file: &mut File, len: u64, lines: u32) -> io::Result<u64> {
         (&mut *file).take(end - begin).read_to_end(&mut block).await?;
         for (index, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
             let next = begin + u64::try_from(index).unwrap_or(u64::MAX) + 1;
-            // The last byte ends the last line and begins none.
+            // A newline in the last byte does not begin another line.
             if next >= len {
                 continue;
             }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_lines_are_found_whether_the_last_one_has_ended_or_not() {
+    async fn last_lines_are_found_with_or_without_a_final_newline() {
         for (text, lines, expected) in [
             ("a\nb\nc\n", 1, "c\n"),
             ("a\nb\nc\n", 2, "b\nc\n"),

@@ -1,7 +1,8 @@
-//! Sends the last that tasks wrote to the job's home, so that it outlives this node.
+//! Uploads the end of each task's output to the job's home, so that it outlives this node.
 //!
-//! Each attempt that has ended is tried until a controller has kept its output, also by the agent's next process, and for a day
-//! at most. That does not hold up the report of the end, and an agent that leaves waits for it for a moment.
+//! The upload of an ended attempt is retried until a controller has stored it, also by the agent's
+//! next process, for at most a day. It does not delay the report of the attempt's end. An agent
+//! that leaves waits briefly for pending uploads.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,45 +26,46 @@ use specs::wire::output::{
 use tokio::sync::{mpsc, watch};
 
 use crate::attempt::files::{AttemptRecord, Attempts, SEND_SPAN};
+use crate::error;
 use crate::link::Link;
 use crate::output::disk_cleanup::next_data;
 
 const RETRY: Backoff = Backoff { base: Millis(500), cap: Millis(600_000) };
 const CALL_SPAN: Millis = Millis(10_000);
 
-/// Where ended attempts are handed in.
+/// Queues the output of ended attempts for upload.
 #[derive(Debug)]
 pub(crate) struct OutputSender {
     ended: mpsc::UnboundedSender<LeaseId>,
-    /// How many of them are home.
-    home: watch::Receiver<usize>,
-    handed_in: usize,
+    /// How many of the queued attempts are uploaded.
+    uploaded: watch::Receiver<usize>,
+    queued: usize,
 }
 
 impl OutputSender {
-    /// Starts with what earlier processes did not send.
+    /// Starts the upload task, which begins with the output that earlier processes did not upload.
     pub(crate) fn start(env: &Env, attempts: &Attempts, node: &NodeId, link: &Link) -> Self {
         let (ended, receiver) = mpsc::unbounded_channel();
-        let (done, home) = watch::channel(0);
+        let (done, uploaded) = watch::channel(0);
         let attempts = Arc::new(attempts.clone());
         let node = node.clone();
         let link = link.clone();
         let upload = Upload { env: env.clone(), attempts, node, link };
         env.spawn(upload.run(receiver, done));
-        Self { ended, home, handed_in: 0 }
+        Self { ended, uploaded, queued: 0 }
     }
 
-    /// An attempt has ended.
+    /// Queues an attempt that has ended.
     pub(crate) fn send(&mut self, lease: LeaseId) {
-        self.handed_in += 1;
-        // Nobody listens once the agent has ended.
+        self.queued += 1;
+        // The receiver is gone once the agent has exited.
         let _ = self.ended.send(lease);
     }
 
-    /// Waits until all that was handed in is home.
+    /// Waits until all queued attempts are uploaded.
     pub(crate) async fn flush(&mut self) {
-        let handed_in = self.handed_in;
-        let _ = self.home.wait_for(|home| *home >= handed_in).await;
+        let queued = self.queued;
+        let _ = self.uploaded.wait_for(|uploaded| *uploaded >= queued).await;
     }
 }
 
@@ -74,11 +76,12 @@ struct Upload {
     link: Link,
 }
 
-/// An attempt whose output is on its way.
+/// An attempt whose output is not uploaded yet.
 struct Pending {
     due_at: Instant,
     tries: u32,
-    is_handed_in: bool,
+    /// False for an attempt that an earlier process left.
+    is_queued: bool,
 }
 
 impl Upload {
@@ -87,40 +90,42 @@ impl Upload {
         let now = self.env.clock.wall();
         let unsent = beside::run("outputs", move || unsent(&attempts, now)).await;
         let due_at = self.env.clock.now();
-        let pending = |is_handed_in| Pending { due_at, tries: 0, is_handed_in };
-        let mut all: BTreeMap<LeaseId, Pending> =
-            unsent.unwrap_or_default().into_iter().map(|it| (it, pending(false))).collect();
+        let mut all = BTreeMap::new();
+        for lease in unsent.unwrap_or_default() {
+            all.insert(lease, Pending { due_at, tries: 0, is_queued: false });
+        }
         loop {
-            let next = all.iter().min_by_key(|(_, it)| it.due_at).map(|(it, of)| (*it, of.due_at));
+            let next = all.iter().min_by_key(|(_, pending)| pending.due_at);
+            let next = next.map(|(lease, pending)| (*lease, pending.due_at));
             let span = next.map_or(SEND_SPAN, |(_, at)| at.since(self.env.clock.now()));
             tokio::select! {
                 biased;
                 lease = ended.recv() => {
                     let Some(lease) = lease else { return };
-                    all.insert(lease, pending(true));
+                    all.insert(lease, Pending { due_at, tries: 0, is_queued: true });
                     continue;
                 }
                 () = self.env.sleep(span) => {}
             }
             let Some((lease, _)) = next else { continue };
-            let Some(mut it) = all.remove(&lease) else { continue };
-            match self.send(lease, it.tries).await {
-                Ok(()) => done.send_modify(|count| *count += usize::from(it.is_handed_in)),
+            let Some(mut pending) = all.remove(&lease) else { continue };
+            match self.send(lease, pending.tries).await {
+                Ok(()) => done.send_modify(|count| *count += usize::from(pending.is_queued)),
                 Err(fault) => {
                     tracing::debug!(%lease, %fault, "its output is not home yet");
-                    let delay = RETRY.delay(it.tries, self.env.random_u64());
-                    it.due_at = self.env.clock.now().after(delay);
-                    it.tries += 1;
-                    all.insert(lease, it);
+                    let delay = RETRY.delay(pending.tries, self.env.random_u64());
+                    pending.due_at = self.env.clock.now().after(delay);
+                    pending.tries += 1;
+                    all.insert(lease, pending);
                 }
             }
         }
     }
 
-    /// Sends the output of one attempt, and notes that it is home.
+    /// Uploads the output of one attempt, and marks it as sent.
     ///
     /// # Errors
-    /// Another try may help.
+    /// The upload should be retried.
     async fn send(&self, lease: LeaseId, tries: u32) -> Result<(), Fault> {
         let attempts = self.attempts.clone();
         let now = self.env.clock.wall();
@@ -133,14 +138,12 @@ impl Upload {
             let AttemptRecord { job, epoch, ref home, .. } = record;
             let tail = OutputTail { job, epoch, node: self.node.clone(), pieces };
             let body = NodeOutput { home: home.clone(), tail }.encode();
-            let none = || Fault::new(FaultCode::Unreachable, "no controller is connected");
-            let connection = self.link.nth(tries).ok_or_else(none)?;
-            let method = Method::NodeOutput;
-            let body = Bytes::from(body);
-            let sent = connection.call(method, body, Some(CALL_SPAN)).await;
+            let connection = self.link.nth(tries).ok_or_else(error::not_connected)?;
+            let sent =
+                connection.call(Method::NodeOutput, Bytes::from(body), Some(CALL_SPAN)).await;
             match sent.map_err(CallError::into_fault) {
                 Ok(_) => {}
-                // An earlier release keeps no output.
+                // Controllers of earlier releases do not store output.
                 Err(fault) if fault.code == FaultCode::Unimplemented => return Ok(()),
                 Err(fault) => return Err(fault),
             }
@@ -152,13 +155,13 @@ impl Upload {
     }
 }
 
-/// Ended attempts of which nothing was sent.
+/// Ended attempts whose output is still to be uploaded.
 fn unsent(attempts: &Attempts, now: Timestamp) -> Vec<LeaseId> {
     let records = attempts.records().unwrap_or_default().into_iter().map(|it| it.lease);
     records.filter(|lease| attempts.is_to_send(*lease, now)).collect()
 }
 
-/// The ends of all streams, unless all are empty; none if there is nothing to send any more.
+/// The ends of all streams, or no pieces if all are empty. None if no upload is due any more.
 fn read(
     attempts: &Attempts,
     lease: LeaseId,
@@ -170,7 +173,7 @@ fn read(
     let mut pieces = Vec::new();
     for task in 0..record.tasks {
         for stream in [LogStream::Stdout, LogStream::Stderr] {
-            // A disk that cannot be read now may be read later, but not for long.
+            // An unreadable stream is skipped: a retry would rarely help.
             if let Ok((offset, data)) = end_of(&attempts.output(lease, task, stream), share) {
                 pieces.push(OutputPiece { task, stream, offset, data: Blob(data) });
             }
@@ -179,7 +182,8 @@ fn read(
     if pieces.iter().all(|it| it.data.0.is_empty()) {
         pieces.clear();
     } else {
-        // Without its record the output would be lost, too. An error is that of a disk that loses more than this.
+        // A power loss that takes the record would take the output too. A disk on which this fails
+        // loses more than that.
         let _ = attempts.sync(lease);
     }
     Some((record, pieces))
@@ -191,7 +195,7 @@ fn end_of(path: &std::path::Path, len_max: usize) -> io::Result<(u64, Vec<u8>)> 
     if len == 0 {
         return Ok((0, Vec::new()));
     }
-    // What is told to be there must be there after a loss of power, too.
+    // Output that is reported to exist has to survive a power loss.
     file.sync_data()?;
     let len_max = u64::try_from(len_max).unwrap_or(u64::MAX);
     // The beginning of a long output may be gone.
@@ -202,7 +206,7 @@ fn end_of(path: &std::path::Path, len_max: usize) -> io::Result<(u64, Vec<u8>)> 
     Ok((offset, data))
 }
 
-/// As many pieces in each message as it may have.
+/// Packs the pieces into messages of at most [`MESSAGE_BYTES_MAX`].
 fn in_messages(pieces: Vec<OutputPiece>) -> Vec<Vec<OutputPiece>> {
     let mut messages: Vec<(usize, Vec<OutputPiece>)> = Vec::new();
     for piece in pieces {
@@ -223,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_long_output_is_sent_with_its_place() {
+    fn end_of_long_output_is_sent_with_its_offset() {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert_eq!(end_of(file.path(), 4).unwrap(), (0, vec![]));
         std::fs::write(file.path(), b"abcdefg").unwrap();
@@ -232,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn no_message_has_more_than_it_may() {
+    fn messages_stay_within_the_size_limit() {
         let piece = |task| OutputPiece {
             task,
             stream: LogStream::Stdout,
