@@ -1,33 +1,30 @@
-//! The start of an agent: from a directory and a token to one that runs.
+//! Starts an agent: locks its data directory, enrols it if necessary, and adopts or kills the
+//! attempts of its previous process.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fabric_daemon::systemd;
-use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
-use fabric_quic::pki::Credentials;
 use fabric_quic::token::Token;
-use fabric_quic::trust::TrustStore;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::wire::join::ADDRESSES_MAX;
 
 use crate::agent::Agent;
-use crate::attempt::adopt::adopt;
+use crate::attempt::adopt::{Takeover, adopt};
 use crate::attempt::engine::SelfLauncher;
 use crate::attempt::files::Attempts;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
 use crate::data_dir::other_agents;
+use crate::error;
 use crate::gpu::health::HealthOptions;
 use crate::gpu::inventory;
 use crate::link::enrol;
 use crate::link::node_rename;
-use crate::link::service::AgentService;
-use crate::node::facts;
-use crate::node::facts::{Attribute, Topology};
+use crate::node::facts::{self, Attribute, Topology};
 use crate::node::leave;
 use crate::node::reboot::RebootOptions;
 
@@ -37,15 +34,15 @@ pub struct AgentOptions {
     pub directory: PathBuf,
     /// Needed until the directory is enrolled.
     pub token: Option<Token>,
-    /// The node's name, if its token leaves that open; none for the machine's name.
+    /// The node's name, if the token does not fix it; none for the machine's name.
     pub node: Option<NodeId>,
-    /// Empty to keep what was declared before.
+    /// Empty to use the stored declaration.
     pub declared: Vec<Declared>,
-    /// None to keep what was said before, or the host's name.
+    /// None to use the stored address, or the host name.
     pub address: Option<String>,
-    /// None to keep what was said before.
+    /// None to use the stored topology.
     pub topology: Option<Topology>,
-    /// Empty to keep what was said before.
+    /// Empty to use the stored attributes.
     pub attributes: Vec<Attribute>,
     /// An empty `attributes` replaces the stored list.
     pub clears_attributes: bool,
@@ -65,28 +62,28 @@ pub enum AgentEnd {
     Renamed,
 }
 
-/// Why an agent is told to end.
+/// Why an agent is being stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Departure {
-    /// It comes back soon: its attempts run on.
+    /// The agent will be started again soon: its attempts continue.
     Restart,
     /// Its attempts end with it, and their jobs run elsewhere.
     Leave,
 }
 
-/// Runs an agent until `shutdown` says why it ends.
+/// Runs an agent until `shutdown` completes.
 ///
 /// # Errors
-/// It cannot enrol, its directory is not usable, or a later life of the same agent is known.
+/// Enrolment fails, the directory is unusable, or the site knows a later incarnation of this agent.
 pub async fn run(
     env: Env,
     options: AgentOptions,
     shutdown: impl Future<Output = Departure>,
 ) -> Result<AgentEnd, Fault> {
-    check_declared(&options.declared).map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
+    check_declared(&options.declared).map_err(error::invalid_argument)?;
     let home = DataDir::take(&options.directory)?;
     let mut shutdown = std::pin::pin!(shutdown);
-    // It may wait for its site for long.
+    // Enrolment may wait a long time for the site.
     let config = tokio::select! {
         config = configure(&env, &home, &options) => config?,
         _ = &mut shutdown => return Ok(AgentEnd::Stopped),
@@ -95,23 +92,10 @@ pub async fn run(
     let attempts = Attempts::below(&home.path);
     let mark = other_agents::mark(&env, &home, &config)?;
     other_agents::check_user(&home, &mark)?;
-    let last = home.last_life();
-    let adopted = match last {
-        Some(_) => adopt(&env, &home, &attempts).await?,
-        None => Vec::new(),
-    };
-    // Where nothing runs on, a new life tells the site anew what the node has.
-    let life = match last.filter(|_| !adopted.is_empty()) {
-        Some(life) => life,
-        None => {
-            home.end_orphans(&env).await?;
-            other_agents::end(&env, &home, &config).await?;
-            home.begin_life(&env)?
-        }
-    };
+    let takeover = take_over(&env, &home, &config, &attempts).await?;
     let launcher = Arc::new(SelfLauncher::new(home.path.clone(), mark));
     let (mut agent, endpoint) = tokio::select! {
-        made = Agent::new(&env, &home, config, (life, adopted), &options, launcher) => made?,
+        created = Agent::new(&env, &home, config, takeover, &options, launcher) => created?,
         why = &mut shutdown => {
             if why == Departure::Leave {
                 leave::end_alone(&home);
@@ -120,24 +104,42 @@ pub async fn run(
         }
     };
     systemd::ready(&env, &status);
-    let ended = agent.live(&home, shutdown).await;
+    let ended = agent.run(&home, shutdown).await;
     if ended.is_err() {
-        // The site knows a later one, or another machine with this name.
+        // The site knows a later incarnation, or another machine with this name.
         home.end_life();
     }
     endpoint.shutdown("the agent ends").await;
     ended
 }
 
-/// Says what is wrong with options, as far as that can be told without starting; or what the agent would be.
+/// Continues the previous lifetime if some of its attempts still run. Otherwise kills what it left
+/// behind and begins a new one, in which the site registers the node's inventory again.
+async fn take_over(
+    env: &Env,
+    home: &DataDir,
+    config: &Config,
+    attempts: &Attempts,
+) -> Result<Takeover, Fault> {
+    if let Some(life) = home.last_life() {
+        let adopted = adopt(env, home, attempts).await?;
+        if !adopted.is_empty() {
+            return Ok(Takeover { life, adopted });
+        }
+    }
+    home.end_orphans(env).await?;
+    other_agents::end(env, home, config).await?;
+    Ok(Takeover { life: home.begin_life(env)?, adopted: Vec::new() })
+}
+
+/// Validates the options as far as possible without starting, and describes the node.
 ///
 /// # Errors
 /// The agent would not start.
 pub fn check(options: &AgentOptions) -> Result<String, Fault> {
-    let invalid = |why| Fault::new(FaultCode::InvalidArgument, why);
-    check_declared(&options.declared).map_err(invalid)?;
+    check_declared(&options.declared).map_err(error::invalid_argument)?;
     let topology = options.topology.clone().unwrap_or_default();
-    facts::of_machine(&topology, &options.attributes).map_err(invalid)?;
+    facts::of_machine(&topology, &options.attributes).map_err(error::invalid_argument)?;
     Ok(match Config::load(&options.directory)? {
         Some(config) => format!("node {} of {}", config.node, config.site),
         None if options.token.is_some() => "a node that its token will enrol".into(),
@@ -160,8 +162,8 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
             enrol::check_same(&config, &former_names, token)?;
             tracing::info!("the directory is enrolled already; the token only says where to ask");
             let known = config.controllers.clone();
-            let news = token.addresses.iter().filter(|address| !known.contains(address));
-            let controllers = news.cloned().chain(known.iter().cloned()).take(ADDRESSES_MAX);
+            let added = token.addresses.iter().filter(|address| !known.contains(address));
+            let controllers = added.cloned().chain(known.iter().cloned()).take(ADDRESSES_MAX);
             let saved = config.clone();
             let config = Config { controllers: controllers.collect(), ..config };
             if config != saved {
@@ -170,7 +172,7 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
             config
         }
         (None, Some(token)) => {
-            // Found before the token is spent.
+            // Fail before the token is spent if there are no GPUs.
             inventory::find(&options.declared)?;
             let address = options.address.clone().unwrap_or_else(host_name);
             let node = enrol::node_of(token, options.node.as_ref(), &host_name())?;
@@ -212,26 +214,4 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
 
 fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-/// The endpoint of an enrolled agent, which trusts its site alone.
-pub(crate) fn bind(
-    env: &Env,
-    config: &Config,
-    credentials: &Credentials,
-    listen: SocketAddr,
-    service: AgentService,
-) -> Result<Endpoint, Fault> {
-    let trust = TrustStore::new();
-    trust.trust(&config.site, credentials.ca()).map_err(|refusal| {
-        let message = format!("the site's authority cannot be trusted: {refusal}");
-        Fault::new(FaultCode::Internal, message)
-    })?;
-    let endpoint =
-        EndpointConfig { listen, credentials: Some(credentials.clone()), trust: Arc::new(trust) };
-    Endpoint::bind(env, endpoint, Arc::new(service)).map_err(|error| {
-        let why = std::error::Error::source(&error).map(|why| format!(": {why}"));
-        Fault::new(FaultCode::Conflict, format!("{error}{}", why.unwrap_or_default()))
-            .with_hint("--listen 0.0.0.0:0 takes any free port")
-    })
 }

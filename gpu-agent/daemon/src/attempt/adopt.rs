@@ -1,12 +1,12 @@
-//! Attempts that an earlier process of the same agent left running.
+//! Adopts the attempts that an earlier process of the same agent left running.
 //!
 //! ```text
-//!   agent ✗        supervisors run on, each until its deadline
-//!   next process:  the same life? ─ yes ─▶ knocks at attempts/<lease>/supervisor, and goes on with what it hears there
-//!                                └─ no ──▶ ends all that is left, and begins a new life
+//!   agent ✗        supervisors continue, each until its deadline
+//!   next process:  same lifetime? ─ yes ─▶ connects to attempts/<lease>/supervisor, adopts it
+//!                                 └─ no ──▶ kills all that is left, and begins a new lifetime
 //! ```
 //!
-//! Controllers see a node that was silent for a moment. So it does not matter which release they are of.
+//! Controllers only see a node that was briefly silent, so their release does not matter.
 
 use fabric_quic::env::Env;
 use gpu_agent_core::AdoptedAttempt;
@@ -19,25 +19,32 @@ use tokio::net::UnixStream;
 use crate::attempt::files::{AttemptRecord, Attempts};
 use crate::attempt::process_table::Process;
 use crate::attempt::protocol::{Attendance, Inbox, Notice};
-use crate::data_dir::agent_lifetime::{DataDir, Orphans, PAUSE};
+use crate::data_dir::agent_lifetime::{AgentLife, DataDir, Orphans, PAUSE};
 
-/// How long a supervisor may take to answer; it looks around five times a second.
+/// How long a supervisor may take to answer; it polls five times a second.
 const ANSWER_SPAN: Millis = Millis(1_000);
 
-/// A supervisor that was found again.
+/// The lifetime in which a process of the agent starts, and the attempts that it inherits.
+pub(crate) struct Takeover {
+    pub(crate) life: AgentLife,
+    /// Empty if the lifetime is new.
+    pub(crate) adopted: Vec<AdoptedSupervisor>,
+}
+
+/// A supervisor that this process has reconnected to.
 #[derive(Debug)]
 pub(crate) struct AdoptedSupervisor {
     pub(crate) lease: LeaseId,
     pub(crate) record: AttemptRecord,
     pub(crate) attendance: Attendance,
     pub(crate) socket: UnixStream,
-    /// What came with its first word.
+    /// Bytes that arrived after its first message.
     pub(crate) inbox: Inbox,
     pub(crate) process: Process,
 }
 
 impl AdoptedSupervisor {
-    /// The attempt as the runner goes on with it.
+    /// The attempt's state for the runner.
     pub(crate) fn attempt(&self) -> AdoptedAttempt {
         let Attendance { wish, started_at, time_limit, .. } = &self.attendance;
         AdoptedAttempt {
@@ -55,7 +62,7 @@ impl AdoptedSupervisor {
     }
 }
 
-/// Finds the supervisors that run, and ends whatever else is left.
+/// Adopts the running supervisors, and kills all other processes that are left.
 pub(crate) async fn adopt(
     env: &Env,
     home: &DataDir,
@@ -70,11 +77,13 @@ pub(crate) async fn adopt(
         if orphans.is_empty() {
             return Ok(adopted);
         }
-        // They look around at the same time, so that all together have no more than one needs.
-        let known = |lease: &LeaseId| adopted.iter().any(|it| it.lease == *lease);
-        let doors = attempts.with_door().into_iter().filter(|lease| !known(lease));
-        let called: Vec<Call> =
-            doors.filter_map(|lease| knock(attempts, lease, orphans.supervisors())).collect();
+        // Connect to all first: they poll concurrently, so all together take no longer than one.
+        let mut leases = attempts.with_door();
+        leases.retain(|lease| !adopted.iter().any(|known| known.lease == *lease));
+        let called: Vec<Call> = leases
+            .into_iter()
+            .filter_map(|lease| connect(attempts, lease, orphans.supervisors()))
+            .collect();
         let asked_at = env.clock.now();
         let before = adopted.len();
         for call in called {
@@ -87,7 +96,7 @@ pub(crate) async fn adopt(
         if adopted.len() > before {
             continue;
         }
-        // Those that run on need the agent's questions long before their terms are over.
+        // Adopted attempts need their leases renewed long before their deadlines.
         let terms = adopted.iter().filter_map(|it| it.attendance.wish.deadline);
         let half = terms.min().map(|deadline| Millis(deadline.since(begun).0 / 2));
         let patience = orphans.patience().min(half.unwrap_or(orphans.patience()));
@@ -95,7 +104,8 @@ pub(crate) async fn adopt(
             if adopted.is_empty() {
                 return Err(fault);
             }
-            // It was killed, and hangs in the kernel: it will not run on, and others must not wait for it.
+            // A killed process that hangs in the kernel will not run again, and the adopted
+            // attempts must not wait for it.
             tracing::error!(%fault, "goes on without these processes");
             return Ok(adopted);
         }
@@ -103,7 +113,7 @@ pub(crate) async fn adopt(
     }
 }
 
-/// A supervisor that is asked what it does.
+/// A connection to a supervisor that has not answered yet.
 struct Call {
     lease: LeaseId,
     record: AttemptRecord,
@@ -111,8 +121,8 @@ struct Call {
     process: Process,
 }
 
-/// None if it does not listen, as one that is about to end.
-fn knock(attempts: &Attempts, lease: LeaseId, supervisors: &[Process]) -> Option<Call> {
+/// None if the supervisor does not listen, for example because it is about to exit.
+fn connect(attempts: &Attempts, lease: LeaseId, supervisors: &[Process]) -> Option<Call> {
     let record = attempts.record(lease)?;
     let socket = attempts.knock(lease).ok()?;
     socket.set_nonblocking(true).ok()?;

@@ -1,27 +1,36 @@
-//! What the site has taken down of this node. It does so once for each life of the agent, and a life lasts while jobs run, however often
-//! the agent is started: with other GPUs, other attributes or as another release. So such an agent begins a new life when nothing runs.
+//! The inventory that the site has registered for this node.
+//!
+//! The site registers it once per lifetime of the agent. A lifetime continues while jobs run, even
+//! if the agent restarts with other GPUs, other attributes or as another release. Such an agent
+//! begins a new lifetime once it is idle.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use specs::codec::Message;
 use specs::gpu::GpuInfo;
-use specs::unit::Instant;
+use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Inventory, NodeTrouble};
 
 use crate::data_dir::atomic_file;
+use crate::node;
 
 const FILE: &str = "registered";
+/// Responses that have to find the node idle before a new lifetime begins. The first one may answer
+/// a report that was sent before the site knew to place nothing here.
+const IDLE_RESPONSES_MIN: u32 = 2;
+/// The pause after a new lifetime could not begin.
+const RETRY_PAUSE: Millis = Millis(60_000);
 
 fn path(home: &Path) -> PathBuf {
     home.join(FILE)
 }
 
-/// A life begins, and its site is told this.
+/// Stores the inventory that a new lifetime reports to its site.
 fn keep(home: &Path, inventory: &Inventory) {
     if let Err(error) = atomic_file::fill(&path(home), &inventory.encode()) {
         tracing::warn!(%error, "what the site was told of this node is not kept");
-        // What an earlier life told it is wrong now.
+        // The file of an earlier lifetime would be wrong.
         let _ = fs::remove_file(path(home));
     }
 }
@@ -32,20 +41,20 @@ fn is_same_gpu(now: &GpuInfo, before: &GpuInfo) -> bool {
     now.index == before.index && (is_same_device || now.class == before.class)
 }
 
-/// The differences between what the site was told and what is here.
+/// The differences between the registered inventory and the actual one.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outdated {
-    pub(crate) is_so: bool,
-    /// Why nothing new can start: the site counts on GPUs that are not here.
-    lacks: Option<String>,
-    /// Answers that found the node idle while that is so.
-    pub(crate) idle_answers: u32,
-    /// No new life begins before that.
-    pub(crate) renews_at: Instant,
+    is_so: bool,
+    /// Why nothing new can start: the site has registered GPUs that are missing.
+    missing_gpus: Option<String>,
+    /// Consecutive responses that found the node idle while the registration was outdated.
+    idle_responses: u32,
+    /// No new lifetime begins before this.
+    retry_at: Instant,
 }
 
 impl Outdated {
-    /// For a life that begins, or that goes on in another process.
+    /// For a lifetime that begins, or that a new process continues.
     pub(crate) fn of_life(is_new: bool, home: &Path, inventory: &Inventory) -> Self {
         if is_new {
             keep(home, inventory);
@@ -56,33 +65,50 @@ impl Outdated {
 
     fn find(home: &Path, inventory: &Inventory) -> Self {
         let bytes = fs::read(path(home)).unwrap_or_default();
-        // Earlier releases kept nothing.
-        let Ok(told) = Inventory::decode(&bytes) else { return Self::default() };
-        let gone: Vec<String> = told
+        // Earlier releases did not store it.
+        let Ok(registered) = Inventory::decode(&bytes) else { return Self::default() };
+        let gone: Vec<String> = registered
             .gpus
             .iter()
-            .filter(|gpu| !inventory.gpus.iter().any(|it| is_same_gpu(it, gpu)))
+            .filter(|gpu| !inventory.gpus.iter().any(|actual| is_same_gpu(actual, gpu)))
             .map(|gpu| format!("{} ({})", gpu.index, gpu.class))
             .collect();
-        let lacks = format!(
+        let why = format!(
             "it has no GPU {} any more; its GPUs are counted anew when its jobs have ended",
             gone.join(", ")
         );
-        let lacks = (!gone.is_empty()).then_some(lacks);
-        Self { is_so: told != *inventory, lacks, ..Self::default() }
+        let missing_gpus = (!gone.is_empty()).then_some(why);
+        Self { is_so: registered != *inventory, missing_gpus, ..Self::default() }
     }
 
-    /// Why nothing is to be placed here. An idle node is left alone until its site has been told: a new life gives up whatever the last
-    /// one was given.
+    /// Counts a response with orders. Returns true if it brings a new lifetime closer.
+    pub(crate) fn handle_response(&mut self, now: Instant, is_idle: bool) -> bool {
+        let counts = self.is_so && now >= self.retry_at && is_idle;
+        self.idle_responses = if counts { self.idle_responses + 1 } else { 0 };
+        counts
+    }
+
+    /// Returns true, once, when a new lifetime is due.
+    pub(crate) fn poll_new_lifetime(&mut self) -> bool {
+        if self.idle_responses < IDLE_RESPONSES_MIN {
+            return false;
+        }
+        self.idle_responses = 0;
+        true
+    }
+
+    /// Delays the next try after a new lifetime could not begin.
+    pub(crate) fn postpone(&mut self, now: Instant) {
+        self.retry_at = now.after(RETRY_PAUSE);
+    }
+
+    /// Why nothing may be placed here. An idle node accepts no jobs until it has registered again,
+    /// because a new lifetime abandons all leases of the previous one.
     pub(crate) fn trouble(&self, is_idle: bool) -> Option<NodeTrouble> {
-        let anew = || (self.is_so && is_idle).then(|| "what it has is counted anew".into());
-        let why = self.lacks.clone().or_else(anew)?;
-        Some(NodeTrouble {
-            cause_number: Cause::Node.number(),
-            why,
-            restarts: false,
-            leaves: false,
-        })
+        if let Some(why) = &self.missing_gpus {
+            return Some(node::trouble(Cause::Node, why));
+        }
+        (self.is_so && is_idle).then(|| node::trouble(Cause::Node, "what it has is counted anew"))
     }
 }
 
@@ -123,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_that_is_gone_keeps_jobs_away_and_one_that_came_does_not() {
+    fn removed_gpu_blocks_new_jobs_and_added_gpu_does_not() {
         let home = tempfile::tempdir().unwrap();
         let before = inventory(&["b200", "b200"]);
         assert_eq!(Outdated::find(home.path(), &before), Outdated::default(), "nothing is known");

@@ -1,40 +1,100 @@
-//! Room on the disk for what tasks write. The output of jobs that have ended goes first, the oldest first;
-//! then the beginnings of long outputs, in whose place a hole stays, so that offsets stay true.
+//! Deletes task output: periodically when it is old, and at once when the disk is nearly full.
+//!
+//! On a nearly full disk, the output of ended attempts is deleted first, oldest first. Then the
+//! beginnings of long outputs are replaced with holes, which leaves offsets valid.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek, statvfs};
-use specs::unit::Timestamp;
+use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::attempt::files::Attempts;
+use crate::metrics::Metrics;
 use crate::output::logs::Shelf;
 
-/// So much of the disk is kept free: one part of so many, and no more than the second.
+/// How often old output is deleted.
+const SWEEP_SPAN: Millis = Millis(600_000);
+/// With less free space than this, a warning is logged.
+const DISK_LOW_BYTES: u64 = 256 << 20;
+/// The target for free space: the disk's size divided by this, but at most [`FREE_BYTES`].
 const FREE_SHARE: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
-/// Longest output of one task that is kept whole.
+/// The longest output of one task that is stored in full.
 const OUTPUT_BYTES_MAX: u64 = 16 << 30;
-/// The part that stays of an output whose beginning goes because the disk is full.
+/// How much of the end of an output remains when it is shortened on a full disk.
 const LAST_BYTES: u64 = 64 << 20;
-/// Holes begin and end with pages.
+/// Holes are aligned to pages.
 const PAGE_BYTES: u64 = 4_096;
 const BLOCK_BYTES: u64 = 512;
 
-/// Bytes that are to be free, and those that are.
-fn room(directory: &Path) -> Option<(u64, u64)> {
-    let disk = statvfs(directory).ok()?;
-    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-    Some(((total / FREE_SHARE).min(FREE_BYTES), disk.f_bavail.saturating_mul(disk.f_frsize)))
+/// Deletes old output periodically, and measures the free space.
+pub(crate) struct Sweeper {
+    due_at: Instant,
+    is_running: Arc<AtomicBool>,
 }
 
-fn is_short(directory: &Path) -> bool {
-    room(directory).is_some_and(|(wanted, free)| free < wanted)
+impl Sweeper {
+    /// The first sweep is due at once.
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { due_at: now, is_running: Arc::default() }
+    }
+
+    /// Starts a sweep if one is due. Uses a thread, because disks are slow.
+    pub(crate) fn handle_timeout(
+        &mut self,
+        now: Instant,
+        wall: Timestamp,
+        attempts: &Attempts,
+        shelf: &Shelf,
+        metrics: &Metrics,
+    ) {
+        if now < self.due_at {
+            return;
+        }
+        self.due_at = now.after(SWEEP_SPAN);
+        if self.is_running.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let attempts = attempts.clone();
+        let shelf = shelf.clone();
+        let metrics = metrics.clone();
+        let is_running = self.is_running.clone();
+        let spawned = thread::Builder::new().name("sweep".into()).spawn(move || {
+            sweep(&attempts, &shelf, &metrics, wall);
+            is_running.store(false, Ordering::Relaxed);
+        });
+        if let Err(error) = spawned {
+            self.is_running.store(false, Ordering::Relaxed);
+            tracing::warn!(%error, "cannot look for old output");
+        }
+    }
 }
 
-/// Makes room if there is too little. Slow disks keep whoever calls this.
+fn sweep(attempts: &Attempts, shelf: &Shelf, metrics: &Metrics, wall: Timestamp) {
+    let expired = attempts.outdated(wall).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot look for old output");
+        Vec::new()
+    });
+    for lease in expired {
+        shelf.remove(lease);
+        if let Err(error) = fs::remove_dir_all(attempts.path(lease)) {
+            tracing::warn!(%lease, %error, "cannot delete old output");
+        }
+    }
+    let Some(free) = attempts.disk_free() else { return };
+    metrics.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
+    if free < DISK_LOW_BYTES {
+        tracing::warn!(free_mib = free >> 20, "the disk for the output of tasks is nearly full");
+    }
+}
+
+/// Frees disk space if too little is left. Blocks on a slow disk.
 pub(crate) fn make(attempts: &Attempts, shelf: &Shelf, now: Timestamp) {
     let directory = attempts.directory();
     for path in outputs(directory) {
@@ -63,16 +123,27 @@ pub(crate) fn make(attempts: &Attempts, shelf: &Shelf, now: Timestamp) {
     }
 }
 
-/// The output of tasks, also of those that run.
-fn outputs(directory: &Path) -> Vec<PathBuf> {
-    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
-    let files = entries(directory).flat_map(|entry| entries(&entry.path()).collect::<Vec<_>>());
-    let is_output = |name: &str| name.starts_with("task-");
-    let files = files.filter(|entry| entry.file_name().to_str().is_some_and(is_output));
-    files.map(|entry| entry.path()).collect()
+fn is_short(directory: &Path) -> bool {
+    let Ok(disk) = statvfs(directory) else { return false };
+    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    free < (total / FREE_SHARE).min(FREE_BYTES)
 }
 
-/// Takes away the beginning of a file that has more than `most`; so much stays of its end.
+/// The output files of all tasks, including running ones.
+fn outputs(directory: &Path) -> Vec<PathBuf> {
+    entries(directory)
+        .flat_map(|attempt| entries(&attempt.path()))
+        .filter(|file| file.file_name().to_str().is_some_and(|name| name.starts_with("task-")))
+        .map(|file| file.path())
+        .collect()
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// If a file occupies more than `most` bytes, replaces all but its last `stays` bytes with a hole.
 fn shorten(path: &Path, most: u64, stays: u64) {
     let Ok(metadata) = fs::symlink_metadata(path) else { return };
     if !metadata.is_file() || metadata.blocks().saturating_mul(BLOCK_BYTES) <= most {
@@ -91,12 +162,12 @@ fn shorten(path: &Path, most: u64, stays: u64) {
     }
 }
 
-/// Where the next byte stands that is there, from an offset on.
+/// The first offset from `offset` on that is not in a hole.
 pub(crate) fn next_data(file: &File, offset: u64, len: u64) -> u64 {
     match seek(file, SeekFrom::Data(offset)) {
         Ok(found) => found.min(len),
         Err(rustix::io::Errno::NXIO) => len,
-        // A file system that knows no holes.
+        // The file system does not support holes.
         Err(_) => offset,
     }
 }
@@ -108,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_long_output_the_end_stays_at_its_place() {
+    fn shortened_output_retains_its_end_and_offsets() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("task-0.out");
         let mut file = File::create(&path).unwrap();

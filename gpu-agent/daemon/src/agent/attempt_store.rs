@@ -1,0 +1,103 @@
+//! The agent's background work on the files of attempts: it indexes, uploads, syncs and deletes
+//! them, and scans their checkpoints. Nothing here blocks on the disk.
+
+use fabric_quic::env::Env;
+use specs::id::LeaseId;
+use specs::unit::{Instant, Timestamp};
+use specs::wire::agent::Checkpoint;
+
+use crate::attempt::checkpoints::Checkpoints;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::{Assignment, ExitRecord};
+use crate::attempt::unreported_ends::UntoldEnds;
+use crate::metrics::Metrics;
+use crate::output::disk_cleanup::Sweeper;
+use crate::output::logs::Shelf;
+use crate::output::upload::OutputSender;
+
+pub(super) struct AttemptStore {
+    files: Attempts,
+    checkpoints: Checkpoints,
+    shelf: Shelf,
+    uploads: OutputSender,
+    unreported: UntoldEnds,
+    sweeper: Sweeper,
+}
+
+impl AttemptStore {
+    /// `unreported` are the attempts that ended under earlier processes and are not reported yet.
+    pub(super) fn new(
+        now: Instant,
+        files: Attempts,
+        shelf: Shelf,
+        uploads: OutputSender,
+        unreported: impl Iterator<Item = LeaseId>,
+    ) -> Self {
+        Self {
+            files,
+            checkpoints: Checkpoints::default(),
+            shelf,
+            uploads,
+            unreported: UntoldEnds::of(now, unreported),
+            sweeper: Sweeper::new(now),
+        }
+    }
+
+    /// Makes the attempt's output readable.
+    pub(super) fn handle_start(&self, assignment: &Assignment) {
+        self.shelf.begin(assignment);
+    }
+
+    /// Marks the attempt's output as complete, and uploads it.
+    pub(super) fn handle_exit(&mut self, lease: LeaseId, exit: &ExitRecord) {
+        self.shelf.end(lease);
+        if !exit.is_silent {
+            self.uploads.send(lease);
+        }
+    }
+
+    /// Schedules a sync of the attempt's outcome, unless a controller receives it first.
+    pub(super) fn add_unreported(&mut self, now: Instant, lease: LeaseId) {
+        self.unreported.add(now, lease);
+    }
+
+    /// Records that the controllers have the attempt's outcome.
+    pub(super) fn forget(&mut self, env: &Env, lease: LeaseId) {
+        self.unreported.remove(lease);
+        let files = self.files.clone();
+        env.spawn(async move {
+            if let Err(error) = files.forget(lease).await {
+                // The next lifetime then reports it once more.
+                tracing::warn!(%lease, %error, "cannot mark an attempt as told");
+            }
+        });
+    }
+
+    pub(super) fn sync_unreported(&mut self, now: Instant) {
+        self.unreported.handle_timeout(now, &self.files);
+    }
+
+    /// When [`AttemptStore::sync_unreported`] is next due.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.unreported.poll_timeout()
+    }
+
+    /// Deletes old output, if that is due.
+    pub(super) fn sweep(&mut self, now: Instant, wall: Timestamp, metrics: &Metrics) {
+        self.sweeper.handle_timeout(now, wall, &self.files, &self.shelf, metrics);
+    }
+
+    pub(super) fn scan_checkpoints(&mut self, now: Instant, leases: impl Iterator<Item = LeaseId>) {
+        self.checkpoints.look(now, &self.files, leases);
+    }
+
+    /// The result of the last completed scan.
+    pub(super) fn checkpoints(&self) -> Vec<Checkpoint> {
+        self.checkpoints.seen()
+    }
+
+    /// Waits until the output of all attempts that ended under this process is uploaded.
+    pub(super) async fn flush_uploads(&mut self) {
+        self.uploads.flush().await;
+    }
+}

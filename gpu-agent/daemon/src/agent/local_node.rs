@@ -1,0 +1,129 @@
+//! This node as its site knows it: name, incarnation and inventory, and the stored configuration.
+
+use std::path::{Path, PathBuf};
+
+use fabric_quic::env::Env;
+use gpu_agent_core::Runner;
+use specs::codec::OrDefault;
+use specs::fault::Fault;
+use specs::id::{GpuIndex, Incarnation, NodeId};
+use specs::unit::Instant;
+use specs::wire::agent::{AttemptReport, Inventory, NodeFacts, NodeTrouble};
+
+use crate::attempt::adopt::Takeover;
+use crate::data_dir::agent_lifetime::{self, AgentLife, DataDir};
+use crate::data_dir::config::Config;
+use crate::data_dir::registration::Outdated;
+use crate::gpu::inventory::Gpus;
+use crate::link::{Link, node_rename};
+use crate::metrics::Metrics;
+
+pub(super) struct LocalNode {
+    config: Config,
+    data_dir: PathBuf,
+    incarnation: Incarnation,
+    inventory: Inventory,
+    registration: Outdated,
+}
+
+impl LocalNode {
+    pub(super) fn new(
+        data_dir: &Path,
+        config: Config,
+        takeover: &Takeover,
+        gpus: Gpus,
+        facts: NodeFacts,
+    ) -> Self {
+        let inventory = Inventory {
+            source: gpus.source,
+            gpus: gpus.gpus,
+            address: config.address.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            facts: OrDefault(facts),
+        };
+        let registration = Outdated::of_life(takeover.adopted.is_empty(), data_dir, &inventory);
+        let incarnation = Incarnation(takeover.life.incarnation);
+        Self { config, data_dir: data_dir.to_owned(), incarnation, inventory, registration }
+    }
+
+    pub(super) fn name(&self) -> &NodeId {
+        &self.config.node
+    }
+
+    pub(super) fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    pub(super) fn has_gpu(&self, index: GpuIndex) -> bool {
+        self.inventory.gpus.iter().any(|gpu| gpu.index == index)
+    }
+
+    /// The runner for a lifetime. It reports `left_behind`, the attempts of earlier processes.
+    pub(super) fn new_runner(&self, life: &AgentLife, left_behind: Vec<AttemptReport>) -> Runner {
+        let incarnation = Incarnation(life.incarnation);
+        Runner::new(self.name().clone(), incarnation, self.inventory.clone(), left_behind)
+            .of_process(life.process, agent_lifetime::machine())
+    }
+
+    /// Stores the controllers' addresses for the next start, if they have changed.
+    pub(super) fn store_controllers(&mut self, controllers: Vec<String>) {
+        if controllers == self.config.controllers {
+            return;
+        }
+        tracing::info!(?controllers, "the site's controllers are elsewhere");
+        self.config.controllers = controllers;
+        if let Err(fault) = self.config.save(&self.data_dir) {
+            tracing::warn!(%fault, "the controllers' addresses are not kept");
+        }
+    }
+
+    /// Why an outdated registration prevents new attempts.
+    pub(super) fn trouble(&self, is_idle: bool) -> Option<NodeTrouble> {
+        self.registration.trouble(is_idle)
+    }
+
+    /// Counts a response with orders. Returns true if the registration needs another report soon.
+    pub(super) fn handle_response(&mut self, now: Instant, is_idle: bool) -> bool {
+        self.registration.handle_response(now, is_idle)
+    }
+
+    /// Begins a new lifetime if the registration requires one. The caller has to replace its runner.
+    pub(super) fn poll_new_lifetime(
+        &mut self,
+        env: &Env,
+        data_dir: &DataDir,
+        metrics: &Metrics,
+    ) -> Option<AgentLife> {
+        if !self.registration.poll_new_lifetime() {
+            return None;
+        }
+        let life = match data_dir.begin_life(env) {
+            Ok(life) => life,
+            Err(fault) => {
+                tracing::warn!(%fault, "what changed on this node cannot be told yet");
+                self.registration.postpone(env.clock.now());
+                return None;
+            }
+        };
+        self.incarnation = Incarnation(life.incarnation);
+        tracing::info!(boot = %self.incarnation, "the site is told anew what this node has");
+        self.registration = Outdated::of_life(true, &self.data_dir, &self.inventory);
+        let Inventory { source, gpus, .. } = self.inventory.clone();
+        metrics.set_node(self.name(), self.incarnation, &Gpus { source, gpus });
+        Some(life)
+    }
+
+    /// See [`node_rename::adopt`].
+    pub(super) async fn adopt_new_name(
+        &self,
+        env: &Env,
+        data_dir: &DataDir,
+        link: &Link,
+    ) -> Result<NodeId, Fault> {
+        node_rename::adopt(env, data_dir, &self.config, link, self.incarnation).await
+    }
+}

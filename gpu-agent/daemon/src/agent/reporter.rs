@@ -1,0 +1,179 @@
+//! Decides when the next report is due, and sends it. At most one report is in flight.
+
+use bytes::Bytes;
+use fabric_quic::env::Env;
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::NodeOrders;
+use tokio::sync::mpsc;
+
+use crate::link::Link;
+use crate::metrics::Metrics;
+
+/// The default interval between reports when nothing happens.
+const INTERVAL: Millis = Millis(1_000);
+/// The shortest interval that a site may order, if it suspects nodes very soon.
+const INTERVAL_MIN: Millis = Millis(100);
+/// The longest interval between the reports of a node that its site does not know.
+const UNKNOWN_BACKOFF_MAX: Millis = Millis(60_000);
+/// The shortest pause between two reports, however often one is requested.
+const PAUSE_MIN: Millis = Millis(5);
+
+/// The response to a report.
+pub(super) struct ReportResult {
+    pub(super) sent_at: Instant,
+    outcome: Result<Bytes, Fault>,
+}
+
+pub(super) struct Reporter {
+    link: Link,
+    result_sender: mpsc::Sender<ReportResult>,
+    results: mpsc::Receiver<ReportResult>,
+    is_in_flight: bool,
+    sent_at: Instant,
+    due_at: Instant,
+    /// The interval if there is nothing new; longer on an idle node of a large site.
+    interval: Millis,
+    /// How many more controllers are tried at once after a report that brought no orders.
+    retries_left: usize,
+    last_fault: Option<FaultCode>,
+    /// The pause before the next report while the site does not know this node; zero otherwise.
+    unknown_backoff: Millis,
+}
+
+impl Reporter {
+    /// The first report is due at once.
+    pub(super) fn new(link: Link, now: Instant) -> Self {
+        let (result_sender, results) = mpsc::channel(1);
+        Self {
+            link,
+            result_sender,
+            results,
+            is_in_flight: false,
+            sent_at: Instant::ZERO,
+            due_at: now,
+            interval: INTERVAL,
+            retries_left: 0,
+            last_fault: None,
+            unknown_backoff: Millis::ZERO,
+        }
+    }
+
+    pub(super) fn link(&self) -> &Link {
+        &self.link
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        now >= self.due_at && !self.is_in_flight
+    }
+
+    /// When [`Reporter::is_due`] has to be checked next.
+    pub(super) fn poll_timeout(&self, now: Instant) -> Instant {
+        if self.is_in_flight { now.after(INTERVAL) } else { self.due_at }
+    }
+
+    /// Makes the next report due as soon as the rate limit allows.
+    pub(super) fn report_soon(&mut self) {
+        self.report_by(self.sent_at.after(PAUSE_MIN));
+    }
+
+    pub(super) fn report_by(&mut self, at: Instant) {
+        self.due_at = self.due_at.min(at);
+    }
+
+    /// Sends a report in the background. `now` must precede the call: the lease counts from it.
+    pub(super) fn send(&mut self, env: &Env, now: Instant, report: Vec<u8>) {
+        if now >= self.sent_at.after(self.interval.min(INTERVAL)) {
+            self.retries_left = self.link.len().saturating_sub(1);
+        }
+        self.is_in_flight = true;
+        self.sent_at = now;
+        self.due_at = now.after(self.interval);
+        let link = self.link.clone();
+        let results = self.result_sender.clone();
+        env.spawn(async move {
+            let outcome = link.ask(report).await;
+            // The receiver is gone once the agent has exited.
+            let _ = results.send(ReportResult { sent_at: now, outcome }).await;
+        });
+    }
+
+    /// Waits for the response to the report in flight.
+    pub(super) async fn next_result(&mut self) -> Option<ReportResult> {
+        self.results.recv().await
+    }
+
+    /// Schedules the next report, and returns the orders if the response has any.
+    ///
+    /// # Errors
+    /// The site knows another agent of this node.
+    pub(super) fn handle_result(
+        &mut self,
+        result: ReportResult,
+        metrics: &Metrics,
+    ) -> Result<Option<NodeOrders>, Fault> {
+        self.is_in_flight = false;
+        match result.outcome.and_then(|bytes| decode_orders(&bytes)) {
+            Ok(orders) => {
+                metrics.reports.with_label_values(&["answered"]).inc();
+                self.handle_orders(result.sent_at, &orders);
+                Ok(Some(orders))
+            }
+            Err(fault) => {
+                metrics.reports.with_label_values(&[fault.code.as_str()]).inc();
+                if fault.code == FaultCode::Conflict {
+                    return Err(fault);
+                }
+                self.handle_fault(&fault);
+                Ok(None)
+            }
+        }
+    }
+
+    /// True if the last response was that the site does not know this node.
+    pub(super) fn is_node_unknown(&self) -> bool {
+        self.last_fault == Some(FaultCode::NotFound)
+    }
+
+    fn handle_orders(&mut self, sent_at: Instant, orders: &NodeOrders) {
+        if self.last_fault.take().is_some() {
+            tracing::info!("a controller gives orders again");
+        }
+        self.unknown_backoff = Millis::ZERO;
+        let has_news = self.due_at < sent_at.after(self.interval);
+        self.interval = match orders.report_after {
+            Millis::ZERO => INTERVAL,
+            span => span.max(INTERVAL_MIN),
+        };
+        if !has_news {
+            self.due_at = sent_at.after(self.interval);
+        }
+    }
+
+    fn handle_fault(&mut self, fault: &Fault) {
+        if self.last_fault != Some(fault.code) {
+            tracing::warn!(%fault, hint = fault.hint, "no orders came");
+            self.last_fault = Some(fault.code);
+        }
+        // Only the leader returns this fault, and it lasts until an operator acts.
+        if fault.code == FaultCode::NotFound {
+            self.unknown_backoff =
+                self.unknown_backoff.times(2).clamp(INTERVAL, UNKNOWN_BACKOFF_MAX);
+            self.due_at = self.sent_at.after(self.unknown_backoff);
+            return;
+        }
+        self.interval = self.interval.min(INTERVAL);
+        self.report_by(self.sent_at.after(INTERVAL));
+        if self.retries_left > 0 {
+            self.retries_left -= 1;
+            self.report_soon();
+        }
+    }
+}
+
+fn decode_orders(bytes: &[u8]) -> Result<NodeOrders, Fault> {
+    NodeOrders::decode(bytes).map_err(|error| {
+        Fault::new(FaultCode::Internal, format!("the orders make no sense: {error}"))
+    })
+}

@@ -1,0 +1,163 @@
+//! The attempts that have not ended: the GPUs that they use, and the orders for their supervisors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use fabric_quic::env::Env;
+use specs::gpu::GpuInfo;
+use specs::id::{GpuIndex, LeaseId};
+use specs::job::{GPU_MILLI, JobSpec};
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::{Cause, Ending, Outcome};
+use tokio::sync::{mpsc, watch};
+
+use crate::attempt::adopt::AdoptedSupervisor;
+use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::Marks;
+use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
+
+const PROGRESS_QUEUE: usize = 64;
+
+pub(super) struct RunningAttempts {
+    engine: Engine,
+    attempts: BTreeMap<LeaseId, RunningAttempt>,
+    progress: mpsc::Receiver<AttemptProgress>,
+}
+
+struct RunningAttempt {
+    orders: watch::Sender<SupervisorOrders>,
+    grace: Millis,
+    gpus: Vec<GpuIndex>,
+    /// Its share of each GPU, in thousandths.
+    gpu_milli: u32,
+}
+
+impl RunningAttempts {
+    /// # Errors
+    /// As for [`Engine::new`].
+    pub(super) fn new(
+        env: &Env,
+        launcher: Arc<dyn Launcher>,
+        files: Attempts,
+        marks: Marks,
+        gpus: &[GpuInfo],
+    ) -> io::Result<Self> {
+        let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
+        let engine = Engine::new(env, launcher, files, marks, gpus, sender)?;
+        Ok(Self { engine, attempts: BTreeMap::new(), progress })
+    }
+
+    pub(super) fn start(&mut self, assignment: Assignment) {
+        let lease = assignment.lease;
+        let grace = assignment.launch.spec.grace;
+        let gpus = assignment.launch.gpus.clone();
+        let gpu_milli = share(assignment.launch.spec.needs.gpu_milli);
+        let orders = self.engine.start(assignment);
+        self.attempts.insert(lease, RunningAttempt { orders, grace, gpus, gpu_milli });
+    }
+
+    /// Adds an attempt that an earlier process of this agent started.
+    pub(super) fn adopt(&mut self, supervisor: AdoptedSupervisor) {
+        let lease = supervisor.lease;
+        let Attendance { gpus, gpu_milli, grace, .. } = supervisor.attendance.clone();
+        let orders = self.engine.adopt(supervisor);
+        let attempt = RunningAttempt { orders, grace, gpus, gpu_milli: share(gpu_milli) };
+        self.attempts.insert(lease, attempt);
+    }
+
+    /// Waits until an attempt has started or ended.
+    pub(super) async fn next_progress(&mut self) -> Option<AttemptProgress> {
+        self.progress.recv().await
+    }
+
+    pub(super) fn remove(&mut self, lease: LeaseId) {
+        self.attempts.remove(&lease);
+    }
+
+    /// Replaces these three fields of the attempt's [`SupervisorOrders`].
+    pub(super) fn extend(
+        &self,
+        lease: LeaseId,
+        deadline: Option<Instant>,
+        limit: Option<Instant>,
+        warn_at: Option<Instant>,
+    ) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.orders.send_modify(|orders| {
+            orders.deadline = deadline;
+            orders.limit = limit;
+            orders.warn_at = warn_at;
+        });
+    }
+
+    pub(super) fn set_time_limit(&self, lease: LeaseId, time_limit: Millis) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.orders.send_modify(|orders| orders.time_limit = Some(time_limit));
+    }
+
+    /// Ends an attempt with its grace period.
+    pub(super) fn stop(&self, lease: LeaseId) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.end(Outcome::of(Ending::Stopped, ""), attempt.grace);
+    }
+
+    /// Ends an attempt at once, even if it is in its grace period.
+    pub(super) fn kill(&self, lease: LeaseId) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        let outcome = Outcome::of(Ending::Fenced, "its lease ran out");
+        let end = End { outcome, grace: Millis::ZERO };
+        attempt.orders.send_modify(|orders| orders.end = Some(end));
+    }
+
+    /// Ends all attempts, each with its grace period, but with at most `grace_max`.
+    pub(super) fn evict_all(&self, grace_max: Millis) {
+        for attempt in self.attempts.values() {
+            let outcome = Outcome::of(Ending::Lost, "its node leaves").by(Cause::Evicted);
+            attempt.end(outcome, attempt.grace.min(grace_max));
+        }
+    }
+
+    /// An attempt that uses the GPU, if too little of the GPU is left for this job.
+    pub(super) fn conflict(&self, gpu: GpuIndex, spec: &JobSpec) -> Option<LeaseId> {
+        let mut users = self.attempts.iter().filter(|(_, attempt)| attempt.gpus.contains(&gpu));
+        let used: u32 = users.clone().map(|(_, attempt)| attempt.gpu_milli).sum();
+        let (lease, _) = users.next()?;
+        (used.saturating_add(share(spec.needs.gpu_milli)) > GPU_MILLI).then_some(*lease)
+    }
+
+    pub(super) fn busy_gpus(&self) -> BTreeSet<GpuIndex> {
+        self.attempts.values().flat_map(|attempt| attempt.gpus.iter().copied()).collect()
+    }
+
+    pub(super) fn longest_grace(&self) -> Millis {
+        self.attempts.values().map(|attempt| attempt.grace).max().unwrap_or_default()
+    }
+
+    pub(super) fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        self.attempts.keys().copied()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.attempts.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.attempts.is_empty()
+    }
+}
+
+impl RunningAttempt {
+    /// An earlier order to end takes precedence.
+    fn end(&self, outcome: Outcome, grace: Millis) {
+        self.orders.send_modify(|orders| {
+            orders.end.get_or_insert(End { outcome, grace });
+        });
+    }
+}
+
+/// The thousandths of each GPU that a job uses. In a job's spec, zero means whole GPUs.
+const fn share(gpu_milli: u32) -> u32 {
+    if gpu_milli == 0 { GPU_MILLI } else { gpu_milli }
+}

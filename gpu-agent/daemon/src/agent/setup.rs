@@ -1,0 +1,176 @@
+//! Builds an [`Agent`] from its parts, and connects it to the controllers.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use fabric_quic::endpoint::{Endpoint, EndpointConfig};
+use fabric_quic::env::Env;
+use fabric_quic::pki::Credentials;
+use fabric_quic::trust::TrustStore;
+use specs::fault::{Fault, FaultCode};
+use specs::id::{HeartbeatSeq, Incarnation};
+use tokio::sync::Notify;
+
+use super::Agent;
+use super::attempt_store::AttemptStore;
+use super::local_node::LocalNode;
+use super::reporter::Reporter;
+use super::running_attempts::RunningAttempts;
+use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
+use crate::attempt::engine::Launcher;
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::Marks;
+use crate::data_dir::agent_lifetime::DataDir;
+use crate::data_dir::config::Config;
+use crate::error;
+use crate::gpu::health::GpuHealthTask;
+use crate::gpu::inventory::{self, Gpus};
+use crate::link::Link;
+use crate::link::certificate_renewal::{self, Current};
+use crate::link::service::AgentService;
+use crate::metrics::Metrics;
+use crate::node::facts;
+use crate::node::reboot::RebootCommand;
+use crate::node::self_test::Soundness;
+use crate::output::logs::{Logs, Shelf};
+use crate::output::upload::OutputSender;
+use crate::start::AgentOptions;
+
+/// The file that caches the addresses at which host names were last reached.
+const NAMES_FILE: &str = "addresses";
+
+impl Agent {
+    pub(crate) async fn new(
+        env: &Env,
+        data_dir: &DataDir,
+        config: Config,
+        takeover: Takeover,
+        options: &AgentOptions,
+        launcher: Arc<dyn Launcher>,
+    ) -> Result<(Self, Endpoint), Fault> {
+        let path = data_dir.path.as_path();
+        let credentials = certificate_renewal::at_start(env, path, &config).await?;
+        let gpus = inventory::find(&config.declared)?;
+        let facts = facts::of_machine(&config.topology, &config.attributes)
+            .map_err(error::invalid_argument)?;
+
+        let files = Attempts::below(path);
+        files.create_all().map_err(error::disk("create", path))?;
+        let adopted = takeover.adopted.iter().map(|supervisor| supervisor.lease).collect();
+        let left_behind =
+            files.left_behind(env.clock.wall(), &adopted).map_err(error::disk("read", path))?;
+
+        let incarnation = Incarnation(takeover.life.incarnation);
+        let metrics = Metrics::new().map_err(error::internal)?;
+        metrics.set_node(&config.node, incarnation, &gpus);
+        let metrics_at = metrics.serve(env, options.metrics).await?;
+
+        let marks = Marks::of_directory(path);
+        let mut running = RunningAttempts::new(env, launcher, files.clone(), marks, &gpus.gpus)
+            .map_err(error::disk("take back orphans of", path))?;
+        let shelf = Shelf::of(files.records().map_err(error::disk("read", path))?);
+
+        let wake = Arc::new(Notify::new());
+        let logs = Logs::new(env, files.clone(), shelf.clone());
+        let (endpoint, link) =
+            connect(env, path, &config, &credentials, options.listen, logs, &wake)?;
+        let credentials = Current::tended(credentials, &endpoint, &link, path);
+        metrics.watch_certificate(credentials.clone());
+        log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
+
+        let health = options.health.clone();
+        let gpu_health =
+            GpuHealthTask::new(env, path, &config.node, &gpus, credentials, health, &metrics);
+        let node = LocalNode::new(path, config, &takeover, gpus, facts);
+        let mut runner = node.new_runner(&takeover.life, left_behind);
+        if !takeover.adopted.is_empty() {
+            // A process sends at most one report in several milliseconds, so the clock is ahead of
+            // the sequence numbers of all earlier processes.
+            let sequence = HeartbeatSeq(env.clock.now().0);
+            runner =
+                runner.resumed(sequence, takeover.adopted.iter().map(AdoptedSupervisor::attempt));
+        }
+        for supervisor in takeover.adopted {
+            shelf.go_on(supervisor.lease);
+            running.adopt(supervisor);
+        }
+
+        let uploads = OutputSender::start(env, &files, node.name(), &link);
+        let now = env.clock.now();
+        let agent = Self {
+            env: env.clone(),
+            node,
+            soundness: Soundness::new(files.clone(), shelf.clone(), wake.clone()),
+            store: AttemptStore::new(now, files, shelf, uploads, runner.ended()),
+            runner,
+            metrics,
+            gpu_health,
+            running,
+            reporter: Reporter::new(link, now),
+            wake,
+            reboot: RebootCommand::new(&options.reboot, path),
+            leaving_since: None,
+        };
+        Ok((agent, endpoint))
+    }
+}
+
+/// Binds the agent's endpoint, which serves `logs`, and starts to connect to all controllers.
+fn connect(
+    env: &Env,
+    data_dir: &Path,
+    config: &Config,
+    credentials: &Credentials,
+    listen: SocketAddr,
+    logs: Logs,
+    wake: &Arc<Notify>,
+) -> Result<(Endpoint, Link), Fault> {
+    let (service, callers) = AgentService::new(wake.clone(), logs);
+    let endpoint = bind(env, config, credentials, listen, service)?;
+    endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
+    let link = Link::open(endpoint.clone(), &config.site, &config.controllers, wake.clone());
+    env.spawn(link.clone().hear_callers(callers));
+    Ok((endpoint, link))
+}
+
+/// Binds the endpoint of an enrolled agent, which trusts only its own site.
+fn bind(
+    env: &Env,
+    config: &Config,
+    credentials: &Credentials,
+    listen: SocketAddr,
+    service: AgentService,
+) -> Result<Endpoint, Fault> {
+    let trust = TrustStore::new();
+    trust.trust(&config.site, credentials.ca()).map_err(|refusal| {
+        let message = format!("the site's authority cannot be trusted: {refusal}");
+        Fault::new(FaultCode::Internal, message)
+    })?;
+    let endpoint =
+        EndpointConfig { listen, credentials: Some(credentials.clone()), trust: Arc::new(trust) };
+    Endpoint::bind(env, endpoint, Arc::new(service)).map_err(|error| {
+        let why = std::error::Error::source(&error).map(|why| format!(": {why}"));
+        Fault::new(FaultCode::Conflict, format!("{error}{}", why.unwrap_or_default()))
+            .with_hint("--listen 0.0.0.0:0 takes any free port")
+    })
+}
+
+fn log_start(
+    config: &Config,
+    incarnation: Incarnation,
+    gpus: &Gpus,
+    listen: SocketAddr,
+    metrics: SocketAddr,
+) {
+    tracing::info!(
+        node = %config.node,
+        site = %config.site,
+        boot = %incarnation,
+        gpus = gpus.gpus.len(),
+        source = %gpus.source,
+        %listen,
+        metrics = %format_args!("http://{metrics}/metrics"),
+        "the agent runs"
+    );
+}
