@@ -4,7 +4,7 @@
 
 mod adoption;
 mod boot;
-mod care;
+mod gpu_health;
 mod controller;
 mod enrolment;
 mod environment;
