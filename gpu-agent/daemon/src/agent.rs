@@ -25,10 +25,10 @@ use crate::attempt::engine::AttemptProgress;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::gpu::health::GpuHealthTask;
-use crate::link::ASK_DEADLINE;
+use crate::link::REPORT_DEADLINE;
 use crate::metrics::Metrics;
 use crate::node::reboot::RebootCommand;
-use crate::node::self_test::Soundness;
+use crate::node::self_test::SelfTest;
 use crate::node::{self, leave};
 use crate::start::{AgentEnd, Departure};
 use attempt_store::AttemptStore;
@@ -51,7 +51,7 @@ pub(crate) struct Agent {
     env: Env,
     node: LocalNode,
     runner: Runner,
-    soundness: Soundness,
+    self_test: SelfTest,
     store: AttemptStore,
     metrics: Metrics,
     gpu_health: GpuHealthTask,
@@ -92,7 +92,7 @@ impl Agent {
             let sleep = self.env.sleep(self.poll_timeout(now).since(now));
             tokio::select! {
                 Some(progress) = self.running.next_progress() => self.handle_progress(progress),
-                update = self.gpu_health.hear() => self.gpu_health.learn(update),
+                update = self.gpu_health.next_update() => self.gpu_health.handle_update(update),
                 Some(result) = self.reporter.next_result() => {
                     if let Err(fault) = self.handle_report_result(result) {
                         tracing::error!(%fault, "this agent must end");
@@ -130,9 +130,9 @@ impl Agent {
         while let Some(action) = self.runner.poll_action() {
             self.act(action).await;
         }
-        self.soundness.tend(now, self.env.clock.wall());
+        self.self_test.handle_timeout(now, self.env.clock.wall());
         self.update_metrics();
-        if self.gpu_health.tend(now, &mut self.runner, self.running.busy_gpus()) {
+        if self.gpu_health.handle_timeout(now, &mut self.runner, self.running.busy_gpus()) {
             self.reporter.report_soon();
         }
         self.store.sweep(now, self.env.clock.wall(), &self.metrics);
@@ -147,7 +147,7 @@ impl Agent {
     fn update_metrics(&self) {
         let count = i64::try_from(self.runner.running().count()).unwrap_or(i64::MAX);
         self.metrics.attempts_running.set(count);
-        let is_unsound = self.soundness.trouble(self.env.clock.now()).is_some();
+        let is_unsound = self.self_test.trouble(self.env.clock.now()).is_some();
         self.metrics.unsound.set(i64::from(is_unsound));
     }
 
@@ -157,11 +157,11 @@ impl Agent {
         if self.is_leaving() {
             return;
         }
-        let Some(life) = self.node.poll_new_lifetime(&self.env, data_dir, &self.metrics) else {
+        let Some(lifetime) = self.node.poll_new_lifetime(&self.env, data_dir, &self.metrics) else {
             return;
         };
         let rebooter = self.runner.rebooter().clone();
-        self.runner = self.node.new_runner(&life, Vec::new());
+        self.runner = self.node.new_runner(&lifetime, Vec::new());
         *self.runner.rebooter() = rebooter;
     }
 
@@ -180,7 +180,7 @@ impl Agent {
             let trouble = node::trouble(Cause::Node, "its agent has been told to end");
             return Some(NodeTrouble { leaves: true, ..trouble });
         }
-        self.soundness.trouble(now).or_else(|| self.node.trouble(self.is_idle()))
+        self.self_test.trouble(now).or_else(|| self.node.trouble(self.is_idle()))
     }
 
     /// True if nothing runs here and every outcome is reported.
@@ -193,7 +193,7 @@ impl Agent {
     fn handle_report_result(&mut self, result: ReportResult) -> Result<(), Fault> {
         let sent_at = result.sent_at;
         if let Some(orders) = self.reporter.handle_result(result, &self.metrics)? {
-            self.metrics.obeyed(sent_at);
+            self.metrics.record_orders(sent_at);
             self.handle_orders(orders);
         }
         Ok(())
@@ -201,7 +201,7 @@ impl Agent {
 
     fn handle_orders(&mut self, orders: NodeOrders) {
         if !orders.controllers.is_empty() {
-            let addresses = self.reporter.link().learn_addresses(&orders.controllers);
+            let addresses = self.reporter.link().update_addresses(&orders.controllers);
             self.node.store_controllers(addresses);
         }
         // Also while leaving: attempts have their grace period only while their leases are renewed.
@@ -235,7 +235,7 @@ impl Agent {
     async fn act(&mut self, action: Action) {
         match action {
             Action::Start { lease, known, launch, deadline } => {
-                self.gpu_health.clear(&launch.gpus).await;
+                self.gpu_health.stop_burn_ins(&launch.gpus).await;
                 self.start(lease, known, launch, deadline);
             }
             Action::Extend { lease, deadline } => {
@@ -292,7 +292,7 @@ impl Agent {
             node: self.node.name().clone(),
             incarnation: self.node.incarnation(),
             launch,
-            wish: SupervisorOrders {
+            orders: SupervisorOrders {
                 deadline,
                 end: None,
                 time_limit: None,
@@ -327,13 +327,13 @@ impl Agent {
             AttemptProgress::Started { lease, at } => {
                 tracing::info!(%lease, "started");
                 self.runner.handle_started(lease, at);
-                self.soundness.learn_start();
+                self.self_test.handle_start();
                 self.reporter.report_by(self.env.clock.now().after(START_SPAN));
             }
             AttemptProgress::Ended { lease, exit } => {
                 self.running.remove(lease);
                 self.store.handle_exit(lease, &exit);
-                self.soundness.learn(self.env.clock.now(), &exit.outcome);
+                self.self_test.handle_end(self.env.clock.now(), &exit.outcome);
                 if exit.started_at > Timestamp(0) {
                     self.runner.handle_started(lease, exit.started_at);
                 }
@@ -392,8 +392,8 @@ impl Agent {
             }
             false
         };
-        if self.env.timeout(ASK_DEADLINE, is_received).await != Ok(true) {
-            leave::note_unheard(self.node.data_dir());
+        if self.env.timeout(REPORT_DEADLINE, is_received).await != Ok(true) {
+            leave::mark_unreported(self.node.data_dir());
         }
         let _ = self.env.timeout(OUTPUT_SPAN, self.store.flush_uploads()).await;
     }

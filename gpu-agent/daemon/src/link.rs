@@ -35,7 +35,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::error;
 
 /// The time limit of a report, over all controllers that it is sent to.
-pub(crate) const ASK_DEADLINE: Millis = Millis(2_000);
+pub(crate) const REPORT_DEADLINE: Millis = Millis(2_000);
 /// Full jitter, so that many agents do not reconnect at once.
 const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
 /// A connection that lasted this long resets the backoff.
@@ -122,7 +122,7 @@ impl Link {
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.with(|state| state.known().map(|it| it.address.clone()).collect())
+        self.with(|state| state.known().map(|controller| controller.address.clone()).collect())
     }
 
     /// How many addresses are known.
@@ -131,9 +131,9 @@ impl Link {
     }
 
     /// Updates the addresses from the site's list. Returns all addresses that are worth storing.
-    pub(crate) fn learn_addresses(&self, listed: &[String]) -> Vec<String> {
+    pub(crate) fn update_addresses(&self, listed: &[String]) -> Vec<String> {
         let now = self.endpoint.env().clock.now();
-        let (known, unlisted) = self.with(|state| state.learn_addresses(now, listed));
+        let (known, unlisted) = self.with(|state| state.update_addresses(now, listed));
         for address in listed.iter().filter(|address| !known.contains(address)) {
             self.add(address);
         }
@@ -141,8 +141,8 @@ impl Link {
     }
 
     /// Connects to controllers that dialed this agent, which they do after their address changed.
-    pub(crate) async fn hear_callers(self, mut called: mpsc::UnboundedReceiver<String>) {
-        while let Some(address) = called.recv().await {
+    pub(crate) async fn connect_to_callers(self, mut callers: mpsc::UnboundedReceiver<String>) {
+        while let Some(address) = callers.recv().await {
             let leader = Leader { id: None, addresses: vec![address] };
             self.index_of(&leader);
         }
@@ -156,7 +156,7 @@ impl Link {
         let env = self.endpoint.env();
         let report = Bytes::from(report);
         let begun = env.clock.now();
-        let until = begun.after(ASK_DEADLINE);
+        let until = begun.after(REPORT_DEADLINE);
         let mut search = self.with(|state| state.search());
         let mut last = error::not_connected();
         let mut calls = FuturesUnordered::new();
@@ -166,8 +166,8 @@ impl Link {
                 let unreached = self.with(|state| state.unreached(&search, now));
                 calls.push(self.call(ask, report.clone(), unreached, until.since(now)));
             }
-            let news_at = search.poll_timeout(now).unwrap_or(until).min(until);
-            if now >= until || (calls.is_empty() && news_at == until) {
+            let wake_at = search.poll_timeout(now).unwrap_or(until).min(until);
+            if now >= until || (calls.is_empty() && wake_at == until) {
                 break;
             }
             tokio::select! {
@@ -178,10 +178,10 @@ impl Link {
                             self.settle(&search, now, Some((ask, span)));
                             return Ok(answer);
                         }
-                        Err(error) => last = self.learn(&mut search, now, ask, error)?,
+                        Err(error) => last = self.handle_error(&mut search, now, ask, error)?,
                     }
                 }
-                () = env.sleep(news_at.since(now)) => {}
+                () = env.sleep(wake_at.since(now)) => {}
             }
         }
         self.settle(&search, env.clock.now(), None);
@@ -217,16 +217,16 @@ impl Link {
     ///
     /// # Errors
     /// A fault that ends the search.
-    fn learn(
+    fn handle_error(
         &self,
         search: &mut Search,
         now: Instant,
         ask: Ask,
         error: CallError,
     ) -> Result<Fault, Fault> {
-        let has_spoken = matches!(error, CallError::Fault(_));
+        let has_answered = matches!(error, CallError::Fault(_));
         let fault = error.into_fault();
-        if !has_spoken {
+        if !has_answered {
             search.handle_lost(ask.server);
             return Ok(fault);
         }
@@ -272,12 +272,12 @@ impl Link {
         let index = self.with(|state| state.add(now, address));
         let link = self.clone();
         let address = address.to_owned();
-        self.endpoint.env().spawn(async move { link.keep(index, &address).await });
+        self.endpoint.env().spawn(async move { link.maintain(index, &address).await });
         index
     }
 
     /// Maintains a connection for as long as the address is known.
-    async fn keep(&self, index: usize, address: &str) {
+    async fn maintain(&self, index: usize, address: &str) {
         let env = self.endpoint.env();
         let mut attempt = 0;
         while !self.with(|state| state.controllers[index].is_forgotten) {
@@ -311,8 +311,8 @@ impl Link {
         }
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -335,7 +335,7 @@ impl State {
     }
 
     fn known(&self) -> impl Iterator<Item = &Controller> {
-        self.controllers.iter().filter(|it| !it.is_forgotten)
+        self.controllers.iter().filter(|controller| !controller.is_forgotten)
     }
 
     fn open_connections(&self) -> Vec<Connection> {
@@ -352,14 +352,15 @@ impl State {
 
     /// Drops addresses that the site does not list and that have not worked for long. Returns the
     /// remaining addresses, and the unlisted ones among them.
-    fn learn_addresses(&mut self, now: Instant, told: &[String]) -> (Vec<String>, Vec<String>) {
+    fn update_addresses(&mut self, now: Instant, listed: &[String]) -> (Vec<String>, Vec<String>) {
         for controller in &mut self.controllers {
             let is_old = now.since(controller.lost_at) >= FORGET_SPAN;
-            let is_of_use = told.contains(&controller.address) || controller.connection.is_some();
+            let is_of_use = listed.contains(&controller.address) || controller.connection.is_some();
             controller.is_forgotten |= is_old && !is_of_use;
         }
-        let known: Vec<String> = self.known().map(|it| it.address.clone()).collect();
-        let others = known.iter().filter(|address| !told.contains(address)).cloned().collect();
+        let known: Vec<String> =
+            self.known().map(|controller| controller.address.clone()).collect();
+        let others = known.iter().filter(|address| !listed.contains(address)).cloned().collect();
         (known, others)
     }
 
@@ -443,13 +444,13 @@ mod tests {
     #[test]
     fn unlisted_address_expires_after_a_while() {
         let mut state = State::default();
-        let told = ["new:1".to_owned()];
+        let listed = ["new:1".to_owned()];
         state.add(Instant(0), "old:1");
         state.add(Instant(0), "new:1");
-        let (known, others) = state.learn_addresses(Instant(5_000), &told);
+        let (known, others) = state.update_addresses(Instant(5_000), &listed);
         assert_eq!((known.len(), others), (2, vec!["old:1".to_owned()]));
-        let (known, others) = state.learn_addresses(Instant(0).after(FORGET_SPAN), &told);
-        assert_eq!((known, others), (told.to_vec(), vec![]));
+        let (known, others) = state.update_addresses(Instant(0).after(FORGET_SPAN), &listed);
+        assert_eq!((known, others), (listed.to_vec(), vec![]));
     }
 
     #[test]

@@ -620,12 +620,12 @@ impl Meter {
         Self { format, bar }
     }
 
-    fn show(&mut self, it: BurnInProgress) {
-        let text = format!("GPU {}: {}", it.gpu, it.check);
+    fn show(&mut self, progress: BurnInProgress) {
+        let text = format!("GPU {}: {}", progress.gpu, progress.check);
         match &self.bar {
             Some(bar) => {
                 bar.set_message(text);
-                bar.set_position(it.done_permille);
+                bar.set_position(progress.done_permille);
             }
             None if self.format == ReportFormat::Table => {
                 // Progress lines are optional.

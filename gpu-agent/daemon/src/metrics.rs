@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::gpu::inventory::Gpus;
-use crate::link::certificate_renewal::Current;
+use crate::link::certificate_renewal::SharedCredentials;
 use crate::metrics::gpu_exporter::Exporter;
 
 /// Longest request that is read.
@@ -47,7 +47,7 @@ pub(crate) struct Metrics {
     orders_age: Gauge,
     /// When the report was sent that the latest orders answered, in the clock's milliseconds; zero
     /// for never.
-    obeyed_at: Arc<AtomicU64>,
+    orders_requested_at: Arc<AtomicU64>,
     pub(crate) reports: IntCounterVec,
     pub(crate) disk_free: IntGauge,
     pub(crate) unsound: IntGauge,
@@ -55,7 +55,7 @@ pub(crate) struct Metrics {
     burn_ins: IntCounterVec,
     burn_in_seconds: HistogramVec,
     certificate_until: IntGauge,
-    credentials: Arc<OnceLock<Current>>,
+    credentials: Arc<OnceLock<SharedCredentials>>,
     events: IntCounterVec,
     pub(crate) exporter: Exporter,
 }
@@ -83,7 +83,7 @@ impl Metrics {
                 "spillway_agent_orders_age_seconds",
                 "Span since the agent asked for the orders it last obeyed; -1 before the first.",
             )?,
-            obeyed_at: Arc::default(),
+            orders_requested_at: Arc::default(),
             reports: IntCounterVec::new(
                 Opts::new("spillway_agent_reports_total", "Reports sent, by what came of them."),
                 &["outcome"],
@@ -161,7 +161,7 @@ impl Metrics {
     }
 
     /// Exports the expiry of this certificate.
-    pub(crate) fn watch_certificate(&self, credentials: Current) {
+    pub(crate) fn watch_certificate(&self, credentials: SharedCredentials) {
         let _ = self.credentials.set(credentials);
     }
 
@@ -186,8 +186,8 @@ impl Metrics {
     }
 
     /// Records when the report was sent that the latest orders answered.
-    pub(crate) fn obeyed(&self, asked_at: Instant) {
-        self.obeyed_at.fetch_max(asked_at.0, Ordering::Relaxed);
+    pub(crate) fn record_orders(&self, sent_at: Instant) {
+        self.orders_requested_at.fetch_max(sent_at.0, Ordering::Relaxed);
     }
 
     /// Serves `/metrics`, and returns the bound address.
@@ -240,7 +240,7 @@ impl Metrics {
         if words.next() != Some(b"/metrics") {
             return ("404 Not Found", b"see /metrics\n".to_vec());
         }
-        self.orders_age.set(match self.obeyed_at.load(Ordering::Relaxed) {
+        self.orders_age.set(match self.orders_requested_at.load(Ordering::Relaxed) {
             0 => -1.0,
             at => Duration::from_millis(now.since(Instant(at)).0).as_secs_f64(),
         });

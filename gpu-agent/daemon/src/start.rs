@@ -81,33 +81,33 @@ pub async fn run(
     shutdown: impl Future<Output = Departure>,
 ) -> Result<AgentEnd, Fault> {
     check_declared(&options.declared).map_err(error::invalid_argument)?;
-    let home = DataDir::take(&options.directory)?;
+    let data_dir = DataDir::lock(&options.directory)?;
     let mut shutdown = std::pin::pin!(shutdown);
     // Enrolment may wait a long time for the site.
     let config = tokio::select! {
-        config = configure(&env, &home, &options) => config?,
+        config = configure(&env, &data_dir, &options) => config?,
         _ = &mut shutdown => return Ok(AgentEnd::Stopped),
     };
     let status = format!("node {} of {}", config.node, config.site);
-    let attempts = Attempts::below(&home.path);
-    let mark = other_agents::mark(&env, &home, &config)?;
-    other_agents::check_user(&home, &mark)?;
-    let takeover = take_over(&env, &home, &config, &attempts).await?;
-    let launcher = Arc::new(SelfLauncher::new(home.path.clone(), mark));
+    let attempts = Attempts::below(&data_dir.path);
+    let mark = other_agents::mark(&env, &data_dir, &config)?;
+    other_agents::check_user(&data_dir, &mark)?;
+    let takeover = take_over(&env, &data_dir, &config, &attempts).await?;
+    let launcher = Arc::new(SelfLauncher::new(data_dir.path.clone(), mark));
     let (mut agent, endpoint) = tokio::select! {
-        created = Agent::new(&env, &home, config, takeover, &options, launcher) => created?,
+        created = Agent::new(&env, &data_dir, config, takeover, &options, launcher) => created?,
         why = &mut shutdown => {
             if why == Departure::Leave {
-                leave::end_alone(&home);
+                leave::end_without_agent(&data_dir);
             }
             return Ok(AgentEnd::Stopped);
         }
     };
     systemd::ready(&env, &status);
-    let ended = agent.run(&home, shutdown).await;
+    let ended = agent.run(&data_dir, shutdown).await;
     if ended.is_err() {
         // The site knows a later incarnation, or another machine with this name.
-        home.end_life();
+        data_dir.end_lifetime();
     }
     endpoint.shutdown("the agent ends").await;
     ended
@@ -117,19 +117,19 @@ pub async fn run(
 /// behind and begins a new one, in which the site registers the node's inventory again.
 async fn take_over(
     env: &Env,
-    home: &DataDir,
+    data_dir: &DataDir,
     config: &Config,
     attempts: &Attempts,
 ) -> Result<Takeover, Fault> {
-    if let Some(life) = home.last_life() {
-        let adopted = adopt(env, home, attempts).await?;
+    if let Some(lifetime) = data_dir.last_lifetime() {
+        let adopted = adopt(env, data_dir, attempts).await?;
         if !adopted.is_empty() {
-            return Ok(Takeover { life, adopted });
+            return Ok(Takeover { lifetime, adopted });
         }
     }
-    home.end_orphans(env).await?;
-    other_agents::end(env, home, config).await?;
-    Ok(Takeover { life: home.begin_life(env)?, adopted: Vec::new() })
+    data_dir.end_orphans(env).await?;
+    other_agents::end(env, data_dir, config).await?;
+    Ok(Takeover { lifetime: data_dir.begin_lifetime(env)?, adopted: Vec::new() })
 }
 
 /// Validates the options as far as possible without starting, and describes the node.
@@ -153,10 +153,10 @@ pub fn is_enrolled(directory: &Path) -> bool {
     matches!(Config::load(directory), Ok(Some(_)))
 }
 
-async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<Config, Fault> {
-    node_rename::complete(env, &home.path)?;
-    let former_names = node_rename::former_names(&home.path);
-    let mut config = match (Config::load(&home.path)?, &options.token) {
+async fn configure(env: &Env, data_dir: &DataDir, options: &AgentOptions) -> Result<Config, Fault> {
+    node_rename::complete(env, &data_dir.path)?;
+    let former_names = node_rename::former_names(&data_dir.path);
+    let mut config = match (Config::load(&data_dir.path)?, &options.token) {
         (Some(config), None) => config,
         (Some(config), Some(token)) => {
             enrol::check_same(&config, &former_names, token)?;
@@ -167,7 +167,7 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
             let saved = config.clone();
             let config = Config { controllers: controllers.collect(), ..config };
             if config != saved {
-                config.save(&home.path)?;
+                config.save(&data_dir.path)?;
             }
             config
         }
@@ -176,10 +176,10 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
             inventory::find(&options.declared)?;
             let address = options.address.clone().unwrap_or_else(host_name);
             let node = enrol::node_of(token, options.node.as_ref(), &host_name())?;
-            enrol::enrol(env, home, token, node, address, options.declared.clone()).await?
+            enrol::enrol(env, data_dir, token, node, address, options.declared.clone()).await?
         }
         (None, None) => {
-            let message = format!("{} is not enrolled", home.path.display());
+            let message = format!("{} is not enrolled", data_dir.path.display());
             return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(
                 "give a token from `federation node enroll NODE`, in SPILLWAY_ENROL_TOKEN or \
                  with --token-file",
@@ -207,7 +207,7 @@ async fn configure(env: &Env, home: &DataDir, options: &AgentOptions) -> Result<
         config.attributes.clone_from(&options.attributes);
     }
     if config != before {
-        config.save(&home.path)?;
+        config.save(&data_dir.path)?;
     }
     Ok(config)
 }

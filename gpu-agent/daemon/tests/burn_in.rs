@@ -1,5 +1,5 @@
-//! The real agent's burn-in on emulated GPUs: its exit codes, what it names, and what it says where
-//! there is nothing to burn in.
+//! The real agent's burn-in on emulated GPUs: its exit codes, its findings, and its messages when
+//! there is no GPU to test.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::path::Path;
@@ -67,7 +67,7 @@ fn assert_clean(done: &Output, code: i32, words: &[&str]) {
 }
 
 #[test]
-fn a_sound_gpu_passes_and_tells_what_was_done() {
+fn sound_gpu_passes_and_reports_its_checks() {
     let capped = vec![Fault::Throttle { reason: Throttle::PowerCap }];
     let (code, report) = Node::new(vec![gpu(capped)]).burn_in(&[]);
     assert_eq!((code, &report["verdict"]), (0, &Value::from("pass")), "{report}");
@@ -80,7 +80,7 @@ fn a_sound_gpu_passes_and_tells_what_was_done() {
 }
 
 #[test]
-fn equal_seeds_give_equal_digests_and_others_give_others() {
+fn digests_depend_on_the_seed() {
     let digests = |seed: &str| {
         let (_, report) = Node::new(vec![gpu(Vec::new())]).burn_in(&["--seed", seed]);
         report["gpus"][0]["measured"]["digests"].clone()
@@ -89,11 +89,11 @@ fn equal_seeds_give_equal_digests_and_others_give_others() {
     assert_ne!(digests("7"), digests("8"));
 }
 
-/// What a site compares over a fleet must depend on nothing that differs from GPU to GPU, and on no
-/// build of the agent. If this fails, first rounds do something else: count `RECIPE` up, since what
-/// agents of both builds say cannot be compared. (Unless the emulator computes something else.)
+/// The digests that a site compares must not depend on the individual GPU or on the build of the
+/// agent. If this fails, first rounds have changed: increment `RECIPE`, because the results of the
+/// two builds are not comparable. (Unless the emulator has changed.)
 #[test]
-fn the_work_of_first_rounds_is_that_of_its_recipe_whatever_the_gpus_memory_sms_and_place() {
+fn first_rounds_match_the_recipe_on_any_gpu() {
     use gpu_agent_core::burn_in::measured::{FIRST_SEED, RECIPE};
     let other = Gpu { memory_kib: 1_024, sms: 5, ..Gpu::default() };
     let seed = FIRST_SEED.to_string();
@@ -106,7 +106,7 @@ fn the_work_of_first_rounds_is_that_of_its_recipe_whatever_the_gpus_memory_sms_a
 }
 
 #[test]
-fn sms_that_are_all_wrong_alike_pass_where_the_right_word_is_not_known() {
+fn identical_errors_in_all_sms_pass_without_an_expected_result() {
     let wrong = |kernel: &str| Fault::WrongUnder {
         kernel: kernel.to_owned(),
         unit: UnitKind::Tensor,
@@ -124,7 +124,7 @@ fn sms_that_are_all_wrong_alike_pass_where_the_right_word_is_not_known() {
 }
 
 #[test]
-fn a_step_of_training_finds_an_sm_by_what_other_sms_and_the_processor_say() {
+fn training_step_finds_a_faulty_sm_by_vote_and_by_the_cpu() {
     for (unit, test) in [(UnitKind::Special, "golden_bf16"), (UnitKind::Tensor, "golden_exact")] {
         let flaky = Fault::FlakySm { sm: 3, unit, bit: 20, every: 300, seed: 5 };
         let (code, report) = Node::new(vec![gpu(vec![flaky])]).burn_in(&[]);
@@ -138,7 +138,7 @@ fn a_step_of_training_finds_an_sm_by_what_other_sms_and_the_processor_say() {
 }
 
 #[test]
-fn tests_that_no_gpu_has_confirmed_are_told_and_keep_no_gpu_from_passing() {
+fn unconfirmed_tests_only_warn() {
     for (compute, name) in [((9, 0), "tensor_wgmma"), ((10, 0), "tensor_tcgen05")] {
         let (code, report) = Node::new(vec![Gpu { compute, ..gpu(Vec::new()) }]).burn_in(&[]);
         assert_eq!((code, &report["verdict"]), (0, &Value::from("pass")), "{report}");
@@ -158,7 +158,7 @@ fn tests_that_no_gpu_has_confirmed_are_told_and_keep_no_gpu_from_passing() {
 }
 
 #[test]
-fn a_gpu_that_is_cut_is_not_judged_and_one_without_ecc_passes_with_a_word_about_it() {
+fn mig_gpu_is_not_judged_and_gpu_without_ecc_passes_with_a_warning() {
     let (code, report) = Node::new(vec![Gpu { mig: true, ..gpu(Vec::new()) }]).burn_in(&[]);
     let findings = &report["gpus"][0]["findings"];
     assert_eq!(code, 4, "{findings}");
@@ -215,7 +215,7 @@ fn a_jobs_operands_run_twice_on_every_sm() {
 }
 
 #[test]
-fn a_replay_names_the_sm_that_computes_something_else() {
+fn replay_names_the_deviating_sm() {
     let flaky = Fault::FlakySm { sm: 1, unit: UnitKind::Tensor, bit: 3, every: 300, seed: 4 };
     let node = Node::new(vec![gpu(vec![flaky])]);
     let file = node.folder.path().join("step");
@@ -229,7 +229,7 @@ fn a_replay_names_the_sm_that_computes_something_else() {
 }
 
 #[test]
-fn a_file_that_is_no_dump_is_wrong_usage_and_says_why() {
+fn invalid_dump_is_a_usage_error_with_a_reason() {
     let node = Node::new(vec![gpu(Vec::new())]);
     let path = node.folder.path().join("step");
     let file = path.to_str().unwrap();
@@ -253,7 +253,7 @@ fn a_file_that_is_no_dump_is_wrong_usage_and_says_why() {
 }
 
 #[test]
-fn a_gpu_that_is_less_than_its_product_passes_with_a_word_about_it() {
+fn gpu_below_its_baseline_passes_with_a_warning() {
     let name = "NVIDIA H200".to_owned();
     let (code, report) = Node::new(vec![Gpu { name, ..gpu(Vec::new()) }]).burn_in(&[]);
     let it = &report["gpus"][0];
@@ -280,7 +280,7 @@ fn only_the_sick_one_of_two_gpus_is_blamed() {
 }
 
 #[test]
-fn a_gpu_that_is_not_there_is_wrong_usage() {
+fn missing_gpu_is_a_usage_error() {
     let node = Node::new(vec![gpu(Vec::new())]);
     let done = node.run(&["burn-in", "--tier", "t1", "--gpu", "9"]);
     assert_clean(&done, 2, &["there is no GPU 9", "knows 1"]);
@@ -288,7 +288,7 @@ fn a_gpu_that_is_not_there_is_wrong_usage() {
 }
 
 #[test]
-fn without_a_driver_the_agent_says_so() {
+fn missing_driver_is_reported() {
     if Path::new("/proc/driver/nvidia").exists() {
         println!("skipped: this machine has a driver");
         return;
@@ -306,7 +306,7 @@ fn without_a_driver_the_agent_says_so() {
 }
 
 #[test]
-fn a_stub_is_no_gpu_and_a_driver_that_does_not_fit_is_no_answer() {
+fn stub_means_no_gpu_and_mismatched_driver_means_unknown() {
     let with = |code| Node::new(vec![gpu(vec![Fault::Refusal { code }])]);
     assert_clean(&with(34).run(&["burn-in", "--tier", "t1"]), 3, &["stub"]);
     assert_clean(&with(100).run(&["burn-in", "--tier", "t1"]), 3, &["knows no GPU"]);
@@ -317,7 +317,7 @@ fn a_stub_is_no_gpu_and_a_driver_that_does_not_fit_is_no_answer() {
     assert_clean(&Node::new(Vec::new()).run(&["inventory"]), 3, &["no usable GPU"]);
 }
 
-/// A library of this process that is none of a driver's.
+/// A library of this process that is not a driver's.
 fn another_library() -> Option<String> {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
     let paths = maps.lines().filter_map(|line| line.split_whitespace().nth(5));
@@ -325,7 +325,7 @@ fn another_library() -> Option<String> {
 }
 
 #[test]
-fn a_library_that_is_no_drivers_is_no_panic_of_the_agent() {
+fn foreign_library_does_not_panic_the_agent() {
     let Some(other) = another_library() else {
         println!("skipped: this process has no library beside it");
         return;
@@ -343,14 +343,14 @@ fn a_library_that_is_no_drivers_is_no_panic_of_the_agent() {
 }
 
 #[test]
-fn an_old_driver_is_told_apart_and_named_with_its_version() {
+fn old_driver_is_reported_with_its_version() {
     let node = Node::new(vec![gpu(vec![Fault::Release { version: 12_040 }])]);
     let done = node.run(&["burn-in", "--tier", "t1"]);
     assert_clean(&done, 4, &["too old", "12.4", "12.8"]);
 }
 
 #[test]
-fn the_inventory_names_what_the_driver_knows() {
+fn inventory_lists_the_drivers_gpus() {
     let done = Node::new(vec![gpu(Vec::new()), gpu(Vec::new())]).run(&["inventory", "-o", "json"]);
     let it: Value = serde_json::from_slice(&done.stdout).unwrap();
     assert_eq!((&it["source"], it["gpus"].as_array().unwrap().len()), (&Value::from("nvml"), 2));
@@ -369,7 +369,7 @@ fn a_management_library_that_hangs_is_no_pass_and_no_fault() {
 }
 
 #[test]
-fn a_control_file_that_makes_no_sense_is_named() {
+fn invalid_control_file_is_named() {
     let node = Node::new(Vec::new());
     let path = node.folder.path().join("control.toml");
     std::fs::write(path, "[[gpu]]\nsms = \"many\"\n").unwrap();
@@ -411,7 +411,7 @@ fn each_tier_does_its_checks_and_a_soak_repeats_them() {
 }
 
 #[test]
-fn a_copy_that_arrives_wrong_is_named_with_its_way() {
+fn corrupted_copy_is_reported_with_its_direction() {
     for (way, name) in [
         (CopyDirection::HostToDevice, "host-to-device"),
         (CopyDirection::DeviceToHost, "device-to-host"),
@@ -427,7 +427,7 @@ fn a_copy_that_arrives_wrong_is_named_with_its_way() {
 }
 
 #[test]
-fn a_link_is_not_blamed_for_what_an_sm_computes() {
+fn link_is_not_blamed_for_a_faulty_sm() {
     // Whichever of its additions goes wrong, the check of a copy on that SM goes wrong too at times.
     let flaky = |seed| Fault::FlakySm { sm: 7, unit: UnitKind::Integer, bit: 26, every: 370, seed };
     for (planted, seed) in [
@@ -444,7 +444,7 @@ fn a_link_is_not_blamed_for_what_an_sm_computes() {
 }
 
 #[test]
-fn memory_is_tested_up_to_what_is_left_to_the_driver() {
+fn memory_is_tested_up_to_the_drivers_reserve() {
     // The last that is not the 256th part of the memory.
     let address = (510 << 10) - 256;
     let one = true;
@@ -456,7 +456,7 @@ fn memory_is_tested_up_to_what_is_left_to_the_driver() {
 }
 
 #[test]
-fn two_addresses_that_are_one_place_are_not_a_links_fault() {
+fn aliased_addresses_are_not_a_link_fault() {
     let alias = Fault::Alias { address: 61_632, to: 97_088, bytes: 64 };
     let (code, report) = Node::new(vec![gpu(vec![alias])]).burn_in(&[]);
     let findings = report["gpus"][0]["findings"].as_array().unwrap();
@@ -476,7 +476,7 @@ fn a_link_of_too_few_lanes_or_too_low_a_generation_is_found_under_load() {
 }
 
 #[test]
-fn copies_to_other_gpus_are_tested_where_there_is_a_way_and_are_no_pass_where_there_is_none() {
+fn peer_copies_are_tested_with_access_and_do_not_pass_without() {
     let peers = |gpus: Vec<Gpu>| {
         let (code, report) = Node::new(gpus).burn_in(&[]);
         let all = report["gpus"].as_array().unwrap().clone();
@@ -495,13 +495,14 @@ fn copies_to_other_gpus_are_tested_where_there_is_a_way_and_are_no_pass_where_th
     let to_peers = |it: &&Value| it["way"] == "peer" && it["nanos"].as_u64() > Some(0);
     let transfers = gpus[0]["measured"]["links"]["transfers"].as_array().unwrap();
     assert_eq!(transfers.iter().filter(to_peers).count(), 1, "{transfers:?}");
-    // What so little memory took is told and not compared: it would be a busy machine's time.
+    // The rate of so little memory is reported but not compared: it would measure the machine's
+    // load.
     let compared = gpus[0]["measured"]["compared"].as_object().unwrap();
     assert!(compared.keys().all(|name| name.ends_with("MillicyclesPerStep")), "{compared:?}");
 }
 
 #[test]
-fn a_load_that_is_switched_on_and_off_shows_a_brake_and_lets_a_cap_pass() {
+fn load_cycling_detects_a_power_brake_and_passes_a_power_cap() {
     let braked = vec![gpu(vec![Fault::Throttle { reason: Throttle::PowerBrake }])];
     let (code, report) = Node::new(braked).burn_in(&[]);
     let findings = report["gpus"][0]["findings"].as_array().unwrap();
@@ -517,7 +518,7 @@ fn a_load_that_is_switched_on_and_off_shows_a_brake_and_lets_a_cap_pass() {
 }
 
 #[test]
-fn events_are_lines_that_name_the_gpu_and_what_was_found() {
+fn health_events_name_the_gpu_and_the_finding() {
     let flaky = Fault::FlakySm { sm: 2, unit: UnitKind::Tensor, bit: 0, every: 30, seed: 1 };
     let node = Node::new(vec![gpu(Vec::new()), gpu(vec![flaky])]);
     let tier = ["burn-in", "--tier", "t1", "--seconds", "0", "-o", "health-events"];
@@ -536,7 +537,7 @@ fn events_are_lines_that_name_the_gpu_and_what_was_found() {
 }
 
 #[test]
-fn a_soak_finds_cells_that_lose_what_they_hold_and_an_admission_does_not_look_for_them() {
+fn soak_finds_decaying_cells_and_admission_does_not_test_them() {
     let leak = Fault::Leak { address: 100 << 10 | 4, bit: 5, one: false, millis: 300 };
     let disturbed =
         Fault::Disturbed { address: 100 << 10 | 4, bit: 5, one: false, row: 2_048, times: 60 };

@@ -9,18 +9,18 @@ use specs::wire::agent::Checkpoint;
 use crate::attempt::checkpoints::Checkpoints;
 use crate::attempt::files::Attempts;
 use crate::attempt::protocol::{Assignment, ExitRecord};
-use crate::attempt::unreported_ends::UntoldEnds;
+use crate::attempt::unreported_ends::UnreportedEnds;
 use crate::metrics::Metrics;
 use crate::output::disk_cleanup::Sweeper;
-use crate::output::logs::Shelf;
-use crate::output::upload::OutputSender;
+use crate::output::logs::LogIndex;
+use crate::output::upload::Uploader;
 
 pub(super) struct AttemptStore {
     files: Attempts,
     checkpoints: Checkpoints,
-    shelf: Shelf,
-    uploads: OutputSender,
-    unreported: UntoldEnds,
+    log_index: LogIndex,
+    uploads: Uploader,
+    unreported: UnreportedEnds,
     sweeper: Sweeper,
 }
 
@@ -29,28 +29,28 @@ impl AttemptStore {
     pub(super) fn new(
         now: Instant,
         files: Attempts,
-        shelf: Shelf,
-        uploads: OutputSender,
+        log_index: LogIndex,
+        uploads: Uploader,
         unreported: impl Iterator<Item = LeaseId>,
     ) -> Self {
         Self {
             files,
             checkpoints: Checkpoints::default(),
-            shelf,
+            log_index,
             uploads,
-            unreported: UntoldEnds::of(now, unreported),
+            unreported: UnreportedEnds::of(now, unreported),
             sweeper: Sweeper::new(now),
         }
     }
 
     /// Makes the attempt's output readable.
     pub(super) fn handle_start(&self, assignment: &Assignment) {
-        self.shelf.begin(assignment);
+        self.log_index.begin(assignment);
     }
 
     /// Marks the attempt's output as complete, and uploads it.
     pub(super) fn handle_exit(&mut self, lease: LeaseId, exit: &ExitRecord) {
-        self.shelf.end(lease);
+        self.log_index.end(lease);
         if !exit.is_silent {
             self.uploads.send(lease);
         }
@@ -84,16 +84,16 @@ impl AttemptStore {
 
     /// Deletes old output, if that is due.
     pub(super) fn sweep(&mut self, now: Instant, wall: Timestamp, metrics: &Metrics) {
-        self.sweeper.handle_timeout(now, wall, &self.files, &self.shelf, metrics);
+        self.sweeper.handle_timeout(now, wall, &self.files, &self.log_index, metrics);
     }
 
     pub(super) fn scan_checkpoints(&mut self, now: Instant, leases: impl Iterator<Item = LeaseId>) {
-        self.checkpoints.look(now, &self.files, leases);
+        self.checkpoints.scan(now, &self.files, leases);
     }
 
     /// The result of the last completed scan.
     pub(super) fn checkpoints(&self) -> Vec<Checkpoint> {
-        self.checkpoints.seen()
+        self.checkpoints.latest()
     }
 
     /// Waits until the output of all attempts that ended under this process is uploaded.

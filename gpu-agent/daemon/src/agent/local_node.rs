@@ -11,9 +11,9 @@ use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts, NodeTrouble};
 
 use crate::attempt::adopt::Takeover;
-use crate::data_dir::agent_lifetime::{self, AgentLife, DataDir};
+use crate::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};
 use crate::data_dir::config::Config;
-use crate::data_dir::registration::Outdated;
+use crate::data_dir::registration::Registration;
 use crate::gpu::inventory::Gpus;
 use crate::link::{Link, node_rename};
 use crate::metrics::Metrics;
@@ -23,7 +23,7 @@ pub(super) struct LocalNode {
     data_dir: PathBuf,
     incarnation: Incarnation,
     inventory: Inventory,
-    registration: Outdated,
+    registration: Registration,
 }
 
 impl LocalNode {
@@ -41,8 +41,9 @@ impl LocalNode {
             version: env!("CARGO_PKG_VERSION").into(),
             facts: OrDefault(facts),
         };
-        let registration = Outdated::of_life(takeover.adopted.is_empty(), data_dir, &inventory);
-        let incarnation = Incarnation(takeover.life.incarnation);
+        let registration =
+            Registration::for_lifetime(takeover.adopted.is_empty(), data_dir, &inventory);
+        let incarnation = Incarnation(takeover.lifetime.incarnation);
         Self { config, data_dir: data_dir.to_owned(), incarnation, inventory, registration }
     }
 
@@ -63,10 +64,14 @@ impl LocalNode {
     }
 
     /// The runner for a lifetime. It reports `left_behind`, the attempts of earlier processes.
-    pub(super) fn new_runner(&self, life: &AgentLife, left_behind: Vec<AttemptReport>) -> Runner {
-        let incarnation = Incarnation(life.incarnation);
+    pub(super) fn new_runner(
+        &self,
+        lifetime: &AgentLifetime,
+        left_behind: Vec<AttemptReport>,
+    ) -> Runner {
+        let incarnation = Incarnation(lifetime.incarnation);
         Runner::new(self.name().clone(), incarnation, self.inventory.clone(), left_behind)
-            .of_process(life.process, agent_lifetime::machine())
+            .of_process(lifetime.process, agent_lifetime::machine())
     }
 
     /// Stores the controllers' addresses for the next start, if they have changed.
@@ -97,24 +102,24 @@ impl LocalNode {
         env: &Env,
         data_dir: &DataDir,
         metrics: &Metrics,
-    ) -> Option<AgentLife> {
+    ) -> Option<AgentLifetime> {
         if !self.registration.poll_new_lifetime() {
             return None;
         }
-        let life = match data_dir.begin_life(env) {
-            Ok(life) => life,
+        let lifetime = match data_dir.begin_lifetime(env) {
+            Ok(lifetime) => lifetime,
             Err(fault) => {
                 tracing::warn!(%fault, "what changed on this node cannot be told yet");
                 self.registration.postpone(env.clock.now());
                 return None;
             }
         };
-        self.incarnation = Incarnation(life.incarnation);
+        self.incarnation = Incarnation(lifetime.incarnation);
         tracing::info!(boot = %self.incarnation, "the site is told anew what this node has");
-        self.registration = Outdated::of_life(true, &self.data_dir, &self.inventory);
+        self.registration = Registration::for_lifetime(true, &self.data_dir, &self.inventory);
         let Inventory { source, gpus, .. } = self.inventory.clone();
         metrics.set_node(self.name(), self.incarnation, &Gpus { source, gpus });
-        Some(life)
+        Some(lifetime)
     }
 
     /// See [`node_rename::adopt`].

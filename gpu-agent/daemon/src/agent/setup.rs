@@ -27,14 +27,14 @@ use crate::error;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::Link;
-use crate::link::certificate_renewal::{self, Current};
+use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::service::AgentService;
 use crate::metrics::Metrics;
 use crate::node::facts;
 use crate::node::reboot::RebootCommand;
-use crate::node::self_test::Soundness;
-use crate::output::logs::{Logs, Shelf};
-use crate::output::upload::OutputSender;
+use crate::node::self_test::SelfTest;
+use crate::output::logs::{LogIndex, Logs};
+use crate::output::upload::Uploader;
 use crate::start::AgentOptions;
 
 /// The file that caches the addresses at which host names were last reached.
@@ -61,7 +61,7 @@ impl Agent {
         let left_behind =
             files.left_behind(env.clock.wall(), &adopted).map_err(error::disk("read", path))?;
 
-        let incarnation = Incarnation(takeover.life.incarnation);
+        let incarnation = Incarnation(takeover.lifetime.incarnation);
         let metrics = Metrics::new().map_err(error::internal)?;
         metrics.set_node(&config.node, incarnation, &gpus);
         let metrics_at = metrics.serve(env, options.metrics).await?;
@@ -69,13 +69,13 @@ impl Agent {
         let marks = Marks::of_directory(path);
         let mut running = RunningAttempts::new(env, launcher, files.clone(), marks, &gpus.gpus)
             .map_err(error::disk("take back orphans of", path))?;
-        let shelf = Shelf::of(files.records().map_err(error::disk("read", path))?);
+        let log_index = LogIndex::of(files.records().map_err(error::disk("read", path))?);
 
         let wake = Arc::new(Notify::new());
-        let logs = Logs::new(env, files.clone(), shelf.clone());
+        let logs = Logs::new(env, files.clone(), log_index.clone());
         let (endpoint, link) =
             connect(env, path, &config, &credentials, options.listen, logs, &wake)?;
-        let credentials = Current::tended(credentials, &endpoint, &link, path);
+        let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
 
@@ -83,7 +83,7 @@ impl Agent {
         let gpu_health =
             GpuHealthTask::new(env, path, &config.node, &gpus, credentials, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts);
-        let mut runner = node.new_runner(&takeover.life, left_behind);
+        let mut runner = node.new_runner(&takeover.lifetime, left_behind);
         if !takeover.adopted.is_empty() {
             // A process sends at most one report in several milliseconds, so the clock is ahead of
             // the sequence numbers of all earlier processes.
@@ -92,17 +92,17 @@ impl Agent {
                 runner.resumed(sequence, takeover.adopted.iter().map(AdoptedSupervisor::attempt));
         }
         for supervisor in takeover.adopted {
-            shelf.go_on(supervisor.lease);
+            log_index.mark_running(supervisor.lease);
             running.adopt(supervisor);
         }
 
-        let uploads = OutputSender::start(env, &files, node.name(), &link);
+        let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
         let agent = Self {
             env: env.clone(),
             node,
-            soundness: Soundness::new(files.clone(), shelf.clone(), wake.clone()),
-            store: AttemptStore::new(now, files, shelf, uploads, runner.ended()),
+            self_test: SelfTest::new(files.clone(), log_index.clone(), wake.clone()),
+            store: AttemptStore::new(now, files, log_index, uploads, runner.ended()),
             runner,
             metrics,
             gpu_health,
@@ -130,7 +130,7 @@ fn connect(
     let endpoint = bind(env, config, credentials, listen, service)?;
     endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
     let link = Link::open(endpoint.clone(), &config.site, &config.controllers, wake.clone());
-    env.spawn(link.clone().hear_callers(callers));
+    env.spawn(link.clone().connect_to_callers(callers));
     Ok((endpoint, link))
 }
 

@@ -19,14 +19,14 @@ use tokio::net::UnixStream;
 use crate::attempt::files::{AttemptRecord, Attempts};
 use crate::attempt::process_table::Process;
 use crate::attempt::protocol::{Attendance, Inbox, Notice};
-use crate::data_dir::agent_lifetime::{AgentLife, DataDir, Orphans, PAUSE};
+use crate::data_dir::agent_lifetime::{AgentLifetime, DataDir, Orphans, PAUSE};
 
 /// How long a supervisor may take to answer; it polls five times a second.
 const ANSWER_SPAN: Millis = Millis(1_000);
 
 /// The lifetime in which a process of the agent starts, and the attempts that it inherits.
 pub(crate) struct Takeover {
-    pub(crate) life: AgentLife,
+    pub(crate) lifetime: AgentLifetime,
     /// Empty if the lifetime is new.
     pub(crate) adopted: Vec<AdoptedSupervisor>,
 }
@@ -46,18 +46,18 @@ pub(crate) struct AdoptedSupervisor {
 impl AdoptedSupervisor {
     /// The attempt's state for the runner.
     pub(crate) fn attempt(&self) -> AdoptedAttempt {
-        let Attendance { wish, started_at, time_limit, .. } = &self.attendance;
+        let Attendance { orders, started_at, time_limit, .. } = &self.attendance;
         AdoptedAttempt {
             lease: self.lease,
-            is_stopping: wish.end.is_some(),
-            deadline: wish.deadline,
-            limit: wish.limit,
-            warning: wish
+            is_stopping: orders.end.is_some(),
+            deadline: orders.deadline,
+            limit: orders.limit,
+            warning: orders
                 .warn_at
-                .zip(wish.deadline)
+                .zip(orders.deadline)
                 .map_or(Millis::ZERO, |(at, end)| end.since(at)),
             started_at: *started_at,
-            time_limit: wish.time_limit.unwrap_or(*time_limit),
+            time_limit: orders.time_limit.unwrap_or(*time_limit),
         }
     }
 }
@@ -65,7 +65,7 @@ impl AdoptedSupervisor {
 /// Adopts the running supervisors, and kills all other processes that are left.
 pub(crate) async fn adopt(
     env: &Env,
-    home: &DataDir,
+    data_dir: &DataDir,
     attempts: &Attempts,
 ) -> Result<Vec<AdoptedSupervisor>, Fault> {
     let begun = env.clock.now();
@@ -73,31 +73,31 @@ pub(crate) async fn adopt(
     loop {
         let spared: Vec<(Process, LeaseId)> =
             adopted.iter().map(|it| (it.process, it.lease)).collect();
-        let orphans = Orphans::find(&home.path, &spared);
+        let orphans = Orphans::find(&data_dir.path, &spared);
         if orphans.is_empty() {
             return Ok(adopted);
         }
         // Connect to all first: they poll concurrently, so all together take no longer than one.
-        let mut leases = attempts.with_door();
+        let mut leases = attempts.with_supervisor_socket();
         leases.retain(|lease| !adopted.iter().any(|known| known.lease == *lease));
-        let called: Vec<Call> = leases
+        let calls: Vec<Call> = leases
             .into_iter()
             .filter_map(|lease| connect(attempts, lease, orphans.supervisors()))
             .collect();
-        let asked_at = env.clock.now();
+        let connected_at = env.clock.now();
         let before = adopted.len();
-        for call in called {
-            let left = ANSWER_SPAN.minus(env.clock.now().since(asked_at)).max(PAUSE);
-            if let Ok(Some(it)) = env.timeout(left, call.answer()).await {
-                tracing::info!(lease = %it.lease, job = %it.record.job, "its attempt runs on");
-                adopted.push(it);
+        for call in calls {
+            let left = ANSWER_SPAN.minus(env.clock.now().since(connected_at)).max(PAUSE);
+            if let Ok(Some(supervisor)) = env.timeout(left, call.answer()).await {
+                tracing::info!(lease = %supervisor.lease, job = %supervisor.record.job, "its attempt runs on");
+                adopted.push(supervisor);
             }
         }
         if adopted.len() > before {
             continue;
         }
         // Adopted attempts need their leases renewed long before their deadlines.
-        let terms = adopted.iter().filter_map(|it| it.attendance.wish.deadline);
+        let terms = adopted.iter().filter_map(|it| it.attendance.orders.deadline);
         let half = terms.min().map(|deadline| Millis(deadline.since(begun).0 / 2));
         let patience = orphans.patience().min(half.unwrap_or(orphans.patience()));
         if let Err(fault) = orphans.end_when_due(env.clock.now().since(begun), patience) {
@@ -124,7 +124,7 @@ struct Call {
 /// None if the supervisor does not listen, for example because it is about to exit.
 fn connect(attempts: &Attempts, lease: LeaseId, supervisors: &[Process]) -> Option<Call> {
     let record = attempts.record(lease)?;
-    let socket = attempts.knock(lease).ok()?;
+    let socket = attempts.connect_to_supervisor(lease).ok()?;
     socket.set_nonblocking(true).ok()?;
     let socket = UnixStream::from_std(socket).ok()?;
     let listener = socket.peer_cred().ok()?.pid()?;

@@ -21,47 +21,47 @@ use crate::attempt::files::Attempts;
 pub(crate) const FILE_VARIABLE: &str = "SPILLWAY_CHECKPOINT_FILE";
 /// The shortest interval between scans. Many short jobs cause many reports, and not each of them
 /// needs a scan.
-const LOOK_SPAN: Millis = Millis(500);
+const POLL_INTERVAL: Millis = Millis(500);
 
 /// The result of the last scan.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Checkpoints {
-    seen: Arc<Mutex<BTreeMap<LeaseId, Timestamp>>>,
-    is_looking: Arc<AtomicBool>,
-    look_at: Instant,
+    latest: Arc<Mutex<BTreeMap<LeaseId, Timestamp>>>,
+    is_running: Arc<AtomicBool>,
+    scan_at: Instant,
 }
 
 impl Checkpoints {
     /// Starts a scan of these attempts, unless the last one is recent or still running.
-    pub(crate) fn look(
+    pub(crate) fn scan(
         &mut self,
         now: Instant,
         attempts: &Attempts,
         leases: impl Iterator<Item = LeaseId>,
     ) {
-        if now < self.look_at || self.is_looking.swap(true, Ordering::Relaxed) {
+        if now < self.scan_at || self.is_running.swap(true, Ordering::Relaxed) {
             return;
         }
-        self.look_at = now.after(LOOK_SPAN);
+        self.scan_at = now.after(POLL_INTERVAL);
         let shared = self.clone();
         let attempts = attempts.clone();
         let leases = leases.collect::<Vec<_>>();
         let spawned = thread::Builder::new().name("checkpoints".into()).spawn(move || {
-            let seen = leases
+            let latest = leases
                 .into_iter()
                 .filter_map(|lease| Some((lease, saved_at(&attempts, lease)?)))
                 .collect();
-            *shared.seen.lock().unwrap_or_else(PoisonError::into_inner) = seen;
-            shared.is_looking.store(false, Ordering::Relaxed);
+            *shared.latest.lock().unwrap_or_else(PoisonError::into_inner) = latest;
+            shared.is_running.store(false, Ordering::Relaxed);
         });
         if spawned.is_err() {
-            self.is_looking.store(false, Ordering::Relaxed);
+            self.is_running.store(false, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn seen(&self) -> Vec<Checkpoint> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.iter().map(|(lease, at)| Checkpoint { lease: *lease, at: *at }).collect()
+    pub(crate) fn latest(&self) -> Vec<Checkpoint> {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.iter().map(|(lease, at)| Checkpoint { lease: *lease, at: *at }).collect()
     }
 }
 

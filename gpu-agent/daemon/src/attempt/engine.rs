@@ -37,7 +37,7 @@ const IDLE_SPAN: Millis = Millis(5_000);
 /// How long a supervisor may take to exit after its last message.
 const EXIT_SPAN: Millis = Millis(2_000);
 /// How long a supervisor may take to read a request.
-const TELL_SPAN: Millis = Millis(2_000);
+const SEND_TIMEOUT: Millis = Millis(2_000);
 const PAUSE: Millis = Millis(10);
 /// The pause between kills after [`KILLS_QUICK`] of them have not helped.
 const PAUSE_LONG: Millis = Millis(200);
@@ -159,7 +159,7 @@ pub(crate) struct Engine {
 #[derive(Debug, Default)]
 struct Children {
     /// Processes that existed before the first attempt.
-    strangers: BTreeSet<i32>,
+    preexisting: BTreeSet<i32>,
     supervisors: BTreeSet<i32>,
 }
 
@@ -185,7 +185,7 @@ impl Engine {
         // Orphans of a killed supervisor are reparented to this process, where they can be found.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let children =
-            Children { strangers: process_table::children(), supervisors: BTreeSet::new() };
+            Children { preexisting: process_table::children(), supervisors: BTreeSet::new() };
         let children = Arc::new(Mutex::new(children));
         let idle = Arc::default();
         let cuda_order = Arc::new(CudaOrder::new(gpus));
@@ -204,36 +204,36 @@ impl Engine {
 
     /// Starts an attempt. Its progress is sent as [`AttemptProgress`].
     pub(crate) fn start(&self, assignment: Assignment) -> watch::Sender<SupervisorOrders> {
-        let (wishes, wanted) = watch::channel(assignment.wish.clone());
+        let (sender, receiver) = watch::channel(assignment.orders.clone());
         let engine = self.clone();
         self.env.spawn(async move {
             let lease = assignment.lease;
-            let exit = engine.attend(assignment, wanted).await;
-            engine.tell(AttemptProgress::Ended { lease, exit }).await;
+            let exit = engine.run_attempt(assignment, receiver).await;
+            engine.send_progress(AttemptProgress::Ended { lease, exit }).await;
         });
-        wishes
+        sender
     }
 
     /// Follows an attempt that an earlier process of this agent started.
     pub(crate) fn adopt(&self, adopted: AdoptedSupervisor) -> watch::Sender<SupervisorOrders> {
-        let (wishes, wanted) = watch::channel(adopted.attendance.wish);
+        let (sender, receiver) = watch::channel(adopted.attendance.orders);
         let engine = self.clone();
         let AdoptedSupervisor { lease, socket, inbox, process, .. } = adopted;
         self.env.spawn(async move {
-            let line = AgentSocket { env: engine.env.clone(), socket, wanted, inbox };
-            let exit = engine.oversee(lease, line, SupervisorProcess::Adopted(process)).await;
-            engine.tell(AttemptProgress::Ended { lease, exit }).await;
+            let connection = AgentSocket { env: engine.env.clone(), socket, receiver, inbox };
+            let exit = engine.follow(lease, connection, SupervisorProcess::Adopted(process)).await;
+            engine.send_progress(AttemptProgress::Ended { lease, exit }).await;
         });
-        wishes
+        sender
     }
 
-    async fn attend(
+    async fn run_attempt(
         &self,
         mut assignment: Assignment,
-        wanted: watch::Receiver<SupervisorOrders>,
+        receiver: watch::Receiver<SupervisorOrders>,
     ) -> ExitRecord {
         let lease = assignment.lease;
-        let may_reuse = match self.boot_window.wait(&self.env, &assignment, &wanted).await {
+        let may_reuse = match self.boot_window.wait(&self.env, &assignment, &receiver).await {
             WorkdirWait::NotNeeded => true,
             // An idle supervisor may not see the new mount.
             WorkdirWait::Over => false,
@@ -246,19 +246,19 @@ impl Engine {
             Err(detail) => return self.refuse(detail),
         };
         // The lease may have been renewed or stopped meanwhile.
-        assignment.wish = wanted.borrow().clone();
+        assignment.orders = receiver.borrow().clone();
         let idle = if may_reuse { self.take_idle() } else { None };
         let found = idle.map_or_else(|| self.launch(), Ok);
         let (socket, child) = match found {
             Ok(found) => found,
             Err(error) => return self.refuse(format!("cannot start a supervisor: {error}")),
         };
-        let mut line =
-            AgentSocket { env: self.env.clone(), socket, wanted, inbox: Inbox::default() };
+        let mut connection =
+            AgentSocket { env: self.env.clone(), socket, receiver, inbox: Inbox::default() };
         let mut process = SupervisorProcess::Child(child);
-        match line.send(frame(&SupervisorRequest::Run(assignment))).await {
-            Ok(()) => self.oversee(lease, line, process).await,
-            Err(outcome) => self.give_up(lease, outcome, &mut process).await,
+        match connection.send(frame(&SupervisorRequest::Run(assignment))).await {
+            Ok(()) => self.follow(lease, connection, process).await,
+            Err(outcome) => self.abandon(lease, outcome, &mut process).await,
         }
     }
 
@@ -268,26 +268,29 @@ impl Engine {
     }
 
     /// Follows a supervisor that has its assignment.
-    async fn oversee(
+    async fn follow(
         &self,
         lease: LeaseId,
-        mut line: AgentSocket,
+        mut connection: AgentSocket,
         mut process: SupervisorProcess,
     ) -> ExitRecord {
-        match line.follow(|at| self.tell(AttemptProgress::Started { lease, at })).await {
+        match connection
+            .follow(|at| self.send_progress(AttemptProgress::Started { lease, at }))
+            .await
+        {
             Ok(exit) => {
                 match process {
-                    SupervisorProcess::Child(child) => self.keep(line.socket, child),
+                    SupervisorProcess::Child(child) => self.park(connection.socket, child),
                     // An adopted supervisor exits after this message.
-                    SupervisorProcess::Adopted(_) => self.bury(&mut process).await,
+                    SupervisorProcess::Adopted(_) => self.wait_for_exit(&mut process).await,
                 }
                 exit
             }
-            Err(outcome) => self.give_up(lease, outcome, &mut process).await,
+            Err(outcome) => self.abandon(lease, outcome, &mut process).await,
         }
     }
 
-    async fn give_up(
+    async fn abandon(
         &self,
         lease: LeaseId,
         outcome: Outcome,
@@ -296,13 +299,13 @@ impl Engine {
         tracing::warn!(%lease, why = outcome.detail, "a supervisor is given up");
         self.clean_up(lease, process).await;
         if let SupervisorProcess::Child(child) = process {
-            self.dismissed(child);
+            self.unregister(child);
         }
         self.exit_without_supervisor(lease, outcome)
     }
 
     /// Adds a supervisor to the idle pool, for an attempt that may start soon.
-    fn keep(&self, socket: UnixStream, child: Child) {
+    fn park(&self, socket: UnixStream, child: Child) {
         let engine = self.clone();
         let pid = child.id();
         let since = self.env.clock.now();
@@ -315,7 +318,7 @@ impl Engine {
             for IdleSupervisor { socket, child, .. } in due {
                 // The supervisor exits when its socket closes.
                 drop(socket);
-                engine.bury(&mut SupervisorProcess::Child(child)).await;
+                engine.wait_for_exit(&mut SupervisorProcess::Child(child)).await;
             }
         });
     }
@@ -327,11 +330,11 @@ impl Engine {
             if matches!(child.try_wait(), Ok(None)) {
                 return Some((socket, child));
             }
-            self.dismissed(&child);
+            self.unregister(&child);
         }
     }
 
-    fn dismissed(&self, child: &Child) {
+    fn unregister(&self, child: &Child) {
         lock(&self.children).supervisors.remove(&Pid::from_child(child).as_raw_pid());
     }
 
@@ -346,12 +349,12 @@ impl Engine {
         Ok((socket, child))
     }
 
-    async fn tell(&self, progress: AttemptProgress) {
+    async fn send_progress(&self, progress: AttemptProgress) {
         // The receiver is gone only while the agent exits.
         let _ = self.progress.send(progress).await;
     }
 
-    async fn bury(&self, process: &mut SupervisorProcess) {
+    async fn wait_for_exit(&self, process: &mut SupervisorProcess) {
         let begun = self.env.clock.now();
         while !process.has_ended() {
             if self.env.clock.now().since(begun) > EXIT_SPAN {
@@ -360,7 +363,7 @@ impl Engine {
             self.env.sleep(PAUSE).await;
         }
         if let SupervisorProcess::Child(child) = process {
-            self.dismissed(child);
+            self.unregister(child);
         }
     }
 
@@ -371,7 +374,7 @@ impl Engine {
         loop {
             // Once the supervisor is reaped, its pid may be reused.
             let root = Some(process.pid()).filter(|_| !process.has_ended());
-            let victims = self.remains(&marks, root);
+            let victims = self.remaining_processes(&marks, root);
             for victim in &victims {
                 process_table::signal(victim, Signal::KILL);
             }
@@ -385,7 +388,7 @@ impl Engine {
 
     /// The live processes of an attempt whose supervisor has failed: its descendants, its orphans
     /// that were reparented to this process, and processes with the attempt's marks.
-    fn remains(&self, marks: &Marks, supervisor: Option<i32>) -> Vec<Process> {
+    fn remaining_processes(&self, marks: &Marks, supervisor: Option<i32>) -> Vec<Process> {
         let children = lock(&self.children);
         let all = process_table::processes();
         let own = process_table::own_pid();
@@ -394,7 +397,7 @@ impl Engine {
         let orphans = all.iter().filter(|process| {
             !self.launcher.has_namespaces()
                 && process.parent == own
-                && !children.strangers.contains(&process.pid)
+                && !children.preexisting.contains(&process.pid)
                 && !children.supervisors.contains(&process.pid)
         });
         let mut roots: BTreeSet<i32> = supervisor.into_iter().collect();
@@ -431,7 +434,7 @@ impl Engine {
 struct AgentSocket {
     env: Env,
     socket: UnixStream,
-    wanted: watch::Receiver<SupervisorOrders>,
+    receiver: watch::Receiver<SupervisorOrders>,
     inbox: Inbox,
 }
 
@@ -443,8 +446,8 @@ impl AgentSocket {
         started: impl Fn(Timestamp) -> F,
     ) -> Result<ExitRecord, Outcome> {
         // The orders at the time of the assignment; later changes are sent below.
-        let mut wish = self.wanted.borrow().clone();
-        let mut end_by = end_by(&wish, self.env.clock.now(), None);
+        let mut orders = self.receiver.borrow().clone();
+        let mut end_by = end_by(&orders, self.env.clock.now(), None);
         let mut bytes = vec![0; 4_096];
         loop {
             while let Some(notice) = self.inbox.pop().map_err(|error| lost(&error))? {
@@ -456,25 +459,25 @@ impl AgentSocket {
                 }
             }
             let now = self.env.clock.now();
-            let by_deadline = wish.deadline.map(|at| at.after(KILL_BUDGET));
+            let by_deadline = orders.deadline.map(|at| at.after(KILL_BUDGET));
             let overdue = [end_by, by_deadline].into_iter().flatten().min();
             let left = overdue.map_or(KILL_BUDGET, |at| at.since(now));
             if left == Millis::ZERO {
-                return Err(too_late(&wish));
+                return Err(too_late(&orders));
             }
             // Sleep in short steps: the timer stops while the machine is suspended.
             let sleep = self.env.sleep(left.min(KILL_BUDGET));
-            let heard = tokio::select! {
+            let received = tokio::select! {
                 read = self.socket.read(&mut bytes) => Some(read),
-                Ok(()) = self.wanted.changed() => {
-                    wish = self.wanted.borrow_and_update().clone();
-                    end_by = self::end_by(&wish, self.env.clock.now(), end_by);
-                    self.send(frame(&SupervisorRequest::Change(wish.clone()))).await?;
+                Ok(()) = self.receiver.changed() => {
+                    orders = self.receiver.borrow_and_update().clone();
+                    end_by = self::end_by(&orders, self.env.clock.now(), end_by);
+                    self.send(frame(&SupervisorRequest::Change(orders.clone()))).await?;
                     None
                 }
                 () = sleep => None,
             };
-            match heard {
+            match received {
                 None => {}
                 Some(Ok(0)) => return Err(lost(&"its supervisor died")),
                 Some(Ok(len)) => self.inbox.push(&bytes[..len]),
@@ -484,7 +487,7 @@ impl AgentSocket {
     }
 
     async fn send(&mut self, bytes: Vec<u8>) -> Result<(), Outcome> {
-        match self.env.timeout(TELL_SPAN, self.socket.write_all(&bytes)).await {
+        match self.env.timeout(SEND_TIMEOUT, self.socket.write_all(&bytes)).await {
             Ok(Ok(())) => Ok(()),
             // Its last message can still be read.
             Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -495,13 +498,13 @@ impl AgentSocket {
 }
 
 /// When an attempt that was ordered to end is overdue. Repeating the order does not extend this.
-fn end_by(wish: &SupervisorOrders, now: Instant, before: Option<Instant>) -> Option<Instant> {
-    let at = now.after(wish.end.as_ref()?.grace).after(KILL_BUDGET);
+fn end_by(orders: &SupervisorOrders, now: Instant, before: Option<Instant>) -> Option<Instant> {
+    let at = now.after(orders.end.as_ref()?.grace).after(KILL_BUDGET);
     Some(before.map_or(at, |before| before.min(at)))
 }
 
-fn too_late(wish: &SupervisorOrders) -> Outcome {
-    match &wish.end {
+fn too_late(orders: &SupervisorOrders) -> Outcome {
+    match &orders.end {
         Some(End { outcome, .. }) => outcome.clone(),
         None => Outcome::of(Ending::Fenced, "its lease ran out, and its supervisor hung"),
     }

@@ -35,16 +35,16 @@ use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::data_dir::atomic_file;
 
 /// The most attempts whose output is retained after the controllers have their outcome.
-const KEPT_MAX: usize = 1_000;
+const RETAINED_MAX: usize = 1_000;
 /// How long the upload of an attempt's output is retried.
 pub(crate) const SEND_SPAN: Millis = Millis(24 * 3_600_000);
 /// How long output is retained at most.
-const KEPT_SPAN: Millis = Millis(7 * 24 * 3_600_000);
+const RETENTION_SPAN: Millis = Millis(7 * 24 * 3_600_000);
 /// The space that is reserved for the exit record before anything runs.
 const EXIT_RECORD_BYTES: u16 = 4_096;
 
 /// With less free space than this, nothing new is started.
-const ROOM_MIN_BYTES: u64 = 4 << 20;
+const FREE_BYTES_MIN: u64 = 4 << 20;
 /// With less free space than this, a write may fail.
 const FULL_BYTES: u64 = 64 << 10;
 
@@ -129,7 +129,7 @@ impl Attempts {
         fs::remove_dir_all(&path)?;
         written?;
         match self.disk_free() {
-            Some(free) if free < ROOM_MIN_BYTES => Err(rustix::io::Errno::NOSPC.into()),
+            Some(free) if free < FREE_BYTES_MIN => Err(rustix::io::Errno::NOSPC.into()),
             Some(_) | None => Ok(()),
         }
     }
@@ -148,18 +148,18 @@ impl Attempts {
     ///
     /// # Errors
     /// `AlreadyExists` if the attempt was started before.
-    pub(crate) fn create(&self, it: &Assignment, at: Timestamp) -> io::Result<()> {
-        let path = self.path(it.lease);
+    pub(crate) fn create(&self, assignment: &Assignment, at: Timestamp) -> io::Result<()> {
+        let path = self.path(assignment.lease);
         directory_builder().create(&path)?;
         let record = AttemptRecord {
-            lease: it.lease,
-            job: it.job,
-            epoch: it.epoch,
-            incarnation: it.incarnation,
-            tasks: it.launch.spec.tasks_per_node,
+            lease: assignment.lease,
+            job: assignment.job,
+            epoch: assignment.epoch,
+            incarnation: assignment.incarnation,
+            tasks: assignment.launch.spec.tasks_per_node,
             created_at: at,
-            home: it.home.clone(),
-            nodes: it.launch.spec.nodes,
+            home: assignment.home.clone(),
+            nodes: assignment.launch.spec.nodes,
         };
         let written = atomic_file::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
             .and_then(|()| directory_builder().create(path.join(WORK)))
@@ -206,7 +206,7 @@ impl Attempts {
     }
 
     /// Listens for the agent's next process.
-    pub(crate) fn open_door(&self, lease: LeaseId) -> io::Result<UnixListener> {
+    pub(crate) fn listen_for_agent(&self, lease: LeaseId) -> io::Result<UnixListener> {
         self.listen(lease, SUPERVISOR)
     }
 
@@ -228,7 +228,7 @@ impl Attempts {
     }
 
     /// Attempts that have a supervisor socket and no exit record.
-    pub(crate) fn with_door(&self) -> Vec<LeaseId> {
+    pub(crate) fn with_supervisor_socket(&self) -> Vec<LeaseId> {
         let mut leases = self.leases().unwrap_or_default();
         leases.retain(|lease| {
             let path = self.path(*lease);
@@ -237,7 +237,7 @@ impl Attempts {
         leases
     }
 
-    pub(crate) fn knock(&self, lease: LeaseId) -> io::Result<UnixStream> {
+    pub(crate) fn connect_to_supervisor(&self, lease: LeaseId) -> io::Result<UnixStream> {
         let (_folder, path) = self.socket_path(lease, SUPERVISOR)?;
         UnixStream::connect(path)
     }
@@ -313,14 +313,15 @@ impl Attempts {
 
     /// Attempts whose outcome the controllers have, oldest first. Attempts whose output is not
     /// uploaded yet come last.
-    pub(crate) fn told(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
+    pub(crate) fn reported(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
         let all = self.forgotten()?.into_iter().map(|(_, lease)| lease);
-        let (unsent, sent): (Vec<_>, Vec<_>) = all.partition(|lease| self.is_to_send(*lease, now));
+        let (unsent, sent): (Vec<_>, Vec<_>) =
+            all.partition(|lease| self.needs_upload(*lease, now));
         Ok(sent.into_iter().chain(unsent).collect())
     }
 
     /// True if the end of the attempt's output is still to be uploaded.
-    pub(crate) fn is_to_send(&self, lease: LeaseId, now: Timestamp) -> bool {
+    pub(crate) fn needs_upload(&self, lease: LeaseId, now: Timestamp) -> bool {
         if self.is_sent(lease) {
             return false;
         }
@@ -341,13 +342,13 @@ impl Attempts {
     }
 
     /// Attempts whose output is past its retention limits.
-    pub(crate) fn outdated(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
+    pub(crate) fn expired(&self, now: Timestamp) -> io::Result<Vec<LeaseId>> {
         let forgotten = self.forgotten()?;
-        let surplus = forgotten.len().saturating_sub(KEPT_MAX);
+        let surplus = forgotten.len().saturating_sub(RETAINED_MAX);
         let mut expired = Vec::new();
         for (nth, (ended_at, lease)) in forgotten.into_iter().enumerate() {
-            let is_old = now.minus(ended_at) > Timestamp(KEPT_SPAN.0);
-            if is_old || (nth < surplus && !self.is_to_send(lease, now)) {
+            let is_old = now.minus(ended_at) > Timestamp(RETENTION_SPAN.0);
+            if is_old || (nth < surplus && !self.needs_upload(lease, now)) {
                 expired.push(lease);
             }
         }
@@ -400,13 +401,13 @@ mod tests {
         let late = ended(1, ago(SEND_SPAN.0 + 1));
         let unsent = ended(2, ago(9_000));
         let sent = ended(3, ago(8_000));
-        for lease in 0..KEPT_MAX as u64 {
+        for lease in 0..RETAINED_MAX as u64 {
             let lease = ended(10 + lease, ago(7_000));
             attempts.mark_sent(lease).unwrap();
         }
         attempts.mark_sent(sent).unwrap();
-        assert_eq!(attempts.outdated(now).unwrap(), [late, sent]);
-        assert_eq!(attempts.told(now).unwrap().last(), Some(&unsent), "the last to go");
+        assert_eq!(attempts.expired(now).unwrap(), [late, sent]);
+        assert_eq!(attempts.reported(now).unwrap().last(), Some(&unsent), "the last to go");
     }
 
     #[test]
@@ -414,7 +415,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let attempts = Attempts::below(directory.path());
         let lease = LeaseId(3);
-        let now = Timestamp(KEPT_SPAN.0 * 2);
+        let now = Timestamp(RETENTION_SPAN.0 * 2);
         fs::create_dir_all(attempts.path(lease)).unwrap();
         let record = AttemptRecord {
             lease,
@@ -432,7 +433,7 @@ mod tests {
             fs::write(attempts.path(lease).join(EXIT), left).unwrap();
             assert_eq!(attempts.exit(lease), None);
             assert_eq!(attempts.left_behind(now, &BTreeSet::new()).unwrap(), []);
-            assert_eq!(attempts.outdated(now).unwrap(), []);
+            assert_eq!(attempts.expired(now).unwrap(), []);
         }
     }
 }

@@ -60,10 +60,10 @@ pub fn settle() -> io::Result<()> {
 /// Makes process ids start at a different number in each namespace: jobs share `/tmp` and other
 /// places, and name files there by pid.
 fn spread(outside: u64) {
-    let most =
+    let pid_max =
         fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|it| it.trim().parse().ok());
-    let room = most.unwrap_or(PIDS_MIN).saturating_sub(PIDS_FIRST).max(1);
-    let last = PIDS_FIRST + outside.wrapping_mul(PIDS_STEP) % room;
+    let range = pid_max.unwrap_or(PIDS_MIN).saturating_sub(PIDS_FIRST).max(1);
+    let last = PIDS_FIRST + outside.wrapping_mul(PIDS_STEP) % range;
     // If this fails, they start at 2.
     let _ = fs::write("/proc/sys/kernel/ns_last_pid", last.to_string());
 }

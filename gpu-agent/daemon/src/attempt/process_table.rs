@@ -263,12 +263,12 @@ pub(crate) fn descendants(roots: &BTreeSet<i32>, all: &[Process]) -> BTreeSet<i3
 
 /// The pids of a process and of its ancestors.
 pub(crate) fn ancestors(pid: i32, all: &[Process]) -> BTreeSet<i32> {
-    let mut line = BTreeSet::from([pid]);
+    let mut pids = BTreeSet::from([pid]);
     let mut next = all.iter().find(|it| it.pid == pid);
-    while let Some(process) = next.filter(|it| line.insert(it.parent)) {
+    while let Some(process) = next.filter(|it| pids.insert(it.parent)) {
         next = all.iter().find(|it| it.pid == process.parent);
     }
-    line
+    pids
 }
 
 /// The live processes below this one.

@@ -26,7 +26,7 @@ specs::message! {
         5 => node: NodeId,
         6 => incarnation: Incarnation,
         7 => launch: Launch,
-        8 => wish: SupervisorOrders,
+        8 => orders: SupervisorOrders,
         /// The attempt continues without its agent until its deadline, and the agent's next process
         /// adopts it.
         9 => outlives_agent: bool,
@@ -56,7 +56,7 @@ specs::message! {
     /// does not block.
     pub struct Attendance {
         /// The latest orders.
-        1 => wish: SupervisorOrders,
+        1 => orders: SupervisorOrders,
         /// Zero if tasks are still being started.
         2 => started_at: Timestamp,
         3 => gpus: Vec<GpuIndex>,
@@ -179,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    fn wish(deadline: u64) -> SupervisorOrders {
+    fn orders(deadline: u64) -> SupervisorOrders {
         let end = End { outcome: Outcome::of(Ending::Stopped, "told to"), grace: Millis(5) };
         SupervisorOrders {
             deadline: Some(Instant(deadline)),
@@ -192,14 +192,14 @@ mod tests {
 
     #[test]
     fn messages_are_reassembled_from_any_fragments() {
-        let bytes: Vec<u8> = [frame(&wish(0)), frame(&wish(7))].concat();
+        let bytes: Vec<u8> = [frame(&orders(0)), frame(&orders(7))].concat();
         let mut inbox = Inbox::default();
         let mut out = Vec::new();
         for byte in bytes {
             inbox.push(&[byte]);
             out.extend(inbox.pop::<SupervisorOrders>().unwrap());
         }
-        assert_eq!(out, [wish(0), wish(7)]);
+        assert_eq!(out, [orders(0), orders(7)]);
     }
 
     #[test]

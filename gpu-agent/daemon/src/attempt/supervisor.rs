@@ -47,7 +47,7 @@ mod worker_processes;
 mod wrapper_processes;
 
 use attempt_state::{AttemptState, Step};
-use disk_full::Room;
+use disk_full::DiskFullWatch;
 use output_copy::OutputCopy;
 use reaper::Reaper;
 
@@ -77,23 +77,23 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     // before this.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let mut line = SupervisorSocket::new(UnixStream::from(socket));
-    let room = Room::below(&directory);
-    let mut next = Some(line.assignment()?);
+    let mut connection = SupervisorSocket::new(UnixStream::from(socket));
+    let disk_watch = DiskFullWatch::below(&directory);
+    let mut next = Some(connection.assignment()?);
     while let Some(assignment) = next {
         let supervisor = Supervisor {
             env: env.clone(),
             directory: directory.clone(),
             assignment,
-            line,
-            door: None,
+            connection,
+            listener: None,
             output_copy: None,
-            room: room.clone(),
+            disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
-        line = supervisor.run();
+        connection = supervisor.run();
         // An agent that has exited sends no more assignments.
-        next = if line.awaits_next { line.assignment().ok() } else { None };
+        next = if connection.awaits_next { connection.assignment().ok() } else { None };
     }
     Ok(())
 }
@@ -108,8 +108,8 @@ struct SupervisorSocket {
 }
 
 /// What was received from the agent since the last poll.
-struct AgentWishes {
-    wish: Option<SupervisorOrders>,
+struct ReceivedOrders {
+    orders: Option<SupervisorOrders>,
     is_closed: bool,
 }
 
@@ -132,10 +132,10 @@ impl SupervisorSocket {
     }
 
     /// Reads without blocking. Orders are complete each time, so only the last ones count.
-    fn listen(&mut self) -> AgentWishes {
+    fn receive(&mut self) -> ReceivedOrders {
         let mut bytes = [0; 4_096];
         let Some(socket) = &mut self.socket else {
-            return AgentWishes { wish: None, is_closed: false };
+            return ReceivedOrders { orders: None, is_closed: false };
         };
         let is_closed = loop {
             match socket.read(&mut bytes) {
@@ -146,14 +146,14 @@ impl SupervisorSocket {
                 Err(_) => break true,
             }
         };
-        let mut wish = None;
+        let mut orders = None;
         loop {
             match self.inbox.pop() {
-                Ok(Some(SupervisorRequest::Change(latest))) => wish = Some(latest),
-                Ok(None) => return AgentWishes { wish, is_closed },
+                Ok(Some(SupervisorRequest::Change(latest))) => orders = Some(latest),
+                Ok(None) => return ReceivedOrders { orders, is_closed },
                 // A protocol error counts as a closed socket.
                 Ok(Some(SupervisorRequest::Run(_))) | Err(_) => {
-                    return AgentWishes { wish, is_closed: true };
+                    return ReceivedOrders { orders, is_closed: true };
                 }
             }
         }
@@ -161,7 +161,7 @@ impl SupervisorSocket {
 
     /// Returns false if no agent is connected. There are at most three notices, which fit into the
     /// socket's buffer even if it is not read.
-    fn tell(&mut self, notice: &Notice) -> bool {
+    fn send(&mut self, notice: &Notice) -> bool {
         let Some(socket) = &mut self.socket else { return false };
         socket.write_all(&frame(notice)).is_ok()
     }
@@ -176,11 +176,11 @@ struct Supervisor {
     env: Env,
     directory: PathBuf,
     assignment: Assignment,
-    line: SupervisorSocket,
+    connection: SupervisorSocket,
     /// The socket for the agent's next process; none if the attempt ends with its agent.
-    door: Option<UnixListener>,
+    listener: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
-    room: Room,
+    disk_watch: DiskFullWatch,
     /// Zero until all tasks were started.
     started_at: Timestamp,
 }
@@ -198,101 +198,104 @@ impl Supervisor {
         self.output_copy = plan.output_copy.take();
         if self.assignment.outlives_agent {
             // Without it the attempt ends with its agent.
-            self.door = attempts.open_door(self.assignment.lease).ok();
+            self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
         }
         let spec = &self.assignment.launch.spec;
-        let mut overseer = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
+        let mut attempt = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
             .with_signal(spec.signal);
-        let wish = self.assignment.wish.clone();
-        overseer.handle_wish(self.env.clock.now(), wish);
-        self.listen(&mut overseer);
-        overseer.handle_timeout(self.env.clock.now());
-        if overseer.is_ending() {
-            let outcome = overseer.into_outcome();
+        let orders = self.assignment.orders.clone();
+        attempt.handle_orders(self.env.clock.now(), orders);
+        self.receive(&mut attempt);
+        attempt.handle_timeout(self.env.clock.now());
+        if attempt.is_ending() {
+            let outcome = attempt.into_outcome();
             return self.finish(&attempts, outcome, Timestamp(0), &[]);
         }
         let started_at = self.env.clock.wall();
-        self.room.watch();
-        let mut family = Reaper::start(plan, &self.directory, &self.assignment);
-        self.watch(&mut overseer, &mut family);
-        self.bury(&mut family);
-        self.drain_sessions(&family);
+        self.disk_watch.watch();
+        let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
+        self.watch(&mut attempt, &mut reaper);
+        self.kill_remaining(&mut reaper);
+        self.drain_sessions(&reaper);
         let outcome = Outcome {
-            lacks_output: self.room.was_full(),
+            lacks_output: self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
-            ..overseer.into_outcome()
+            ..attempt.into_outcome()
         };
-        self.finish(&attempts, outcome, started_at, family.remarks())
+        self.finish(&attempts, outcome, started_at, reaper.notes())
     }
 
     /// Returns when every task has ended; on a node without tasks, when the attempt is stopped.
-    fn watch(&mut self, overseer: &mut AttemptState, family: &mut Reaper) {
+    fn watch(&mut self, attempt: &mut AttemptState, reaper: &mut Reaper) {
         let mut has_reported_start = false;
         loop {
             let now = self.env.clock.now();
             // Reap first, so that a task that exited by itself is seen before anything could end
             // it.
-            family.handle_births(now, overseer);
-            family.handle_deaths(now, overseer);
-            if !has_reported_start && family.is_complete() {
+            reaper.handle_spawns(now, attempt);
+            reaper.handle_exits(now, attempt);
+            if !has_reported_start && reaper.is_complete() {
                 has_reported_start = true;
-                overseer.handle_started(now);
+                attempt.handle_started(now);
                 self.started_at = self.env.clock.wall();
-                self.line.tell(&Notice::Started(Started { at: self.started_at }));
+                self.connection.send(&Notice::Started(Started { at: self.started_at }));
             }
-            self.listen(overseer);
-            overseer.handle_timeout(self.env.clock.now());
-            if overseer.is_ending() {
-                family.start_no_more();
+            self.receive(attempt);
+            attempt.handle_timeout(self.env.clock.now());
+            if attempt.is_ending() {
+                reaper.start_no_more();
             }
-            family.accept_remote_commands();
-            if let Some(number) = overseer.poll_signal(self.env.clock.now()) {
-                family.send_caught(number);
+            reaper.accept_remote_commands();
+            if let Some(number) = attempt.poll_signal(self.env.clock.now()) {
+                reaper.send_caught(number);
             }
-            match overseer.poll_step() {
+            match attempt.poll_step() {
                 Step::LetRun => {}
-                Step::Terminate => family.terminate(overseer.grace_period(self.env.clock.now())),
-                Step::Kill => drop(family.kill()),
+                Step::Terminate => reaper.terminate(attempt.grace_period(self.env.clock.now())),
+                Step::Kill => drop(reaper.kill()),
             }
-            let is_reserved = !self.assignment.launch.has_tasks() && !overseer.is_ending();
-            let is_over = family.is_over() && !is_reserved;
-            if is_over && (overseer.is_killing() || !family.awaits_remaining_processes(now)) {
+            let is_reserved = !self.assignment.launch.has_tasks() && !attempt.is_ending();
+            let is_over = reaper.is_over() && !is_reserved;
+            if is_over && (attempt.is_killing() || !reaper.awaits_remaining_processes(now)) {
                 return;
             }
-            let busy = family.is_starting() || overseer.is_killing() || !family.has_handles();
+            let busy = reaper.is_starting() || attempt.is_killing() || !reaper.has_handles();
             // The exit of a process wakes this loop only if the process is a task.
-            let rest = if is_over || family.has_sessions() { TICK_REST } else { TICK };
-            self.wait(overseer, family, if busy { TICK_BUSY } else { rest });
+            let rest = if is_over || reaper.has_sessions() { TICK_REST } else { TICK };
+            self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
         }
     }
 
-    fn listen(&mut self, overseer: &mut AttemptState) {
-        self.let_in();
-        let heard = self.line.listen();
+    fn receive(&mut self, attempt: &mut AttemptState) {
+        self.accept_agent();
+        let received = self.connection.receive();
         let now = self.env.clock.now();
-        if let Some(wish) = heard.wish {
-            self.assignment.wish = wish.clone();
-            overseer.handle_wish(now, wish);
+        if let Some(orders) = received.orders {
+            self.assignment.orders = orders.clone();
+            attempt.handle_orders(now, orders);
         }
-        if heard.is_closed {
-            self.line.socket = None;
-            if self.door.is_none() {
-                overseer.handle_silence(now);
+        if received.is_closed {
+            self.connection.socket = None;
+            if self.listener.is_none() {
+                attempt.handle_silence(now);
             }
         }
     }
 
     /// Accepts the agent's next process, once the previous one is gone.
-    fn let_in(&mut self) {
-        let Some(door) = self.door.as_ref().filter(|_| self.line.socket.is_none()) else { return };
-        let Ok((socket, _)) = door.accept() else { return };
+    fn accept_agent(&mut self) {
+        let Some(listener) = self.listener.as_ref().filter(|_| self.connection.socket.is_none())
+        else {
+            return;
+        };
+        let Ok((socket, _)) = listener.accept() else { return };
         if socket.set_nonblocking(true).is_err() {
             return;
         }
-        self.line.replace(socket);
+        self.connection.replace(socket);
         let launch = &self.assignment.launch;
-        self.line.tell(&Notice::Attends(Attendance {
-            wish: self.assignment.wish.clone(),
+        self.connection.send(&Notice::Attends(Attendance {
+            orders: self.assignment.orders.clone(),
             started_at: self.started_at,
             gpus: launch.gpus.clone(),
             gpu_milli: launch.spec.needs.gpu_milli,
@@ -302,38 +305,38 @@ impl Supervisor {
     }
 
     /// Sleeps until the next event or timeout.
-    fn wait(&self, overseer: &AttemptState, family: &mut Reaper, tick: Millis) {
+    fn wait(&self, attempt: &AttemptState, reaper: &mut Reaper, tick: Millis) {
         let now = self.env.clock.now();
-        let due = overseer.poll_timeout().map_or(tick, |at| at.since(now).min(tick));
+        let due = attempt.poll_timeout().map_or(tick, |at| at.since(now).min(tick));
         // Once the kill has begun, the deadline is in the past and irrelevant.
-        let span = if overseer.is_killing() { tick } else { due };
-        if family.is_starting() {
-            family.wait_for_birth(span);
+        let span = if attempt.is_killing() { tick } else { due };
+        if reaper.is_starting() {
+            reaper.wait_for_spawn(span);
             return;
         }
-        let mut events: Vec<PollFd<'_>> = family
+        let mut events: Vec<PollFd<'_>> = reaper
             .handles()
             .map(|handle| PollFd::from_borrowed_fd(handle, PollFlags::IN))
             .collect();
-        if !overseer.is_killing() {
-            let agent = self.line.socket.as_ref().map(AsFd::as_fd);
-            let agent = agent.or_else(|| self.door.as_ref().map(AsFd::as_fd));
+        if !attempt.is_killing() {
+            let agent = self.connection.socket.as_ref().map(AsFd::as_fd);
+            let agent = agent.or_else(|| self.listener.as_ref().map(AsFd::as_fd));
             events.extend(agent.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         }
         pause(&mut events, span);
     }
 
     /// Kills the processes that remain after all tasks have ended.
-    fn bury(&mut self, family: &mut Reaper) {
+    fn kill_remaining(&mut self, reaper: &mut Reaper) {
         let mut kills = 0;
-        family.reap();
-        while family.kill() {
+        reaper.reap();
+        while reaper.kill() {
             kills += 1;
-            self.listen_after_end();
+            self.receive_after_end();
             pause(&mut [], if kills < KILLS_QUICK { TICK_BUSY } else { TICK });
-            family.reap();
+            reaper.reap();
         }
-        family.reap();
+        reaper.reap();
     }
 
     /// Lets remote commands send their last output and their exit codes.
@@ -357,8 +360,9 @@ impl Supervisor {
                 copied = copy.copied_bytes();
                 progress_at = now;
             }
-            self.listen_after_end();
-            let is_expired = self.assignment.wish.deadline.is_some_and(|deadline| deadline <= now);
+            self.receive_after_end();
+            let is_expired =
+                self.assignment.orders.deadline.is_some_and(|deadline| deadline <= now);
             if now.since(progress_at) >= COPY_STALL_MAX
                 || (is_expired && now.since(began) >= DRAIN_SPAN)
             {
@@ -371,15 +375,15 @@ impl Supervisor {
 
     /// Follows the agent's orders after the tasks have ended. An agent that reconnects now receives
     /// their outcome.
-    fn listen_after_end(&mut self) {
-        let heard = self.line.listen();
-        if let Some(wish) = heard.wish {
-            self.assignment.wish = wish;
+    fn receive_after_end(&mut self) {
+        let received = self.connection.receive();
+        if let Some(orders) = received.orders {
+            self.assignment.orders = orders;
         }
-        if heard.is_closed {
-            self.line.socket = None;
+        if received.is_closed {
+            self.connection.socket = None;
         }
-        self.let_in();
+        self.accept_agent();
     }
 
     fn finish(
@@ -387,15 +391,15 @@ impl Supervisor {
         attempts: &Attempts,
         mut outcome: Outcome,
         started_at: Timestamp,
-        remarks: &[task::Remark],
+        notes: &[task::LogNote],
     ) -> SupervisorSocket {
         let lease = self.assignment.lease;
-        for remark in remarks {
+        for note in notes {
             // The outcome has the same information.
-            let _ = remark.write(attempts, lease);
+            let _ = note.write(attempts, lease);
         }
         if let Err(why) = self.complete_output_files() {
-            let _ = task::Remark::general(&why).write(attempts, lease);
+            let _ = task::LogNote::general(&why).write(attempts, lease);
             add_detail(&mut outcome, &why);
             outcome.lacks_output = true;
         }
@@ -407,11 +411,11 @@ impl Supervisor {
         {
             add_detail(&mut exit.outcome, &format!("how it ended could not be kept: {error}"));
         }
-        if !self.line.tell(&Notice::Ended(exit)) {
+        if !self.connection.send(&Notice::Ended(exit)) {
             // The record is the only copy, and the agent may be down for long.
             let _ = attempts.sync(lease);
         }
-        self.line
+        self.connection
     }
 }
 
@@ -422,14 +426,14 @@ fn add_detail(outcome: &mut Outcome, note: &str) {
     outcome.detail.push_str(note);
 }
 
-fn write_exit(attempts: &Attempts, it: &Assignment, exit: &ExitRecord) -> io::Result<()> {
+fn write_exit(attempts: &Attempts, assignment: &Assignment, exit: &ExitRecord) -> io::Result<()> {
     for _ in 1..RECORD_TRIES {
-        if attempts.write_exit(it.lease, exit).is_ok() {
+        if attempts.write_exit(assignment.lease, exit).is_ok() {
             return Ok(());
         }
         pause(&mut [], RECORD_PAUSE);
     }
-    attempts.write_exit(it.lease, exit)
+    attempts.write_exit(assignment.lease, exit)
 }
 
 fn pause(events: &mut [PollFd<'_>], span: Millis) {

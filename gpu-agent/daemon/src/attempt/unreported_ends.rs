@@ -14,12 +14,12 @@ use crate::attempt::files::Attempts;
 const PATIENCE: Millis = Millis(200);
 
 #[derive(Debug, Default)]
-pub(crate) struct UntoldEnds {
+pub(crate) struct UnreportedEnds {
     /// When each is to be synced.
     due: BTreeMap<LeaseId, Instant>,
 }
 
-impl UntoldEnds {
+impl UnreportedEnds {
     /// Ends that earlier processes left.
     pub(crate) fn of(now: Instant, leases: impl Iterator<Item = LeaseId>) -> Self {
         Self { due: leases.map(|lease| (lease, now.after(PATIENCE))).collect() }
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn only_ends_that_wait_are_synced_and_each_once() {
         let directory = tempfile::tempdir().unwrap();
-        let mut untold = UntoldEnds::default();
+        let mut untold = UnreportedEnds::default();
         let attempts = Attempts::below(directory.path());
         untold.add(Instant(0), LeaseId(1));
         untold.add(Instant(50), LeaseId(2));

@@ -32,20 +32,20 @@ const WRITING_SPAN: Millis = Millis(20_000);
 const KILL_SPAN: Millis = Millis(10_000);
 pub(crate) const PAUSE: Millis = Millis(20);
 /// How many times the owner of the lock is read.
-const OWNER_LOOKS: u32 = 10;
+const OWNER_READS: u32 = 10;
 /// The most pids in an error message.
 const NAMED_MAX: usize = 8;
 
 const LOCK: &str = "lock";
-const BOOT: &str = "boot";
-const LIFE: &str = "life.json";
+const INCARNATION_FILE: &str = "boot";
+const LIFETIME_FILE: &str = "life.json";
 /// Changes with each boot of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// One lifetime of an agent, as stored in `life.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AgentLife {
+pub(crate) struct AgentLifetime {
     #[serde(rename = "boot")]
     pub(crate) incarnation: u64,
     /// Random for each lifetime: agents with copies of one directory differ in nothing else.
@@ -83,13 +83,13 @@ pub(crate) struct DataDir {
 
 impl DataDir {
     /// Creates the directory if necessary, and locks it.
-    pub(crate) fn take(path: &Path) -> Result<Self, Fault> {
+    pub(crate) fn lock(path: &Path) -> Result<Self, Fault> {
         private::create_dir(path).map_err(error::disk("create", path))?;
         let mut path = path.canonicalize().map_err(error::disk("find", path))?;
         // A directory that was moved and linked from its old path continues to use that path: its
         // running processes know no other.
-        if let Some(life) = kept_life(&path).filter(|it| leads_to(&it.path, &path)) {
-            path = life.path;
+        if let Some(lifetime) = stored_lifetime(&path).filter(|it| resolves_to(&it.path, &path)) {
+            path = lifetime.path;
         }
         let lock_path = path.join(LOCK);
         let opened = atomic_file::private().read(true).write(true).create(true).open(&lock_path);
@@ -102,9 +102,9 @@ impl DataDir {
             return Err(Fault::new(FaultCode::Conflict, message)
                 .with_hint("stop it first, or give this one a directory of its own"));
         }
-        for file in [BOOT, LIFE] {
+        for file in [INCARNATION_FILE, LIFETIME_FILE] {
             // Fails if the space is reserved already, or if the disk is full.
-            let _ = atomic_file::reserve(&path.join(file), atomic_file::ROOM_BYTES);
+            let _ = atomic_file::reserve(&path.join(file), atomic_file::RESERVED_BYTES);
         }
         // The pid is informational; the lock itself is the kernel's.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
@@ -120,7 +120,7 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error::disk("open", &path)(error)),
         };
-        for _ in 0..OWNER_LOOKS {
+        for _ in 0..OWNER_READS {
             if flock(&lock, FlockOperation::NonBlockingLockShared).is_ok() {
                 return Ok(None);
             }
@@ -143,7 +143,7 @@ impl DataDir {
     /// Stores the incarnation that precedes the first one: zero, or the last one of a lost
     /// directory.
     pub(crate) fn write_first_incarnation(&self, before: Incarnation) -> Result<(), Fault> {
-        let path = self.path.join(BOOT);
+        let path = self.path.join(INCARNATION_FILE);
         let text = fs::read_to_string(&path).unwrap_or_default();
         // An unreadable file is not replaced: the next incarnation could be mistaken for an earlier
         // one.
@@ -157,7 +157,7 @@ impl DataDir {
 
     /// Increments the stored incarnation durably, and returns it.
     pub(crate) fn next_incarnation(&self) -> Result<Incarnation, Fault> {
-        let path = self.path.join(BOOT);
+        let path = self.path.join(INCARNATION_FILE);
         let text = fs::read_to_string(&path).map_err(|error| {
             error::disk("read", &path)(error).with_hint(
                 "without its boot number an agent could be taken for an earlier one: enrol again",
@@ -169,15 +169,15 @@ impl DataDir {
             Fault::new(FaultCode::Internal, message)
         })?;
         let next = Incarnation(last + 1);
-        let written = atomic_file::replace_in_room(&path, format!("{next}\n").as_bytes());
+        let written = atomic_file::replace_reserved(&path, format!("{next}\n").as_bytes());
         written.map_err(error::disk("write", &path))?;
         Ok(next)
     }
 
-    fn life(&self, incarnation: u64, process: u64) -> io::Result<AgentLife> {
+    fn lifetime(&self, incarnation: u64, process: u64) -> io::Result<AgentLifetime> {
         let found = fs::metadata(&self.path)?;
         let directory = (found.dev(), found.ino());
-        Ok(AgentLife {
+        Ok(AgentLifetime {
             incarnation,
             process,
             machine: boot_id(),
@@ -187,37 +187,41 @@ impl DataDir {
     }
 
     /// The previous lifetime, if it may continue: same directory, same machine, no reboot since.
-    pub(crate) fn last_life(&self) -> Option<AgentLife> {
-        let kept = kept_life(&self.path)?;
-        let incarnation =
-            fs::read_to_string(self.path.join(BOOT)).ok()?.trim().parse::<u64>().ok()?;
-        let now = self.life(incarnation, kept.process).ok()?;
-        (now == kept && !now.machine.is_empty()).then_some(kept)
+    pub(crate) fn last_lifetime(&self) -> Option<AgentLifetime> {
+        let stored = stored_lifetime(&self.path)?;
+        let incarnation = fs::read_to_string(self.path.join(INCARNATION_FILE))
+            .ok()?
+            .trim()
+            .parse::<u64>()
+            .ok()?;
+        let now = self.lifetime(incarnation, stored.process).ok()?;
+        (now == stored && !now.machine.is_empty()).then_some(stored)
     }
 
     /// Begins a new lifetime.
-    pub(crate) fn begin_life(&self, env: &Env) -> Result<AgentLife, Fault> {
+    pub(crate) fn begin_lifetime(&self, env: &Env) -> Result<AgentLifetime, Fault> {
         let incarnation = self.next_incarnation()?;
-        let path = self.path.join(LIFE);
-        let life = self
-            .life(incarnation.0, env.random_u64())
+        let path = self.path.join(LIFETIME_FILE);
+        let lifetime = self
+            .lifetime(incarnation.0, env.random_u64())
             .map_err(error::disk("look at", &self.path))?;
         let text =
-            serde_json::to_vec(&life).map_err(|it| error::disk("write", &path)(it.into()))?;
-        atomic_file::replace_in_room(&path, &text).map_err(error::disk("write", &path))?;
-        Ok(life)
+            serde_json::to_vec(&lifetime).map_err(|it| error::disk("write", &path)(it.into()))?;
+        atomic_file::replace_reserved(&path, &text).map_err(error::disk("write", &path))?;
+        Ok(lifetime)
     }
 
     /// Makes the next process begin a new lifetime, even if attempts still run.
-    pub(crate) fn end_life(&self) {
+    pub(crate) fn end_lifetime(&self) {
         // If this fails, the file is absent or unreadable anyway.
-        let _ = fs::remove_file(self.path.join(LIFE));
+        let _ = fs::remove_file(self.path.join(LIFETIME_FILE));
     }
 
     /// Kills all processes that earlier lifetimes left running.
     pub(crate) async fn end_orphans(&self, env: &Env) -> Result<(), Fault> {
         // A directory that was moved leaves processes marked with its old path.
-        let before = kept_life(&self.path).map(|life| life.path).filter(|path| !path.exists());
+        let before =
+            stored_lifetime(&self.path).map(|lifetime| lifetime.path).filter(|path| !path.exists());
         end_all(env, || {
             let mut orphans = Orphans::find(&self.path, &[]);
             if let Some(before) = &before {
@@ -229,11 +233,11 @@ impl DataDir {
     }
 }
 
-fn kept_life(directory: &Path) -> Option<AgentLife> {
-    serde_json::from_slice(&fs::read(directory.join(LIFE)).ok()?).ok()
+fn stored_lifetime(directory: &Path) -> Option<AgentLifetime> {
+    serde_json::from_slice(&fs::read(directory.join(LIFETIME_FILE)).ok()?).ok()
 }
 
-fn leads_to(path: &Path, directory: &Path) -> bool {
+fn resolves_to(path: &Path, directory: &Path) -> bool {
     path.canonicalize().is_ok_and(|it| it == directory)
 }
 
@@ -243,16 +247,16 @@ fn leads_to(path: &Path, directory: &Path) -> bool {
 /// Killed processes do not exit.
 pub(crate) async fn end_all(env: &Env, find: impl Fn() -> Orphans) -> Result<(), Fault> {
     let begun = env.clock.now();
-    let mut seen = false;
+    let mut found_any = false;
     loop {
         let orphans = find();
         if orphans.is_empty() {
-            if seen {
+            if found_any {
                 tracing::info!("ended what an earlier life left running");
             }
             return Ok(());
         }
-        seen = true;
+        found_any = true;
         // A supervisor of an earlier release ends its attempt by itself when its agent is gone, and
         // records the outcome most accurately.
         orphans.end_when_due(env.clock.now().since(begun), orphans.patience())?;
@@ -375,28 +379,28 @@ mod tests {
     #[test]
     fn a_directory_has_one_agent_at_a_time() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::take(&directory.path().join("deep/down")).unwrap();
-        let fault = DataDir::take(&home.path).unwrap_err();
+        let data_dir = DataDir::lock(&directory.path().join("deep/down")).unwrap();
+        let fault = DataDir::lock(&data_dir.path).unwrap_err();
         assert_eq!(fault.code, FaultCode::Conflict);
         assert!(fault.message.contains(&std::process::id().to_string()), "{fault}");
-        let path = home.path.clone();
-        drop(home);
-        DataDir::take(&path).unwrap();
+        let path = data_dir.path.clone();
+        drop(data_dir);
+        DataDir::lock(&path).unwrap();
     }
 
     #[test]
     fn pid_in_lock_file_counts_only_if_that_process_holds_it() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::take(directory.path()).unwrap();
+        let data_dir = DataDir::lock(directory.path()).unwrap();
         let own = i32::try_from(std::process::id()).unwrap();
-        assert_eq!(DataDir::owner(&home.path).unwrap(), Some(own));
+        assert_eq!(DataDir::owner(&data_dir.path).unwrap(), Some(own));
         // A pid from another container's namespace.
         let other = std::os::unix::process::parent_id();
-        fs::write(home.path.join(LOCK), format!("{other}\n")).unwrap();
-        let fault = DataDir::owner(&home.path).unwrap_err();
+        fs::write(data_dir.path.join(LOCK), format!("{other}\n")).unwrap();
+        let fault = DataDir::owner(&data_dir.path).unwrap_err();
         assert!(fault.message.contains("cannot be seen"), "{fault}");
-        let path = home.path.clone();
-        drop(home);
+        let path = data_dir.path.clone();
+        drop(data_dir);
         assert_eq!(DataDir::owner(&path).unwrap(), None);
         assert_eq!(DataDir::owner(&path.join("gone")).unwrap(), None);
     }
@@ -404,26 +408,26 @@ mod tests {
     #[test]
     fn incarnation_increases_and_is_never_guessed() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::take(directory.path()).unwrap();
-        assert!(home.next_incarnation().is_err());
-        home.write_first_incarnation(Incarnation(0)).unwrap();
-        assert_eq!(home.next_incarnation().unwrap(), Incarnation(1));
-        assert_eq!(home.next_incarnation().unwrap(), Incarnation(2));
-        home.write_first_incarnation(Incarnation(0)).unwrap();
-        assert_eq!(home.next_incarnation().unwrap(), Incarnation(3));
-        fs::write(home.path.join(BOOT), "").unwrap();
-        assert!(home.next_incarnation().is_err());
-        fs::write(home.path.join(BOOT), u64::MAX.to_string()).unwrap();
-        assert!(home.next_incarnation().is_err());
+        let data_dir = DataDir::lock(directory.path()).unwrap();
+        assert!(data_dir.next_incarnation().is_err());
+        data_dir.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(data_dir.next_incarnation().unwrap(), Incarnation(1));
+        assert_eq!(data_dir.next_incarnation().unwrap(), Incarnation(2));
+        data_dir.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(data_dir.next_incarnation().unwrap(), Incarnation(3));
+        fs::write(data_dir.path.join(INCARNATION_FILE), "").unwrap();
+        assert!(data_dir.next_incarnation().is_err());
+        fs::write(data_dir.path.join(INCARNATION_FILE), u64::MAX.to_string()).unwrap();
+        assert!(data_dir.next_incarnation().is_err());
     }
 
     #[test]
     fn interrupted_write_does_not_lose_the_incarnation() {
         let directory = tempfile::tempdir().unwrap();
-        let home = DataDir::take(directory.path()).unwrap();
-        home.write_first_incarnation(Incarnation(0)).unwrap();
-        assert_eq!(home.next_incarnation().unwrap(), Incarnation(1));
-        fs::write(home.path.join("boot.tmp"), "garb").unwrap();
-        assert_eq!(home.next_incarnation().unwrap(), Incarnation(2));
+        let data_dir = DataDir::lock(directory.path()).unwrap();
+        data_dir.write_first_incarnation(Incarnation(0)).unwrap();
+        assert_eq!(data_dir.next_incarnation().unwrap(), Incarnation(1));
+        fs::write(data_dir.path.join("boot.tmp"), "garb").unwrap();
+        assert_eq!(data_dir.next_incarnation().unwrap(), Incarnation(2));
     }
 }

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 /// The extension of a file that is being written.
 const DRAFT_ENDING: &str = "tmp";
 /// The space that is reserved for a small file.
-pub(crate) const ROOM_BYTES: u16 = 4_096;
+pub(crate) const RESERVED_BYTES: u16 = 4_096;
 
 /// Replaces a file atomically and durably: a crash leaves the old content or the new.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -24,13 +24,13 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Like [`replace`], but writes into reserved space, so that it also works on a full disk.
-pub(crate) fn replace_in_room(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (draft, file) = draft_in_room(path, bytes)?;
+pub(crate) fn replace_reserved(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (draft, file) = write_draft(path, bytes)?;
     file.sync_all()?;
     fs::rename(draft, path)?;
     path.parent().map_or(Ok(()), sync)?;
     // For the next call; fails if the disk is full.
-    let _ = reserve(path, ROOM_BYTES);
+    let _ = reserve(path, RESERVED_BYTES);
     Ok(())
 }
 
@@ -55,11 +55,11 @@ pub(crate) fn reserve(path: &Path, len: u16) -> io::Result<()> {
 /// Writes a file atomically, into the space from [`reserve`] if there is any. Does not sync, so a
 /// power loss may lose it.
 pub(crate) fn fill(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let (draft, _file) = draft_in_room(path, bytes)?;
+    let (draft, _file) = write_draft(path, bytes)?;
     fs::rename(draft, path)
 }
 
-fn draft_in_room(path: &Path, bytes: &[u8]) -> io::Result<(PathBuf, File)> {
+fn write_draft(path: &Path, bytes: &[u8]) -> io::Result<(PathBuf, File)> {
     let draft = path.with_extension(DRAFT_ENDING);
     let mut file = private().write(true).create(true).truncate(false).open(&draft)?;
     file.write_all(bytes)?;

@@ -12,17 +12,17 @@ use crate::data_dir::atomic_file;
 /// The longest wait for pending writes.
 const FLUSH_SPAN: Duration = Duration::from_secs(5);
 
-enum ScribeTask {
+enum WriteRequest {
     Replace(PathBuf, Vec<u8>),
     /// Acknowledges when all earlier requests are written.
-    Tell(Sender<()>),
+    Flush(Sender<()>),
 }
 
 /// Replaces files in batches, in the order of the requests. If several versions of a file are
 /// pending, only the last one is written.
-pub(crate) struct Scribe(Sender<ScribeTask>);
+pub(crate) struct FileWriter(Sender<WriteRequest>);
 
-impl Scribe {
+impl FileWriter {
     pub(crate) fn start() -> Self {
         let (sender, tasks) = mpsc::channel();
         if let Err(error) = thread::Builder::new().name("scribe".into()).spawn(|| write(tasks)) {
@@ -33,32 +33,32 @@ impl Scribe {
 
     pub(crate) fn replace(&self, path: PathBuf, bytes: Vec<u8>) {
         // Fails only without the thread, which `start` has logged.
-        let _ = self.0.send(ScribeTask::Replace(path, bytes));
+        let _ = self.0.send(WriteRequest::Replace(path, bytes));
     }
 
     /// Waits for pending writes, with a timeout.
     pub(crate) fn flush(&self) {
         let (done, is_done) = mpsc::channel();
-        if self.0.send(ScribeTask::Tell(done)).is_ok() {
+        if self.0.send(WriteRequest::Flush(done)).is_ok() {
             let _ = is_done.recv_timeout(FLUSH_SPAN);
         }
     }
 }
 
-impl Drop for Scribe {
+impl Drop for FileWriter {
     fn drop(&mut self) {
         self.flush();
     }
 }
 
-fn write(tasks: Receiver<ScribeTask>) {
+fn write(tasks: Receiver<WriteRequest>) {
     while let Ok(first) = tasks.recv() {
         let mut files = BTreeMap::new();
         let mut waiting = Vec::new();
         for task in std::iter::once(first).chain(tasks.try_iter()) {
             match task {
-                ScribeTask::Replace(path, bytes) => drop(files.insert(path, bytes)),
-                ScribeTask::Tell(done) => waiting.push(done),
+                WriteRequest::Replace(path, bytes) => drop(files.insert(path, bytes)),
+                WriteRequest::Flush(done) => waiting.push(done),
             }
         }
         for (path, bytes) in files {
@@ -85,14 +85,14 @@ mod tests {
     fn flush_and_drop_write_the_last_version() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
-        let scribe = Scribe::start();
+        let writer = FileWriter::start();
         for version in 0..100_u8 {
-            scribe.replace(path.clone(), vec![version]);
+            writer.replace(path.clone(), vec![version]);
         }
-        scribe.flush();
+        writer.flush();
         assert_eq!(fs::read(&path).unwrap(), [99]);
-        scribe.replace(path.clone(), vec![7]);
-        drop(scribe);
+        writer.replace(path.clone(), vec![7]);
+        drop(writer);
         assert_eq!(fs::read(&path).unwrap(), [7]);
     }
 }

@@ -24,9 +24,9 @@ use crate::link::enrol;
 ///
 /// # Errors
 /// An agent is running with such a directory.
-pub(crate) async fn end(env: &Env, home: &DataDir, config: &Config) -> Result<(), Fault> {
-    let others = process_table::agent_directories().into_iter().filter(|it| *it != home.path);
-    for directory in others.filter(|it| is_of_same_node(env, home, config, it)) {
+pub(crate) async fn end(env: &Env, data_dir: &DataDir, config: &Config) -> Result<(), Fault> {
+    let others = process_table::agent_directories().into_iter().filter(|it| *it != data_dir.path);
+    for directory in others.filter(|it| is_of_same_node(env, data_dir, config, it)) {
         let shown = directory.display();
         if let Some(pid) = DataDir::owner(&directory)? {
             let message =
@@ -42,8 +42,8 @@ pub(crate) async fn end(env: &Env, home: &DataDir, config: &Config) -> Result<()
 
 /// Identifies a node across all sites. Supervisors carry it in their arguments, because another
 /// user can see nothing else of them.
-pub(crate) fn mark(env: &Env, home: &DataDir, config: &Config) -> Result<String, Fault> {
-    let credentials = enrol::load(env, &home.path, config)?;
+pub(crate) fn mark(env: &Env, data_dir: &DataDir, config: &Config) -> Result<String, Fault> {
+    let credentials = enrol::load(env, &data_dir.path, config)?;
     let [a, b, c, d, ..] = env.crypto.sha256(credentials.ca());
     let authority = u32::from_be_bytes([a, b, c, d]);
     Ok(format!("{}/{}/{authority:08x}", config.site, config.node))
@@ -53,21 +53,25 @@ pub(crate) fn mark(env: &Env, home: &DataDir, config: &Config) -> Result<String,
 ///
 /// # Errors
 /// Jobs of the node run as another user.
-pub(crate) fn check_user(home: &DataDir, mark: &str) -> Result<(), Fault> {
+pub(crate) fn check_user(data_dir: &DataDir, mark: &str) -> Result<(), Fault> {
     let own = geteuid();
     if own.is_root() {
         return Ok(());
     }
-    let mut strangers = process_table::supervisors_of_others(own.as_raw(), mark);
+    let mut foreign = process_table::supervisors_of_others(own.as_raw(), mark);
     // Supervisors of earlier releases lack the mark, but they accept connections.
-    let attempts = Attempts::below(&home.path);
-    for socket in attempts.with_door().into_iter().filter_map(|lease| attempts.knock(lease).ok()) {
-        let asked = socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket));
-        let peer = asked.and_then(|socket| socket.peer_cred());
+    let attempts = Attempts::below(&data_dir.path);
+    for socket in attempts
+        .with_supervisor_socket()
+        .into_iter()
+        .filter_map(|lease| attempts.connect_to_supervisor(lease).ok())
+    {
+        let stream = socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket));
+        let peer = stream.and_then(|socket| socket.peer_cred());
         let peer = peer.ok().filter(|peer| peer.uid() != own.as_raw());
-        strangers.extend(peer.and_then(|peer| peer.pid()));
+        foreign.extend(peer.and_then(|peer| peer.pid()));
     }
-    let Some(pid) = strangers.first() else { return Ok(()) };
+    let Some(pid) = foreign.first() else { return Ok(()) };
     let message = format!("jobs of this node run as another user, such as that of process {pid}");
     Err(Fault::new(FaultCode::Conflict, message).with_hint(
         "start the agent as that user; to change it, let them end first: `gpu-agent leave` as that user",
@@ -75,7 +79,7 @@ pub(crate) fn check_user(home: &DataDir, mark: &str) -> Result<(), Fault> {
 }
 
 /// Names may be equal by chance, so the sites' certificate authorities are compared too.
-fn is_of_same_node(env: &Env, home: &DataDir, config: &Config, directory: &Path) -> bool {
+fn is_of_same_node(env: &Env, data_dir: &DataDir, config: &Config, directory: &Path) -> bool {
     let other = match Config::load(directory) {
         Ok(Some(other)) => other,
         // The directory was deleted or renamed.
@@ -84,7 +88,7 @@ fn is_of_same_node(env: &Env, home: &DataDir, config: &Config, directory: &Path)
     };
     other.site == config.site
         && other.node == config.node
-        && authority(env, directory, &other) == authority(env, &home.path, config)
+        && authority(env, directory, &other) == authority(env, &data_dir.path, config)
 }
 
 fn authority(env: &Env, directory: &Path, config: &Config) -> Option<Vec<u8>> {

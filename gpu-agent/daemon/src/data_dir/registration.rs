@@ -22,16 +22,16 @@ const IDLE_RESPONSES_MIN: u32 = 2;
 /// The pause after a new lifetime could not begin.
 const RETRY_PAUSE: Millis = Millis(60_000);
 
-fn path(home: &Path) -> PathBuf {
-    home.join(FILE)
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join(FILE)
 }
 
 /// Stores the inventory that a new lifetime reports to its site.
-fn keep(home: &Path, inventory: &Inventory) {
-    if let Err(error) = atomic_file::fill(&path(home), &inventory.encode()) {
+fn store(data_dir: &Path, inventory: &Inventory) {
+    if let Err(error) = atomic_file::fill(&path(data_dir), &inventory.encode()) {
         tracing::warn!(%error, "what the site was told of this node is not kept");
         // The file of an earlier lifetime would be wrong.
-        let _ = fs::remove_file(path(home));
+        let _ = fs::remove_file(path(data_dir));
     }
 }
 
@@ -43,8 +43,8 @@ fn is_same_gpu(now: &GpuInfo, before: &GpuInfo) -> bool {
 
 /// The differences between the registered inventory and the actual one.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outdated {
-    is_so: bool,
+pub(crate) struct Registration {
+    is_outdated: bool,
     /// Why nothing new can start: the site has registered GPUs that are missing.
     missing_gpus: Option<String>,
     /// Consecutive responses that found the node idle while the registration was outdated.
@@ -53,18 +53,18 @@ pub(crate) struct Outdated {
     retry_at: Instant,
 }
 
-impl Outdated {
+impl Registration {
     /// For a lifetime that begins, or that a new process continues.
-    pub(crate) fn of_life(is_new: bool, home: &Path, inventory: &Inventory) -> Self {
+    pub(crate) fn for_lifetime(is_new: bool, data_dir: &Path, inventory: &Inventory) -> Self {
         if is_new {
-            keep(home, inventory);
+            store(data_dir, inventory);
             return Self::default();
         }
-        Self::find(home, inventory)
+        Self::find(data_dir, inventory)
     }
 
-    fn find(home: &Path, inventory: &Inventory) -> Self {
-        let bytes = fs::read(path(home)).unwrap_or_default();
+    fn find(data_dir: &Path, inventory: &Inventory) -> Self {
+        let bytes = fs::read(path(data_dir)).unwrap_or_default();
         // Earlier releases did not store it.
         let Ok(registered) = Inventory::decode(&bytes) else { return Self::default() };
         let gone: Vec<String> = registered
@@ -78,12 +78,12 @@ impl Outdated {
             gone.join(", ")
         );
         let missing_gpus = (!gone.is_empty()).then_some(why);
-        Self { is_so: registered != *inventory, missing_gpus, ..Self::default() }
+        Self { is_outdated: registered != *inventory, missing_gpus, ..Self::default() }
     }
 
     /// Counts a response with orders. Returns true if it brings a new lifetime closer.
     pub(crate) fn handle_response(&mut self, now: Instant, is_idle: bool) -> bool {
-        let counts = self.is_so && now >= self.retry_at && is_idle;
+        let counts = self.is_outdated && now >= self.retry_at && is_idle;
         self.idle_responses = if counts { self.idle_responses + 1 } else { 0 };
         counts
     }
@@ -108,7 +108,8 @@ impl Outdated {
         if let Some(why) = &self.missing_gpus {
             return Some(node::trouble(Cause::Node, why));
         }
-        (self.is_so && is_idle).then(|| node::trouble(Cause::Node, "what it has is counted anew"))
+        (self.is_outdated && is_idle)
+            .then(|| node::trouble(Cause::Node, "what it has is counted anew"))
     }
 }
 
@@ -138,27 +139,31 @@ mod tests {
 
     #[test]
     fn a_device_with_a_corrected_class_still_takes_jobs() {
-        let home = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let mut before = inventory(&["l4"]);
         before.gpus[0].uuid = "GPU-1".into();
-        keep(home.path(), &before);
+        store(data_dir.path(), &before);
         let mut after = before.clone();
         after.gpus[0].class = "l40".parse().unwrap();
-        let outdated = Outdated::find(home.path(), &after);
-        assert!(outdated.is_so && outdated.trouble(false).is_none());
+        let registration = Registration::find(data_dir.path(), &after);
+        assert!(registration.is_outdated && registration.trouble(false).is_none());
     }
 
     #[test]
     fn removed_gpu_blocks_new_jobs_and_added_gpu_does_not() {
-        let home = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let before = inventory(&["b200", "b200"]);
-        assert_eq!(Outdated::find(home.path(), &before), Outdated::default(), "nothing is known");
-        keep(home.path(), &before);
-        assert_eq!(Outdated::find(home.path(), &before), Outdated::default());
-        let more = Outdated::find(home.path(), &inventory(&["b200", "b200", "b200"]));
-        assert!(more.is_so && more.trouble(false).is_none() && more.trouble(true).is_some());
-        let other = Outdated::find(home.path(), &inventory(&["b200", "h100"]));
+        assert_eq!(
+            Registration::find(data_dir.path(), &before),
+            Registration::default(),
+            "nothing is known"
+        );
+        store(data_dir.path(), &before);
+        assert_eq!(Registration::find(data_dir.path(), &before), Registration::default());
+        let more = Registration::find(data_dir.path(), &inventory(&["b200", "b200", "b200"]));
+        assert!(more.is_outdated && more.trouble(false).is_none() && more.trouble(true).is_some());
+        let other = Registration::find(data_dir.path(), &inventory(&["b200", "h100"]));
         let why = other.trouble(false).unwrap().why;
-        assert!(other.is_so && why.starts_with("it has no GPU 1 (b200) any more"), "{why}");
+        assert!(other.is_outdated && why.starts_with("it has no GPU 1 (b200) any more"), "{why}");
     }
 }

@@ -25,7 +25,7 @@ const EXACT: [(&str, &str); 6] = [
 const RUNS: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum BarStatus {
     Pass,
     Fail,
     /// There is no measurement.
@@ -39,7 +39,7 @@ struct Bar {
     name: &'static str,
     measured: String,
     bar: &'static str,
-    word: Word,
+    status: BarStatus,
 }
 
 /// The criteria that are evaluated so far.
@@ -51,12 +51,12 @@ struct Checklist {
 impl Checklist {
     /// `measured` is the value as text, and whether it meets the criterion.
     fn add(&mut self, name: &'static str, measured: Option<(String, bool)>, bar: &'static str) {
-        let (measured, word) = match measured {
-            None => ("-".to_owned(), Word::NotRun),
-            Some((text, true)) => (text, Word::Pass),
-            Some((text, false)) => (text, Word::Fail),
+        let (measured, status) = match measured {
+            None => ("-".to_owned(), BarStatus::NotRun),
+            Some((text, true)) => (text, BarStatus::Pass),
+            Some((text, false)) => (text, BarStatus::Fail),
         };
-        self.bars.push(Bar { name, measured, bar, word });
+        self.bars.push(Bar { name, measured, bar, status });
     }
 
     /// Adds a criterion that only a real GPU can meet.
@@ -68,7 +68,7 @@ impl Checklist {
     ) {
         match measured {
             Some((measured, _)) if self.is_emulated => {
-                self.bars.push(Bar { name, measured, bar, word: Word::NotApplicable });
+                self.bars.push(Bar { name, measured, bar, status: BarStatus::NotApplicable });
             }
             measured => self.add(name, measured, bar),
         }
@@ -81,20 +81,20 @@ impl Checklist {
 /// Writing to `out` fails.
 pub fn judge(folder: &Path, out: &mut impl Write) -> io::Result<bool> {
     let bars = bars(folder);
-    for it in &bars {
-        let word = match it.word {
-            Word::Pass => "PASS",
-            Word::Fail => "FAIL",
-            Word::NotRun => "NOT RUN",
-            Word::NotApplicable => "not applicable",
+    for bar in &bars {
+        let status = match bar.status {
+            BarStatus::Pass => "PASS",
+            BarStatus::Fail => "FAIL",
+            BarStatus::NotRun => "NOT RUN",
+            BarStatus::NotApplicable => "not applicable",
         };
-        writeln!(out, "{word:<15} {:<34} {:<24} bar: {}", it.name, it.measured, it.bar)?;
+        writeln!(out, "{status:<15} {:<34} {:<24} bar: {}", bar.name, bar.measured, bar.bar)?;
     }
     writeln!(out)?;
     for line in evidence(folder) {
         writeln!(out, "{line}")?;
     }
-    Ok(bars.iter().all(|it| it.word != Word::Fail))
+    Ok(bars.iter().all(|it| it.status != BarStatus::Fail))
 }
 
 /// Details that only a real GPU can provide: all findings, the duration of each check, the spread
@@ -134,14 +134,14 @@ fn number_text(value: &Value) -> String {
 }
 
 /// The largest numbers of an object, in descending order.
-fn numbers(of: &Value, most: usize) -> String {
+fn numbers(of: &Value, max: usize) -> String {
     let all = of.as_object().into_iter().flatten();
     let mut all: Vec<(&String, u64)> =
         all.filter_map(|(name, value)| Some((name, value.as_u64()?))).collect();
     all.sort_by_key(|(_, value)| std::cmp::Reverse(*value));
-    let said = all.iter().take(most).map(|(name, value)| format!("{name} {value}"));
-    let said: Vec<String> = said.collect();
-    if said.is_empty() { "none".into() } else { said.join(", ") }
+    let texts = all.iter().take(max).map(|(name, value)| format!("{name} {value}"));
+    let texts: Vec<String> = texts.collect();
+    if texts.is_empty() { "none".into() } else { texts.join(", ") }
 }
 
 fn report(folder: &Path, name: &str) -> Value {
@@ -188,43 +188,43 @@ fn sanitizer(folder: &Path, tool: &str) -> Option<(String, bool)> {
     Some((format!("exit {code}"), code == "0"))
 }
 
-fn number(it: &Value, name: &str) -> Option<f64> {
-    it[name].as_f64().filter(|value| *value > 0.0)
+fn number(measured: &Value, name: &str) -> Option<f64> {
+    measured[name].as_f64().filter(|value| *value > 0.0)
 }
 
-fn coverage(it: &Value) -> Option<(String, bool)> {
-    let share = number(it, "memoryBytes")? / number(it, "memoryBytesFree")?;
+fn coverage(measured: &Value) -> Option<(String, bool)> {
+    let share = number(measured, "memoryBytes")? / number(measured, "memoryBytesFree")?;
     Some((format!("{:.2} %", share * 100.0), share >= 0.99))
 }
 
-fn beside_a_copy(it: &Value) -> Option<(String, bool)> {
-    let links = &it["links"];
+fn beside_a_copy(measured: &Value) -> Option<(String, bool)> {
+    let links = &measured["links"];
     let copies = number(links, "copyBytes")? / (number(links, "copyNanos")? / 1e9);
-    let share = number(it, "memoryBytesPerSecond")? / copies;
+    let share = number(measured, "memoryBytesPerSecond")? / copies;
     Some((format!("{:.1} %", share * 100.0), share >= 0.90))
 }
 
-fn passes(it: &Value) -> Option<(String, bool)> {
-    let seconds = number(it, "memoryNanos").filter(|_| it["memoryPasses"] == 14)? / 1e9;
+fn passes(measured: &Value) -> Option<(String, bool)> {
+    let seconds = number(measured, "memoryNanos").filter(|_| measured["memoryPasses"] == 14)? / 1e9;
     Some((format!("{seconds:.2} s"), seconds <= 3.0))
 }
 
-fn wgmma(it: &Value) -> Option<(String, bool)> {
-    let cycles = number(&it["compared"], "tensor_wgmma_powerMillicyclesPerStep")? / 1e3;
+fn wgmma(measured: &Value) -> Option<(String, bool)> {
+    let cycles = number(&measured["compared"], "tensor_wgmma_powerMillicyclesPerStep")? / 1e3;
     let rate = WGMMA_STEP / cycles;
     Some((format!("{rate:.0}"), rate >= 0.97 * WGMMA_PEAK))
 }
 
-fn spent(report: &Value, most: u64) -> Option<(String, bool)> {
+fn spent(report: &Value, max: u64) -> Option<(String, bool)> {
     let millis = report["spentMillis"].as_u64()?;
-    Some((format!("{millis} ms"), millis <= most))
+    Some((format!("{millis} ms"), millis <= max))
 }
 
 fn verdict(report: &Value) -> Option<(String, bool)> {
-    let word = report["verdict"].as_str()?;
+    let status = report["verdict"].as_str()?;
     let findings = &report["gpus"][0]["findings"];
     let count = findings.as_array().map_or(0, Vec::len);
-    Some((format!("{word}, {count} findings"), word == "pass"))
+    Some((format!("{status}, {count} findings"), status == "pass"))
 }
 
 fn digests(folder: &Path) -> Option<(String, bool)> {
@@ -246,8 +246,8 @@ fn digests(folder: &Path) -> Option<(String, bool)> {
 fn exact(gpu: &Value, kernel: &str) -> Option<(String, bool)> {
     gpu["measured"]["digests"].get(kernel)?;
     let findings = gpu["findings"].as_array()?;
-    let mut about = findings.iter().filter(|it| it["check"] == kernel);
-    let Some(finding) = about.next() else { return Some(("equal".into(), true)) };
+    let mut spec = findings.iter().filter(|it| it["check"] == kernel);
+    let Some(finding) = spec.next() else { return Some(("equal".into(), true)) };
     let message = finding["message"].as_str().unwrap_or_default();
     let differs = finding["severity"] == "fault" || message.contains("than the processor");
     // Otherwise not all SMs took part.
@@ -302,34 +302,34 @@ mod tests {
         );
     }
 
-    fn judged(name: &str) -> Vec<(&'static str, Word)> {
+    fn judged(name: &str) -> Vec<(&'static str, BarStatus)> {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("t2.out"), t2(name).to_string()).unwrap();
         fs::write(folder.path().join("sanitizer-memcheck.code"), "9\n").unwrap();
-        bars(folder.path()).into_iter().map(|it| (it.name, it.word)).collect()
+        bars(folder.path()).into_iter().map(|it| (it.name, it.status)).collect()
     }
 
     #[test]
     fn each_criterion_has_a_measurement_or_was_not_run() {
         let bars = judged("NVIDIA H200");
-        let word = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
-        assert_eq!(word("memory under test"), Word::Pass);
-        assert_eq!(word("memory beside a copy"), Word::Fail);
-        assert_eq!(word("14 passes over the memory"), Word::Pass);
-        assert_eq!(word("wgmma, each clock and SM"), Word::Pass);
-        assert_eq!(word("wgmma as the processor computes"), Word::Pass);
-        assert_eq!(word("t1"), Word::NotRun);
-        assert_eq!(word("digests of 10 runs"), Word::NotRun);
-        assert_eq!(word("compute-sanitizer memcheck"), Word::Fail);
-        assert_eq!(word("compute-sanitizer racecheck"), Word::NotRun);
+        let status = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
+        assert_eq!(status("memory under test"), BarStatus::Pass);
+        assert_eq!(status("memory beside a copy"), BarStatus::Fail);
+        assert_eq!(status("14 passes over the memory"), BarStatus::Pass);
+        assert_eq!(status("wgmma, each clock and SM"), BarStatus::Pass);
+        assert_eq!(status("wgmma as the processor computes"), BarStatus::Pass);
+        assert_eq!(status("t1"), BarStatus::NotRun);
+        assert_eq!(status("digests of 10 runs"), BarStatus::NotRun);
+        assert_eq!(status("compute-sanitizer memcheck"), BarStatus::Fail);
+        assert_eq!(status("compute-sanitizer racecheck"), BarStatus::NotRun);
     }
 
     #[test]
     fn hardware_criteria_do_not_apply_to_an_emulator() {
         let bars = judged("NVIDIA H200 (emulated)");
-        let word = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
-        assert_eq!(word("memory under test"), Word::Pass);
-        assert_eq!(word("memory beside a copy"), Word::NotApplicable);
-        assert_eq!(word("t2"), Word::NotApplicable);
+        let status = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
+        assert_eq!(status("memory under test"), BarStatus::Pass);
+        assert_eq!(status("memory beside a copy"), BarStatus::NotApplicable);
+        assert_eq!(status("t2"), BarStatus::NotApplicable);
     }
 }

@@ -38,7 +38,7 @@ pub use child_process::{Stop, StopHandle};
 pub use gpu_agent_core::burn_in::dump::BYTES_MAX as DUMP_BYTES_MAX;
 pub(crate) use kernels::MANIFEST;
 pub(crate) use nvml_gauges::Gauges;
-pub(crate) use nvml_listener::ChildLine;
+pub(crate) use nvml_listener::ListenerLine;
 pub use nvml_listener::listen;
 pub use replay::{
     ReplayOptions, ReplayReport, example, replay, write_replay_json, write_replay_text,

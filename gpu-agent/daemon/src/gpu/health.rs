@@ -33,17 +33,17 @@ use specs::id::{GpuIndex, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use tokio::sync::mpsc;
 
-use crate::data_dir::file_writer::Scribe;
+use crate::data_dir::file_writer::FileWriter;
 use crate::gpu::burn_in::Gauges;
 use crate::gpu::health_event::{self, Origin};
 use crate::gpu::inventory::Gpus;
-use crate::link::certificate_renewal::Current;
+use crate::link::certificate_renewal::SharedCredentials;
 use crate::metrics::Metrics;
-use gpu_tasks::{BurnInRunner, UnderWay};
-use kernel_log::HeardLines;
+use gpu_tasks::{GpuTasks, RunningBurnIn};
+use kernel_log::LogCursor;
 use proof::Signer;
 
-const NEWS_QUEUE: usize = 256;
+const UPDATE_QUEUE: usize = 256;
 /// How long a job waits for the exit of a check that was killed to make room for it.
 const CLEAR_SPAN: Millis = Millis(900);
 
@@ -65,10 +65,10 @@ pub struct HealthOptions {
 }
 
 /// A result from one of the background tasks.
-pub(crate) enum News {
-    Learnt(GpuIndex, Evidence),
+pub(crate) enum HealthUpdate {
+    Evidence(GpuIndex, Evidence),
     /// A driver event. The other source may report the same one.
-    Told(GpuIndex, DriverEvent, Source),
+    DriverEvent(GpuIndex, DriverEvent, Source),
     /// A burn-in with this number has ended; without a result if it was stopped.
     BurntIn(u64, BurnIn, Option<(Evidence, Compared)>),
     Reset(GpuIndex, Result<(), String>),
@@ -83,17 +83,17 @@ const DATE_EVERY: Millis = Millis(5_000);
 pub(crate) struct GpuHealthTask {
     env: Env,
     health: Health,
-    heard: RecentEvents,
-    doctor: Arc<BurnInRunner>,
+    recent_events: RecentEvents,
+    tasks: Arc<GpuTasks>,
     metrics: Metrics,
-    news: mpsc::Receiver<News>,
+    updates: mpsc::Receiver<HealthUpdate>,
     /// Counts burn-ins.
     runs: u64,
-    under_way: BTreeMap<GpuIndex, UnderWay>,
+    running: BTreeMap<GpuIndex, RunningBurnIn>,
     /// The last report, and the last stored state.
-    told: Vec<GpuReport>,
+    last_reports: Vec<GpuReport>,
     directory: PathBuf,
-    scribe: Scribe,
+    writer: FileWriter,
     node: NodeId,
     /// None if the credentials name no site; results are not stored then.
     site: Option<SiteId>,
@@ -101,7 +101,7 @@ pub(crate) struct GpuHealthTask {
     /// When the dates of proofs are checked next.
     date_at: Instant,
     /// Persistent conditions, so that each is logged once.
-    noted: BTreeMap<GpuIndex, Vec<Evidence>>,
+    logged: BTreeMap<GpuIndex, Vec<Evidence>>,
     /// The submitter of the job that started last on each GPU.
     submitters: BTreeMap<GpuIndex, String>,
 }
@@ -112,7 +112,7 @@ impl GpuHealthTask {
         directory: &Path,
         node: &NodeId,
         gpus: &Gpus,
-        credentials: Current,
+        credentials: SharedCredentials,
         options: HealthOptions,
         metrics: &Metrics,
     ) -> Self {
@@ -120,9 +120,9 @@ impl GpuHealthTask {
             InventorySource::Nvml => gpus.gpus.clone(),
             InventorySource::Declared => Vec::new(),
         };
-        let (tell, news) = mpsc::channel(NEWS_QUEUE);
-        let kept = state_file::load(directory, &gpus, env.clock.wall());
-        let all = gpus.iter().map(|gpu| (gpu.index, kept.get(&gpu.index).cloned()));
+        let (sender, updates) = mpsc::channel(UPDATE_QUEUE);
+        let stored = state_file::load(directory, &gpus, env.clock.wall());
+        let all = gpus.iter().map(|gpu| (gpu.index, stored.get(&gpu.index).cloned()));
         let policy = Policy {
             soaks: options.soak_minutes > 0,
             idle_after: options.idle_after,
@@ -136,26 +136,26 @@ impl GpuHealthTask {
         let health = health.remembering(earlier.unwrap_or_default());
         let events = options.events.clone();
         let signer = Signer::new(node.clone(), credentials);
-        let heard = HeardLines::after(state_file::heard(directory));
-        let doctor = BurnInRunner::new(env, gpus, signer, options, tell, heard);
-        doctor.watch();
+        let cursor = LogCursor::after(state_file::last_log_line(directory));
+        let tasks = GpuTasks::new(env, gpus, signer, options, sender, cursor);
+        tasks.watch();
         Self {
             env: env.clone(),
             health,
-            heard: RecentEvents::default(),
-            doctor,
+            recent_events: RecentEvents::default(),
+            tasks,
             metrics: metrics.clone(),
-            news,
+            updates,
             runs: 0,
-            under_way: BTreeMap::new(),
-            told: Vec::new(),
+            running: BTreeMap::new(),
+            last_reports: Vec::new(),
             directory: directory.to_owned(),
-            scribe: Scribe::start(),
+            writer: FileWriter::start(),
             node: node.clone(),
             site,
             events,
             date_at: env.clock.now(),
-            noted: BTreeMap::new(),
+            logged: BTreeMap::new(),
             submitters: BTreeMap::new(),
         }
     }
@@ -168,56 +168,56 @@ impl GpuHealthTask {
     }
 
     /// Waits for the next update; forever if no GPU is monitored.
-    pub(crate) async fn hear(&mut self) -> News {
-        match self.news.recv().await {
-            Some(news) => news,
+    pub(crate) async fn next_update(&mut self) -> HealthUpdate {
+        match self.updates.recv().await {
+            Some(update) => update,
             None => std::future::pending().await,
         }
     }
 
-    pub(crate) fn learn(&mut self, news: News) {
+    pub(crate) fn handle_update(&mut self, update: HealthUpdate) {
         let now = self.env.clock.now();
-        match news {
-            News::Learnt(gpu, evidence) => self.weigh(now, gpu, evidence),
-            News::Told(gpu, event, source) => {
+        match update {
+            HealthUpdate::Evidence(gpu, evidence) => self.handle_evidence(now, gpu, evidence),
+            HealthUpdate::DriverEvent(gpu, event, source) => {
                 self.metrics.count_event(source);
                 self.metrics.exporter.note_event(gpu, event.code);
-                if self.heard.handle_event(now, gpu, event, source) {
+                if self.recent_events.handle_event(now, gpu, event, source) {
                     let submitter = self.submitters.get(&gpu).cloned().unwrap_or_default();
-                    self.weigh(now, gpu, Evidence::Event { event, submitter });
+                    self.handle_evidence(now, gpu, Evidence::Event { event, submitter });
                 }
             }
-            News::BurntIn(number, burn_in, result) => {
+            HealthUpdate::BurntIn(number, burn_in, result) => {
                 // Ignore a late result of a burn-in that was stopped.
-                let Some(run) = self.under_way.get(&burn_in.gpu).filter(|run| run.number == number)
+                let Some(run) = self.running.get(&burn_in.gpu).filter(|run| run.number == number)
                 else {
                     return;
                 };
                 let Some((evidence, compared)) = result else { return };
                 let took = now.since(run.begun);
                 let gpu = burn_in.gpu;
-                self.under_way.remove(&gpu);
+                self.running.remove(&gpu);
                 self.metrics.count_burn_in(burn_in.tier, Some((&evidence, took)));
-                note(gpu, &evidence);
+                log_evidence(gpu, &evidence);
                 self.health.handle_evidence(now, gpu, evidence);
                 if self.health.handle_numbers(gpu, compared) {
-                    self.keep_results();
+                    self.store_results();
                 }
             }
-            News::Reset(gpu, outcome) => {
+            HealthUpdate::Reset(gpu, outcome) => {
                 match &outcome {
                     Ok(()) => tracing::info!(%gpu, "the GPU was reset"),
                     Err(why) => tracing::error!(%gpu, why, "the reset did not work"),
                 }
                 self.health.handle_reset(gpu, outcome);
             }
-            News::Read(gpu, gauges) => self.metrics.exporter.set(gpu, gauges.map(|it| *it)),
+            HealthUpdate::Read(gpu, gauges) => self.metrics.exporter.set(gpu, gauges.map(|it| *it)),
         }
     }
 
-    fn weigh(&mut self, now: Instant, gpu: GpuIndex, evidence: Evidence) {
+    fn handle_evidence(&mut self, now: Instant, gpu: GpuIndex, evidence: Evidence) {
         if self.is_new(gpu, &evidence) {
-            note(gpu, &evidence);
+            log_evidence(gpu, &evidence);
         }
         self.health.handle_evidence(now, gpu, evidence);
         // A burn-in of this GPU is pointless now.
@@ -228,10 +228,10 @@ impl GpuHealthTask {
 
     /// False if the previous readings had the same evidence.
     fn is_new(&mut self, gpu: GpuIndex, evidence: &Evidence) -> bool {
-        let noted = self.noted.entry(gpu).or_default();
+        let logged = self.logged.entry(gpu).or_default();
         match evidence {
             Evidence::Answered => {
-                noted.retain(|it| !matches!(it, Evidence::Silent | Evidence::Refused(_)));
+                logged.retain(|it| !matches!(it, Evidence::Silent | Evidence::Refused(_)));
                 false
             }
             Evidence::Silent
@@ -239,9 +239,9 @@ impl GpuHealthTask {
             | Evidence::Warning(_)
             | Evidence::Fault(_)
             | Evidence::Recovery(_) => {
-                let is_new = !noted.contains(evidence);
-                noted.retain(|it| discriminant(it) != discriminant(evidence));
-                noted.push(evidence.clone());
+                let is_new = !logged.contains(evidence);
+                logged.retain(|it| discriminant(it) != discriminant(evidence));
+                logged.push(evidence.clone());
                 is_new
             }
             Evidence::Passed { .. }
@@ -256,9 +256,9 @@ impl GpuHealthTask {
 
     /// Stops the burn-ins on GPUs that a job needs. Waits less than a second for their processes to
     /// exit.
-    pub(crate) async fn clear(&mut self, gpus: &[GpuIndex]) {
+    pub(crate) async fn stop_burn_ins(&mut self, gpus: &[GpuIndex]) {
         let now = self.env.clock.now();
-        let wanted: Vec<UnderWay> =
+        let wanted: Vec<RunningBurnIn> =
             gpus.iter().filter_map(|gpu| self.end_burn_in(now, *gpu)).collect();
         if wanted.is_empty() {
             return;
@@ -274,8 +274,8 @@ impl GpuHealthTask {
     }
 
     /// Kills a burn-in, if one is running.
-    fn end_burn_in(&mut self, now: Instant, gpu: GpuIndex) -> Option<UnderWay> {
-        let ended = self.under_way.remove(&gpu)?;
+    fn end_burn_in(&mut self, now: Instant, gpu: GpuIndex) -> Option<RunningBurnIn> {
+        let ended = self.running.remove(&gpu)?;
         tracing::info!(%gpu, tier = %ended.tier, "the burn-in is ended");
         ended.stop();
         self.metrics.count_burn_in(ended.tier, None);
@@ -285,7 +285,7 @@ impl GpuHealthTask {
 
     /// Starts the work that is due, and passes the GPUs' health to the runner. Returns true if
     /// there is something new to report.
-    pub(crate) fn tend(
+    pub(crate) fn handle_timeout(
         &mut self,
         now: Instant,
         runner: &mut Runner,
@@ -309,24 +309,24 @@ impl GpuHealthTask {
             self.runs += 1;
             // Copies would disturb a busy GPU, and copies to a faulty one prove nothing.
             let peers = if is_alone { self.health.healthy().collect() } else { Vec::new() };
-            self.under_way.insert(burn_in.gpu, self.doctor.burn_in(self.runs, burn_in, &peers));
+            self.running.insert(burn_in.gpu, self.tasks.burn_in(self.runs, burn_in, &peers));
         }
         self.date_proofs(now);
         let reports = self.health.reports();
-        let is_news = Health::is_news(&reports, &self.told);
-        if is_news {
-            self.tell_events(&reports);
-            self.told.clone_from(&reports);
+        let has_changed = Health::is_news(&reports, &self.last_reports);
+        if has_changed {
+            self.append_events(&reports);
+            self.last_reports.clone_from(&reports);
             self.metrics.exporter.set_states(&reports);
-            self.keep(now);
+            self.store_state(now);
         }
         runner.set_health(reports);
         // Store the state first: the reset may reboot the machine.
         if let Some(reset) = reset {
-            self.scribe.flush();
-            self.doctor.reset(reset);
+            self.writer.flush();
+            self.tasks.reset(reset);
         }
-        is_news
+        has_changed
     }
 
     /// Signs proofs again whose dates or certificates are out of date.
@@ -336,9 +336,9 @@ impl GpuHealthTask {
         }
         self.date_at = now.after(DATE_EVERY);
         let wall = self.env.clock.wall();
-        let certificate = self.doctor.signer.certificate();
+        let certificate = self.tasks.signer.certificate();
         for (gpu, proof) in self.health.to_sign(now, wall, &certificate) {
-            match self.doctor.signer.sign_again(&proof) {
+            match self.tasks.signer.sign_again(&proof) {
                 Ok(proof) => {
                     tracing::info!(%gpu, "its proof is signed anew");
                     self.health.handle_signed(gpu, proof);
@@ -349,14 +349,14 @@ impl GpuHealthTask {
     }
 
     /// Appends the changes to the file of health events.
-    fn tell_events(&self, reports: &[GpuReport]) {
+    fn append_events(&self, reports: &[GpuReport]) {
         let Some(path) = &self.events else { return };
         let mut lines = Vec::new();
         for report in reports {
-            if self.told.iter().any(|previous| previous.health == report.health) {
+            if self.last_reports.iter().any(|previous| previous.health == report.health) {
                 continue;
             }
-            let info = self.doctor.gpus.iter().find(|gpu| gpu.index == report.health.index);
+            let info = self.tasks.gpus.iter().find(|gpu| gpu.index == report.health.index);
             let origin = Origin {
                 node: self.node.as_str(),
                 gpu: report.health.index.0,
@@ -371,29 +371,29 @@ impl GpuHealthTask {
         }
     }
 
-    fn keep_results(&self) {
+    fn store_results(&self) {
         let Some(site) = &self.site else { return };
-        let gpus = &self.doctor.gpus;
+        let gpus = &self.tasks.gpus;
         let results = self.health.results();
         match results::text(site, gpus, results) {
-            Ok(text) => self.scribe.replace(results::path(&self.directory), text),
+            Ok(text) => self.writer.replace(results::path(&self.directory), text),
             Err(error) => tracing::warn!(%error, "cannot keep what burn-ins found"),
         }
     }
 
-    fn keep(&self, now: Instant) {
-        let kept = self.health.kept(now);
-        let gpus = &self.doctor.gpus;
+    fn store_state(&self, now: Instant) {
+        let stored = self.health.kept(now);
+        let gpus = &self.tasks.gpus;
         let wall = self.env.clock.wall();
-        let heard = self.doctor.heard.get();
-        match state_file::text(gpus, &kept, heard, wall) {
-            Ok(text) => self.scribe.replace(state_file::path(&self.directory), text),
+        let cursor = self.tasks.cursor.get();
+        match state_file::text(gpus, &stored, cursor, wall) {
+            Ok(text) => self.writer.replace(state_file::path(&self.directory), text),
             Err(error) => tracing::warn!(%error, "cannot keep what is known of the GPUs"),
         }
     }
 }
 
-fn note(gpu: GpuIndex, evidence: &Evidence) {
+fn log_evidence(gpu: GpuIndex, evidence: &Evidence) {
     match evidence {
         Evidence::Answered => {}
         Evidence::Passed { tier: BurnInTier::T4, .. } => {

@@ -64,7 +64,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Queries the driver, with a timeout.
 fn from_driver() -> Result<Vec<GpuInfo>, String> {
     let answer =
-        spawn_query(ask_driver).map_err(|error| format!("cannot ask the driver: {error}"))?;
+        spawn_query(query_driver).map_err(|error| format!("cannot ask the driver: {error}"))?;
     answer.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         let seconds = PATIENCE.as_secs();
         Err(format!("the NVIDIA driver did not answer within {seconds} s"))
@@ -84,7 +84,7 @@ fn spawn_query<T: Send + 'static>(
 }
 
 /// Queries NVML, whose library is loaded at run time.
-fn ask_driver() -> Result<Vec<GpuInfo>, String> {
+fn query_driver() -> Result<Vec<GpuInfo>, String> {
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let count = nvml.device_count().map_err(|error| explain(&error))?;
     let mut gpus = Vec::new();
@@ -190,17 +190,17 @@ struct GpuView<'a> {
 ///
 /// # Errors
 /// Writing to `out` fails.
-pub fn write_json(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
-    let gpus = it.gpus.iter().map(|gpu| GpuView {
+pub fn write_json(inventory: &Gpus, out: &mut impl Write) -> io::Result<()> {
+    let gpus = inventory.gpus.iter().map(|gpu| GpuView {
         index: gpu.index.0,
-        class: site_class(it.source, gpu).to_string(),
+        class: site_class(inventory.source, gpu).to_string(),
         uuid: &gpu.uuid,
         memory_mib: gpu.memory_mib,
     });
     let view = InventoryView {
         api_version: API_VERSION,
         kind: "Inventory",
-        source: it.source.to_string(),
+        source: inventory.source.to_string(),
         gpus: gpus.collect(),
     };
     serde_json::to_writer_pretty(&mut *out, &view)?;
@@ -211,21 +211,21 @@ pub fn write_json(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
 ///
 /// # Errors
 /// Writing to `out` fails.
-pub fn write_table(it: &Gpus, out: &mut impl Write) -> io::Result<()> {
-    let said = match it.source {
+pub fn write_table(inventory: &Gpus, out: &mut impl Write) -> io::Result<()> {
+    let origin = match inventory.source {
         InventorySource::Nvml => "as the driver says",
         InventorySource::Declared => "declared; nothing has proven them",
     };
-    writeln!(out, "{} GPUs, {said}", it.gpus.len())?;
+    writeln!(out, "{} GPUs, {origin}", inventory.gpus.len())?;
     writeln!(out, "{:<6} {:<14} {:>10}  {:<9} UUID", "INDEX", "CLASS", "MEMORY", "SOURCE")?;
-    for gpu in &it.gpus {
+    for gpu in &inventory.gpus {
         let memory = match gpu.memory_mib {
             0 => "unknown".to_owned(),
             mib => format!("{} GiB", mib / 1_024),
         };
         let uuid = if gpu.uuid.is_empty() { "-" } else { &gpu.uuid };
         let index = gpu.index.0;
-        let source = it.source;
+        let source = inventory.source;
         let class = site_class(source, gpu);
         writeln!(out, "{index:<6} {class:<14} {memory:>10}  {source:<9} {uuid}")?;
     }

@@ -17,27 +17,28 @@ use crate::link::Link;
 use crate::link::enrol::{self, IDENTITY, directory};
 
 /// How often the expiry is checked; the clock may step.
-const LOOK_EVERY: Millis = Millis(10_000);
+const CHECK_INTERVAL: Millis = Millis(10_000);
 /// The pause after a failure, and after a new certificate that is already due for renewal.
-const AGAIN_AFTER: Millis = Millis(60_000);
+const RETRY_PAUSE: Millis = Millis(60_000);
 /// How often an agent with an expired certificate requests a new one.
-const LATE_EVERY: Millis = Millis(2_000);
+const EXPIRED_RETRY_PAUSE: Millis = Millis(2_000);
 
 /// The current credentials. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Current(Arc<RwLock<Credentials>>);
+pub(crate) struct SharedCredentials(Arc<RwLock<Credentials>>);
 
-impl Current {
+impl SharedCredentials {
     /// Spawns a task that renews the certificate for as long as the agent runs.
-    pub(crate) fn tended(
+    pub(crate) fn with_renewal(
         credentials: Credentials,
         endpoint: &Endpoint,
         link: &Link,
-        home: &Path,
+        data_dir: &Path,
     ) -> Self {
         let current = Self(Arc::new(RwLock::new(credentials)));
-        let tended = tend(current.clone(), endpoint.clone(), link.clone(), home.to_owned());
-        endpoint.env().spawn(tended);
+        let with_renewal =
+            renew_when_due(current.clone(), endpoint.clone(), link.clone(), data_dir.to_owned());
+        endpoint.env().spawn(with_renewal);
         current
     }
 
@@ -50,8 +51,8 @@ impl Current {
     }
 }
 
-fn keep(home: &Path, own: &Credentials) {
-    if let Err(error) = own.save_certificate(&directory(home), IDENTITY) {
+fn store(data_dir: &Path, own: &Credentials) {
+    if let Err(error) = own.save_certificate(&directory(data_dir), IDENTITY) {
         tracing::warn!(%error, "the renewed certificate is not kept");
     }
 }
@@ -63,16 +64,16 @@ fn keep(home: &Path, own: &Credentials) {
 /// The site refuses a new certificate.
 pub(crate) async fn at_start(
     env: &Env,
-    home: &Path,
+    data_dir: &Path,
     config: &Config,
 ) -> Result<Credentials, Fault> {
-    let own = enrol::load(env, home, config)?;
-    let mut is_told = false;
+    let own = enrol::load(env, data_dir, config)?;
+    let mut has_warned = false;
     while own.not_after() <= env.clock.wall() {
         let fault = match ask_late(env, &own, &config.controllers).await {
             Ok(new) => {
                 tracing::info!("the certificate had ended, and is renewed");
-                keep(home, &new);
+                store(data_dir, &new);
                 return Ok(new);
             }
             Err(fault) if fault.code.is_retryable() => fault,
@@ -84,28 +85,33 @@ pub(crate) async fn at_start(
             }
             Err(fault) => return Err(fault),
         };
-        if !is_told {
+        if !has_warned {
             tracing::warn!(%fault, "the certificate has ended, and no controller renews it yet");
-            is_told = true;
+            has_warned = true;
         }
-        env.sleep(LATE_EVERY).await;
+        env.sleep(EXPIRED_RETRY_PAUSE).await;
     }
     Ok(own)
 }
 
-async fn tend(current: Current, endpoint: Endpoint, link: Link, home: PathBuf) {
+async fn renew_when_due(
+    current: SharedCredentials,
+    endpoint: Endpoint,
+    link: Link,
+    data_dir: PathBuf,
+) {
     let env = endpoint.env().clone();
     loop {
-        env.sleep(LOOK_EVERY).await;
+        env.sleep(CHECK_INTERVAL).await;
         let own = current.get();
         if !is_due(own.not_after(), env.clock.wall()) {
             continue;
         }
-        let over = match link.any() {
+        let over_link = match link.any() {
             Some(connection) => ask(&connection, &own).await,
             None => Err(error::not_connected()),
         };
-        let renewed = match over {
+        let renewed = match over_link {
             Err(fault) if fault.code.is_retryable() => {
                 ask_late(&env, &own, &link.addresses()).await
             }
@@ -116,7 +122,7 @@ async fn tend(current: Current, endpoint: Endpoint, link: Link, home: PathBuf) {
                 if let Err(error) = endpoint.set_credentials(&new) {
                     tracing::error!(%error, "the renewed certificate is not used");
                 }
-                keep(&home, &new);
+                store(&data_dir, &new);
                 let is_enough = !is_due(new.not_after(), env.clock.wall());
                 current.set(new);
                 if is_enough {
@@ -127,6 +133,6 @@ async fn tend(current: Current, endpoint: Endpoint, link: Link, home: PathBuf) {
             }
             Err(fault) => tracing::warn!(%fault, "the certificate is not renewed"),
         }
-        env.sleep(AGAIN_AFTER).await;
+        env.sleep(RETRY_PAUSE).await;
     }
 }

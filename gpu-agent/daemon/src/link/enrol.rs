@@ -49,8 +49,8 @@ pub fn parse_token(text: &str) -> Result<Token, Fault> {
 }
 
 /// Loads the credentials of an enrolled directory.
-pub(crate) fn load(env: &Env, home: &Path, config: &Config) -> Result<Credentials, Fault> {
-    let credentials = Credentials::load(env, &directory(home), IDENTITY).map_err(broken)?;
+pub(crate) fn load(env: &Env, data_dir: &Path, config: &Config) -> Result<Credentials, Fault> {
+    let credentials = Credentials::load(env, &directory(data_dir), IDENTITY).map_err(pki_fault)?;
     let expected = identity(config);
     if *credentials.identity() != expected {
         let found = credentials.identity();
@@ -88,13 +88,13 @@ pub(crate) fn check_same(config: &Config, former: &[NodeId], token: &Token) -> R
 /// Redeems a token, and stores the credentials and the configuration.
 pub(crate) async fn enrol(
     env: &Env,
-    home: &DataDir,
+    data_dir: &DataDir,
     token: &Token,
     node: NodeId,
     address: String,
     declared: Vec<Declared>,
 ) -> Result<Config, Fault> {
-    let directory = directory(&home.path);
+    let directory = directory(&data_dir.path);
     let key = pending_key(env, &directory)?;
     let accept = redeem_somewhere(env, token, &node, key.csr()).await?;
     let controllers = accept.controllers;
@@ -117,9 +117,9 @@ pub(crate) async fn enrol(
         let message = format!("the certificate that came is for {found}");
         return Err(Fault::new(FaultCode::Internal, message));
     }
-    credentials.save(&directory, IDENTITY).map_err(broken)?;
-    home.write_first_incarnation(accept.incarnation)?;
-    config.save(&home.path)?;
+    credentials.save(&directory, IDENTITY).map_err(pki_fault)?;
+    data_dir.write_first_incarnation(accept.incarnation)?;
+    config.save(&data_dir.path)?;
     for ending in ["key", "csr"] {
         // A leftover file is useless but harmless.
         let _ = fs::remove_file(directory.join(format!("{PENDING}.{ending}")));
@@ -128,8 +128,8 @@ pub(crate) async fn enrol(
     Ok(config)
 }
 
-pub(crate) fn directory(home: &Path) -> PathBuf {
-    home.join("identity")
+pub(crate) fn directory(data_dir: &Path) -> PathBuf {
+    data_dir.join("identity")
 }
 
 fn identity(config: &Config) -> Identity {
@@ -180,10 +180,10 @@ fn malformed(why: String) -> Fault {
 /// The key of an interrupted enrolment, or a new one. It is stored before it is used.
 fn pending_key(env: &Env, directory: &Path) -> Result<KeyRequest, Fault> {
     if directory.join(format!("{PENDING}.csr")).exists() {
-        return KeyRequest::load(env, directory, PENDING).map_err(broken);
+        return KeyRequest::load(env, directory, PENDING).map_err(pki_fault);
     }
-    let key = KeyRequest::create(env).map_err(broken)?;
-    key.save(directory, PENDING).map_err(broken)?;
+    let key = KeyRequest::create(env).map_err(pki_fault)?;
+    key.save(directory, PENDING).map_err(pki_fault)?;
     Ok(key)
 }
 
@@ -264,7 +264,7 @@ fn explain(fault: &Fault) -> Fault {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
-fn broken(error: PkiError) -> Fault {
+fn pki_fault(error: PkiError) -> Fault {
     let mut message = error.to_string();
     let mut source = std::error::Error::source(&error);
     while let Some(cause) = source {

@@ -21,7 +21,7 @@ use crate::data_dir::atomic_file;
 use crate::data_dir::config::Config;
 use crate::error;
 use crate::link::enrol::{self, IDENTITY};
-use crate::link::{ASK_DEADLINE, Link};
+use crate::link::{Link, REPORT_DEADLINE};
 
 /// The names that the node had before, one on each line.
 const FORMER_NAMES: &str = "former-names";
@@ -33,25 +33,25 @@ const FORMER_NAMES: &str = "former-names";
 /// `not-found` if the node was not renamed; otherwise the site did not answer, or a write failed.
 pub(crate) async fn adopt(
     env: &Env,
-    home: &DataDir,
+    data_dir: &DataDir,
     config: &Config,
     link: &Link,
     incarnation: Incarnation,
 ) -> Result<NodeId, Fault> {
-    let own = enrol::load(env, &home.path, config)?;
+    let own = enrol::load(env, &data_dir.path, config)?;
     let query = NameQuery { certificate: Blob(own.certificate().to_vec()), incarnation };
     let connection = link
         .nth(u32::try_from(env.random_u64() >> 32).unwrap_or_default())
         .ok_or_else(error::not_connected)?;
-    let answer = connection.call(Method::NodeName, query.encode(), Some(ASK_DEADLINE)).await;
+    let answer = connection.call(Method::NodeName, query.encode(), Some(REPORT_DEADLINE)).await;
     let new = NewName::decode(&answer.map_err(CallError::into_fault)?).map_err(internal)?;
     let identity = Identity::Agent { site: config.site.clone(), node: new.node.clone() };
     let credentials = own.with_identity(&new.certificate.0, &identity).map_err(internal)?;
-    home.write_first_incarnation(new.incarnation)?;
-    let path = home.path.join(FORMER_NAMES);
+    data_dir.write_first_incarnation(new.incarnation)?;
+    let path = data_dir.path.join(FORMER_NAMES);
     let names = format!("{}{}\n", fs::read_to_string(&path).unwrap_or_default(), config.node);
     atomic_file::replace(&path, names.as_bytes()).map_err(error::disk("write", &path))?;
-    credentials.save_certificate(&enrol::directory(&home.path), IDENTITY).map_err(internal)?;
+    credentials.save_certificate(&enrol::directory(&data_dir.path), IDENTITY).map_err(internal)?;
     Ok(new.node)
 }
 

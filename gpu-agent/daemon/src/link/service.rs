@@ -26,8 +26,8 @@ pub(crate) struct AgentService {
 impl AgentService {
     /// The receiver yields the addresses of controllers that dial this agent.
     pub(crate) fn new(wake: Arc<Notify>, logs: Logs) -> (Self, mpsc::UnboundedReceiver<String>) {
-        let (callers, called) = mpsc::unbounded_channel();
-        (Self { wake, logs, callers }, called)
+        let (callers, receiver) = mpsc::unbounded_channel();
+        (Self { wake, logs, callers }, receiver)
     }
 }
 
@@ -48,11 +48,11 @@ impl Service for AgentService {
                 return Ok(Wakeup {}.encode().into());
             }
             if request.method == Method::NodeLogs {
-                let asked = NodeLogs::decode(&request.body).map_err(|error| {
+                let query = NodeLogs::decode(&request.body).map_err(|error| {
                     let message = format!("the request makes no sense: {error}");
                     Fault::new(FaultCode::InvalidArgument, message)
                 })?;
-                let chunk = self.logs.read(&asked, request.deadline).await?;
+                let chunk = self.logs.read(&query, request.deadline).await?;
                 return Ok(chunk.encode().into());
             }
             let message = format!("an agent does not serve {}", request.method);

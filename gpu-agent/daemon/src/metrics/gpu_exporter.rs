@@ -90,22 +90,22 @@ struct ExporterSample {
 pub(crate) struct Exporter(Arc<Mutex<ExporterSample>>);
 
 impl Exporter {
-    fn told(&self) -> MutexGuard<'_, ExporterSample> {
+    fn lock(&self) -> MutexGuard<'_, ExporterSample> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_node(&self, node: &NodeId, gpus: &[GpuInfo]) {
-        let mut told = self.told();
-        told.host = node.to_string();
-        told.gpus.clear();
+        let mut sample = self.lock();
+        sample.host = node.to_string();
+        sample.gpus.clear();
         for gpu in gpus {
             let exported = ExportedGpu { uuid: gpu.uuid.clone(), ..ExportedGpu::default() };
-            told.gpus.insert(gpu.index, exported);
+            sample.gpus.insert(gpu.index, exported);
         }
     }
 
     fn change(&self, index: GpuIndex, change: impl FnOnce(&mut ExportedGpu)) {
-        if let Some(gpu) = self.told().gpus.get_mut(&index) {
+        if let Some(gpu) = self.lock().gpus.get_mut(&index) {
             change(gpu);
         }
     }
@@ -127,15 +127,15 @@ impl Exporter {
 
     /// All metrics in the Prometheus text format.
     pub(crate) fn text(&self) -> String {
-        let told = self.told();
+        let sample = self.lock();
         let mut out = String::new();
-        let read = told.gpus.values().filter_map(|gpu| gpu.gauges.as_ref());
+        let read = sample.gpus.values().filter_map(|gpu| gpu.gauges.as_ref());
         let mut names: BTreeSet<&str> =
             read.flat_map(|it| it.values.keys().map(String::as_str)).collect();
         names.insert(XID);
         for name in names {
             let found =
-                told.gpus.iter().filter_map(|(index, gpu)| Some((index, gpu, gpu.value(name)?)));
+                sample.gpus.iter().filter_map(|(index, gpu)| Some((index, gpu, gpu.value(name)?)));
             let lines: Vec<_> = found.collect();
             if lines.is_empty() {
                 continue;
@@ -145,19 +145,19 @@ impl Exporter {
                 known.copied().unwrap_or((name, "gauge", "A number of the GPU's."));
             head(&mut out, name, kind, help);
             for (index, gpu, value) in lines {
-                let mut labels = labels(&told.host, *index, gpu);
+                let mut labels = labels(&sample.host, *index, gpu);
                 if let Some(code) = gpu.xid.filter(|_| name == XID) {
                     labels.push_str(&xid_labels(code));
                 }
                 line(&mut out, name, &labels, value);
             }
         }
-        if told.gpus.values().any(|gpu| gpu.state.is_some()) {
+        if sample.gpus.values().any(|gpu| gpu.state.is_some()) {
             head(&mut out, STATE, "gauge", "1 for the state that the GPU is in, and 0 for others.");
         }
-        for (index, gpu) in &told.gpus {
+        for (index, gpu) in &sample.gpus {
             let Some(state) = gpu.state else { continue };
-            let labels = labels(&told.host, *index, gpu);
+            let labels = labels(&sample.host, *index, gpu);
             for it in GpuState::ALL.iter().copied() {
                 let labels = format!("{labels},state=\"{it}\"");
                 line(&mut out, STATE, &labels, f64::from(u8::from(it == state)));

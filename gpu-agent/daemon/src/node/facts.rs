@@ -27,15 +27,15 @@ impl FromStr for Topology {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut it = Self::default();
+        let mut topology = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let Some((level, name)) = part.split_once('=') else {
                 return Err(format!("`{part}` is not LEVEL=NAME, such as rack=r07"));
             };
             let place = match level {
-                "hall" => &mut it.hall,
-                "rack" => &mut it.rack,
-                "domain" => &mut it.domain,
+                "hall" => &mut topology.hall,
+                "rack" => &mut topology.rack,
+                "domain" => &mut topology.domain,
                 _ => return Err(format!("`{level}` is not hall, rack or domain")),
             };
             if !is_attribute(name) {
@@ -46,16 +46,16 @@ impl FromStr for Topology {
             }
             name.clone_into(place);
         }
-        Ok(it)
+        Ok(topology)
     }
 }
 
 impl fmt::Display for Topology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let levels = [("hall", &self.hall), ("rack", &self.rack), ("domain", &self.domain)];
-        let said = levels.iter().filter(|(_, name)| !name.is_empty());
-        let said: Vec<String> = said.map(|(level, name)| format!("{level}={name}")).collect();
-        f.write_str(&said.join(","))
+        let parts = levels.iter().filter(|(_, name)| !name.is_empty());
+        let parts: Vec<String> = parts.map(|(level, name)| format!("{level}={name}")).collect();
+        f.write_str(&parts.join(","))
     }
 }
 

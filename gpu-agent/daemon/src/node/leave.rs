@@ -22,7 +22,7 @@ use crate::attempt::protocol::{
 use crate::data_dir::agent_lifetime::{DataDir, Orphans};
 use crate::data_dir::config::Config;
 
-const LOOK_SPAN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);
 /// Longer than an agent takes to end its attempts and report that.
 const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + 10_000);
@@ -31,43 +31,43 @@ const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";
 const PACKAGE_DIRECTORY: &str = "/var/lib/spillway/agent";
 
 /// Exists if no controller received the final report. Agents of earlier releases do not create it.
-const UNHEARD: &str = "unheard";
+const UNREPORTED_FILE: &str = "unheard";
 
-pub(crate) fn note_unheard(home: &Path) {
+pub(crate) fn mark_unreported(data_dir: &Path) {
     // Without the file, `leave` merely omits its warning.
-    let _ = File::create(home.join(UNHEARD));
+    let _ = File::create(data_dir.join(UNREPORTED_FILE));
 }
 
 /// Ends attempts that have no agent, with their grace period but not beyond their deadlines.
 /// Returns their number.
-pub(crate) fn end_alone(home: &DataDir) -> usize {
-    let attempts = Attempts::below(&home.path);
+pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
+    let attempts = Attempts::below(&data_dir.path);
     let clock = Env::system().clock;
     let mut longest = Millis::ZERO;
     let mut ended = 0;
-    for lease in attempts.with_door() {
-        let told = attempts.knock(lease).and_then(|mut socket| {
+    for lease in attempts.with_supervisor_socket() {
+        let sent = attempts.connect_to_supervisor(lease).and_then(|mut socket| {
             socket.set_read_timeout(Some(ANSWER_SPAN))?;
-            let Attendance { grace, wish, .. } = attendance(&mut socket)?;
+            let Attendance { grace, orders, .. } = attendance(&mut socket)?;
             let outcome = Outcome::of(Ending::Lost, "its node leaves").by(Cause::Evicted);
             let end = Some(End { outcome, grace });
             // After the deadline the job may run elsewhere.
             let end_by = clock.now().after(grace).after(Millis(1_000));
-            let deadline = Some(wish.deadline.map_or(end_by, |known| known.min(end_by)));
-            let wish =
+            let deadline = Some(orders.deadline.map_or(end_by, |known| known.min(end_by)));
+            let orders =
                 SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None };
-            socket.write_all(&frame(&SupervisorRequest::Change(wish))).map(|()| grace)
+            socket.write_all(&frame(&SupervisorRequest::Change(orders))).map(|()| grace)
         });
-        if let Ok(grace) = told {
+        if let Ok(grace) = sent {
             longest = longest.max(grace);
             ended += 1;
         }
     }
     let begun = clock.now();
-    while !Orphans::find(&home.path, &[]).is_empty()
+    while !Orphans::find(&data_dir.path, &[]).is_empty()
         && clock.now().since(begun) < longest.plus(FAREWELL_SPAN)
     {
-        thread::sleep(LOOK_SPAN);
+        thread::sleep(POLL_INTERVAL);
     }
     ended
 }
@@ -116,16 +116,16 @@ pub fn leave(directory: &Path) -> Result<String, Fault> {
     };
     let name = format!("node {} of {}", config.node, config.site);
     let Some(pid) = DataDir::owner(directory)?.and_then(Pid::from_raw) else {
-        let ended = end_alone(&DataDir::take(directory)?);
+        let ended = end_without_agent(&DataDir::lock(directory)?);
         let message =
             format!("the agent of {name} does not run; {ended} of its jobs did, and are ended");
         let hint =
             "the site learns of that when their leases run out, or when the agent is started";
         return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
     };
-    let unheard = directory.join(UNHEARD);
+    let unreported = directory.join(UNREPORTED_FILE);
     // The file rarely exists.
-    let _ = fs::remove_file(&unheard);
+    let _ = fs::remove_file(&unreported);
     kill_process(pid, Signal::INT).map_err(|error| {
         let message = format!("cannot signal the agent of {name}: {error}");
         Fault::new(FaultCode::Forbidden, message).with_hint("run this as the user of the agent")
@@ -137,9 +137,9 @@ pub fn leave(directory: &Path) -> Result<String, Fault> {
             let message = format!("the agent of {name} does not end");
             return Err(Fault::new(FaultCode::Timeout, message).with_hint("its log says why"));
         }
-        thread::sleep(LOOK_SPAN);
+        thread::sleep(POLL_INTERVAL);
     }
-    if fs::remove_file(&unheard).is_ok() {
+    if fs::remove_file(&unreported).is_ok() {
         let message =
             format!("{name} has left and its jobs are ended, but no controller heard of it");
         let hint = "they begin again elsewhere when their leases have run out, or sooner if the agent is started for a moment";

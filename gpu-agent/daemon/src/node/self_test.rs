@@ -19,10 +19,10 @@ use tokio::sync::Notify;
 use crate::attempt::files::Attempts;
 use crate::node;
 use crate::output::disk_cleanup;
-use crate::output::logs::Shelf;
+use crate::output::logs::LogIndex;
 
 /// How often the disk is probed.
-const LOOK_SPAN: Millis = Millis(5_000);
+const POLL_INTERVAL: Millis = Millis(5_000);
 /// A disk that takes longer for one small file counts as hung.
 const ANSWER_SPAN: Millis = Millis(60_000);
 /// The pause after a failed start. It doubles until a start succeeds.
@@ -40,8 +40,8 @@ enum Disk {
 }
 
 impl Disk {
-    fn of(looked: &io::Result<()>) -> Self {
-        match looked.as_ref().err().map(Errno::from_io_error) {
+    fn of(probed: &io::Result<()>) -> Self {
+        match probed.as_ref().err().map(Errno::from_io_error) {
             None => Self::Good,
             Some(Some(Errno::NOSPC | Errno::DQUOT)) => Self::Full,
             Some(Some(Errno::ROFS)) => Self::ReadOnly,
@@ -61,12 +61,12 @@ impl Disk {
 
 /// The result of the last probe, shared with the thread that runs it.
 #[derive(Debug, Default)]
-struct DiskLook {
+struct DiskProbe {
     disk: AtomicU8,
-    is_looking: AtomicBool,
+    is_running: AtomicBool,
 }
 
-impl DiskLook {
+impl DiskProbe {
     fn disk(&self) -> Disk {
         let all = [Disk::Good, Disk::Full, Disk::ReadOnly, Disk::Unwritable];
         let found = self.disk.load(Ordering::Relaxed);
@@ -81,63 +81,63 @@ impl DiskLook {
 
 /// Tracks the conditions that prevent new attempts from starting here.
 #[derive(Debug)]
-pub(crate) struct Soundness {
+pub(crate) struct SelfTest {
     attempts: Attempts,
-    shelf: Shelf,
+    log_index: LogIndex,
     /// Notified when the state of the disk changes.
     wake: Arc<Notify>,
-    seen: Arc<DiskLook>,
-    looked_at: Option<Instant>,
+    probe: Arc<DiskProbe>,
+    probed_at: Option<Instant>,
     /// The end of the pause after a failed start, and the reason for the failure.
-    resting: Option<(Instant, String)>,
+    paused: Option<(Instant, String)>,
     pause: Millis,
 }
 
-impl Soundness {
-    pub(crate) fn new(attempts: Attempts, shelf: Shelf, wake: Arc<Notify>) -> Self {
-        let seen = Arc::default();
-        Self { attempts, shelf, wake, seen, looked_at: None, resting: None, pause: PAUSE_MIN }
+impl SelfTest {
+    pub(crate) fn new(attempts: Attempts, log_index: LogIndex, wake: Arc<Notify>) -> Self {
+        let probe = Arc::default();
+        Self { attempts, log_index, wake, probe, probed_at: None, paused: None, pause: PAUSE_MIN }
     }
 
     /// Frees disk space and probes the disk when that is due. Uses a thread, because a disk may
     /// hang.
-    pub(crate) fn tend(&mut self, now: Instant, wall: Timestamp) {
-        let is_due = self.looked_at.is_none_or(|at| now.since(at) >= LOOK_SPAN);
-        if !is_due || self.seen.is_looking.swap(true, Ordering::Relaxed) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant, wall: Timestamp) {
+        let is_due = self.probed_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL);
+        if !is_due || self.probe.is_running.swap(true, Ordering::Relaxed) {
             return;
         }
-        self.looked_at = Some(now);
+        self.probed_at = Some(now);
         let attempts = self.attempts.clone();
-        let seen = self.seen.clone();
+        let probe = self.probe.clone();
         let wake = self.wake.clone();
-        let shelf = self.shelf.clone();
+        let log_index = self.log_index.clone();
         let spawned = thread::Builder::new().name("disk".into()).spawn(move || {
-            disk_cleanup::make(&attempts, &shelf, wall);
-            let has_changed = seen.set(Disk::of(&attempts.probe()));
-            seen.is_looking.store(false, Ordering::Relaxed);
+            disk_cleanup::free_space(&attempts, &log_index, wall);
+            let has_changed = probe.set(Disk::of(&attempts.probe()));
+            probe.is_running.store(false, Ordering::Relaxed);
             if has_changed {
                 wake.notify_one();
             }
         });
         if spawned.is_err() {
-            self.seen.is_looking.store(false, Ordering::Relaxed);
+            self.probe.is_running.store(false, Ordering::Relaxed);
         }
     }
 
     /// An attempt has ended. If this node refused it, it would refuse others too.
-    pub(crate) fn learn(&mut self, now: Instant, outcome: &Outcome) {
+    pub(crate) fn handle_end(&mut self, now: Instant, outcome: &Outcome) {
         if outcome.ending != Ending::Refused {
             return;
         }
         match outcome.cause() {
             Some(Cause::Disk) => {
-                if self.seen.disk() == Disk::Good {
-                    self.seen.set(Disk::Full);
+                if self.probe.disk() == Disk::Good {
+                    self.probe.set(Disk::Full);
                 }
-                self.looked_at = Some(now);
+                self.probed_at = Some(now);
             }
             Some(Cause::Start) => {
-                self.resting = Some((now.after(self.pause), outcome.detail.clone()));
+                self.paused = Some((now.after(self.pause), outcome.detail.clone()));
                 self.pause = Millis(self.pause.0.saturating_mul(2)).min(PAUSE_MAX);
             }
             Some(
@@ -157,22 +157,22 @@ impl Soundness {
     }
 
     /// An attempt has started.
-    pub(crate) fn learn_start(&mut self) {
-        self.resting = None;
+    pub(crate) fn handle_start(&mut self) {
+        self.paused = None;
         self.pause = PAUSE_MIN;
     }
 
     /// Why nothing new can start here; none if it can.
     pub(crate) fn trouble(&self, now: Instant) -> Option<NodeTrouble> {
-        let is_hanging = self.seen.is_looking.load(Ordering::Relaxed)
-            && self.looked_at.is_some_and(|at| now.since(at) >= ANSWER_SPAN);
+        let is_hanging = self.probe.is_running.load(Ordering::Relaxed)
+            && self.probed_at.is_some_and(|at| now.since(at) >= ANSWER_SPAN);
         if is_hanging {
             return Some(node::trouble(Cause::Disk, "its disk does not answer"));
         }
-        if let Some(why) = self.seen.disk().why() {
+        if let Some(why) = self.probe.disk().why() {
             return Some(node::trouble(Cause::Disk, why));
         }
-        let (until, why) = self.resting.as_ref()?;
+        let (until, why) = self.paused.as_ref()?;
         (now < *until).then(|| node::trouble(Cause::Start, why))
     }
 }
@@ -181,56 +181,56 @@ impl Soundness {
 mod tests {
     use super::*;
 
-    fn soundness(directory: &tempfile::TempDir) -> Soundness {
+    fn self_test(directory: &tempfile::TempDir) -> SelfTest {
         let attempts = Attempts::below(directory.path());
         attempts.create_all().unwrap();
-        Soundness::new(attempts, Shelf::default(), Arc::default())
+        SelfTest::new(attempts, LogIndex::default(), Arc::default())
     }
 
-    fn cause(soundness: &Soundness, now: u64) -> Option<Cause> {
-        let trouble = soundness.trouble(Instant(now));
+    fn cause(self_test: &SelfTest, now: u64) -> Option<Cause> {
+        let trouble = self_test.trouble(Instant(now));
         trouble.and_then(|trouble| Cause::from_number(trouble.cause_number))
     }
 
     #[test]
     fn failed_start_pauses_new_attempts_with_backoff() {
         let directory = tempfile::tempdir().unwrap();
-        let mut soundness = soundness(&directory);
-        assert_eq!(cause(&soundness, 0), None);
+        let mut self_test = self_test(&directory);
+        assert_eq!(cause(&self_test, 0), None);
         let refused = Outcome::of(Ending::Refused, "cannot fork").by(Cause::Start);
-        soundness.learn(Instant(0), &refused);
-        assert_eq!(cause(&soundness, PAUSE_MIN.0 - 1), Some(Cause::Start));
-        assert_eq!(cause(&soundness, PAUSE_MIN.0), None);
-        soundness.learn(Instant(0), &refused);
-        assert_eq!(cause(&soundness, PAUSE_MIN.0), Some(Cause::Start), "twice as long");
-        soundness.learn_start();
-        assert_eq!(cause(&soundness, 0), None);
+        self_test.handle_end(Instant(0), &refused);
+        assert_eq!(cause(&self_test, PAUSE_MIN.0 - 1), Some(Cause::Start));
+        assert_eq!(cause(&self_test, PAUSE_MIN.0), None);
+        self_test.handle_end(Instant(0), &refused);
+        assert_eq!(cause(&self_test, PAUSE_MIN.0), Some(Cause::Start), "twice as long");
+        self_test.handle_start();
+        assert_eq!(cause(&self_test, 0), None);
     }
 
     #[test]
     fn job_errors_are_not_node_trouble() {
         let directory = tempfile::tempdir().unwrap();
-        let mut soundness = soundness(&directory);
+        let mut self_test = self_test(&directory);
         for outcome in [
             Outcome::of(Ending::Refused, "no such directory").by(Cause::Directory),
             Outcome::of(Ending::Refused, "its GPU is sick"),
             Outcome::exited(1, 0),
         ] {
-            soundness.learn(Instant(0), &outcome);
+            self_test.handle_end(Instant(0), &outcome);
         }
-        assert_eq!(cause(&soundness, 0), None);
+        assert_eq!(cause(&self_test, 0), None);
     }
 
     #[test]
     fn disk_is_full_until_a_probe_succeeds() {
         let directory = tempfile::tempdir().unwrap();
-        let mut soundness = soundness(&directory);
+        let mut self_test = self_test(&directory);
         let refused = Outcome::of(Ending::Refused, "no space left").by(Cause::Disk);
-        soundness.learn(Instant(0), &refused);
-        assert_eq!(cause(&soundness, 0), Some(Cause::Disk));
-        assert!(soundness.attempts.probe().is_ok(), "there is room for a probe");
-        soundness.seen.set(Disk::of(&soundness.attempts.probe()));
-        assert_eq!(cause(&soundness, 0), None);
+        self_test.handle_end(Instant(0), &refused);
+        assert_eq!(cause(&self_test, 0), Some(Cause::Disk));
+        assert!(self_test.attempts.probe().is_ok(), "there is room for a probe");
+        self_test.probe.set(Disk::of(&self_test.attempts.probe()));
+        assert_eq!(cause(&self_test, 0), None);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::attempt::files::Attempts;
 use crate::metrics::Metrics;
-use crate::output::logs::Shelf;
+use crate::output::logs::LogIndex;
 
 /// How often old output is deleted.
 const SWEEP_SPAN: Millis = Millis(600_000);
@@ -51,7 +51,7 @@ impl Sweeper {
         now: Instant,
         wall: Timestamp,
         attempts: &Attempts,
-        shelf: &Shelf,
+        log_index: &LogIndex,
         metrics: &Metrics,
     ) {
         if now < self.due_at {
@@ -62,11 +62,11 @@ impl Sweeper {
             return;
         }
         let attempts = attempts.clone();
-        let shelf = shelf.clone();
+        let log_index = log_index.clone();
         let metrics = metrics.clone();
         let is_running = self.is_running.clone();
         let spawned = thread::Builder::new().name("sweep".into()).spawn(move || {
-            sweep(&attempts, &shelf, &metrics, wall);
+            sweep(&attempts, &log_index, &metrics, wall);
             is_running.store(false, Ordering::Relaxed);
         });
         if let Err(error) = spawned {
@@ -76,13 +76,13 @@ impl Sweeper {
     }
 }
 
-fn sweep(attempts: &Attempts, shelf: &Shelf, metrics: &Metrics, wall: Timestamp) {
-    let expired = attempts.outdated(wall).unwrap_or_else(|error| {
+fn sweep(attempts: &Attempts, log_index: &LogIndex, metrics: &Metrics, wall: Timestamp) {
+    let expired = attempts.expired(wall).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot look for old output");
         Vec::new()
     });
     for lease in expired {
-        shelf.remove(lease);
+        log_index.remove(lease);
         if let Err(error) = fs::remove_dir_all(attempts.path(lease)) {
             tracing::warn!(%lease, %error, "cannot delete old output");
         }
@@ -95,7 +95,7 @@ fn sweep(attempts: &Attempts, shelf: &Shelf, metrics: &Metrics, wall: Timestamp)
 }
 
 /// Frees disk space if too little is left. Blocks on a slow disk.
-pub(crate) fn make(attempts: &Attempts, shelf: &Shelf, now: Timestamp) {
+pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timestamp) {
     let directory = attempts.directory();
     for path in outputs(directory) {
         shorten(&path, OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX / 2);
@@ -103,11 +103,11 @@ pub(crate) fn make(attempts: &Attempts, shelf: &Shelf, now: Timestamp) {
     if !is_short(directory) {
         return;
     }
-    for lease in attempts.told(now).unwrap_or_default() {
+    for lease in attempts.reported(now).unwrap_or_default() {
         if !is_short(directory) {
             return;
         }
-        shelf.remove(lease);
+        log_index.remove(lease);
         match fs::remove_dir_all(attempts.path(lease)) {
             Ok(()) => tracing::info!(%lease, "its output is deleted: the disk is nearly full"),
             Err(error) => tracing::warn!(%lease, %error, "cannot delete old output"),
@@ -144,17 +144,17 @@ fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
 }
 
 /// If a file occupies more than `most` bytes, replaces all but its last `stays` bytes with a hole.
-fn shorten(path: &Path, most: u64, stays: u64) {
+fn shorten(path: &Path, bytes_max: u64, tail_bytes: u64) {
     let Ok(metadata) = fs::symlink_metadata(path) else { return };
-    if !metadata.is_file() || metadata.blocks().saturating_mul(BLOCK_BYTES) <= most {
+    if !metadata.is_file() || metadata.blocks().saturating_mul(BLOCK_BYTES) <= bytes_max {
         return;
     }
-    let hole = metadata.len().saturating_sub(stays) / PAGE_BYTES * PAGE_BYTES;
-    let dug = OpenOptions::new().write(true).open(path).and_then(|file| {
+    let hole = metadata.len().saturating_sub(tail_bytes) / PAGE_BYTES * PAGE_BYTES;
+    let punched = OpenOptions::new().write(true).open(path).and_then(|file| {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         fallocate(&file, flags, 0, hole).map_err(io::Error::from)
     });
-    match dug {
+    match punched {
         Ok(()) => {
             tracing::warn!(path = %path.display(), bytes = hole, "the beginning of a long output is gone")
         }

@@ -24,7 +24,7 @@ const CHUNK_MAX: u32 = 1 << 20;
 const TAIL_BYTES_MAX: u64 = 64 << 20;
 const TAIL_BLOCK: u64 = 64 << 10;
 /// How often a file is polled while a reader waits for more output.
-const LOOK_SPAN: Millis = Millis(100);
+const POLL_INTERVAL: Millis = Millis(100);
 /// The part of a call's time limit that is reserved for sending the response.
 const ANSWER_SPAN: Millis = Millis(500);
 
@@ -33,10 +33,10 @@ type Key = (SiteId, JobId, Epoch);
 
 /// The attempts whose output is on this node.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shelf(Arc<Mutex<ShelvedAttempts>>);
+pub(crate) struct LogIndex(Arc<Mutex<IndexedAttempts>>);
 
 #[derive(Debug, Default)]
-struct ShelvedAttempts {
+struct IndexedAttempts {
     all: BTreeMap<Key, Entry>,
     running: BTreeSet<LeaseId>,
 }
@@ -47,25 +47,25 @@ struct Entry {
     tasks: u32,
 }
 
-impl Shelf {
+impl LogIndex {
     /// Indexes the attempts that earlier lifetimes left.
     pub(crate) fn of(records: Vec<AttemptRecord>) -> Self {
-        let shelf = Self::default();
+        let log_index = Self::default();
         for AttemptRecord { home, job, epoch, lease, tasks, .. } in records {
-            shelf.lock().all.insert((home, job, epoch), Entry { lease, tasks });
+            log_index.lock().all.insert((home, job, epoch), Entry { lease, tasks });
         }
-        shelf
+        log_index
     }
 
-    pub(crate) fn begin(&self, it: &Assignment) {
-        let entry = Entry { lease: it.lease, tasks: it.launch.spec.tasks_per_node };
-        let mut shelved = self.lock();
-        shelved.all.insert((it.home.clone(), it.job, it.epoch), entry);
-        shelved.running.insert(it.lease);
+    pub(crate) fn begin(&self, assignment: &Assignment) {
+        let entry = Entry { lease: assignment.lease, tasks: assignment.launch.spec.tasks_per_node };
+        let mut indexed = self.lock();
+        indexed.all.insert((assignment.home.clone(), assignment.job, assignment.epoch), entry);
+        indexed.running.insert(assignment.lease);
     }
 
     /// Marks an adopted attempt as running.
-    pub(crate) fn go_on(&self, lease: LeaseId) {
+    pub(crate) fn mark_running(&self, lease: LeaseId) {
         self.lock().running.insert(lease);
     }
 
@@ -74,19 +74,19 @@ impl Shelf {
     }
 
     pub(crate) fn remove(&self, lease: LeaseId) {
-        let mut shelved = self.lock();
-        shelved.all.retain(|_, entry| entry.lease != lease);
-        shelved.running.remove(&lease);
+        let mut indexed = self.lock();
+        indexed.all.retain(|_, entry| entry.lease != lease);
+        indexed.running.remove(&lease);
     }
 
     /// The attempt's entry, and whether it is running.
-    fn get(&self, asked: &NodeLogs) -> Option<(Entry, bool)> {
-        let shelved = self.lock();
-        let entry = *shelved.all.get(&(asked.home.clone(), asked.job, asked.epoch))?;
-        Some((entry, shelved.running.contains(&entry.lease)))
+    fn get(&self, query: &NodeLogs) -> Option<(Entry, bool)> {
+        let indexed = self.lock();
+        let entry = *indexed.all.get(&(query.home.clone(), query.job, query.epoch))?;
+        Some((entry, indexed.running.contains(&entry.lease)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, ShelvedAttempts> {
+    fn lock(&self) -> MutexGuard<'_, IndexedAttempts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -96,41 +96,41 @@ impl Shelf {
 pub(crate) struct Logs {
     env: Env,
     attempts: Attempts,
-    shelf: Shelf,
+    log_index: LogIndex,
 }
 
 impl Logs {
-    pub(crate) fn new(env: &Env, attempts: Attempts, shelf: Shelf) -> Self {
-        Self { env: env.clone(), attempts, shelf }
+    pub(crate) fn new(env: &Env, attempts: Attempts, log_index: LogIndex) -> Self {
+        Self { env: env.clone(), attempts, log_index }
     }
 
     /// Reads a chunk of a task's output. Waits for it if the task may write more.
-    pub(crate) async fn read(&self, asked: &NodeLogs, left: Millis) -> Result<LogChunk, Fault> {
-        let wait = asked.wait.min(left.minus(ANSWER_SPAN));
-        let give_up_at = self.env.clock.now().after(wait);
+    pub(crate) async fn read(&self, query: &NodeLogs, left: Millis) -> Result<LogChunk, Fault> {
+        let wait = query.wait.min(left.minus(ANSWER_SPAN));
+        let deadline = self.env.clock.now().after(wait);
         loop {
             // Looked up before the file is read, so that an ended attempt's output is complete.
-            let (entry, is_running) = self.shelf.get(asked).ok_or_else(|| not_here(asked))?;
-            check_task(asked, entry.tasks)?;
-            let path = self.attempts.output(entry.lease, asked.task, asked.stream);
-            let piece = match read_piece(&path, asked).await {
+            let (entry, is_running) = self.log_index.get(query).ok_or_else(|| not_here(query))?;
+            check_task(query, entry.tasks)?;
+            let path = self.attempts.output(entry.lease, query.task, query.stream);
+            let piece = match read_piece(&path, query).await {
                 Ok(piece) => piece,
                 // A running attempt has not opened its files yet.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && is_running => {
-                    Piece { offset: asked.offset, data: Vec::new(), is_last: false }
+                    Piece { offset: query.offset, data: Vec::new(), is_last: false }
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Err(not_here(asked));
+                    return Err(not_here(query));
                 }
-                Err(error) => return Err(unreadable(asked, &error)),
+                Err(error) => return Err(unreadable(query, &error)),
             };
-            let has_news = !piece.data.is_empty() || piece.offset != asked.offset;
-            if has_news || !is_running || self.env.clock.now() >= give_up_at {
+            let has_progress = !piece.data.is_empty() || piece.offset != query.offset;
+            if has_progress || !is_running || self.env.clock.now() >= deadline {
                 let Piece { offset, data, is_last } = piece;
                 let end = !is_running && is_last;
                 return Ok(LogChunk { offset, data: Blob(data), end });
             }
-            self.env.sleep(LOOK_SPAN).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -144,12 +144,12 @@ struct Piece {
     is_last: bool,
 }
 
-async fn read_piece(path: &Path, asked: &NodeLogs) -> io::Result<Piece> {
+async fn read_piece(path: &Path, query: &NodeLogs) -> io::Result<Piece> {
     let mut file = File::open(path).await?;
     let len = file.metadata().await?.len();
-    let offset = match asked.tail_lines {
+    let offset = match query.tail_lines {
         // The file may have been truncated since the previous read.
-        0 => asked.offset.min(len),
+        0 => query.offset.min(len),
         lines => last_lines(&mut file, len, lines).await?,
     };
     // The beginning of a long output may be gone.
@@ -158,7 +158,7 @@ async fn read_piece(path: &Path, asked: &NodeLogs) -> io::Result<Piece> {
     let mut file = File::from_std(file);
     file.seek(SeekFrom::Start(offset)).await?;
     let mut data = Vec::new();
-    let max = u64::from(asked.max_bytes.min(CHUNK_MAX));
+    let max = u64::from(query.max_bytes.min(CHUNK_MAX));
     (&mut file).take(max).read_to_end(&mut data).await?;
     let read_to = offset.saturating_add(u64::try_from(data.len()).unwrap_or(u64::MAX));
     let is_last = file.metadata().await?.len() <= read_to;
@@ -191,24 +191,24 @@ async fn last_lines(file: &mut File, len: u64, lines: u32) -> io::Result<u64> {
     Ok(least)
 }
 
-fn check_task(asked: &NodeLogs, tasks: u32) -> Result<(), Fault> {
-    if asked.task < tasks {
+fn check_task(query: &NodeLogs, tasks: u32) -> Result<(), Fault> {
+    if query.task < tasks {
         return Ok(());
     }
-    let message = format!("{} has no task {} on this node", asked.job, asked.task);
+    let message = format!("{} has no task {} on this node", query.job, query.task);
     Err(Fault::new(FaultCode::NotFound, message)
         .with_hint(format!("it has {tasks}, counted from 0")))
 }
 
-fn not_here(asked: &NodeLogs) -> Fault {
-    let NodeLogs { home, job, epoch, .. } = asked;
+fn not_here(query: &NodeLogs) -> Fault {
+    let NodeLogs { home, job, epoch, .. } = query;
     let message = format!("no output of attempt {epoch} of {job} of {home} is on this node");
     Fault::new(FaultCode::NotFound, message)
         .with_hint("it never ran here, or its output was deleted after some days")
 }
 
-fn unreadable(asked: &NodeLogs, error: &io::Error) -> Fault {
-    let NodeLogs { job, task, stream, .. } = asked;
+fn unreadable(query: &NodeLogs, error: &io::Error) -> Fault {
+    let NodeLogs { job, task, stream, .. } = query;
     Fault::new(
         FaultCode::Internal,
         format!("cannot read {stream} of task {task} of {job}: {error}"),

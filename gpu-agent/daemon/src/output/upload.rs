@@ -35,14 +35,14 @@ const CALL_SPAN: Millis = Millis(10_000);
 
 /// Queues the output of ended attempts for upload.
 #[derive(Debug)]
-pub(crate) struct OutputSender {
+pub(crate) struct Uploader {
     ended: mpsc::UnboundedSender<LeaseId>,
     /// How many of the queued attempts are uploaded.
     uploaded: watch::Receiver<usize>,
     queued: usize,
 }
 
-impl OutputSender {
+impl Uploader {
     /// Starts the upload task, which begins with the output that earlier processes did not upload.
     pub(crate) fn start(env: &Env, attempts: &Attempts, node: &NodeId, link: &Link) -> Self {
         let (ended, receiver) = mpsc::unbounded_channel();
@@ -158,7 +158,7 @@ impl Upload {
 /// Ended attempts whose output is still to be uploaded.
 fn unsent(attempts: &Attempts, now: Timestamp) -> Vec<LeaseId> {
     let records = attempts.records().unwrap_or_default().into_iter().map(|it| it.lease);
-    records.filter(|lease| attempts.is_to_send(*lease, now)).collect()
+    records.filter(|lease| attempts.needs_upload(*lease, now)).collect()
 }
 
 /// The ends of all streams, or no pieces if all are empty. None if no upload is due any more.
@@ -167,7 +167,7 @@ fn read(
     lease: LeaseId,
     now: Timestamp,
 ) -> Option<(AttemptRecord, Vec<OutputPiece>)> {
-    let record = attempts.record(lease).filter(|_| attempts.is_to_send(lease, now))?;
+    let record = attempts.record(lease).filter(|_| attempts.needs_upload(lease, now))?;
     let streams = usize::try_from(record.tasks.saturating_mul(record.nodes.max(1))).ok()? * 2;
     let share = (JOB_BYTES_MAX / streams.max(1)).min(PIECE_BYTES_MAX);
     let mut pieces = Vec::new();

@@ -1,4 +1,4 @@
-//! Attempts outlive their agent, and its next process goes on with them.
+//! Attempts outlive their agent, and its next process adopts them.
 
 use std::fs;
 use std::path::Path;
@@ -27,13 +27,14 @@ fn counts_until(file: &Path) -> JobSpec {
 }
 
 fn outlives_its_agent(signal: Signal) {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let file = directory.join("enough");
     controller.order(LEASE, counts_until(&file));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     for _ in 0..3 {
-        controller.desk().last = None;
+        controller.state().last = None;
         agent.signal(signal);
         agent.wait();
         agent = Agent::start(&directory, None);
@@ -59,13 +60,14 @@ async fn an_attempt_outlives_an_agent_that_is_killed_again_and_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_attempt_outlives_an_agent_that_is_restarted_in_good_order() {
+async fn attempt_outlives_a_clean_restart_of_its_agent() {
     outlives_its_agent(Signal::TERM);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ended_while_the_agent_was_away_is_told() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn end_during_agent_downtime_is_reported() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let first = directory.join("first");
     let second = directory.join("second");
     controller.order(LEASE, counts_until(&first));
@@ -77,7 +79,7 @@ async fn what_ended_while_the_agent_was_away_is_told() {
     for lease in [LEASE, LeaseId(8)] {
         controller.wait_for_phase(lease, AttemptPhase::Running);
     }
-    controller.desk().last = None;
+    controller.state().last = None;
     agent.signal(Signal::KILL);
     agent.wait();
     fs::write(&first, "").unwrap();
@@ -94,9 +96,10 @@ async fn what_ended_while_the_agent_was_away_is_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_an_agent_an_attempt_ends_with_its_lease() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
-    controller.desk().lease_term = SHORT_TERM;
+    controller.state().lease_term = SHORT_TERM;
     controller
         .order(LEASE, script(&format!("trap '' TERM; env -i setsid sleep {mark} & sleep {mark}")));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
@@ -127,7 +130,8 @@ async fn nothing_outlives_an_agent_and_a_supervisor_that_are_killed_at_once() {
     if !has_namespaces() {
         return;
     }
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
     let hides = format!("echo $(ls -d /proc/[0-9]*); env -i setsid sleep {mark} & sleep {mark}");
     controller.order(LEASE, script(&hides));
@@ -149,7 +153,8 @@ async fn nothing_outlives_an_agent_and_a_supervisor_that_are_killed_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_was_moved_leaves_no_task_behind() {
-    let (controller, (_guard, folder)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, folder) = directory();
     let before = folder.join("before");
     let after = folder.join("after");
     fs::create_dir(&before).unwrap();
@@ -157,7 +162,7 @@ async fn a_directory_that_was_moved_leaves_no_task_behind() {
     controller.order(LEASE, script(&format!("sleep {mark}")));
     let mut agent = Agent::start(&before, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
-    controller.desk().last = None;
+    controller.state().last = None;
     agent.signal(Signal::TERM);
     agent.wait();
     assert!(!alive_with(&mark).is_empty());
@@ -165,14 +170,15 @@ async fn a_directory_that_was_moved_leaves_no_task_behind() {
     let _next = Agent::start(&after, None);
     controller.wait("a second life", |report| (report.incarnation == Incarnation(2)).then_some(()));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Its log is asked for when it is dropped.
+    // Its log is read when it is dropped.
     fs::create_dir(&before).unwrap();
     fs::write(before.join("agent.log"), "").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_run_on_whose_agents_directory_was_moved_and_linked_to() {
-    let (controller, (_guard, folder)) = (Controller::start(), directory());
+async fn jobs_continue_after_the_data_dir_is_moved_and_linked() {
+    let controller = Controller::start();
+    let (_guard, folder) = directory();
     let before = folder.join("before");
     let after = folder.join("after");
     let file = folder.join("enough");
@@ -181,7 +187,7 @@ async fn jobs_run_on_whose_agents_directory_was_moved_and_linked_to() {
     let mut agent = Agent::start(&before, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     for directory in [&before, &after] {
-        controller.desk().last = None;
+        controller.state().last = None;
         agent.signal(Signal::TERM);
         agent.wait();
         if !after.exists() {
@@ -200,7 +206,8 @@ async fn jobs_run_on_whose_agents_directory_was_moved_and_linked_to() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_may_empty_the_directory_that_it_starts_in() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let file = directory.join("enough");
     let text = format!(
         "touch a .b; rm -rf ./* ./.b \"$SPILLWAY_ATTEMPT_DIR\"; echo emptied; \
@@ -212,7 +219,7 @@ async fn a_job_may_empty_the_directory_that_it_starts_in() {
     agent.wait_for_output("emptied");
     agent.signal(Signal::KILL);
     agent.wait();
-    controller.desk().last = None;
+    controller.state().last = None;
     let _next = Agent::start(&directory, None);
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     fs::write(&file, "").unwrap();
@@ -221,8 +228,9 @@ async fn a_job_may_empty_the_directory_that_it_starts_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_enrolled_anew_ends_what_runs_from_a_directory_that_is_gone() {
-    let (controller, (_guard, folder)) = (Controller::start(), directory());
+async fn re_enrolled_node_kills_jobs_of_a_deleted_data_dir() {
+    let controller = Controller::start();
+    let (_guard, folder) = directory();
     let before = folder.join("before");
     let after = folder.join("after");
     let mark = unmistakable();
@@ -237,26 +245,27 @@ async fn a_node_that_is_enrolled_anew_ends_what_runs_from_a_directory_that_is_go
     agent.wait();
     assert!(!alive_with(&mark).is_empty());
     fs::rename(&before, folder.join("aside")).unwrap();
-    controller.desk().last = None;
-    controller.desk().used_by = None;
+    controller.state().last = None;
+    controller.state().used_by = None;
     let _next = Agent::start(&after, Some(&controller.mint()));
     controller.wait("a report", |_| Some(()));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Its log is asked for when it is dropped.
+    // Its log is read when it is dropped.
     fs::create_dir(&before).unwrap();
     fs::write(before.join("agent.log"), "").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_changed_while_jobs_ran_is_told_when_they_have_ended() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn changed_inventory_is_registered_after_jobs_have_ended() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let file = directory.join("enough");
     controller.order(LEASE, counts_until(&file));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     agent.signal(Signal::TERM);
     agent.wait();
-    controller.desk().last = None;
+    controller.state().last = None;
     let _next = Agent::start_with(&directory, None, &["--declare", "b200:2"]);
     let why = controller.wait("its trouble", |report| Some(report.trouble.clone()?.why));
     assert!(why.starts_with("it has no GPU 2 (b200), 3 (b200) any more"), "{why}");
@@ -269,7 +278,7 @@ async fn what_changed_while_jobs_ran_is_told_when_they_have_ended() {
     assert_eq!((report.inventory.gpus.len(), report.trouble), (2, None));
 }
 
-/// Gives a directory and all in it to another user.
+/// Changes the owner of a directory tree to another user.
 fn give(path: &Path, user: u32) {
     std::os::unix::fs::lchown(path, Some(user), Some(user)).unwrap();
     if fs::symlink_metadata(path).unwrap().is_dir() {
@@ -284,13 +293,14 @@ async fn an_agent_does_not_start_beside_jobs_of_another_user() {
         println!("only root can start an agent as another user");
         return;
     }
-    let (controller, (guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (guard, directory) = directory();
     controller.order(LEASE, script("sleep 1000"));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     agent.signal(Signal::TERM);
     agent.wait();
-    // Where the program lies, others may not be let in.
+    // Other users may lack access to the program's directory.
     let program = directory.join("program");
     fs::copy(AGENT, &program).unwrap();
     give(guard.path(), NOBODY);
@@ -303,7 +313,8 @@ async fn an_agent_does_not_start_beside_jobs_of_another_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_an_agent_can_still_leave() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let text =
         "trap 'sleep 0.3; echo saved; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
     controller.order(LEASE, script(text));
@@ -321,7 +332,8 @@ async fn a_node_without_an_agent_can_still_leave() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_without_their_supervisor_are_not_adopted() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
     let file = directory.join("enough");
     controller.order(LEASE, script(&format!("sleep {mark}")));
@@ -338,7 +350,7 @@ async fn tasks_without_their_supervisor_are_not_adopted() {
     let mut parents = tasks.iter().filter(|pid| family.contains(pid)).map(|pid| parent(*pid));
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
     let supervisor = parents.find(|it| supervisors.contains(it)).unwrap();
-    controller.desk().last = None;
+    controller.state().last = None;
     agent.signal(Signal::KILL);
     agent.wait();
     kill_process(Pid::from_raw(supervisor).unwrap(), Signal::KILL).unwrap();

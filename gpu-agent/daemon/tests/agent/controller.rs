@@ -1,4 +1,4 @@
-//! A small controller: it enrols nodes and gives the orders that a test writes down.
+//! A fake controller: it enrols nodes and returns the orders that a test sets.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,18 +29,18 @@ use specs::wire::method::Method;
 
 use crate::support::{eventually, job_id, launch, node, site};
 
-/// What a controller does with reports.
+/// How the controller responds to reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum Behaviour {
     Leads,
-    /// Keeps the connection and says nothing.
+    /// Leaves the connection open and never responds.
     Silent,
     Refuses(Fault),
 }
 
-/// What a test writes and reads.
-pub(crate) struct Desk {
-    pub(crate) mood: Mood,
+/// The state that a test sets and inspects.
+pub(crate) struct ControllerState {
+    pub(crate) behaviour: Behaviour,
     pub(crate) lease_term: Millis,
     /// Zero for the agent's default.
     pub(crate) report_after: Millis,
@@ -55,7 +55,7 @@ pub(crate) struct Desk {
     pub(crate) used_by: Option<[u8; 32]>,
     /// Enrolments that are carried out and not answered.
     pub(crate) swallow: u32,
-    /// The leader to which questions of agents are passed on.
+    /// The leader to which reports are relayed.
     pub(crate) relays_to: Option<Controller>,
     revision: u64,
 }
@@ -65,9 +65,9 @@ pub(crate) struct Controller {
     env: Env,
     authority: Authority,
     token: Arc<Mutex<Option<Token>>>,
-    desk: Arc<Mutex<Desk>>,
+    state: Arc<Mutex<ControllerState>>,
     endpoint: Arc<Mutex<Option<Endpoint>>>,
-    /// What nodes are told at their enrolment.
+    /// The controller addresses that nodes receive at their enrolment.
     addresses: Arc<Mutex<Vec<String>>>,
 }
 
@@ -90,7 +90,7 @@ impl Controller {
             env: env.clone(),
             authority: authority.clone(),
             token: Arc::default(),
-            desk: Arc::new(Mutex::new(Desk::new())),
+            state: Arc::new(Mutex::new(ControllerState::new())),
             endpoint: Arc::default(),
             addresses: Arc::default(),
         };
@@ -116,8 +116,8 @@ impl Controller {
         *self.addresses.lock().unwrap() = addresses;
     }
 
-    pub(crate) fn desk(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap()
+    pub(crate) fn state(&self) -> MutexGuard<'_, ControllerState> {
+        self.state.lock().unwrap()
     }
 
     /// A token for the node of these tests.
@@ -135,14 +135,14 @@ impl Controller {
         token
     }
 
-    /// Orders the attempt of a lease, as from now on.
+    /// Adds the attempt of a lease to all further orders.
     pub(crate) fn order(&self, lease: LeaseId, spec: JobSpec) {
         self.order_launch(lease, launch(spec));
     }
 
     pub(crate) fn order_launch(&self, lease: LeaseId, launch: Launch) {
-        let mut desk = self.desk();
-        desk.revision += 1;
+        let mut state = self.state();
+        state.revision += 1;
         let order = LeaseOrder {
             lease,
             home: site(),
@@ -153,24 +153,24 @@ impl Controller {
             launch: Some(launch),
             time_limit: None,
         };
-        desk.orders.insert(lease, order);
+        state.orders.insert(lease, order);
     }
 
     pub(crate) fn change(&self, lease: LeaseId, change: impl FnOnce(&mut LeaseOrder)) {
-        let mut desk = self.desk();
-        desk.revision += 1;
-        change(desk.orders.get_mut(&lease).unwrap());
+        let mut state = self.state();
+        state.revision += 1;
+        change(state.orders.get_mut(&lease).unwrap());
     }
 
     pub(crate) fn withdraw(&self, lease: LeaseId) {
-        let mut desk = self.desk();
-        desk.revision += 1;
-        desk.orders.remove(&lease);
+        let mut state = self.state();
+        state.revision += 1;
+        state.orders.remove(&lease);
     }
 
-    /// Waits for a report that has what is looked for.
+    /// Waits for a report that matches.
     pub(crate) fn wait<T>(&self, what: &str, look: impl Fn(&NodeReport) -> Option<T>) -> T {
-        eventually(what, || self.desk().last.as_ref().and_then(&look))
+        eventually(what, || self.state().last.as_ref().and_then(&look))
     }
 
     pub(crate) fn wait_for_phase(&self, lease: LeaseId, phase: AttemptPhase) -> AttemptReport {
@@ -180,19 +180,19 @@ impl Controller {
     }
 
     pub(crate) async fn nudge(&self) {
-        let connection = self.desk().connection.clone().unwrap();
+        let connection = self.state().connection.clone().unwrap();
         connection.call(Method::NodeNudge, Wakeup {}.encode(), None).await.unwrap();
     }
 
     pub(crate) async fn logs(&self, asked: &NodeLogs) -> Result<LogChunk, Fault> {
-        let connection = self.desk().connection.clone().unwrap();
+        let connection = self.state().connection.clone().unwrap();
         let answer = connection.call(Method::NodeLogs, asked.encode(), None).await;
         let answer = answer.map_err(CallError::into_fault)?;
         Ok(LogChunk::decode(&answer).unwrap())
     }
 }
 
-/// A question for the beginning of a task's output.
+/// A request for the beginning of a task's output.
 pub(crate) fn logs_of(lease: LeaseId) -> NodeLogs {
     NodeLogs {
         home: site(),
@@ -207,10 +207,10 @@ pub(crate) fn logs_of(lease: LeaseId) -> NodeLogs {
     }
 }
 
-impl Desk {
+impl ControllerState {
     fn new() -> Self {
         Self {
-            mood: Mood::Leads,
+            behaviour: Behaviour::Leads,
             lease_term: Millis(300_000),
             report_after: Millis::ZERO,
             orders: BTreeMap::new(),
@@ -271,31 +271,31 @@ impl Service for Serve {
                 request.caller.to_string(),
                 format!("spiffe://berlin/agent/{}", report.node)
             );
-            let mood = {
-                let mut desk = self.0.desk();
-                desk.connection = Some(request.connection.clone());
-                desk.mood.clone()
+            let behaviour = {
+                let mut state = self.0.state();
+                state.connection = Some(request.connection.clone());
+                state.behaviour.clone()
             };
-            match mood {
-                Mood::Leads => Ok(self.0.desk().answer(report).encode().into()),
-                Mood::Silent => std::future::pending().await,
-                Mood::Refuses(fault) => Err(fault),
+            match behaviour {
+                Behaviour::Leads => Ok(self.0.state().answer(report).encode().into()),
+                Behaviour::Silent => std::future::pending().await,
+                Behaviour::Refuses(fault) => Err(fault),
             }
         })
     }
 }
 
 impl Serve {
-    /// As a controller of an earlier release, unless a test says otherwise.
+    /// Like a controller of an earlier release, unless a test overrides it.
     fn relay(&self, request: &Request) -> Result<Bytes, Fault> {
-        let Some(leader) = self.0.desk().relays_to.clone() else {
+        let Some(leader) = self.0.state().relays_to.clone() else {
             return Err(Fault::new(FaultCode::Unimplemented, "an earlier release"));
         };
         let relay = NodeRelay::decode(&request.body).unwrap();
         let is_unreached = |it: &UnreachedController| it.address == leader.address();
         assert!(relay.unreached.iter().any(is_unreached), "{:?}", relay.unreached);
         let report = NodeReport::decode(&relay.report.0).unwrap();
-        Ok(leader.desk().answer(report).encode().into())
+        Ok(leader.state().answer(report).encode().into())
     }
 
     async fn enrol(&self, request: &Request) -> Result<Bytes, Fault> {
@@ -309,16 +309,16 @@ impl Serve {
         redeem::check_enrol(&env.crypto, &key, &exporter, &asked)?;
         let digest = env.crypto.sha256(&asked.csr.0);
         let swallow = {
-            let mut desk = self.0.desk();
-            if desk.expired {
+            let mut state = self.0.state();
+            if state.expired {
                 return Err(Fault::new(FaultCode::TokenExpired, "the token has expired"));
             }
-            if desk.used_by.is_some_and(|used_by| used_by != digest) {
+            if state.used_by.is_some_and(|used_by| used_by != digest) {
                 return Err(Fault::new(FaultCode::TokenUsed, "the token was used"));
             }
-            desk.used_by = Some(digest);
-            let swallow = desk.swallow > 0;
-            desk.swallow = desk.swallow.saturating_sub(1);
+            state.used_by = Some(digest);
+            let swallow = state.swallow > 0;
+            state.swallow = state.swallow.saturating_sub(1);
             swallow
         };
         if swallow {

@@ -1,4 +1,4 @@
-//! The first start, and what may be wrong with it.
+//! The first start of an agent, and its errors.
 
 use std::fs;
 use std::io::Write;
@@ -13,7 +13,7 @@ use crate::controller::Controller;
 use crate::running::Agent;
 use crate::support::{AGENT, alive_with, directory, eventually, unmistakable};
 
-/// Runs the agent with a token on its standard input until it gives up.
+/// Runs the agent with a token on its standard input until it exits with an error.
 fn refused(directory: &std::path::Path, token: Option<&str>) -> (Option<i32>, String) {
     let mut command = Command::new(AGENT);
     command.args(["run", "--declare", "b200:4", "--dir"]).arg(directory);
@@ -35,8 +35,9 @@ fn check_refused(seen: &(Option<i32>, String), exit_code: i32, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_enrolled_agent_needs_no_token_and_its_secrets_are_its_own() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn enrolled_agent_needs_no_token_and_its_files_are_private() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait("a first life", |report| (report.incarnation == Incarnation(1)).then_some(()));
     agent.signal(Signal::TERM);
@@ -46,7 +47,7 @@ async fn an_enrolled_agent_needs_no_token_and_its_secrets_are_its_own() {
         assert_eq!(mode & 0o777, 0o600, "{file}");
     }
     assert!(!directory.join("identity/pending.key").exists());
-    // What was declared is kept.
+    // The declaration is stored.
     let _agent = Agent::start_with(&directory, None, &[]);
     let report = controller.wait("a second life", |report| {
         (report.incarnation == Incarnation(2)).then(|| report.clone())
@@ -55,12 +56,13 @@ async fn an_enrolled_agent_needs_no_token_and_its_secrets_are_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_enrolment_goes_on_with_the_same_key() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn interrupted_enrolment_resumes_with_the_same_key() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let token = controller.mint();
-    controller.desk().swallow = 1;
+    controller.state().swallow = 1;
     let mut agent = Agent::start(&directory, Some(&token));
-    eventually("the token's use", || controller.desk().used_by);
+    eventually("the token's use", || controller.state().used_by);
     agent.signal(Signal::KILL);
     agent.wait();
     assert!(!directory.join("agent.toml").exists());
@@ -69,13 +71,13 @@ async fn an_interrupted_enrolment_goes_on_with_the_same_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_is_not_taken_says_why() {
+async fn rejected_token_reports_the_reason() {
     let controller = Controller::start();
     let token = controller.mint();
     let (_guard, directory) = directory();
-    controller.desk().used_by = Some([0; 32]);
+    controller.state().used_by = Some([0; 32]);
     check_refused(&refused(&directory, Some(&token.to_text())), 5, "error[token-used]: ");
-    controller.desk().expired = true;
+    controller.state().expired = true;
     let seen = refused(&directory, Some(&token.to_text()));
     check_refused(&seen, 5, "error[token-expired]: ");
     assert!(seen.1.contains("\n  hint: "), "{}", seen.1);
@@ -93,7 +95,7 @@ async fn a_token_that_is_not_taken_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_token_is_said_to_be_so_when_nobody_answers() {
+async fn expired_token_is_reported_when_no_controller_answers() {
     let controller = Controller::start();
     let mut token = controller.mint();
     token.expires = Timestamp(1);
@@ -103,7 +105,7 @@ async fn an_expired_token_is_said_to_be_so_when_nobody_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_waits_for_a_site_that_does_not_answer_and_can_be_told_to_end() {
+async fn agent_waits_for_a_silent_site_and_can_be_stopped() {
     let controller = Controller::start();
     let mut token = controller.mint();
     let silent = vec!["no-such-host.invalid:7000".to_owned()];
@@ -116,11 +118,11 @@ async fn a_machine_waits_for_a_site_that_does_not_answer_and_can_be_told_to_end(
 
     token.addresses.extend(real);
     let _agent = Agent::start(&directory, Some(&token));
-    eventually("the token's use", || controller.desk().used_by);
+    eventually("the token's use", || controller.state().used_by);
 }
 
 #[test]
-fn without_a_token_it_is_said_where_to_get_one() {
+fn missing_token_prints_a_hint() {
     let (_guard, directory) = directory();
     let seen = refused(&directory, None);
     check_refused(&seen, 2, "is not enrolled");
@@ -129,7 +131,8 @@ fn without_a_token_it_is_said_where_to_get_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_belongs_to_one_node_and_one_agent() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait("a report", |_| Some(()));
     check_refused(&refused(&directory, None), 5, "error[conflict]: another agent (pid ");
@@ -141,8 +144,9 @@ async fn a_directory_belongs_to_one_node_and_one_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_boot_number_that_is_gone_is_not_made_up() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn missing_incarnation_file_is_an_error() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait("a report", |_| Some(()));
     agent.signal(Signal::KILL);
@@ -152,8 +156,9 @@ async fn a_boot_number_that_is_gone_is_not_made_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orphans_of_an_earlier_life_are_ended_before_the_first_report() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn orphans_of_an_earlier_lifetime_are_killed_before_the_first_report() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait("a report", |_| Some(()));
     agent.signal(Signal::KILL);
@@ -170,7 +175,7 @@ async fn orphans_of_an_earlier_life_are_ended_before_the_first_report() {
     eventually("the orphans", || (alive_with(&mark).len() >= 3).then_some(()));
     let _agent = Agent::start(&directory, None);
     controller.wait("a second life", |report| (report.incarnation == Incarnation(2)).then_some(()));
-    // The one that left its ancestry and its environment behind cannot be known.
+    // A process that has shed both its ancestry and its environment cannot be found.
     let left = alive_with(&mark);
     for pid in left.iter().copied().filter_map(rustix::process::Pid::from_raw) {
         rustix::process::kill_process(pid, Signal::KILL).unwrap();

@@ -1,11 +1,11 @@
-//! What becomes of attempts whose controllers are not heard, and of agents that stand still.
+//! Fencing of attempts when controllers are unreachable or the agent is frozen.
 
 use rustix::process::{Pid, Signal, kill_process};
 use specs::id::{Incarnation, LeaseId};
 use specs::unit::Millis;
 use specs::wire::agent::{AttemptPhase, Ending, LeaseValidity, ValidityKind};
 
-use crate::controller::{Controller, Mood};
+use crate::controller::{Behaviour, Controller};
 use crate::running::Agent;
 use crate::support::{
     SHORT_TERM, alive_with, directory, eventually, outlast, runs_until, script, unmistakable,
@@ -15,23 +15,25 @@ const LEASE: LeaseId = LeaseId(7);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attempt_ends_when_its_lease_runs_out() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
-    controller.desk().lease_term = SHORT_TERM;
+    controller.state().lease_term = SHORT_TERM;
     controller.order(LEASE, script(&format!("trap '' TERM; setsid sleep {mark} & sleep {mark}")));
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
-    controller.desk().mood = Mood::Silent;
+    controller.state().behaviour = Behaviour::Silent;
     eventually("the end of the tasks", || alive_with(&mark).is_empty().then_some(()));
-    controller.desk().mood = Mood::Leads;
+    controller.state().behaviour = Behaviour::Leads;
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     assert_eq!(ended.outcome.unwrap().ending, Ending::Fenced);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_that_is_renewed_does_not_run_out() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
-    controller.desk().lease_term = SHORT_TERM;
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
+    controller.state().lease_term = SHORT_TERM;
     controller.order(LEASE, script("sleep 7; exit 9"));
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
@@ -41,8 +43,9 @@ async fn a_lease_that_is_renewed_does_not_run_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loan_that_is_renewed_is_never_warned_however_long_leases_are() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
-    controller.desk().lease_term = Millis(300_000);
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
+    controller.state().lease_term = Millis(300_000);
     controller.order(LEASE, script("trap 'echo warned; exit 9' TERM; n=0; while [ $n -lt 60 ]; do n=$((n+1)); sleep 0.05; done"));
     controller.change(LEASE, |order| {
         order.validity = LeaseValidity { kind: ValidityKind::Until, remaining: SHORT_TERM };
@@ -54,28 +57,30 @@ async fn a_loan_that_is_renewed_is_never_warned_however_long_leases_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attempt_that_waits_outlives_its_lease() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
-    controller.desk().lease_term = Millis(1_500);
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
+    controller.state().lease_term = Millis(1_500);
     let gate = directory.join("gate");
     controller.order(LEASE, runs_until(&gate));
     controller.change(LEASE, |order| order.validity.kind = ValidityKind::Open);
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
-    controller.desk().mood = Mood::Silent;
+    controller.state().behaviour = Behaviour::Silent;
     outlast(Millis(1_500));
     std::fs::write(&gate, "").unwrap();
     let exit = directory.join("attempts/lease-7/exit");
     eventually("the exit record", || exit.exists().then_some(()));
-    controller.desk().mood = Mood::Leads;
+    controller.state().behaviour = Behaviour::Leads;
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     assert_eq!(ended.outcome.unwrap().exit_code, 9);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_is_stopped_cannot_keep_its_attempts_alive() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
-    controller.desk().lease_term = SHORT_TERM;
+    controller.state().lease_term = SHORT_TERM;
     controller.order(LEASE, script(&format!("trap '' TERM; sleep {mark}")));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
@@ -89,23 +94,25 @@ async fn an_agent_that_is_stopped_cannot_keep_its_attempts_alive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_supervisor_that_is_stopped_does_not_save_its_attempt() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
-    controller.desk().lease_term = SHORT_TERM;
+    controller.state().lease_term = SHORT_TERM;
     controller.order(LEASE, script(&format!("sleep {mark}")));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     stop_supervisors(&agent);
-    controller.desk().mood = Mood::Silent;
+    controller.state().behaviour = Behaviour::Silent;
     eventually("the end of the tasks", || alive_with(&mark).is_empty().then_some(()));
-    controller.desk().mood = Mood::Leads;
+    controller.state().behaviour = Behaviour::Leads;
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     assert_eq!(ended.outcome.unwrap().ending, Ending::Fenced);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_supervisor_that_is_stopped_does_not_outlive_its_agent_for_long() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
     controller.order(LEASE, script(&format!("env -i setsid sleep {mark} & sleep {mark}")));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
@@ -120,7 +127,7 @@ async fn a_supervisor_that_is_stopped_does_not_outlive_its_agent_for_long() {
         (report.incarnation == Incarnation(2)).then(|| report.clone())
     });
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Whoever killed it, it did not exit.
+    // It was killed, so it must not count as exited.
     let outcome = report.attempts[0].outcome.clone().unwrap();
     assert_eq!(outcome.ending, Ending::Lost);
 }

@@ -1,5 +1,5 @@
-//! An agent that looks after emulated GPUs: it checks them in idle moments, makes way for jobs,
-//! resets them, and tells a scraper of them.
+//! An agent with emulated GPUs: it checks them when they are idle, yields them to jobs, resets
+//! them, and exports their metrics.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ use crate::controller::Controller;
 use crate::running::Agent;
 use crate::support::{clock, directory, eventually, is_alive, launch, output, script};
 
-/// A node with emulated GPUs, under orders of a controller that asks for proofs.
+/// A node with emulated GPUs, whose controller requires proofs.
 struct Node {
     controller: Controller,
     agent: Agent,
@@ -34,7 +34,7 @@ fn gpu(faults: Vec<Fault>) -> Gpu {
 fn plant(directory: &Path, gpus: Vec<Gpu>) {
     let text = toml::to_string(&Control { gpus }).unwrap();
     let path = directory.join("control.toml");
-    // Whoever reads it reads the old one or the new one.
+    // Replaced atomically: a reader sees the old content or the new.
     fs::write(directory.join("control.tmp"), text).unwrap();
     fs::rename(directory.join("control.tmp"), path).unwrap();
 }
@@ -44,10 +44,11 @@ impl Node {
         Self::start_among(gpus, more, |_| ())
     }
 
-    /// The same, where libraries are not all what they should be.
+    /// The same, with faulty driver libraries.
     fn start_among(gpus: Vec<Gpu>, more: &[&str], change: impl FnOnce(&Path)) -> Self {
-        let (controller, (guard, directory)) = (Controller::start(), directory());
-        controller.desk().prove = true;
+        let controller = Controller::start();
+        let (guard, directory) = directory();
+        controller.state().prove = true;
         let library = gpu_agent_emulator::library().expect("the emulator is built with this test");
         gpu_agent_emulator::stage(&library, &directory.join("lib")).unwrap();
         change(&directory.join("lib"));
@@ -80,14 +81,14 @@ impl Node {
         });
     }
 
-    /// The driver tells the kernel's log of an event of the first GPU.
+    /// Writes a driver event of the first GPU to the kernel log.
     fn event(&self, text: &str) {
         let mut log =
             fs::File::options().append(true).open(self.directory.join("kernel.log")).unwrap();
         writeln!(log, "6,1,2,-;NVRM: Xid (PCI:0000:01:00): {text}").unwrap();
     }
 
-    /// How many events this source has told of.
+    /// How many events this source has reported.
     fn events_of(&self, source: &str) -> u64 {
         let name = format!("spillway_agent_gpu_events_total{{source=\"{source}\"}} ");
         let text = self.scrape();
@@ -113,7 +114,7 @@ impl Node {
         text
     }
 
-    /// A check of an idle moment that hangs: a job has just used the GPU, so none comes before.
+    /// An idle check that hangs. A job has just used the GPU, so no check precedes it.
     fn with_a_hung_check() -> (Self, i32) {
         let node = Self::start(vec![gpu(Vec::new())], &["--idle-after-seconds", "8"]);
         node.await_state(0, GpuState::Healthy);
@@ -132,7 +133,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_stops_a_check_of_an_idle_moment() {
+async fn job_stops_an_idle_check() {
     let (node, hung) = Node::with_a_hung_check();
     let clock = clock();
     let ordered_at = clock.now();
@@ -151,9 +152,9 @@ async fn a_proven_gpu_is_reported_no_more_often_than_others() {
     let node = Node::start(vec![gpu(Vec::new())], &["--idle-after-seconds", "1000"]);
     node.await_state(0, GpuState::Healthy);
     let clock = clock();
-    let before = node.controller.desk().reports;
+    let before = node.controller.state().reports;
     let begun = clock.now();
-    let reports = || node.controller.desk().reports - before;
+    let reports = || node.controller.state().reports - before;
     eventually("three more reports", || (reports() >= 3).then_some(()));
     // One a second, and one or two more for what the burn-in ended.
     let took = clock.now().since(begun);
@@ -169,7 +170,7 @@ async fn a_check_dies_with_its_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scraper_is_told_what_the_driver_says_and_nothing_else() {
+async fn metrics_have_only_values_that_the_driver_reports() {
     let linked =
         Gpu { nvlinks: 2, ..gpu(vec![Fault::Counter { counter: Counter::NvlinkCrc, by: 3 }]) };
     let node = Node::start(vec![gpu(Vec::new()), linked], &[]);
@@ -219,7 +220,7 @@ async fn a_scraper_is_told_what_the_driver_says_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gpu_that_asks_for_a_reset_gets_one_and_proves_itself_again() {
+async fn gpu_is_reset_on_request_and_proven_again() {
     let (_other, tools) = directory();
     let program = tools.join("reset");
     let text = format!("#!/bin/sh\necho \"$1 $2\" >>{}/calls\n", tools.display());
@@ -238,7 +239,7 @@ async fn a_gpu_that_asks_for_a_reset_gets_one_and_proves_itself_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_program_that_resets_the_operator_is_told_what_to_do() {
+async fn without_a_reset_command_the_operator_gets_instructions() {
     let node = Node::start(vec![gpu(Vec::new())], &[]);
     node.await_state(0, GpuState::Healthy);
     node.event("95, pid=1, Uncontained ECC error");
@@ -247,7 +248,7 @@ async fn without_a_program_that_resets_the_operator_is_told_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_event_that_the_library_alone_tells_of_quarantines_its_gpu() {
+async fn event_from_nvml_alone_quarantines_its_gpu() {
     let node = Node::start(vec![gpu(Vec::new()), gpu(Vec::new())], &[]);
     node.await_state(0, GpuState::Healthy);
     node.await_state(1, GpuState::Healthy);
@@ -259,7 +260,7 @@ async fn an_event_that_the_library_alone_tells_of_quarantines_its_gpu() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_event_that_both_tell_of_counts_once() {
+async fn event_from_both_sources_counts_once() {
     let node = Node::start(vec![gpu(Vec::new())], &[]);
     node.await_state(0, GpuState::Healthy);
     node.event("92, pid=1");
@@ -296,7 +297,7 @@ async fn a_job_gets_its_own_gpu_after_an_earlier_one_is_lost() {
     assert_eq!(output(&node.directory, "lease-7", 0, LogStream::Stdout), "3 2\n[3]\n");
 }
 
-/// A job of somebody that ends by itself.
+/// A job of one user that exits by itself.
 fn crash(node: &Node, lease: u64, submitter: &str) {
     let launch = Launch { submitter: submitter.into(), ..launch(script("true")) };
     node.controller.order_launch(LeaseId(lease), launch);
@@ -305,7 +306,7 @@ fn crash(node: &Node, lease: u64, submitter: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_that_crashes_in_a_loop_is_its_owners_matter_until_others_crash_too() {
+async fn crash_loop_is_not_blamed_on_the_gpu_until_other_users_crash_too() {
     let node = Node::start(vec![gpu(Vec::new())], &[]);
     node.await_state(0, GpuState::Healthy);
     for (nth, xid) in [31, 13, 32, 69].into_iter().enumerate() {
@@ -368,7 +369,7 @@ async fn an_event_in_the_log_counts_although_the_library_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_whose_library_hangs_goes_on_and_takes_nothing_new() {
+async fn agent_with_hung_nvml_continues_and_accepts_nothing_new() {
     let node = Node::start(vec![gpu(Vec::new())], &[]);
     node.await_state(0, GpuState::Healthy);
     node.controller.order(LeaseId(7), script("sleep 100000"));
@@ -379,13 +380,13 @@ async fn an_agent_whose_library_hangs_goes_on_and_takes_nothing_new() {
     let why = node.await_state(0, GpuState::Suspect);
     assert!(why.contains("does not answer"), "{why}");
     println!("held back {} ms after the library hung", clock.now().since(planted_at).0);
-    // It asks, obeys and tells as before.
+    // It sends reports and follows orders as before.
     node.controller.withdraw(LeaseId(7));
     node.controller.wait("no attempts", |report| report.attempts.is_empty().then_some(()));
     assert!(node.scrape().contains("spillway_agent_orders_age_seconds"));
 }
 
-/// How an agent ends that finds no GPU, and what it says.
+/// The exit status and message of an agent that finds no GPU.
 fn ends(gpus: Vec<Gpu>, change: impl FnOnce(&Path)) -> (Option<i32>, String) {
     let mut node = Node::start_among(gpus, &[], change);
     let code = node.agent.wait().code();
@@ -393,7 +394,7 @@ fn ends(gpus: Vec<Gpu>, change: impl FnOnce(&Path)) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_no_library_answers_ends_with_a_plain_word_and_its_code() {
+async fn agent_without_a_usable_driver_exits_with_a_message_and_a_code() {
     let one = |faults: &[Fault]| vec![gpu(faults.to_vec())];
     let is_kept = |_: &Path| ();
     for (gpus, word) in [
@@ -417,7 +418,7 @@ async fn an_agent_that_no_library_answers_ends_with_a_plain_word_and_its_code() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gpu_whose_driver_cannot_be_used_is_never_proven_and_the_agent_runs_on() {
+async fn unusable_driver_prevents_proofs_and_the_agent_continues() {
     for (fault, word) in
         [(Fault::Release { version: 12_040 }, "too old"), (Fault::Refusal { code: 34 }, "stub")]
     {

@@ -4,11 +4,11 @@
 
 mod adoption;
 mod boot;
-mod gpu_health;
 mod controller;
 mod enrolment;
 mod environment;
 mod fencing;
+mod gpu_health;
 mod output;
 mod output_files;
 mod remote_shell;

@@ -1,12 +1,12 @@
-//! Output that is still on its way when tasks exit.
+//! Output that is still in pipes when tasks exit.
 
 use std::fs;
 
 use specs::wire::agent::Outcome;
 
-use crate::supervisor::{Ward, begin, spec_of};
+use crate::supervisor::{SupervisorProcess, begin, spec_of};
 
-fn bash(tasks: u32, script: &str) -> Ward {
+fn bash(tasks: u32, script: &str) -> SupervisorProcess {
     let mut spec = spec_of(tasks, 1, script);
     spec.command[0] = "bash".into();
     begin(spec)

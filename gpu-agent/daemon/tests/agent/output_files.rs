@@ -36,7 +36,7 @@ fn files_and_logs_are_complete_when_the_attempt_ends() {
 }
 
 #[test]
-fn a_file_follows_the_output_and_has_the_last_words_of_a_stopped_job() {
+fn file_follows_the_output_to_the_end_of_a_stopped_job() {
     let folder = tempfile::tempdir().unwrap();
     let script = "trap 'echo saved; exit' TERM; echo started; sleep 1000 & wait";
     let mut supervisor = begin(writing_to(folder.path(), "out", "", spec_of(1, 1, script)));

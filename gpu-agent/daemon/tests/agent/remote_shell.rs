@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::unit::Millis;
 use specs::wire::agent::Ending;
 
-use crate::supervisor::{TOLD_TWICE, Ward, assignment, begin, begin_with};
+use crate::supervisor::{SupervisorProcess, TOLD_TWICE, assignment, begin, begin_with};
 use crate::support::{alive_with, clock, eventually, script, unmistakable};
 
 /// Below the ports that sites assign.
@@ -29,7 +29,7 @@ impl Gang {
         Self { network: format!("127.{second}.{third}"), key: 1, script: script.into() }
     }
 
-    fn start(&self, node_rank: u32) -> Ward {
+    fn start(&self, node_rank: u32) -> SupervisorProcess {
         let mut spec = JobSpec { nodes: 2, ..script(&self.script) };
         spec.launch.0.starts_on_first = true;
         spec.require_features();
@@ -56,7 +56,7 @@ fn output(script: &str) -> String {
 }
 
 #[track_caller]
-fn assert_fails_with(supervisor: &mut Ward, message: &str) {
+fn assert_fails_with(supervisor: &mut SupervisorProcess, message: &str) {
     assert_eq!(supervisor.ended().exit_code, 255);
     assert!(supervisor.stderr(0).contains(message), "{}", supervisor.stderr(0));
 }
@@ -159,7 +159,7 @@ fn the_deadline_kills_remote_daemons() {
     let mut worker = gang.start(1);
     assert!(gang.start(0).ended().is_success());
     eventually("the daemon", || alive_with(&mark).pop());
-    worker.wish(Some(clock().now()), None);
+    worker.orders(Some(clock().now()), None);
     assert_eq!(worker.ended().ending, Ending::Fenced);
     assert!(alive_with(&mark).is_empty());
 }

@@ -14,7 +14,7 @@ use specs::id::{Incarnation, LeaseId, SiteId};
 use specs::unit::{GpuCount, Millis};
 use specs::wire::agent::{AttemptPhase, DesiredState, Ending, LogStream, NodeLogs};
 
-use crate::controller::{Controller, Mood, logs_of};
+use crate::controller::{Behaviour, Controller, logs_of};
 use crate::support::{
     AGENT, SHORT_TERM, alive_with, directory, eventually, outlast, output, runs_until, script,
     unmistakable,
@@ -22,11 +22,11 @@ use crate::support::{
 
 const LEASE: LeaseId = LeaseId(7);
 
-/// An agent that runs.
+/// A running agent.
 pub(crate) struct Agent {
     pub(crate) directory: PathBuf,
     child: Child,
-    /// Where its log goes.
+    /// Its log file.
     log: PathBuf,
 }
 
@@ -74,7 +74,7 @@ impl Agent {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Everything that it started and that is alive.
+    /// The live processes that it started.
     pub(crate) fn family(&self) -> Vec<i32> {
         alive_with(&format!("SPILLWAY_AGENT_DIR={}", self.directory.display()))
     }
@@ -100,7 +100,8 @@ impl Drop for Agent {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_runs_to_its_end_and_is_forgotten() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("echo hello; exit 3"));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     let report = controller.wait("a report", |report| Some(report.clone()));
@@ -113,15 +114,16 @@ async fn a_job_runs_to_its_end_and_is_forgotten() {
     assert!(ended.ended_at >= ended.started_at);
     controller.withdraw(LEASE);
     controller.wait("no attempts", |report| report.attempts.is_empty().then_some(()));
-    // What it wrote can still be read.
+    // Its output can still be read.
     let chunk = controller.logs(&logs_of(LEASE)).await.unwrap();
     assert_eq!((chunk.data.0.as_slice(), chunk.end), (&b"hello\n"[..], true));
     drop(agent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_order_to_stop_stops() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn stop_order_stops_the_attempt() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let text = "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
     controller.order(LEASE, script(text));
     let agent = Agent::start(&directory, Some(&controller.mint()));
@@ -135,8 +137,9 @@ async fn an_order_to_stop_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_attempt_that_is_no_longer_named_is_stopped() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn attempt_missing_from_the_orders_is_stopped() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("sleep 100000"));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
@@ -151,21 +154,23 @@ async fn an_attempt_that_is_no_longer_named_is_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nudge_is_answered_by_a_report() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     // Without a nudge, no further report is due during this test.
-    controller.desk().report_after = Millis(3_600_000);
+    controller.state().report_after = Millis(3_600_000);
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait("a report", |_| Some(()));
     for _ in 0..5 {
-        let before = controller.desk().reports;
+        let before = controller.state().reports;
         controller.nudge().await;
-        eventually("another report", || (controller.desk().reports > before).then_some(()));
+        eventually("another report", || (controller.state().reports > before).then_some(()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_node_does_not_have_is_refused() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn launch_on_a_missing_gpu_is_refused() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut spec = script("exit 0");
     spec.gpus_per_node = GpuCount(5);
     controller.order(LEASE, spec);
@@ -178,7 +183,8 @@ async fn what_the_node_does_not_have_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gpu_has_one_user() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("sleep 100000"));
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
@@ -188,8 +194,9 @@ async fn a_gpu_has_one_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gpu_is_shared_as_far_as_it_goes() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn gpu_is_shared_up_to_its_capacity() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let part = |milli: u32, text: &str| {
         let mut spec = script(text);
         spec.gpus_per_node = GpuCount(1);
@@ -204,7 +211,7 @@ async fn a_gpu_is_shared_as_far_as_it_goes() {
     controller.order(LeaseId(9), part(1, "exit 0"));
     let ended = controller.wait_for_phase(LeaseId(9), AttemptPhase::Ended);
     assert_eq!(ended.outcome.unwrap().ending, Ending::Refused);
-    // All of it is more than what is left, too.
+    // A whole GPU also exceeds what is left.
     let mut whole = script("exit 0");
     whole.gpus_per_node = GpuCount(1);
     controller.order(LeaseId(10), whole);
@@ -214,7 +221,8 @@ async fn a_gpu_is_shared_as_far_as_it_goes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_are_followed_while_the_task_writes() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let gate = directory.join("gate");
     let text = format!("echo one; until test -e {}; do sleep 0.05; done; echo two", gate.display());
     controller.order(LEASE, script(&text));
@@ -223,7 +231,7 @@ async fn logs_are_followed_while_the_task_writes() {
     let follow = |offset| NodeLogs { offset, wait: Millis(30_000), ..logs_of(LEASE) };
     let first = controller.logs(&follow(0)).await.unwrap();
     assert_eq!((first.data.0.as_slice(), first.end), (&b"one\n"[..], false));
-    // Nothing more is there, and nobody waits.
+    // There is no more output, and the read does not wait.
     let none = controller.logs(&NodeLogs { offset: 4, ..logs_of(LEASE) }).await.unwrap();
     assert_eq!((none.data.0.len(), none.end), (0, false));
     let open_the_gate = async { fs::write(&gate, "").unwrap() };
@@ -241,7 +249,8 @@ async fn logs_are_followed_while_the_task_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_that_is_not_here_is_not_found() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("echo one; echo two >&2"));
     let _agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Ended);
@@ -253,14 +262,15 @@ async fn output_that_is_not_here_is_not_found() {
     let stderr = NodeLogs { stream: LogStream::Stderr, ..logs_of(LEASE) };
     assert_eq!(controller.logs(&stderr).await.unwrap().data.0, b"two\n");
     let beyond = NodeLogs { offset: u64::MAX, ..logs_of(LEASE) };
-    // Whatever is said of it, the agent lives.
+    // The agent survives, whatever the response is.
     let _ = controller.logs(&beyond).await;
     assert!(controller.logs(&logs_of(LEASE)).await.unwrap().end);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_leaves_ends_its_attempts_and_says_so() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn leaving_agent_ends_its_attempts_and_reports_them() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller
         .order(LEASE, script("trap 'echo asked; exit 0' TERM; echo ready; sleep 100000 & wait"));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
@@ -275,8 +285,9 @@ async fn an_agent_that_leaves_ends_its_attempts_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_supervisor_that_is_killed_takes_its_attempt_along() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn killed_supervisor_ends_its_attempt() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mark = unmistakable();
     let text = format!(
         "(env -i PATH=\"$PATH\" setsid sh -c '(sleep {mark} &) ; sleep {mark}' &) ; sleep 0.2; \
@@ -296,8 +307,9 @@ async fn a_supervisor_that_is_killed_takes_its_attempt_along() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_nobody_reads_does_not_stop_the_agent() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn unread_log_does_not_block_the_agent() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     let mut child = Command::new(AGENT)
         .args(["run", "--declare", "b200:4", "--dir"])
         .arg(&directory)
@@ -312,8 +324,8 @@ async fn a_log_that_nobody_reads_does_not_stop_the_agent() {
     for _ in 0..200 {
         controller.nudge().await;
     }
-    let before = controller.desk().reports;
-    eventually("reports that go on", || (controller.desk().reports > before + 3).then_some(()));
+    let before = controller.state().reports;
+    eventually("reports that go on", || (controller.state().reports > before + 3).then_some(()));
     child.kill().unwrap();
     child.wait().unwrap();
     let mut log = Vec::new();
@@ -323,36 +335,39 @@ async fn a_log_that_nobody_reads_does_not_stop_the_agent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_is_found_among_others() {
-    let (first, (_guard, directory)) = (Controller::start(), directory());
+    let first = Controller::start();
+    let (_guard, directory) = directory();
     let second = first.fellow(2);
     let third = first.fellow(3);
     first.tell_addresses([&first, &second, &third].map(Controller::address).into());
     let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
-    first.desk().mood = Mood::Refuses(fault.clone());
-    second.desk().mood = Mood::Silent;
+    first.state().behaviour = Behaviour::Refuses(fault.clone());
+    second.state().behaviour = Behaviour::Silent;
     let _agent = Agent::start(&directory, Some(&first.mint()));
     third.wait("a report to the leader", |_| Some(()));
-    // Another one leads, and the one that led says so.
-    first.desk().mood = Mood::Leads;
-    third.desk().mood = Mood::Refuses(fault.with_hint(format!("leader={}", first.address())));
+    // The leader changes, and the former leader returns a hint.
+    first.state().behaviour = Behaviour::Leads;
+    third.state().behaviour =
+        Behaviour::Refuses(fault.with_hint(format!("leader={}", first.address())));
     first.wait("a report to the next leader", |_| Some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_the_agent_does_not_reach_is_asked_through_another_controller() {
-    let (leader, (_guard, directory)) = (Controller::start(), directory());
+async fn unreachable_leader_is_reached_through_another_controller() {
+    let leader = Controller::start();
+    let (_guard, directory) = directory();
     let follower = leader.fellow(2);
     leader.tell_addresses([&leader, &follower].map(Controller::address).into());
     let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
     let hint = format!("leader={}", leader.address());
-    follower.desk().mood = Mood::Refuses(fault.with_hint(hint));
-    follower.desk().relays_to = Some(leader.clone());
-    leader.desk().lease_term = SHORT_TERM;
+    follower.state().behaviour = Behaviour::Refuses(fault.with_hint(hint));
+    follower.state().relays_to = Some(leader.clone());
+    leader.state().lease_term = SHORT_TERM;
     let gate = directory.join("gate");
     leader.order(LEASE, runs_until(&gate));
     let _agent = Agent::start(&directory, Some(&leader.mint()));
     leader.wait_for_phase(LEASE, AttemptPhase::Running);
-    leader.desk().mood = Mood::Silent;
+    leader.state().behaviour = Behaviour::Silent;
     // The lease is renewed all the while.
     outlast(SHORT_TERM);
     fs::write(&gate, "").unwrap();
@@ -361,21 +376,23 @@ async fn a_leader_that_the_agent_does_not_reach_is_asked_through_another_control
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_gives_way_to_a_later_life() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn agent_exits_for_a_later_incarnation() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("sleep 100000"));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     let fault = Fault::new(FaultCode::Conflict, "a later life of the agent of n01 is known");
-    controller.desk().mood = Mood::Refuses(fault);
+    controller.state().behaviour = Behaviour::Refuses(fault);
     assert_eq!(agent.wait().code(), Some(5));
     assert!(agent.log().contains("error[conflict]: a later life"), "{}", agent.log());
     assert_eq!(agent.family(), Vec::<i32>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_say_what_runs() {
-    let (controller, (_guard, directory)) = (Controller::start(), directory());
+async fn metrics_show_running_attempts() {
+    let controller = Controller::start();
+    let (_guard, directory) = directory();
     controller.order(LEASE, script("sleep 100000"));
     let agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);

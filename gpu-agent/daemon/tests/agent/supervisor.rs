@@ -1,4 +1,4 @@
-//! The supervisor alone: the test is its agent.
+//! Tests of the supervisor alone; the test acts as its agent.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -29,7 +29,7 @@ const LEASE: LeaseId = LeaseId(7);
 const NOTICE: Millis = Millis(600_000);
 
 /// A supervisor, seen from its agent.
-pub(crate) struct Ward {
+pub(crate) struct SupervisorProcess {
     pub(crate) directory: PathBuf,
     pub(crate) child: Child,
     socket: UnixStream,
@@ -46,22 +46,22 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         node: node(),
         incarnation: Incarnation(1),
         launch: launch(spec),
-        wish: wish(deadline, None),
+        orders: orders(deadline, None),
         outlives_agent: false,
         awaits_next: false,
         cuda_devices: Vec::new(),
     }
 }
 
-fn wish(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
+fn orders(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
     SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None }
 }
 
-pub(crate) fn begin(spec: JobSpec) -> Ward {
+pub(crate) fn begin(spec: JobSpec) -> SupervisorProcess {
     begin_with(&assignment(spec, None))
 }
 
-pub(crate) fn begin_with(assignment: &Assignment) -> Ward {
+pub(crate) fn begin_with(assignment: &Assignment) -> SupervisorProcess {
     let (guard, directory) = directory();
     fs::create_dir(directory.join("attempts")).unwrap();
     let (mut socket, theirs) = UnixStream::pair().unwrap();
@@ -79,17 +79,17 @@ pub(crate) fn begin_with(assignment: &Assignment) -> Ward {
         .unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
     socket.write_all(&frame(&SupervisorRequest::Run(assignment.clone()))).unwrap();
-    Ward { directory, child, socket, inbox: Inbox::default(), _guard: guard }
+    SupervisorProcess { directory, child, socket, inbox: Inbox::default(), _guard: guard }
 }
 
-impl Drop for Ward {
+impl Drop for SupervisorProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Ward {
+impl SupervisorProcess {
     fn notice(&mut self) -> Notice {
         let mut bytes = [0; 4_096];
         loop {
@@ -107,7 +107,7 @@ impl Ward {
         self
     }
 
-    /// Its last word, which must also be on disk, and nothing may be left of it.
+    /// Waits for the exit record, and checks that it is on disk and that no process is left.
     pub(crate) fn ended(&mut self) -> Outcome {
         let exit = loop {
             if let Notice::Ended(exit) = self.notice() {
@@ -131,24 +131,24 @@ impl Ward {
         assert!(status.success());
     }
 
-    /// Everything that carries the marks of the attempt.
+    /// The processes with the marks of the attempt.
     fn alive(&self) -> Vec<i32> {
         alive_with(&format!("SPILLWAY_AGENT_DIR={}", self.directory.display()))
     }
 
-    pub(crate) fn wish(&mut self, deadline: Option<Instant>, end: Option<End>) {
-        let change = SupervisorRequest::Change(wish(deadline, end));
+    pub(crate) fn orders(&mut self, deadline: Option<Instant>, end: Option<End>) {
+        let change = SupervisorRequest::Change(orders(deadline, end));
         self.socket.write_all(&frame(&change)).unwrap();
     }
 
     pub(crate) fn stop(&mut self, grace: Millis) {
         let outcome = Outcome::of(Ending::Stopped, "its orders said so");
-        self.wish(None, Some(End { outcome, grace }));
+        self.orders(None, Some(End { outcome, grace }));
     }
 
     /// Changes the time limit, so that a test need not guess when its tasks are ready.
     fn set_time_limit(&mut self, limit: Millis) {
-        let orders = SupervisorOrders { time_limit: Some(limit), ..wish(None, None) };
+        let orders = SupervisorOrders { time_limit: Some(limit), ..orders(None, None) };
         self.socket.write_all(&frame(&SupervisorRequest::Change(orders))).unwrap();
     }
 
@@ -172,28 +172,28 @@ pub(crate) fn spec_of(tasks: u32, gpus: u32, text: &str) -> JobSpec {
 #[test]
 fn the_exit_code_is_the_tasks_own() {
     for code in [0, 3, 255] {
-        let mut ward = begin(script(&format!("exit {code}")));
-        assert_eq!(ward.started().ended(), Outcome::exited(code, 0));
+        let mut supervisor = begin(script(&format!("exit {code}")));
+        assert_eq!(supervisor.started().ended(), Outcome::exited(code, 0));
     }
 }
 
 #[test]
-fn a_signal_is_told_as_a_shell_tells_it() {
-    let mut ward = begin(script("kill -SEGV $$"));
-    assert_eq!(ward.ended(), Outcome::exited(139, 11));
+fn death_by_signal_is_reported_as_in_a_shell() {
+    let mut supervisor = begin(script("kill -SEGV $$"));
+    assert_eq!(supervisor.ended(), Outcome::exited(139, 11));
 }
 
 #[test]
 fn output_is_captured_and_input_is_empty() {
-    let mut ward = begin(script("echo out; echo err >&2; cat; pwd"));
-    assert!(ward.ended().is_success());
-    let own = ward.directory.join("attempts/lease-7/work");
-    assert_eq!(ward.stdout(0), format!("out\n{}\n", own.display()));
-    assert_eq!(ward.stderr(0), "err\n");
+    let mut supervisor = begin(script("echo out; echo err >&2; cat; pwd"));
+    assert!(supervisor.ended().is_success());
+    let own = supervisor.directory.join("attempts/lease-7/work");
+    assert_eq!(supervisor.stdout(0), format!("out\n{}\n", own.display()));
+    assert_eq!(supervisor.stderr(0), "err\n");
 }
 
 #[test]
-fn each_task_knows_its_place_and_nothing_of_the_agent() {
+fn task_gets_its_rank_but_not_the_agents_environment() {
     let mut it = assignment(spec_of(2, 4, "env | sort"), None);
     it.launch.node_rank = 1;
     let mut spec = (*it.launch.spec).clone();
@@ -202,9 +202,9 @@ fn each_task_knows_its_place_and_nothing_of_the_agent() {
         .map(|(name, value)| (name.into(), value.into()))
         .into();
     it.launch.spec = spec.into();
-    let mut ward = begin_with(&it);
-    assert!(ward.ended().is_success());
-    let own = ward.directory.join("attempts/lease-7/work");
+    let mut supervisor = begin_with(&it);
+    assert!(supervisor.ended().is_success());
+    let own = supervisor.directory.join("attempts/lease-7/work");
     let expected = [
         "CUDA_DEVICE_ORDER=PCI_BUS_ID".to_owned(),
         "CUDA_VISIBLE_DEVICES=2,3".into(),
@@ -216,7 +216,7 @@ fn each_task_knows_its_place_and_nothing_of_the_agent() {
         "MINE=1".into(),
         "NODE_RANK=1".into(),
         "RANK=3".into(),
-        format!("SPILLWAY_AGENT_DIR={}", ward.directory.display()),
+        format!("SPILLWAY_AGENT_DIR={}", supervisor.directory.display()),
         "SPILLWAY_ARRAY_INDEX=3".into(),
         format!("SPILLWAY_ATTEMPT_DIR={}", own.display()),
         "SPILLWAY_EPOCH=2".into(),
@@ -229,12 +229,12 @@ fn each_task_knows_its_place_and_nothing_of_the_agent() {
         "SPILLWAY_SITE=giga".into(),
         "WORLD_SIZE=4".into(),
     ];
-    let seen = ward.stdout(1);
+    let seen = supervisor.stdout(1);
     for line in &expected {
         assert!(seen.lines().any(|it| it == line), "{line} is not in\n{seen}");
     }
     assert!(seen.contains("\nPATH="));
-    // A job file that sets what the agent sets is refused, so the two lists must agree.
+    // A job file that sets one of the agent's variables is refused, so the two lists must agree.
     let names = expected.iter().filter_map(|line| line.split('=').next());
     for name in
         names.filter(|name| !name.starts_with("SPILLWAY_") && !["HOME", "MINE"].contains(name))
@@ -245,27 +245,27 @@ fn each_task_knows_its_place_and_nothing_of_the_agent() {
 }
 
 #[test]
-fn a_task_that_ends_badly_ends_the_others() {
+fn failed_task_ends_the_others() {
     let text = "if test $LOCAL_RANK = 1; then \
                   until test -e ready-0 && test -e ready-2; do sleep 0.02; done; exit 4; \
                 fi; \
                 trap 'echo asked; exit 0' TERM; touch ready-$LOCAL_RANK; \
                 while :; do sleep 0.05; done";
-    let mut ward = begin(spec_of(3, 1, text));
-    let outcome = ward.ended();
+    let mut supervisor = begin(spec_of(3, 1, text));
+    let outcome = supervisor.ended();
     assert_eq!((outcome.ending, outcome.exit_code), (Ending::Exited, 4));
-    assert_eq!((ward.stdout(0), ward.stdout(2)), ("asked\n".into(), "asked\n".into()));
+    assert_eq!((supervisor.stdout(0), supervisor.stdout(2)), ("asked\n".into(), "asked\n".into()));
 }
 
 #[test]
-fn a_command_that_is_not_there_exits_with_127() {
+fn missing_command_exits_with_127() {
     let mut spec = script("");
     spec.command = vec!["no-such-program".into(), "-x".into()];
-    let mut ward = begin(spec);
-    let outcome = ward.ended();
+    let mut supervisor = begin(spec);
+    let outcome = supervisor.ended();
     assert_eq!((outcome.ending, outcome.exit_code), (Ending::Exited, 127));
     assert_eq!(outcome.detail, "spillway: no-such-program: command not found");
-    assert_eq!(ward.stderr(0), "spillway: no-such-program: command not found\n");
+    assert_eq!(supervisor.stderr(0), "spillway: no-such-program: command not found\n");
 }
 
 #[test]
@@ -273,15 +273,15 @@ fn a_command_that_cannot_be_executed_exits_with_126() {
     for program in ["/etc/passwd", "/"] {
         let mut spec = script("");
         spec.command = vec![program.into()];
-        let mut ward = begin(spec);
-        let outcome = ward.ended();
+        let mut supervisor = begin(spec);
+        let outcome = supervisor.ended();
         assert_eq!((outcome.ending, outcome.exit_code), (Ending::Exited, 126), "{program}");
-        assert!(ward.stderr(0).starts_with(&format!("spillway: {program}: ")));
+        assert!(supervisor.stderr(0).starts_with(&format!("spillway: {program}: ")));
     }
 }
 
 #[test]
-fn a_directory_that_is_not_there_is_a_refusal() {
+fn missing_workdir_refuses_the_attempt() {
     let mut spec = script("exit 0");
     spec.workdir = "/no/such/directory".into();
     let outcome = begin(spec).ended();
@@ -290,11 +290,11 @@ fn a_directory_that_is_not_there_is_a_refusal() {
 }
 
 #[test]
-fn a_job_that_breaks_a_rule_is_a_refusal() {
+fn invalid_job_is_refused() {
     let mut spec = script("exit 0");
     spec.command = Vec::new();
-    let mut ward = begin(spec);
-    let Notice::Ended(exit) = ward.notice() else { panic!("it started") };
+    let mut supervisor = begin(spec);
+    let Notice::Ended(exit) = supervisor.notice() else { panic!("it started") };
     assert_eq!(exit.outcome.ending, Ending::Refused);
 }
 
@@ -325,24 +325,24 @@ fn one_supervisor_runs_one_attempt_after_another() {
     };
     let mark = unmistakable();
     let first = assignment(script(&format!("{} exit 3", escape(&mark))), None);
-    let mut ward = begin_with(&Assignment { awaits_next: true, ..first });
-    let exit_of = |ward: &mut Ward| {
+    let mut supervisor = begin_with(&Assignment { awaits_next: true, ..first });
+    let exit_of = |supervisor: &mut SupervisorProcess| {
         loop {
-            if let Notice::Ended(exit) = ward.notice() {
+            if let Notice::Ended(exit) = supervisor.notice() {
                 return exit.outcome.exit_code;
             }
         }
     };
-    assert_eq!(exit_of(&mut ward), 3);
+    assert_eq!(exit_of(&mut supervisor), 3);
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Said of an attempt that had ended meanwhile.
-    ward.stop(Millis::ZERO);
-    ward.socket.write_all(&next(LeaseId(8), "echo second; exit 4")).unwrap();
-    assert_eq!(exit_of(&mut ward), 4);
-    assert_eq!(output(&ward.directory, "lease-8", 0, LogStream::Stdout), "second\n");
+    // Orders for an attempt that has ended meanwhile.
+    supervisor.stop(Millis::ZERO);
+    supervisor.socket.write_all(&next(LeaseId(8), "echo second; exit 4")).unwrap();
+    assert_eq!(exit_of(&mut supervisor), 4);
+    assert_eq!(output(&supervisor.directory, "lease-8", 0, LogStream::Stdout), "second\n");
     let (other, _) = UnixStream::pair().unwrap();
-    ward.socket = other;
-    ward.wait_for_exit();
+    supervisor.socket = other;
+    supervisor.wait_for_exit();
 }
 
 /// Leaves the task's group, its session, its parent and its environment.
@@ -357,90 +357,90 @@ fn escape(mark: &str) -> String {
 }
 
 #[test]
-fn nothing_of_the_tree_outlives_a_stop() {
+fn no_descendant_outlives_a_stop() {
     let mark = unmistakable();
-    let mut ward = begin(script(&format!("{} sleep {mark}", escape(&mark))));
-    ward.started().wait_for_output("ready");
+    let mut supervisor = begin(script(&format!("{} sleep {mark}", escape(&mark))));
+    supervisor.started().wait_for_output("ready");
     eventually("the whole tree", || (alive_with(&mark).len() >= 7).then_some(()));
-    ward.stop(Millis(50));
-    assert_eq!(ward.ended().ending, Ending::Stopped);
+    supervisor.stop(Millis(50));
+    assert_eq!(supervisor.ended().ending, Ending::Stopped);
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
 }
 
 #[test]
-fn nothing_of_the_tree_outlives_the_task_that_made_it() {
+fn no_descendant_outlives_its_task() {
     let mark = unmistakable();
-    let mut ward = begin(script(&format!("{} exit 5", escape(&mark))));
-    assert_eq!(ward.ended(), Outcome::exited(5, 0));
+    let mut supervisor = begin(script(&format!("{} exit 5", escape(&mark))));
+    assert_eq!(supervisor.ended(), Outcome::exited(5, 0));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
 }
 
 #[test]
-fn a_tree_that_keeps_growing_is_ended_all_the_same() {
+fn growing_process_tree_is_killed() {
     let mark = unmistakable();
     let text = format!("grow() {{ sleep {mark} & sleep 0.002; grow & }}; grow; echo ready; wait");
-    let mut ward = begin(script(&text));
-    ward.wait_for_output("ready");
-    ward.stop(Millis::ZERO);
-    ward.ended();
+    let mut supervisor = begin(script(&text));
+    supervisor.wait_for_output("ready");
+    supervisor.stop(Millis::ZERO);
+    supervisor.ended();
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
 }
 
 #[test]
 fn the_deadline_kills_while_the_agent_is_silent() {
-    let mut ward = begin(script("trap '' TERM; echo ready; sleep 100000"));
-    ward.started().wait_for_output("ready");
+    let mut supervisor = begin(script("trap '' TERM; echo ready; sleep 100000"));
+    supervisor.started().wait_for_output("ready");
     let deadline = clock().now().after(Millis(500));
-    ward.wish(Some(deadline), None);
-    assert_eq!(ward.ended().ending, Ending::Fenced);
+    supervisor.orders(Some(deadline), None);
+    assert_eq!(supervisor.ended().ending, Ending::Fenced);
     assert!(clock().now() >= deadline);
 }
 
 #[test]
-fn a_deadline_that_moves_lets_the_task_end() {
+fn extended_deadline_lets_the_task_finish() {
     const TERM: Millis = Millis(3_000);
     let (_guard, directory) = directory();
     let gate = directory.join("gate");
-    let mut ward = begin(runs_until(&gate));
-    ward.started().wish(Some(clock().now().after(TERM)), None);
-    ward.wish(Some(clock().now().after(Millis(600_000))), None);
+    let mut supervisor = begin(runs_until(&gate));
+    supervisor.started().orders(Some(clock().now().after(TERM)), None);
+    supervisor.orders(Some(clock().now().after(Millis(600_000))), None);
     outlast(TERM);
     fs::write(&gate, "").unwrap();
-    assert_eq!(ward.ended(), Outcome::exited(9, 0));
+    assert_eq!(supervisor.ended(), Outcome::exited(9, 0));
 }
 
 #[test]
 fn a_deadline_in_the_past_starts_nothing() {
     let past = Instant(clock().now().0 - 1);
-    let mut ward = begin_with(&assignment(script("echo ran"), Some(past)));
-    let Notice::Ended(exit) = ward.notice() else { panic!("it started") };
+    let mut supervisor = begin_with(&assignment(script("echo ran"), Some(past)));
+    let Notice::Ended(exit) = supervisor.notice() else { panic!("it started") };
     assert_eq!((exit.outcome.ending, exit.started_at), (Ending::Fenced, Timestamp(0)));
-    assert_eq!(ward.stdout(0), "");
+    assert_eq!(supervisor.stdout(0), "");
 }
 
 #[test]
-fn an_agent_that_is_gone_takes_its_attempts_along() {
+fn attempt_that_cannot_be_adopted_ends_with_its_agent() {
     let mark = unmistakable();
-    let mut ward = begin(script(&format!("trap '' TERM; {} sleep {mark}", escape(&mark))));
-    ward.started().wait_for_output("ready");
+    let mut supervisor = begin(script(&format!("trap '' TERM; {} sleep {mark}", escape(&mark))));
+    supervisor.started().wait_for_output("ready");
     let (other, _) = UnixStream::pair().unwrap();
     // The last copy of the agent's end is closed, as when it is killed.
-    ward.socket = other;
-    ward.wait_for_exit();
+    supervisor.socket = other;
+    supervisor.wait_for_exit();
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    let bytes = fs::read(ward.directory.join("attempts/lease-7/exit")).unwrap();
+    let bytes = fs::read(supervisor.directory.join("attempts/lease-7/exit")).unwrap();
     assert_eq!(ExitRecord::decode(&bytes).unwrap().outcome.ending, Ending::Lost);
 }
 
 #[test]
-fn a_stop_asks_first() {
+fn stop_sends_sigterm_first() {
     let text = "trap 'echo asked; sleep 0.1; echo saved; exit 0' TERM; echo ready; \
                 while :; do sleep 0.05; done";
-    let mut ward = begin(script(text));
-    ward.started().wait_for_output("ready");
-    ward.stop(Millis(60_000));
-    assert_eq!(ward.ended().ending, Ending::Stopped);
-    assert_eq!(ward.stdout(0), "ready\nasked\nsaved\n");
+    let mut supervisor = begin(script(text));
+    supervisor.started().wait_for_output("ready");
+    supervisor.stop(Millis(60_000));
+    assert_eq!(supervisor.ended().ending, Ending::Stopped);
+    assert_eq!(supervisor.stdout(0), "ready\nasked\nsaved\n");
 }
 
 /// A trainer that catches SIGTERM and takes a second to save, behind a shell and before a `tee`.
@@ -449,15 +449,16 @@ const SAVES: &str = "sh -c 'trap \"save\" TERM; save() { n=0; while [ $n -lt 20 
                      while :; do sleep 0.02; done' 2>&1 | tee log; echo behind";
 
 #[test]
-fn a_trainer_saves_its_work_whatever_stands_around_it() {
-    let mut ward = begin(script(SAVES));
-    eventually("the trainer", || ward.stdout(0).contains("ready").then_some(()));
+fn trainer_saves_behind_shells_and_filters() {
+    let mut supervisor = begin(script(SAVES));
+    eventually("the trainer", || supervisor.stdout(0).contains("ready").then_some(()));
     let outcome = Outcome::of(Ending::Stopped, "");
-    ward.started().wish(None, Some(End { outcome, grace: Millis(30_000) }));
-    assert_eq!(ward.ended().ending, Ending::Stopped);
-    let said = ward.stdout(0);
+    supervisor.started().orders(None, Some(End { outcome, grace: Millis(30_000) }));
+    assert_eq!(supervisor.ended().ending, Ending::Stopped);
+    let said = supervisor.stdout(0);
     assert!(said.contains("saving 19\nsaved"), "{said}");
-    let log = fs::read_to_string(ward.directory.join("attempts/lease-7/work").join("log")).unwrap();
+    let log =
+        fs::read_to_string(supervisor.directory.join("attempts/lease-7/work").join("log")).unwrap();
     assert!(log.ends_with("saved\n"), "{log}");
 }
 
@@ -479,7 +480,7 @@ print("failed" if os.waitpid(loader, os.WNOHANG)[0] else "saved", flush=True)
 "#;
 
 #[test]
-fn who_loads_data_for_a_trainer_hears_of_no_signal_before_it_has_saved() {
+fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
     let works =
         Command::new("python3").arg("--version").output().is_ok_and(|it| it.status.success());
     if !works {
@@ -490,16 +491,16 @@ fn who_loads_data_for_a_trainer_hears_of_no_signal_before_it_has_saved() {
     spec.command = ["python3", "-c", LOADS].map(Into::into).to_vec();
     spec.signal = Some(LimitSignal { number: 10, before: NOTICE });
     spec.time_limit = NOTICE.times(2);
-    let mut ward = begin(spec);
-    ward.started().wait_for_output("ready");
-    ward.set_time_limit(NOTICE);
-    ward.wait_for_output("told");
-    ward.set_time_limit(Millis(1));
-    assert_eq!(ward.ended().cause(), Some(Cause::TimeLimit));
-    assert_eq!(ward.stdout(0), "ready\ntold\nsaved\n");
+    let mut supervisor = begin(spec);
+    supervisor.started().wait_for_output("ready");
+    supervisor.set_time_limit(NOTICE);
+    supervisor.wait_for_output("told");
+    supervisor.set_time_limit(Millis(1));
+    assert_eq!(supervisor.ended().cause(), Some(Cause::TimeLimit));
+    assert_eq!(supervisor.stdout(0), "ready\ntold\nsaved\n");
 }
 
-/// A trainer that quits at once when it is told twice.
+/// A trainer that quits at once on a second signal.
 pub(crate) const TOLD_TWICE: &str = r#"
 import signal, sys, time
 def save(number, _):
@@ -514,7 +515,7 @@ while True: time.sleep(0.01)
 "#;
 
 #[test]
-fn a_script_does_nothing_before_its_trainer_has_saved_and_goes_on_with_nothing_afterwards() {
+fn script_is_paused_while_its_trainer_saves_and_does_not_continue() {
     let trainer = format!("python3 -c '{TOLD_TWICE}' SIGTERM");
     let cases = [
         ("sh", format!("{trainer}; echo behind"), ""),
@@ -541,11 +542,11 @@ fn a_script_does_nothing_before_its_trainer_has_saved_and_goes_on_with_nothing_a
     for (shell, text, afterwards) in cases {
         let mut spec = script("");
         spec.command = [shell, "-c", &text].map(Into::into).to_vec();
-        let mut ward = begin(spec);
-        ward.started().wait_for_output("ready");
-        ward.stop(Millis(30_000));
-        assert_eq!(ward.ended().ending, Ending::Stopped);
-        assert_eq!(ward.stdout(0), format!("ready\nsaving\nsaved\n{afterwards}"), "{text}");
+        let mut supervisor = begin(spec);
+        supervisor.started().wait_for_output("ready");
+        supervisor.stop(Millis(30_000));
+        assert_eq!(supervisor.ended().ending, Ending::Stopped);
+        assert_eq!(supervisor.stdout(0), format!("ready\nsaving\nsaved\n{afterwards}"), "{text}");
     }
 }
 
@@ -570,38 +571,38 @@ fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_of_a_traine
             script(&format!("timeout 1h python3 -c '{TOLD_TWICE}' {name}; echo ended with $?"));
         spec.time_limit = NOTICE.times(2);
         spec.signal = Some(LimitSignal { number, before: NOTICE });
-        let mut ward = begin(spec);
-        ward.started().wait_for_output("ready");
-        ward.set_time_limit(NOTICE);
-        assert_eq!(ward.ended(), Outcome::exited(0, 0));
-        assert_eq!(ward.stdout(0), "ready\nsaving\nsaved\nended with 0\n");
+        let mut supervisor = begin(spec);
+        supervisor.started().wait_for_output("ready");
+        supervisor.set_time_limit(NOTICE);
+        assert_eq!(supervisor.ended(), Outcome::exited(0, 0));
+        assert_eq!(supervisor.stdout(0), "ready\nsaving\nsaved\nended with 0\n");
     }
 }
 
 #[test]
-fn what_its_shell_left_behind_has_the_rest_of_the_grace() {
+fn process_orphaned_by_its_shell_gets_the_rest_of_the_grace_period() {
     let text = "setsid sh -c 'trap \"sleep 0.7; echo saved; exit 0\" TERM; echo ready; \
                 while :; do sleep 0.02; done' & wait";
-    let mut ward = begin(script(text));
-    eventually("the trainer", || ward.stdout(0).contains("ready").then_some(()));
+    let mut supervisor = begin(script(text));
+    eventually("the trainer", || supervisor.stdout(0).contains("ready").then_some(()));
     let outcome = Outcome::of(Ending::Stopped, "");
-    ward.started().wish(None, Some(End { outcome, grace: Millis(30_000) }));
-    assert_eq!(ward.ended().ending, Ending::Stopped);
-    assert!(ward.stdout(0).contains("saved"), "{}", ward.stdout(0));
+    supervisor.started().orders(None, Some(End { outcome, grace: Millis(30_000) }));
+    assert_eq!(supervisor.ended().ending, Ending::Stopped);
+    assert!(supervisor.stdout(0).contains("saved"), "{}", supervisor.stdout(0));
 }
 
 #[test]
-fn a_stop_that_is_not_heeded_kills_after_the_grace() {
-    let mut ward =
+fn ignored_stop_kills_after_the_grace_period() {
+    let mut supervisor =
         begin(script("trap 'echo asked' TERM; echo ready; while :; do sleep 0.05; done"));
-    ward.started().wait_for_output("ready");
-    ward.stop(Millis(600_000));
-    ward.wait_for_output("asked");
+    supervisor.started().wait_for_output("ready");
+    supervisor.stop(Millis(600_000));
+    supervisor.wait_for_output("asked");
     let begun = clock().now();
-    ward.stop(Millis(300));
-    assert_eq!(ward.ended().ending, Ending::Stopped);
+    supervisor.stop(Millis(300));
+    assert_eq!(supervisor.ended().ending, Ending::Stopped);
     assert!(clock().now().since(begun) >= Millis(300));
-    assert_eq!(ward.stdout(0), "ready\nasked\n");
+    assert_eq!(supervisor.stdout(0), "ready\nasked\n");
 }
 
 #[test]
@@ -610,36 +611,36 @@ fn the_time_limit_stops() {
     assert_eq!((outcome.ending, outcome.cause()), (Ending::Stopped, Some(Cause::TimeLimit)));
     assert!(outcome.detail.contains("time limit"), "{outcome:?}");
 
-    let mut ward =
+    let mut supervisor =
         begin(script("trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 0.05; done"));
-    ward.started().wait_for_output("ready");
-    ward.set_time_limit(Millis(1));
-    assert_eq!(ward.ended().cause(), Some(Cause::TimeLimit));
-    assert_eq!(ward.stdout(0), "ready\nasked\n");
+    supervisor.started().wait_for_output("ready");
+    supervisor.set_time_limit(Millis(1));
+    assert_eq!(supervisor.ended().cause(), Some(Cause::TimeLimit));
+    assert_eq!(supervisor.stdout(0), "ready\nasked\n");
 }
 
 #[test]
-fn a_signal_before_the_time_limit_reaches_those_who_catch_it() {
+fn limit_signal_reaches_processes_with_a_handler() {
     let mut spec = script(
         "(trap 'echo told; exit 0' USR1; echo ready; while :; do sleep 0.02; done) & wait; sleep 1000",
     );
     spec.time_limit = NOTICE.times(2);
     spec.signal = Some(LimitSignal { number: 10, before: NOTICE });
-    let mut ward = begin(spec);
-    ward.started().wait_for_output("ready");
-    ward.set_time_limit(NOTICE);
-    ward.wait_for_output("told");
-    ward.set_time_limit(Millis(1));
-    assert_eq!(ward.ended().cause(), Some(Cause::TimeLimit));
+    let mut supervisor = begin(spec);
+    supervisor.started().wait_for_output("ready");
+    supervisor.set_time_limit(NOTICE);
+    supervisor.wait_for_output("told");
+    supervisor.set_time_limit(Millis(1));
+    assert_eq!(supervisor.ended().cause(), Some(Cause::TimeLimit));
 }
 
 #[test]
 fn signals_that_are_meant_for_the_agent_do_not_end_a_supervisor() {
-    let mut ward = begin(script("echo ready; sleep 0.5; exit 8"));
-    ward.started().wait_for_output("ready");
-    let pid = Pid::from_child(&ward.child);
+    let mut supervisor = begin(script("echo ready; sleep 0.5; exit 8"));
+    supervisor.started().wait_for_output("ready");
+    let pid = Pid::from_child(&supervisor.child);
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(pid, signal).unwrap();
     }
-    assert_eq!(ward.ended(), Outcome::exited(8, 0));
+    assert_eq!(supervisor.ended(), Outcome::exited(8, 0));
 }

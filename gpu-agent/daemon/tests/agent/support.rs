@@ -1,4 +1,4 @@
-//! What all tests need: jobs, processes to look for, and waiting without guessing.
+//! Shared helpers: jobs, process lookup, and waiting for conditions.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::{Clock, Env};
-use specs::codec::OrDefault;
 use specs::id::{GpuIndex, JobId, JobName, NodeId, SiteId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
-use specs::unit::{GpuCount, Millis};
+use specs::job::{JobSpec, PlacementSpec};
+use specs::unit::Millis;
 use specs::wire::agent::{Launch, LogStream};
 
 pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_gpu-agent");
@@ -23,7 +22,7 @@ pub(crate) fn clock() -> Arc<dyn Clock> {
     Env::system().clock
 }
 
-/// Looks until something is there.
+/// Polls until `look` returns a value.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let clock = clock();
     let begun = clock.now();
@@ -51,17 +50,9 @@ pub(crate) fn job_id() -> JobId {
 /// One task that runs a script.
 pub(crate) fn script(text: &str) -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
-        gpus_per_node: GpuCount(1),
         command: ["/bin/sh", "-c", text].map(String::from).into(),
-        env: [].into(),
         grace: Millis(10_000),
-        retries: 0,
-        on_partition: OnPartition::Restart,
         placement: PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: false },
-        time_limit: Millis::ZERO,
-        labels: [].into(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&JobName::new("probe").unwrap())
     }
 }
@@ -93,7 +84,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
     }
 }
 
-/// What a task wrote; empty if it has not yet.
+/// A task's output; empty if it has none yet.
 pub(crate) fn output(directory: &Path, lease: &str, task: u32, stream: LogStream) -> String {
     let ending = match stream {
         LogStream::Stdout => "out",

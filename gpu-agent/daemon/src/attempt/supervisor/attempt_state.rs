@@ -40,7 +40,7 @@ pub(super) struct AttemptState {
     signalled: Option<Instant>,
     terminate: bool,
     /// When the tasks were terminated.
-    asked_at: Option<Instant>,
+    terminated_at: Option<Instant>,
     /// How long they had between SIGTERM and SIGKILL, if they had to be killed.
     overran: Option<Millis>,
     killed: bool,
@@ -60,7 +60,7 @@ impl AttemptState {
             signal: None,
             signalled: None,
             terminate: false,
-            asked_at: None,
+            terminated_at: None,
             overran: None,
             killed: false,
         }
@@ -112,11 +112,11 @@ impl AttemptState {
     }
 
     /// Applies the agent's latest orders.
-    pub(super) fn handle_wish(&mut self, now: Instant, wish: SupervisorOrders) {
-        self.deadline = wish.deadline;
-        self.warn_at = wish.warn_at;
-        self.time_limit = wish.time_limit.unwrap_or(self.time_limit);
-        if let Some(End { outcome, grace }) = wish.end {
+    pub(super) fn handle_orders(&mut self, now: Instant, orders: SupervisorOrders) {
+        self.deadline = orders.deadline;
+        self.warn_at = orders.warn_at;
+        self.time_limit = orders.time_limit.unwrap_or(self.time_limit);
+        if let Some(End { outcome, grace }) = orders.end {
             self.end(now, outcome, grace);
         }
     }
@@ -143,7 +143,7 @@ impl AttemptState {
             self.killed = true;
         }
         if self.killed && self.overran.is_none() {
-            self.overran = self.asked_at.map(|asked_at| now.since(asked_at));
+            self.overran = self.terminated_at.map(|terminated_at| now.since(terminated_at));
         }
     }
 
@@ -183,8 +183,8 @@ impl AttemptState {
         let Some(mut outcome) = self.verdict else {
             return Outcome::of(Ending::Lost, "nobody saw how it ended");
         };
-        let was_told = matches!(outcome.ending, Ending::Stopped | Ending::Fenced);
-        if let Some(span) = self.overran.filter(|_| was_told) {
+        let was_stopped = matches!(outcome.ending, Ending::Stopped | Ending::Fenced);
+        if let Some(span) = self.overran.filter(|_| was_stopped) {
             let dash = if outcome.detail.is_empty() { "" } else { "; " };
             let seconds = span.0.div_ceil(1_000);
             outcome.detail += &format!("{dash}it was killed {seconds} s after it was asked to end");
@@ -202,7 +202,7 @@ impl AttemptState {
             self.killed = true;
         } else if is_first {
             self.terminate = true;
-            self.asked_at = Some(now);
+            self.terminated_at = Some(now);
         }
     }
 }
@@ -218,10 +218,10 @@ mod tests {
     const GRACE: Millis = Millis(100);
 
     fn started(tasks: u32) -> AttemptState {
-        let mut overseer = AttemptState::new(tasks, GRACE, Millis(1_000));
-        overseer.handle_started(Instant(0));
-        overseer.handle_wish(Instant(0), until(500));
-        overseer
+        let mut attempt = AttemptState::new(tasks, GRACE, Millis(1_000));
+        attempt.handle_started(Instant(0));
+        attempt.handle_orders(Instant(0), until(500));
+        attempt
     }
 
     fn until(deadline: u64) -> SupervisorOrders {
@@ -241,143 +241,143 @@ mod tests {
 
     #[test]
     fn attempt_succeeds_when_all_tasks_succeed() {
-        let mut overseer = started(2);
-        overseer.handle_exit(Instant(1), Outcome::exited(0, 0));
-        assert!(!overseer.is_ending());
-        overseer.handle_exit(Instant(2), Outcome::exited(0, 0));
-        assert!(overseer.is_ending());
-        assert_eq!(overseer.into_outcome(), Outcome::exited(0, 0));
+        let mut attempt = started(2);
+        attempt.handle_exit(Instant(1), Outcome::exited(0, 0));
+        assert!(!attempt.is_ending());
+        attempt.handle_exit(Instant(2), Outcome::exited(0, 0));
+        assert!(attempt.is_ending());
+        assert_eq!(attempt.into_outcome(), Outcome::exited(0, 0));
     }
 
     #[test]
     fn failed_task_ends_the_others_and_sets_the_exit_code() {
-        let mut overseer = started(2);
-        overseer.handle_exit(Instant(10), Outcome::exited(3, 0));
-        overseer.handle_timeout(Instant(109));
-        assert_eq!(overseer.poll_step(), Step::Terminate);
-        overseer.handle_timeout(Instant(110));
-        assert_eq!(overseer.poll_step(), Step::Kill);
-        overseer.handle_exit(Instant(111), Outcome::exited(137, 9));
-        assert_eq!(overseer.into_outcome(), Outcome::exited(3, 0));
+        let mut attempt = started(2);
+        attempt.handle_exit(Instant(10), Outcome::exited(3, 0));
+        attempt.handle_timeout(Instant(109));
+        assert_eq!(attempt.poll_step(), Step::Terminate);
+        attempt.handle_timeout(Instant(110));
+        assert_eq!(attempt.poll_step(), Step::Kill);
+        attempt.handle_exit(Instant(111), Outcome::exited(137, 9));
+        assert_eq!(attempt.into_outcome(), Outcome::exited(3, 0));
     }
 
     #[test]
     fn the_deadline_kills_at_once_unless_it_moves() {
-        let mut overseer = started(1);
-        overseer.handle_wish(Instant(400), until(900));
-        overseer.handle_timeout(Instant(899));
-        assert_eq!(overseer.poll_step(), Step::LetRun);
-        overseer.handle_timeout(Instant(900));
-        assert_eq!(overseer.poll_step(), Step::Kill);
-        overseer.handle_exit(Instant(901), Outcome::exited(137, 9));
-        assert_eq!(overseer.into_outcome().ending, Ending::Fenced);
+        let mut attempt = started(1);
+        attempt.handle_orders(Instant(400), until(900));
+        attempt.handle_timeout(Instant(899));
+        assert_eq!(attempt.poll_step(), Step::LetRun);
+        attempt.handle_timeout(Instant(900));
+        assert_eq!(attempt.poll_step(), Step::Kill);
+        attempt.handle_exit(Instant(901), Outcome::exited(137, 9));
+        assert_eq!(attempt.into_outcome().ending, Ending::Fenced);
     }
 
     #[test]
     fn tasks_are_terminated_before_the_lease_expires() {
-        let mut overseer = started(1);
+        let mut attempt = started(1);
         let warned =
             |at, deadline| SupervisorOrders { warn_at: Some(Instant(at)), ..until(deadline) };
-        overseer.handle_wish(Instant(10), warned(400, 450));
-        overseer.handle_wish(Instant(20), warned(700, 750));
-        overseer.handle_timeout(Instant(699));
-        assert_eq!(overseer.poll_step(), Step::LetRun);
-        assert_eq!(overseer.poll_timeout(), Some(Instant(700)));
-        overseer.handle_timeout(Instant(700));
-        assert_eq!(overseer.poll_step(), Step::Terminate);
-        overseer.handle_timeout(Instant(750));
-        assert_eq!(overseer.poll_step(), Step::Kill);
-        assert_eq!(overseer.into_outcome().ending, Ending::Fenced);
+        attempt.handle_orders(Instant(10), warned(400, 450));
+        attempt.handle_orders(Instant(20), warned(700, 750));
+        attempt.handle_timeout(Instant(699));
+        assert_eq!(attempt.poll_step(), Step::LetRun);
+        assert_eq!(attempt.poll_timeout(), Some(Instant(700)));
+        attempt.handle_timeout(Instant(700));
+        assert_eq!(attempt.poll_step(), Step::Terminate);
+        attempt.handle_timeout(Instant(750));
+        assert_eq!(attempt.poll_step(), Step::Kill);
+        assert_eq!(attempt.into_outcome().ending, Ending::Fenced);
     }
 
     #[test]
     fn earlier_deadline_is_obeyed() {
-        let mut overseer = started(1);
-        overseer.handle_wish(Instant(100), until(200));
-        assert_eq!(overseer.poll_timeout(), Some(Instant(200)));
-        overseer.handle_timeout(Instant(200));
-        assert_eq!(overseer.poll_step(), Step::Kill);
+        let mut attempt = started(1);
+        attempt.handle_orders(Instant(100), until(200));
+        assert_eq!(attempt.poll_timeout(), Some(Instant(200)));
+        attempt.handle_timeout(Instant(200));
+        assert_eq!(attempt.poll_step(), Step::Kill);
     }
 
     #[test]
     fn a_stop_that_is_repeated_does_not_move_the_kill() {
-        let mut overseer = started(1);
-        overseer.handle_wish(Instant(10), stop(500));
-        overseer.handle_wish(Instant(90), stop(580));
-        assert_eq!(overseer.poll_timeout(), Some(Instant(110)));
-        overseer.handle_timeout(Instant(110));
-        assert_eq!(overseer.poll_step(), Step::Kill);
+        let mut attempt = started(1);
+        attempt.handle_orders(Instant(10), stop(500));
+        attempt.handle_orders(Instant(90), stop(580));
+        assert_eq!(attempt.poll_timeout(), Some(Instant(110)));
+        attempt.handle_timeout(Instant(110));
+        assert_eq!(attempt.poll_step(), Step::Kill);
     }
 
     #[test]
     fn exit_after_a_stop_counts_as_stopped_and_reports_an_overrun() {
         for (ended, detail) in [(20, ""), (120, "it was killed 1 s after it was asked to end")] {
-            let mut overseer = started(1);
-            overseer.handle_wish(Instant(10), stop(500));
-            overseer.handle_timeout(Instant(ended));
-            overseer.handle_exit(Instant(ended), Outcome::exited(0, 0));
-            assert_eq!(overseer.into_outcome(), Outcome::of(Ending::Stopped, detail));
+            let mut attempt = started(1);
+            attempt.handle_orders(Instant(10), stop(500));
+            attempt.handle_timeout(Instant(ended));
+            attempt.handle_exit(Instant(ended), Outcome::exited(0, 0));
+            assert_eq!(attempt.into_outcome(), Outcome::of(Ending::Stopped, detail));
         }
     }
 
     #[test]
     fn exit_before_a_stop_counts_as_exited() {
-        let mut overseer = started(1);
-        overseer.handle_exit(Instant(10), Outcome::exited(0, 0));
-        overseer.handle_wish(Instant(20), stop(500));
-        assert_eq!(overseer.into_outcome(), Outcome::exited(0, 0));
+        let mut attempt = started(1);
+        attempt.handle_exit(Instant(10), Outcome::exited(0, 0));
+        attempt.handle_orders(Instant(20), stop(500));
+        assert_eq!(attempt.into_outcome(), Outcome::exited(0, 0));
     }
 
     #[test]
     fn time_limit_terminates_first_and_deadline_still_kills() {
-        let mut overseer = started(1);
-        overseer.handle_wish(Instant(900), until(1_050));
-        overseer.handle_timeout(Instant(1_000));
-        assert_eq!(overseer.poll_step(), Step::Terminate);
-        overseer.handle_timeout(Instant(1_050));
-        assert_eq!(overseer.poll_step(), Step::Kill);
-        let outcome = overseer.into_outcome();
+        let mut attempt = started(1);
+        attempt.handle_orders(Instant(900), until(1_050));
+        attempt.handle_timeout(Instant(1_000));
+        assert_eq!(attempt.poll_step(), Step::Terminate);
+        attempt.handle_timeout(Instant(1_050));
+        assert_eq!(attempt.poll_step(), Step::Kill);
+        let outcome = attempt.into_outcome();
         assert_eq!((outcome.ending, outcome.cause()), (Ending::Stopped, Some(Cause::TimeLimit)));
     }
 
     #[test]
     fn signal_is_sent_once_before_each_time_limit() {
         let signal = LimitSignal { number: 10, before: Millis(300) };
-        let mut overseer = started(1).with_signal(Some(signal));
-        overseer.handle_wish(Instant(10), until(9_000));
-        assert_eq!(overseer.poll_timeout(), Some(Instant(700)));
-        assert_eq!(overseer.poll_signal(Instant(699)), None);
+        let mut attempt = started(1).with_signal(Some(signal));
+        attempt.handle_orders(Instant(10), until(9_000));
+        assert_eq!(attempt.poll_timeout(), Some(Instant(700)));
+        assert_eq!(attempt.poll_signal(Instant(699)), None);
         let later = SupervisorOrders { time_limit: Some(Millis(2_000)), ..until(9_000) };
-        overseer.handle_wish(Instant(699), later);
-        assert_eq!(overseer.poll_signal(Instant(1_699)), None);
-        assert_eq!(overseer.poll_signal(Instant(1_700)), Some(10));
-        assert_eq!(overseer.poll_signal(Instant(1_701)), None);
+        attempt.handle_orders(Instant(699), later);
+        assert_eq!(attempt.poll_signal(Instant(1_699)), None);
+        assert_eq!(attempt.poll_signal(Instant(1_700)), Some(10));
+        assert_eq!(attempt.poll_signal(Instant(1_701)), None);
         let later = SupervisorOrders { time_limit: Some(Millis(3_000)), ..until(9_000) };
-        overseer.handle_wish(Instant(1_800), later);
-        assert_eq!(overseer.poll_signal(Instant(2_699)), None);
-        assert_eq!(overseer.poll_signal(Instant(2_700)), Some(10), "the limit was extended");
+        attempt.handle_orders(Instant(1_800), later);
+        assert_eq!(attempt.poll_signal(Instant(2_699)), None);
+        assert_eq!(attempt.poll_signal(Instant(2_700)), Some(10), "the limit was extended");
     }
 
     #[test]
     fn a_time_limit_may_change_while_it_runs() {
-        let mut overseer = started(1);
+        let mut attempt = started(1);
         let limited = |limit| SupervisorOrders { time_limit: Some(Millis(limit)), ..until(9_000) };
-        overseer.handle_wish(Instant(900), limited(2_000));
-        overseer.handle_timeout(Instant(1_999));
-        assert!(!overseer.is_ending());
-        overseer.handle_wish(Instant(1_999), limited(0));
-        overseer.handle_timeout(Instant(8_000));
-        assert!(!overseer.is_ending(), "it has none");
-        overseer.handle_wish(Instant(8_000), limited(3_000));
-        overseer.handle_timeout(Instant(8_000));
-        assert_eq!(overseer.into_outcome().cause(), Some(Cause::TimeLimit));
+        attempt.handle_orders(Instant(900), limited(2_000));
+        attempt.handle_timeout(Instant(1_999));
+        assert!(!attempt.is_ending());
+        attempt.handle_orders(Instant(1_999), limited(0));
+        attempt.handle_timeout(Instant(8_000));
+        assert!(!attempt.is_ending(), "it has none");
+        attempt.handle_orders(Instant(8_000), limited(3_000));
+        attempt.handle_timeout(Instant(8_000));
+        assert_eq!(attempt.into_outcome().cause(), Some(Cause::TimeLimit));
     }
 
     #[test]
     fn without_its_agent_it_is_killed_and_lost() {
-        let mut overseer = started(1);
-        overseer.handle_silence(Instant(5));
-        assert_eq!(overseer.poll_step(), Step::Kill);
-        assert_eq!(overseer.into_outcome().ending, Ending::Lost);
+        let mut attempt = started(1);
+        attempt.handle_silence(Instant(5));
+        assert_eq!(attempt.poll_step(), Step::Kill);
+        assert_eq!(attempt.into_outcome().ending, Ending::Lost);
     }
 }

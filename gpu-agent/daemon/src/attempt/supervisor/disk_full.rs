@@ -11,17 +11,17 @@ use specs::unit::Millis;
 use super::pause;
 use crate::attempt::files::Attempts;
 
-const LOOK_SPAN: Millis = Millis(500);
+const POLL_INTERVAL: Millis = Millis(500);
 
 /// Cheap to clone; clones share their state.
 #[derive(Clone)]
-pub(super) struct Room {
+pub(super) struct DiskFullWatch {
     attempts: Attempts,
     was_full: Arc<AtomicBool>,
     is_watched: Arc<AtomicBool>,
 }
 
-impl Room {
+impl DiskFullWatch {
     pub(super) fn below(directory: &Path) -> Self {
         let attempts = Attempts::below(directory);
         Self { attempts, was_full: Arc::default(), is_watched: Arc::default() }
@@ -39,7 +39,7 @@ impl Room {
         let _ = thread::Builder::new().name("room".into()).spawn(move || {
             loop {
                 flag.fetch_or(disk.is_full(), Ordering::Relaxed);
-                pause(&mut [], LOOK_SPAN);
+                pause(&mut [], POLL_INTERVAL);
             }
         });
     }

@@ -220,18 +220,18 @@ impl Environment<'_> {
     }
 
     fn set_job(&self, variables: &mut Variables) {
-        let it = self.assignment;
-        variables.set("SPILLWAY_NNODES", it.launch.spec.nodes);
-        variables.set("SPILLWAY_JOB_ID", it.job);
-        variables.set("SPILLWAY_JOB_NAME", it.launch.spec.name());
-        variables.set("SPILLWAY_EPOCH", it.epoch);
-        variables.set("SPILLWAY_ARRAY_INDEX", it.launch.array_index);
-        variables.set("SPILLWAY_SITE", &it.launch.host);
-        variables.set("SPILLWAY_HOME", &it.home);
-        variables.set("SPILLWAY_NODE", &it.node);
-        variables.set(LEASE_MARK, it.lease);
-        variables.set_path("SPILLWAY_ATTEMPT_DIR", self.attempts.work(it.lease));
-        variables.set_path(checkpoints::FILE_VARIABLE, self.attempts.checkpoint(it.lease));
+        let assignment = self.assignment;
+        variables.set("SPILLWAY_NNODES", assignment.launch.spec.nodes);
+        variables.set("SPILLWAY_JOB_ID", assignment.job);
+        variables.set("SPILLWAY_JOB_NAME", assignment.launch.spec.name());
+        variables.set("SPILLWAY_EPOCH", assignment.epoch);
+        variables.set("SPILLWAY_ARRAY_INDEX", assignment.launch.array_index);
+        variables.set("SPILLWAY_SITE", &assignment.launch.host);
+        variables.set("SPILLWAY_HOME", &assignment.home);
+        variables.set("SPILLWAY_NODE", &assignment.node);
+        variables.set(LEASE_MARK, assignment.lease);
+        variables.set_path("SPILLWAY_ATTEMPT_DIR", self.attempts.work(assignment.lease));
+        variables.set_path(checkpoints::FILE_VARIABLE, self.attempts.checkpoint(assignment.lease));
         if let Some(hostfile) = &self.files.hostfile {
             variables.set_path("SPILLWAY_HOSTFILE", hostfile);
         }

@@ -35,16 +35,17 @@ impl OutputDrain {
         let all = process_table::processes();
         let alive = process_table::own_descendants(&all);
         let filters: BTreeSet<i32> =
-            alive.iter().map(|it| it.pid).filter(|pid| is_filter(*pid)).collect();
+            alive.iter().map(|process| process.pid).filter(|pid| is_filter(*pid)).collect();
         if waited < WRITERS_SPAN {
             // A process that has just exited may have left a child that the listing lacks.
             return !filters.is_empty()
                 || alive.is_empty()
-                || alive.iter().any(|it| self.writes_log(it.pid) || !it.is_alive());
+                || alive.iter().any(|process| self.writes_log(process.pid) || !process.is_alive());
         }
         let helpers = process_table::descendants(&filters, &all);
-        for process in
-            alive.iter().filter(|it| !filters.contains(&it.pid) && !helpers.contains(&it.pid))
+        for process in alive
+            .iter()
+            .filter(|process| !filters.contains(&process.pid) && !helpers.contains(&process.pid))
         {
             process_table::signal(process, Signal::KILL);
         }

@@ -19,8 +19,8 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::attempt_state::AttemptState;
 use super::output_drain::OutputDrain;
-use super::signal_order::{Asks, Conduct, EndRequest, GracePeriod, Leads, above};
-use super::task::{Plan, Refusal, Remark, SpawnResult, Task};
+use super::signal_order::{GracePeriod, ProcessTraits, Role, Signals, Termination, above};
+use super::task::{LogNote, Plan, Refusal, SpawnResult, Task};
 use super::worker_processes;
 use super::wrapper_processes;
 use crate::attempt::namespace;
@@ -40,20 +40,20 @@ pub(super) struct Reaper {
     /// Tasks that have started and are not reaped yet, each with a pidfd that signals its exit.
     tasks: BTreeMap<i32, Option<OwnedFd>>,
     /// The results of the spawns; none once all have been received.
-    births: Option<Receiver<SpawnResult>>,
+    spawns: Option<Receiver<SpawnResult>>,
     /// A result that was received while waiting, and is not handled yet.
-    next_birth: Option<SpawnResult>,
+    next_spawn: Option<SpawnResult>,
     /// Makes the starter thread stop spawning.
-    enough: Arc<AtomicBool>,
+    is_cancelled: Arc<AtomicBool>,
     /// The number of tasks that have not started yet.
-    unborn: usize,
+    unstarted: usize,
     /// Local ranks by process.
     ranks: BTreeMap<i32, u32>,
     /// The `RANK` of this node's first task, and how many tasks the gang has.
     first_rank: u64,
     gang: u64,
-    request: EndRequest,
-    remarks: Vec<Remark>,
+    termination: Termination,
+    notes: Vec<LogNote>,
     marks: Marks,
     /// Shells that were sent SIGSTOP and have not been seen stopped yet.
     pausing_shells: Vec<Process>,
@@ -66,13 +66,13 @@ pub(super) struct Reaper {
 impl Reaper {
     /// Starts the tasks on a separate thread: a program on a slow disk must not delay the check of
     /// the deadline.
-    pub(super) fn start(plan: Plan, directory: &Path, it: &Assignment) -> Self {
-        let enough = Arc::new(AtomicBool::new(false));
-        let (sender, births) = channel();
-        let flag = enough.clone();
+    pub(super) fn start(plan: Plan, directory: &Path, assignment: &Assignment) -> Self {
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let (sender, spawns) = channel();
+        let flag = is_cancelled.clone();
         let refusals = sender.clone();
         let Plan { tasks, output_drain, remote_shell, .. } = plan;
-        let unborn = tasks.len();
+        let unstarted = tasks.len();
         let starter = thread::Builder::new().name("starter".into());
         if let Err(error) = starter.spawn(move || start(tasks, &flag, &sender)) {
             let why = Refusal::new(Cause::Start, format!("cannot start a thread: {error}"));
@@ -81,20 +81,22 @@ impl Reaper {
         }
         Self {
             tasks: BTreeMap::new(),
-            births: Some(births),
-            next_birth: None,
-            enough,
-            unborn,
+            spawns: Some(spawns),
+            next_spawn: None,
+            is_cancelled,
+            unstarted,
             ranks: BTreeMap::new(),
-            first_rank: u64::from(it.launch.node_rank) * u64::from(it.launch.spec.tasks_per_node),
-            gang: u64::from(it.launch.spec.nodes) * u64::from(it.launch.spec.tasks_per_node),
-            request: EndRequest::default(),
-            remarks: Vec::new(),
-            marks: Marks::of_directory(directory).and_lease(it.lease),
+            first_rank: u64::from(assignment.launch.node_rank)
+                * u64::from(assignment.launch.spec.tasks_per_node),
+            gang: u64::from(assignment.launch.spec.nodes)
+                * u64::from(assignment.launch.spec.tasks_per_node),
+            termination: Termination::default(),
+            notes: Vec::new(),
+            marks: Marks::of_directory(directory).and_lease(assignment.lease),
             pausing_shells: Vec::new(),
             first_failure: None,
             output_drain,
-            has_tasks: unborn > 0,
+            has_tasks: unstarted > 0,
             remote_shell,
         }
     }
@@ -113,39 +115,39 @@ impl Reaper {
     }
 
     /// Handles the results of spawns.
-    pub(super) fn handle_births(&mut self, now: Instant, overseer: &mut AttemptState) {
-        while let Some(births) = &self.births {
-            match self.next_birth.take().map_or_else(|| births.try_recv(), Ok) {
-                Ok(SpawnResult::Born(rank, pid)) => {
+    pub(super) fn handle_spawns(&mut self, now: Instant, attempt: &mut AttemptState) {
+        while let Some(spawns) = &self.spawns {
+            match self.next_spawn.take().map_or_else(|| spawns.try_recv(), Ok) {
+                Ok(SpawnResult::Started(rank, pid)) => {
                     self.ranks.insert(pid.as_raw_pid(), rank);
-                    self.unborn = self.unborn.saturating_sub(1);
+                    self.unstarted = self.unstarted.saturating_sub(1);
                     let handle = pidfd_open(pid, PidfdFlags::empty()).ok();
                     self.tasks.insert(pid.as_raw_pid(), handle);
                     if self.is_complete() {
-                        self.births = None;
+                        self.spawns = None;
                     }
                 }
-                Ok(SpawnResult::Stillborn(outcome, remark)) => {
-                    overseer.handle_exit(now, self.with_task(remark.rank, outcome));
-                    self.remarks.push(remark);
+                Ok(SpawnResult::Failed(outcome, note)) => {
+                    attempt.handle_exit(now, self.with_task(note.rank, outcome));
+                    self.notes.push(note);
                 }
-                Ok(SpawnResult::Refused(why)) => overseer.handle_refusal(now, why),
+                Ok(SpawnResult::Refused(why)) => attempt.handle_refusal(now, why),
                 Err(TryRecvError::Empty) => return,
-                Err(TryRecvError::Disconnected) => self.births = None,
+                Err(TryRecvError::Disconnected) => self.spawns = None,
             }
         }
     }
 
     /// Waits at most `span` for the next spawn, if there may be one.
-    pub(super) fn wait_for_birth(&mut self, span: Millis) {
-        if let Some(births) = &self.births {
+    pub(super) fn wait_for_spawn(&mut self, span: Millis) {
+        if let Some(spawns) = &self.spawns {
             // A disconnected channel is noticed in the next iteration.
-            self.next_birth = births.recv_timeout(Duration::from_millis(span.0)).ok();
+            self.next_spawn = spawns.recv_timeout(Duration::from_millis(span.0)).ok();
         }
     }
 
     /// Reaps the tasks that have exited.
-    pub(super) fn handle_deaths(&mut self, now: Instant, overseer: &mut AttemptState) {
+    pub(super) fn handle_exits(&mut self, now: Instant, attempt: &mut AttemptState) {
         let mut ended = Vec::new();
         if self.is_starting() {
             // The starter thread itself waits for a child whose exec fails, so only known children
@@ -163,7 +165,7 @@ impl Reaper {
                 if status.exit_status() != Some(0) {
                     self.first_failure.get_or_insert(TaskFailure { group: pid, at: now });
                 }
-                overseer.handle_exit(now, self.with_task(rank, outcome(status)));
+                attempt.handle_exit(now, self.with_task(rank, outcome(status)));
             } else {
                 self.report_to_session(pid, status);
             }
@@ -189,12 +191,12 @@ impl Reaper {
 
     /// True while tasks may still start.
     pub(super) fn is_starting(&self) -> bool {
-        self.births.is_some()
+        self.spawns.is_some()
     }
 
     /// True once every task has started.
     pub(super) fn is_complete(&self) -> bool {
-        self.unborn == 0
+        self.unstarted == 0
     }
 
     /// True once no task runs and none will start.
@@ -203,7 +205,7 @@ impl Reaper {
     }
 
     pub(super) fn start_no_more(&self) {
-        self.enough.store(true, Ordering::Relaxed);
+        self.is_cancelled.store(true, Ordering::Relaxed);
         if let Some(server) = &self.remote_shell {
             server.refuse_commands();
         }
@@ -213,13 +215,14 @@ impl Reaper {
     /// nothing if all tasks exited by themselves.
     pub(super) fn terminate(&mut self, grace: GracePeriod) {
         let have_exited = self.has_tasks && self.is_over();
-        if !self.request.has_begun() && (have_exited || self.is_failure_being_logged(grace.now)) {
+        if !self.termination.has_begun() && (have_exited || self.is_failure_being_logged(grace.now))
+        {
             return;
         }
         let all = process_table::processes();
         let alive = process_table::own_descendants(&all);
         let server = self.remote_shell.as_ref();
-        let Asks { hold, ask } = self.request.next(
+        let Signals { pause, terminate } = self.termination.next(
             grace,
             &alive,
             &all,
@@ -227,19 +230,21 @@ impl Reaper {
             || server.is_some_and(RemoteShellServer::are_other_nodes_saving),
         );
         if let Some(server) = server {
-            server.report_stop(self.request.has_saved());
+            server.report_stop(self.termination.has_saved());
         }
-        for process in &hold {
+        for process in &pause {
             process_table::signal(process, Signal::STOP);
         }
         // A stopped shell gets SIGTERM in advance, which stays pending: Open MPI resumes its children before it kills them.
-        self.pausing_shells.extend(hold);
-        for shell in self.pausing_shells.extract_if(.., |it| process_table::is_stopped(it)) {
+        self.pausing_shells.extend(pause);
+        for shell in
+            self.pausing_shells.extract_if(.., |process| process_table::is_stopped(process))
+        {
             process_table::signal(&shell, Signal::TERM);
         }
-        for process in ask {
+        for process in terminate {
             process_table::signal(&process, Signal::TERM);
-            if self.request.leads(&process) {
+            if self.termination.is_wrapper(&process) {
                 // The process handles the pending SIGTERM first.
                 process_table::signal(&process, Signal::CONT);
             }
@@ -254,15 +259,16 @@ impl Reaper {
         };
         let all = process_table::processes();
         let alive = process_table::own_descendants(&all);
-        let catching = alive.iter().filter(|it| process_table::catches(it.pid, signal));
+        let catching = alive.iter().filter(|process| process_table::catches(process.pid, signal));
         // MPI would forward it to ranks that do not catch it.
-        let catching = catching.filter(|it| wrapper_processes::leads(it.pid) != Leads::AsMpi);
-        let own: Vec<&Process> =
-            catching.filter(|it| !worker_processes::is_worker(it, &alive, signal)).collect();
-        let above: BTreeSet<i32> = own.iter().flat_map(|it| above(it, &all)).collect();
+        let catching = catching.filter(|process| wrapper_processes::role(process.pid) != Role::Mpi);
+        let own: Vec<&Process> = catching
+            .filter(|process| !worker_processes::is_worker(process, &alive, signal))
+            .collect();
+        let above: BTreeSet<i32> = own.iter().flat_map(|process| above(process, &all)).collect();
         for process in own {
-            let is_wrapper = above.contains(&process.pid)
-                && wrapper_processes::leads(process.pid) != Leads::Nobody;
+            let is_wrapper =
+                above.contains(&process.pid) && wrapper_processes::role(process.pid) != Role::Plain;
             if !is_wrapper {
                 process_table::signal(process, signal);
             }
@@ -273,7 +279,7 @@ impl Reaper {
     /// processes have their grace period, even if they ignore the signal. Others may finish their
     /// output.
     pub(super) fn awaits_remaining_processes(&mut self, now: Instant) -> bool {
-        if !self.request.has_begun() {
+        if !self.termination.has_begun() {
             return self.output_drain.poll(now);
         }
         !process_table::own_descendants(&process_table::processes()).is_empty()
@@ -312,7 +318,8 @@ impl Reaper {
             process_table::alive(&process_table::descendants(&BTreeSet::from([own]), &all), &all);
         if victims.is_empty() {
             // The attempt's processes are no older than its supervisor, which is this process.
-            let began = all.iter().find(|it| it.pid == own).map_or(0, |it| it.started);
+            let began =
+                all.iter().find(|process| process.pid == own).map_or(0, |process| process.started);
             victims = all;
             victims.retain(|process| {
                 process.pid != own && !process.zombie && process.started >= began
@@ -343,28 +350,28 @@ impl Reaper {
         self.tasks.values().all(Option::is_some)
     }
 
-    pub(super) fn remarks(&self) -> &[Remark] {
-        &self.remarks
+    pub(super) fn notes(&self) -> &[LogNote] {
+        &self.notes
     }
 }
 
-fn traits_of(process: &Process, alive: &[Process]) -> Conduct {
-    Conduct {
+fn traits_of(process: &Process, alive: &[Process]) -> ProcessTraits {
+    ProcessTraits {
         catches: process_table::catches(process.pid, Signal::TERM),
         waits: process_table::waits_for_others(process.pid),
-        works: worker_processes::is_worker(process, alive, Signal::TERM),
-        leads: wrapper_processes::leads(process.pid),
+        is_worker: worker_processes::is_worker(process, alive, Signal::TERM),
+        role: wrapper_processes::role(process.pid),
     }
 }
 
-fn start(tasks: Vec<Task>, enough: &AtomicBool, births: &Sender<SpawnResult>) {
+fn start(tasks: Vec<Task>, is_cancelled: &AtomicBool, spawns: &Sender<SpawnResult>) {
     for task in tasks {
-        if enough.load(Ordering::Relaxed) {
+        if is_cancelled.load(Ordering::Relaxed) {
             return;
         }
-        let birth = task.start();
-        let is_refused = matches!(birth, SpawnResult::Refused(_));
-        if births.send(birth).is_err() || is_refused {
+        let spawned = task.start();
+        let is_refused = matches!(spawned, SpawnResult::Refused(_));
+        if spawns.send(spawned).is_err() || is_refused {
             return;
         }
     }

@@ -41,14 +41,14 @@ impl GracePeriod {
 
 /// The progress of terminating an attempt.
 #[derive(Debug, Default)]
-pub(super) struct EndRequest {
+pub(super) struct Termination {
     /// The processes at the beginning. Processes that started later may be part of saving.
     present: Option<BTreeSet<ProcessKey>>,
     /// The shells and launchers above processes that catch the signal.
-    leaders: BTreeSet<ProcessKey>,
+    wrappers: BTreeSet<ProcessKey>,
     /// The processes that only work for another process.
     workers: BTreeSet<ProcessKey>,
-    asked: BTreeSet<ProcessKey>,
+    signalled: BTreeSet<ProcessKey>,
     /// The processes that had a handler when they were signalled. Many ignore further signals.
     saving: BTreeSet<ProcessKey>,
     /// True if a wrapper belongs to MPI.
@@ -61,32 +61,32 @@ pub(super) struct EndRequest {
 
 /// The signals to send now.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Asks {
+pub(super) struct Signals {
     /// Shells to pause until they are terminated.
-    pub(super) hold: Vec<Process>,
-    pub(super) ask: Vec<Process>,
+    pub(super) pause: Vec<Process>,
+    pub(super) terminate: Vec<Process>,
 }
 
 /// The properties of a process that decide when it is signalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Conduct {
+pub(super) struct ProcessTraits {
     pub(super) catches: bool,
     pub(super) waits: bool,
     /// It only works for another process that catches the signal.
-    pub(super) works: bool,
-    pub(super) leads: Leads,
+    pub(super) is_worker: bool,
+    pub(super) role: Role,
 }
 
 /// The role of a process towards the processes that it has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leads {
-    Nobody,
+pub(super) enum Role {
+    Plain,
     /// A shell that waits for a command, and then runs the next one.
-    AsShell,
+    Shell,
     /// A launcher that forwards signals, and exits with its command.
-    AsLauncher,
+    Launcher,
     /// An MPI launcher or daemon: it kills the ranks on all nodes when it or one of its children is terminated.
-    AsMpi,
+    Mpi,
 }
 
 /// Identifies a process even if its pid is reused.
@@ -100,7 +100,7 @@ fn key(process: &Process) -> ProcessKey {
     ProcessKey { pid: process.pid, started: process.started }
 }
 
-impl EndRequest {
+impl Termination {
     pub(super) fn has_begun(&self) -> bool {
         self.present.is_some()
     }
@@ -111,48 +111,49 @@ impl EndRequest {
         grace: GracePeriod,
         alive: &[Process],
         all: &[Process],
-        conduct: impl Fn(&Process) -> Conduct,
+        traits: impl Fn(&Process) -> ProcessTraits,
         are_other_nodes_saving: impl FnOnce() -> bool,
-    ) -> Asks {
-        let hold = if self.has_begun() { Vec::new() } else { self.begin(alive, all, &conduct) };
+    ) -> Signals {
+        let pause = if self.has_begun() { Vec::new() } else { self.begin(alive, all, &traits) };
         for process in alive {
-            if self.was_present(process) && !self.is_classified(process) && conduct(process).catches
+            if self.was_present(process) && !self.is_classified(process) && traits(process).catches
             {
                 self.saving.insert(key(process));
             }
         }
-        let saving = alive.iter().filter(|it| self.saving.contains(&key(it)));
-        let only_wait = saving.clone().all(|it| conduct(it).waits);
-        let catching: BTreeSet<i32> = saving.map(|it| it.pid).collect();
+        let saving = alive.iter().filter(|process| self.saving.contains(&key(process)));
+        let only_wait = saving.clone().all(|process| traits(process).waits);
+        let catching: BTreeSet<i32> = saving.map(|process| process.pid).collect();
         self.has_saved |= catching.is_empty();
         if catching.is_empty()
             && self.uses_mpi
             && grace.allows_waiting()
             && are_other_nodes_saving()
         {
-            return Asks { hold, ask: Vec::new() };
+            return Signals { pause, terminate: Vec::new() };
         }
-        let mut ask = Vec::new();
-        for process in alive.iter().filter(|process| !self.asked.contains(&key(process))) {
+        let mut terminate = Vec::new();
+        for process in alive.iter().filter(|process| !self.signalled.contains(&key(process))) {
             let is_next = catching.is_empty()
                 || catching.contains(&process.pid)
                 || (only_wait
                     && self.was_present(process)
                     && catching.is_subset(&process_table::ancestors(process.pid, all)));
             if is_next {
-                ask.push(*process);
+                terminate.push(*process);
             }
         }
         self.saved_at = catching.is_empty().then(|| self.saved_at.unwrap_or(grace.now));
         if self.awaits_launchers(grace) {
-            self.spare_launchers(&mut ask, all, &conduct);
+            self.spare_launchers(&mut terminate, all, &traits);
         }
-        self.asked.extend(ask.iter().map(key));
+        self.signalled.extend(terminate.iter().map(key));
         // Commands that a shell's trap starts are part of saving.
-        let trapped =
-            ask.iter().filter(|it| self.leaders.contains(&key(it)) && conduct(it).catches);
+        let trapped = terminate
+            .iter()
+            .filter(|process| self.wrappers.contains(&key(process)) && traits(process).catches);
         self.saving.extend(trapped.map(key));
-        Asks { hold, ask }
+        Signals { pause, terminate }
     }
 
     /// Classifies the processes, and returns the shells to pause. This happens only once: a process may
@@ -161,15 +162,15 @@ impl EndRequest {
         &mut self,
         alive: &[Process],
         all: &[Process],
-        conduct: impl Fn(&Process) -> Conduct,
+        traits: impl Fn(&Process) -> ProcessTraits,
     ) -> Vec<Process> {
         self.present = Some(alive.iter().map(key).collect());
-        self.workers = alive.iter().filter(|process| conduct(process).works).map(key).collect();
-        let mut leaders = leaders(alive, all, &conduct);
-        self.leaders = leaders.iter().map(key).collect();
-        self.uses_mpi = leaders.iter().any(|process| conduct(process).leads == Leads::AsMpi);
-        leaders.retain(|process| conduct(process).leads == Leads::AsShell);
-        leaders
+        self.workers = alive.iter().filter(|process| traits(process).is_worker).map(key).collect();
+        let mut wrappers = wrappers(alive, all, &traits);
+        self.wrappers = wrappers.iter().map(key).collect();
+        self.uses_mpi = wrappers.iter().any(|process| traits(process).role == Role::Mpi);
+        wrappers.retain(|process| traits(process).role == Role::Shell);
+        wrappers
     }
 
     fn was_present(&self, process: &Process) -> bool {
@@ -178,7 +179,9 @@ impl EndRequest {
 
     /// True if the process was signalled already, or is a worker or a wrapper.
     fn is_classified(&self, process: &Process) -> bool {
-        [&self.asked, &self.workers, &self.leaders].iter().any(|set| set.contains(&key(process)))
+        [&self.signalled, &self.workers, &self.wrappers]
+            .iter()
+            .any(|set| set.contains(&key(process)))
     }
 
     fn awaits_launchers(&self, grace: GracePeriod) -> bool {
@@ -191,21 +194,25 @@ impl EndRequest {
     /// While a launcher is left, only the paused shells that it waits for are signalled.
     fn spare_launchers(
         &self,
-        ask: &mut Vec<Process>,
+        terminate: &mut Vec<Process>,
         all: &[Process],
-        conduct: impl Fn(&Process) -> Conduct,
+        traits: impl Fn(&Process) -> ProcessTraits,
     ) {
-        let launchers = ask.iter().filter(|it| self.leads(it));
+        let launchers = terminate.iter().filter(|process| self.is_wrapper(process));
         let launchers =
-            launchers.filter(|it| matches!(conduct(it).leads, Leads::AsLauncher | Leads::AsMpi));
-        let launchers: BTreeSet<i32> = launchers.map(|it| it.pid).collect();
+            launchers.filter(|process| matches!(traits(process).role, Role::Launcher | Role::Mpi));
+        let launchers: BTreeSet<i32> = launchers.map(|process| process.pid).collect();
         if launchers.is_empty() {
             return;
         }
         let spared: BTreeSet<i32> =
             launchers.iter().flat_map(|pid| process_table::ancestors(*pid, all)).collect();
         let below = process_table::descendants(&launchers, all);
-        ask.retain(|it| self.leads(it) && below.contains(&it.pid) && !spared.contains(&it.pid));
+        terminate.retain(|process| {
+            self.is_wrapper(process)
+                && below.contains(&process.pid)
+                && !spared.contains(&process.pid)
+        });
     }
 
     pub(super) fn has_saved(&self) -> bool {
@@ -213,8 +220,8 @@ impl EndRequest {
     }
 
     /// True for a wrapper, which may have been paused.
-    pub(super) fn leads(&self, process: &Process) -> bool {
-        self.leaders.contains(&key(process))
+    pub(super) fn is_wrapper(&self, process: &Process) -> bool {
+        self.wrappers.contains(&key(process))
     }
 }
 
@@ -226,22 +233,22 @@ pub(super) fn above(process: &Process, all: &[Process]) -> impl Iterator<Item = 
 
 /// Shells and launchers above a process that handles the signal for itself. MPI always counts,
 /// because its trainers may be on other nodes.
-fn leaders(
+fn wrappers(
     alive: &[Process],
     all: &[Process],
-    conduct: impl Fn(&Process) -> Conduct,
+    traits: impl Fn(&Process) -> ProcessTraits,
 ) -> Vec<Process> {
-    let catching = alive.iter().filter(|it| {
-        let its = conduct(it);
-        (its.catches && !its.works) || its.leads == Leads::AsMpi
+    let catching = alive.iter().filter(|process| {
+        let own = traits(process);
+        (own.catches && !own.is_worker) || own.role == Role::Mpi
     });
-    let above: BTreeSet<i32> = catching.flat_map(|it| above(it, all)).collect();
-    let leaders = alive.iter().filter(|it| match conduct(it).leads {
-        Leads::Nobody => false,
-        Leads::AsShell | Leads::AsLauncher => above.contains(&it.pid),
-        Leads::AsMpi => true,
+    let above: BTreeSet<i32> = catching.flat_map(|process| above(process, all)).collect();
+    let wrappers = alive.iter().filter(|process| match traits(process).role {
+        Role::Plain => false,
+        Role::Shell | Role::Launcher => above.contains(&process.pid),
+        Role::Mpi => true,
     });
-    leaders.copied().collect()
+    wrappers.copied().collect()
 }
 
 #[cfg(test)]
@@ -260,35 +267,35 @@ mod tests {
         Process { pid, parent, started: 1, zombie: false }
     }
 
-    fn asked(request: &mut EndRequest, alive: &[Process], catching: &[i32]) -> Vec<i32> {
-        asked_at(0, request, alive, catching)
+    fn asked(termination: &mut Termination, alive: &[Process], catching: &[i32]) -> Vec<i32> {
+        asked_at(0, termination, alive, catching)
     }
 
     /// Only the shell waits for others, and only the loader works for another. The grace period is 120 s, and other nodes
     /// save for 30 s.
     fn asked_at(
         seconds: u64,
-        request: &mut EndRequest,
+        termination: &mut Termination,
         alive: &[Process],
         catching: &[i32],
     ) -> Vec<i32> {
         let grace = GracePeriod { now: Instant(seconds * 1_000), kill_at: Instant(120_000) };
-        let conduct = move |it: &Process| Conduct {
-            catches: catching.contains(&it.pid),
-            waits: it.pid == SHELL,
-            works: it.pid == LOADER,
-            leads: match it.pid {
-                SHELL => Leads::AsShell,
-                LAUNCHER => Leads::AsLauncher,
-                MPI => Leads::AsMpi,
-                _ => Leads::Nobody,
+        let traits = move |process: &Process| ProcessTraits {
+            catches: catching.contains(&process.pid),
+            waits: process.pid == SHELL,
+            is_worker: process.pid == LOADER,
+            role: match process.pid {
+                SHELL => Role::Shell,
+                LAUNCHER => Role::Launcher,
+                MPI => Role::Mpi,
+                _ => Role::Plain,
             },
         };
-        request
-            .next(grace, alive, alive, conduct, || seconds < 30)
-            .ask
+        termination
+            .next(grace, alive, alive, traits, || seconds < 30)
+            .terminate
             .iter()
-            .map(|it| it.pid)
+            .map(|process| process.pid)
             .collect()
     }
 
@@ -298,17 +305,17 @@ mod tests {
         let launcher = of(LAUNCHER, SHELL);
         let all = [shell, launcher, of(TRAINER, LAUNCHER)];
         let catching = &[SHELL, LAUNCHER, TRAINER];
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &all, catching), [TRAINER]);
-        assert!(request.leads(&shell) && request.leads(&launcher));
-        assert!(asked(&mut request, &all, catching).is_empty());
-        assert_eq!(asked(&mut request, &all[..1], catching), [SHELL]);
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &all, catching), [TRAINER]);
+        assert!(termination.is_wrapper(&shell) && termination.is_wrapper(&launcher));
+        assert!(asked(&mut termination, &all, catching).is_empty());
+        assert_eq!(asked(&mut termination, &all[..1], catching), [SHELL]);
         // Its trap copies the checkpoint.
         let copy = of(HELPER, SHELL);
-        assert!(asked(&mut request, &[shell, copy], catching).is_empty());
+        assert!(asked(&mut termination, &[shell, copy], catching).is_empty());
         // A launcher without a handler below it is signalled itself.
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &all, &[LAUNCHER]), [LAUNCHER]);
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &all, &[LAUNCHER]), [LAUNCHER]);
     }
 
     #[test]
@@ -316,11 +323,11 @@ mod tests {
         let all = [of(SHELL, 1), of(TEE, SHELL), of(LAUNCHER, SHELL), of(TRAINER, LAUNCHER)];
         let catching = &[LAUNCHER, TRAINER];
         for (saved, signalled) in [(60, 70), (112, 118)] {
-            let mut request = EndRequest::default();
-            assert_eq!(asked(&mut request, &all, catching), [TRAINER]);
-            assert!(asked_at(saved, &mut request, &all[..3], catching).is_empty());
-            assert!(asked_at(signalled - 1, &mut request, &all[..3], catching).is_empty());
-            let rest = asked_at(signalled, &mut request, &all[..3], catching);
+            let mut termination = Termination::default();
+            assert_eq!(asked(&mut termination, &all, catching), [TRAINER]);
+            assert!(asked_at(saved, &mut termination, &all[..3], catching).is_empty());
+            assert!(asked_at(signalled - 1, &mut termination, &all[..3], catching).is_empty());
+            let rest = asked_at(signalled, &mut termination, &all[..3], catching);
             assert_eq!(rest, [SHELL, TEE, LAUNCHER]);
         }
     }
@@ -329,19 +336,19 @@ mod tests {
     fn a_shell_below_a_launcher_is_released_so_that_the_launcher_can_exit() {
         let all = [of(LAUNCHER, 1), of(SHELL, LAUNCHER), of(TRAINER, SHELL)];
         let catching = &[LAUNCHER, TRAINER];
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &all, catching), [TRAINER]);
-        assert_eq!(asked(&mut request, &all[..2], catching), [SHELL]);
-        assert!(asked(&mut request, &all[..1], catching).is_empty());
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &all, catching), [TRAINER]);
+        assert_eq!(asked(&mut termination, &all[..2], catching), [SHELL]);
+        assert!(asked(&mut termination, &all[..1], catching).is_empty());
     }
 
     #[test]
     fn mpi_ranks_without_a_handler_are_signalled_when_other_nodes_have_saved() {
         let all = [of(MPI, 1), of(TRAINER, MPI)];
-        let mut request = EndRequest::default();
-        assert!(asked_at(29, &mut request, &all, &[MPI]).is_empty());
-        assert!(request.has_saved());
-        assert_eq!(asked_at(30, &mut request, &all, &[MPI]), [MPI, TRAINER]);
+        let mut termination = Termination::default();
+        assert!(asked_at(29, &mut termination, &all, &[MPI]).is_empty());
+        assert!(termination.has_saved());
+        assert_eq!(asked_at(30, &mut termination, &all, &[MPI]), [MPI, TRAINER]);
     }
 
     #[test]
@@ -349,13 +356,13 @@ mod tests {
         let shell = of(SHELL, 1);
         let trainer = of(TRAINER, SHELL);
         let tee = of(TEE, SHELL);
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &[shell, trainer, tee], &[TRAINER]), [TRAINER]);
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &[shell, trainer, tee], &[TRAINER]), [TRAINER]);
         // The trainer saves through another program.
         let helper = of(HELPER, TRAINER);
-        assert!(asked(&mut request, &[shell, trainer, tee, helper], &[TRAINER]).is_empty());
-        assert_eq!(asked(&mut request, &[shell, tee], &[TRAINER]), [SHELL, TEE]);
-        assert!(asked(&mut request, &[shell], &[]).is_empty());
+        assert!(asked(&mut termination, &[shell, trainer, tee, helper], &[TRAINER]).is_empty());
+        assert_eq!(asked(&mut termination, &[shell, tee], &[TRAINER]), [SHELL, TEE]);
+        assert!(asked(&mut termination, &[shell], &[]).is_empty());
     }
 
     #[test]
@@ -363,35 +370,38 @@ mod tests {
         let shell = of(SHELL, 1);
         let trainer = of(TRAINER, SHELL);
         let loader = of(HELPER, TRAINER);
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &[shell, trainer, loader], &[SHELL, TRAINER]), [TRAINER]);
-        assert!(asked(&mut request, &[shell, trainer, loader], &[]).is_empty());
-        assert_eq!(asked(&mut request, &[shell, of(HELPER, 1)], &[]), [SHELL, HELPER]);
+        let mut termination = Termination::default();
+        assert_eq!(
+            asked(&mut termination, &[shell, trainer, loader], &[SHELL, TRAINER]),
+            [TRAINER]
+        );
+        assert!(asked(&mut termination, &[shell, trainer, loader], &[]).is_empty());
+        assert_eq!(asked(&mut termination, &[shell, of(HELPER, 1)], &[]), [SHELL, HELPER]);
     }
 
     #[test]
     fn worker_with_a_handler_is_signalled_after_its_trainer() {
         let trainer = of(TRAINER, 1);
         let loader = of(LOADER, TRAINER);
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &[trainer, loader], &[TRAINER, LOADER]), [TRAINER]);
-        assert!(asked(&mut request, &[trainer, loader], &[TRAINER, LOADER]).is_empty());
-        assert_eq!(asked(&mut request, &[loader], &[LOADER]), [LOADER]);
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &[trainer, loader], &[TRAINER, LOADER]), [TRAINER]);
+        assert!(asked(&mut termination, &[trainer, loader], &[TRAINER, LOADER]).is_empty());
+        assert_eq!(asked(&mut termination, &[loader], &[LOADER]), [LOADER]);
     }
 
     #[test]
     fn a_shell_with_a_trap_does_not_wait_in_vain() {
         let shell = of(SHELL, 1);
         let sleeper = of(TRAINER, SHELL);
-        let mut request = EndRequest::default();
-        assert_eq!(asked(&mut request, &[shell, sleeper], &[SHELL]), [SHELL, TRAINER]);
+        let mut termination = Termination::default();
+        assert_eq!(asked(&mut termination, &[shell, sleeper], &[SHELL]), [SHELL, TRAINER]);
     }
 
     #[test]
     fn without_a_handler_all_are_signalled_at_once() {
-        let mut request = EndRequest::default();
-        assert!(!request.has_begun());
-        assert_eq!(asked(&mut request, &[of(SHELL, 1), of(TEE, SHELL)], &[]), [SHELL, TEE]);
-        assert!(request.has_begun());
+        let mut termination = Termination::default();
+        assert!(!termination.has_begun());
+        assert_eq!(asked(&mut termination, &[of(SHELL, 1), of(TEE, SHELL)], &[]), [SHELL, TEE]);
+        assert!(termination.has_begun());
     }
 }

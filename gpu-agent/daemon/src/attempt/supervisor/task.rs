@@ -50,9 +50,9 @@ pub(super) struct Task {
 /// The result of starting a task.
 pub(super) enum SpawnResult {
     /// With its local rank.
-    Born(u32, Pid),
+    Started(u32, Pid),
     /// The program cannot be run. As from a shell: an exit code, and a line for the task's stderr.
-    Stillborn(Outcome, Remark),
+    Failed(Outcome, LogNote),
     /// The failure is not the job's fault.
     Refused(Refusal),
 }
@@ -80,12 +80,12 @@ impl Refusal {
 }
 
 /// A line for the stderr of a task that could not be run.
-pub(super) struct Remark {
+pub(super) struct LogNote {
     pub(super) rank: u32,
     text: String,
 }
 
-impl Remark {
+impl LogNote {
     /// A remark about the whole attempt. It goes to the first task's log.
     pub(super) fn general(text: &str) -> Self {
         Self { rank: 0, text: format!("spillway: {text}") }
@@ -98,28 +98,32 @@ impl Remark {
 }
 
 /// Does all the work that may block on a disk. Fails if the attempt cannot be started.
-pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result<Plan, Refusal> {
-    let spec = &it.launch.spec;
+pub(super) fn prepare(
+    env: &Env,
+    attempts: &Attempts,
+    assignment: &Assignment,
+) -> Result<Plan, Refusal> {
+    let spec = &assignment.launch.spec;
     spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
-    attempts.create(it, env.clock.wall()).map_err(|error| {
+    attempts.create(assignment, env.clock.wall()).map_err(|error| {
         if error.kind() == io::ErrorKind::AlreadyExists {
-            return Refusal::new(None, format!("{} was started here before", it.lease));
+            return Refusal::new(None, format!("{} was started here before", assignment.lease));
         }
         Refusal::new(Cause::Disk, format!("cannot make the attempt's directory: {error}"))
     })?;
-    let own = attempts.work(it.lease);
+    let own = attempts.work(assignment.lease);
     let workdir = if spec.workdir.is_empty() { own.clone() } else { PathBuf::from(&spec.workdir) };
     if !workdir.is_dir() {
-        let why = format!("there is no directory `{}` on {}", workdir.display(), it.node);
+        let why = format!("there is no directory `{}` on {}", workdir.display(), assignment.node);
         return Err(Refusal::new(Cause::Directory, why));
     }
     access(&workdir, Access::EXEC_OK).map_err(|error| {
-        let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), it.node);
+        let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), assignment.node);
         Refusal::new(Cause::Directory, why)
     })?;
-    let files = LauncherFiles::write(&attempts.path(it.lease), &it.launch)
+    let files = LauncherFiles::write(&attempts.path(assignment.lease), &assignment.launch)
         .map_err(|error| Refusal::new(Cause::Disk, format!("cannot write host files: {error}")))?;
-    let environment = Environment { assignment: it, attempts, files: &files };
+    let environment = Environment { assignment, attempts, files: &files };
     let mut tasks = Vec::new();
     for rank in 0..spec.tasks_per_node {
         tasks.push(Task {
@@ -127,28 +131,28 @@ pub(super) fn prepare(env: &Env, attempts: &Attempts, it: &Assignment) -> Result
             command: spec.command.clone(),
             env: environment.of_task(rank),
             workdir: workdir.clone(),
-            stdout: open_log(attempts, it.lease, rank, LogStream::Stdout)?,
-            stderr: open_log(attempts, it.lease, rank, LogStream::Stderr)?,
+            stdout: open_log(attempts, assignment.lease, rank, LogStream::Stdout)?,
+            stderr: open_log(attempts, assignment.lease, rank, LogStream::Stderr)?,
         });
     }
-    if !it.launch.has_tasks() {
+    if !assignment.launch.has_tasks() {
         tasks.clear();
     }
-    let output_drain = OutputDrain::new(attempts.path(it.lease));
+    let output_drain = OutputDrain::new(attempts.path(assignment.lease));
     let mut remote_shell = None;
     if files.gang.is_some() {
-        let listener = attempts.listen_for_gang(it.lease).map_err(|error| {
+        let listener = attempts.listen_for_gang(assignment.lease).map_err(|error| {
             Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
         })?;
         let context = CommandContext {
             env: environment.of_task(0),
             workdir: workdir.clone(),
-            stdout: open_log(attempts, it.lease, 0, LogStream::Stdout)?,
-            stderr: open_log(attempts, it.lease, 0, LogStream::Stderr)?,
+            stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
+            stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
         };
-        remote_shell = Some(RemoteShellServer::new(env, &it.launch, listener, context));
+        remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
-    let output_copy = OutputCopy::start(attempts, it, &workdir)?;
+    let output_copy = OutputCopy::start(attempts, assignment, &workdir)?;
     Ok(Plan { tasks, output_drain, output_copy, remote_shell })
 }
 
@@ -183,7 +187,7 @@ impl Task {
             .spawn();
         let error = match spawned {
             // The supervisor waits for all its children itself.
-            Ok(child) => return SpawnResult::Born(self.rank, Pid::from_child(&child)),
+            Ok(child) => return SpawnResult::Started(self.rank, Pid::from_child(&child)),
             Err(error) => error,
         };
         let (code, what) = if error.kind() == io::ErrorKind::NotFound {
@@ -198,7 +202,7 @@ impl Task {
         };
         let text = format!("spillway: {program}: {what}");
         let outcome = Outcome { detail: text.clone(), ..Outcome::exited(code, 0) };
-        SpawnResult::Stillborn(outcome, Remark { rank: self.rank, text })
+        SpawnResult::Failed(outcome, LogNote { rank: self.rank, text })
     }
 }
 

@@ -19,13 +19,16 @@ const GPUS: &str = "/dev/nvidia";
 /// candidates.
 pub(super) fn is_worker(process: &Process, attempt: &[Process], signal: Signal) -> bool {
     let above = process_table::ancestors(process.pid, attempt);
-    attempt.iter().filter(|it| it.pid != process.pid && above.contains(&it.pid)).any(|it| {
-        let has_workers =
-            process_table::catches(it.pid, signal) && !process_table::waits_for_others(it.pid);
-        has_workers
-            && (works_for(process.pid, it.pid)
-                || (signal == Signal::TERM && is_spawned_rank(process, it)))
-    })
+    attempt
+        .iter()
+        .filter(|ancestor| ancestor.pid != process.pid && above.contains(&ancestor.pid))
+        .any(|ancestor| {
+            let has_workers = process_table::catches(ancestor.pid, signal)
+                && !process_table::waits_for_others(ancestor.pid);
+            has_workers
+                && (works_for(process.pid, ancestor.pid)
+                    || (signal == Signal::TERM && is_spawned_rank(process, ancestor)))
+        })
 }
 
 /// True for a rank that rank 0 has started by running its own script again, as Lightning does. Rank 0 forwards SIGTERM to it,

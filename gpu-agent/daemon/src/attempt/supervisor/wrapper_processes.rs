@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::signal_order::Leads;
+use super::signal_order::Role;
 use crate::attempt::process_table;
 
 /// Programs that forward signals to the program that they started, and exit when it exits. Some
@@ -49,14 +49,14 @@ const MPI_LAUNCHERS: &[&str] = &[
     "prterun",
 ];
 
-pub(super) fn leads(pid: i32) -> Leads {
+pub(super) fn role(pid: i32) -> Role {
     if process_table::is_shell(pid) {
-        return if process_table::waits_for_others(pid) { Leads::AsShell } else { Leads::Nobody };
+        return if process_table::waits_for_others(pid) { Role::Shell } else { Role::Plain };
     }
     match program(pid) {
-        Some(name) if MPI_LAUNCHERS.contains(&name.as_str()) => Leads::AsMpi,
-        Some(name) if LAUNCHERS.contains(&name.as_str()) => Leads::AsLauncher,
-        _ => Leads::Nobody,
+        Some(name) if MPI_LAUNCHERS.contains(&name.as_str()) => Role::Mpi,
+        Some(name) if LAUNCHERS.contains(&name.as_str()) => Role::Launcher,
+        _ => Role::Plain,
     }
 }
 

@@ -9,7 +9,7 @@ use gpu_agent_core::burn_in::vote::{self, Expected, Round};
 use super::cuda::{Argument, CudaGpu, Failure, Kernel, Shape};
 use super::kernels;
 use super::request::Request;
-use super::sm_launch::{About, Ballot};
+use super::sm_launch::{RoundSpec, SmLauncher};
 
 /// Tenths of the L2 cache that are filled. The rest is left for other data.
 const TENTHS: u64 = 8;
@@ -22,7 +22,7 @@ const SHUFFLES: u32 = 64;
 const SHUFFLE: &str = "unit_shuffle";
 
 struct CacheCheck<'a> {
-    ballot: Ballot<'a>,
+    launcher: SmLauncher<'a>,
     /// The kernels that fill memory and add to it.
     fill: Kernel,
     add: Kernel,
@@ -39,31 +39,32 @@ pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
     use Argument::{Long, Word};
     const NAMES: [&str; 5] =
         [SHUFFLE, vote::FIRST_LEVEL, vote::SECOND_LEVEL, "cache_fill", "cache_add"];
-    let ballot = Ballot::new(gpu)?;
-    let loaded = ballot.load(kernels::CACHES, &NAMES)?;
+    let launcher = SmLauncher::new(gpu)?;
+    let loaded = launcher.load(kernels::CACHES, &NAMES)?;
     let Ok([shuffle, first, second, fill, add]) = <[Kernel; 5]>::try_from(loaded) else {
         return Err(Failure::driver("kernels of caches are missing"));
     };
     let bytes = (gpu.second_level_bytes()? * TENTHS / 10).clamp(FIRST_BYTES, SECOND_BYTES_MAX);
-    let memory = gpu.take(bytes).ok_or_else(|| Failure::driver("no memory is free for caches"))?;
+    let memory =
+        gpu.allocate(bytes).ok_or_else(|| Failure::driver("no memory is free for caches"))?;
     let fours = u32::try_from(bytes / 16).unwrap_or(u32::MAX);
-    let bench = CacheCheck { ballot, fill, add, memory, fours };
-    let mut rounds = vote_on(request, |seed| bench.shuffle(&shuffle, seed, None))?;
-    let liar = Ballot::liar(request.seed, &rounds);
-    rounds.push(bench.shuffle(&shuffle, request.seed, Some(liar))?.0);
+    let check = CacheCheck { launcher, fill, add, memory, fours };
+    let mut rounds = vote_on(request, |seed| check.shuffle(&shuffle, seed, None))?;
+    let canary_sm = SmLauncher::canary_sm(request.seed, &rounds);
+    rounds.push(check.shuffle(&shuffle, request.seed, Some(canary_sm))?.0);
     rounds.extend(vote_on(request, |seed| {
-        bench.fill(seed)?;
-        let about = About { name: vote::FIRST_LEVEL, steps: STEPS, ..About::default() };
-        bench.ballot.round(about, &first, &[Long(memory), Long(seed), Word(STEPS)])
+        check.fill(seed)?;
+        let spec = RoundSpec { name: vote::FIRST_LEVEL, steps: STEPS, ..RoundSpec::default() };
+        check.launcher.round(spec, &first, &[Long(memory), Long(seed), Word(STEPS)])
     })?);
-    rounds.extend(vote_on(request, |seed| bench.second(&second, seed, false))?);
-    rounds.extend(vote_on(request, |seed| bench.second(&second, seed, true))?);
+    rounds.extend(vote_on(request, |seed| check.second(&second, seed, false))?);
+    rounds.extend(vote_on(request, |seed| check.second(&second, seed, true))?);
     Ok(rounds)
 }
 
 impl CacheCheck<'_> {
     fn shape(&self) -> Shape {
-        Shape { blocks: self.ballot.gpu.info.sms, threads: THREADS, shared: 0 }
+        Shape { blocks: self.launcher.gpu.info.sms, threads: THREADS, shared: 0 }
     }
 
     fn shuffle(
@@ -73,15 +74,15 @@ impl CacheCheck<'_> {
         canary: Option<u32>,
     ) -> Result<(Round, u64), Failure> {
         use Argument::{Long, Word};
-        let about =
-            About { name: SHUFFLE, canary, is_paced: true, steps: SHUFFLES, expected: None };
-        self.ballot.round(about, kernel, &[Long(seed), Word(SHUFFLES)])
+        let spec =
+            RoundSpec { name: SHUFFLE, canary, is_paced: true, steps: SHUFFLES, expected: None };
+        self.launcher.round(spec, kernel, &[Long(seed), Word(SHUFFLES)])
     }
 
     fn fill(&self, seed: u64) -> Result<(), Failure> {
         use Argument::{Long, Word};
         let arguments = [Long(self.memory), Word(self.fours), Long(seed)];
-        self.ballot.gpu.launch(&self.fill, self.shape(), &arguments)
+        self.launcher.gpu.launch(&self.fill, self.shape(), &arguments)
     }
 
     /// All SMs read what all have written, or what all have added to.
@@ -91,16 +92,17 @@ impl CacheCheck<'_> {
         let mut added = 0;
         if adds {
             let shape = self.shape();
-            self.ballot.gpu.launch(&self.add, shape, &[Long(self.memory), Word(self.fours)])?;
+            self.launcher.gpu.launch(&self.add, shape, &[Long(self.memory), Word(self.fours)])?;
             added = (1..=shape.blocks).sum();
         }
         // A correct word adds nothing to a digest.
         let right = join([seed; LANES]);
         let expected =
             Some(Expected { by_warp: vec![right; WARPS], if_most_differ: Severity::Fault });
-        let about = About { name: vote::SECOND_LEVEL, steps: 1, expected, ..About::default() };
+        let spec =
+            RoundSpec { name: vote::SECOND_LEVEL, steps: 1, expected, ..RoundSpec::default() };
         let between = [Long(self.memory), Word(self.fours), Long(seed), Word(added), Word(1)];
-        self.ballot.round(about, kernel, &between)
+        self.launcher.round(spec, kernel, &between)
     }
 }
 
@@ -114,17 +116,17 @@ pub(super) fn vote_on(
     round: impl Fn(u64) -> Result<(Round, u64), Failure>,
 ) -> Result<Vec<Round>, Failure> {
     let mut spent = 0_u64;
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for turn in 0_u64.. {
         let (round, nanos) = round(request.seed_of(turn))?;
         spent = spent.saturating_add(nanos.max(1));
         let is_last = turn >= 1 && spent >= request.nanos_each();
         if is_last || turn == 0 || !vote::is_unanimous(&round) {
-            kept.push(round);
+            retained.push(round);
         }
-        if is_last || kept.len() >= 4 {
+        if is_last || retained.len() >= 4 {
             break;
         }
     }
-    Ok(kept)
+    Ok(retained)
 }

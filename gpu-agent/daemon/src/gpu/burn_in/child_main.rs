@@ -15,7 +15,7 @@ use super::{compute_units, golden, links, load_cycling, memory, nvml_counters};
 use crate::error;
 
 /// The longest request that is read.
-const QUESTION_BYTES_MAX: u64 = 64 << 10;
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
 
 fn answer(request: &Request) -> CheckAnswer {
     let done = match request.check {
@@ -49,7 +49,7 @@ fn answer(request: &Request) -> CheckAnswer {
             .and_then(|gpu| load_cycling::test(&gpu, request))
             .map(|(wave, rounds)| CheckAnswer::Wave(wave, rounds)),
         Check::Counters => nvml_counters::read(&request.uuid)
-            .map(|(counters, driven)| CheckAnswer::Counters(counters, driven)),
+            .map(|(counters, driver)| CheckAnswer::Counters(counters, driver)),
         Check::Watch => {
             nvml_counters::watch(&request.uuid).map(|it| CheckAnswer::Watch(Box::new(it)))
         }
@@ -59,7 +59,7 @@ fn answer(request: &Request) -> CheckAnswer {
 
 /// Like [`answer`], but catches panics. The bindings panic if the library is not a real driver's
 /// and lacks a function, and this process is expendable.
-fn answer_whatever(request: &Request) -> CheckAnswer {
+fn answer_catching_panics(request: &Request) -> CheckAnswer {
     std::panic::set_hook(Box::new(|_| ()));
     let answered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer(request)));
     answered.unwrap_or_else(|cause| {
@@ -75,7 +75,7 @@ fn answer_whatever(request: &Request) -> CheckAnswer {
 /// shifted, and the old index may name a GPU that runs a job.
 fn open(request: &Request) -> Result<CudaGpu, Failure> {
     let known = cuda::devices()?;
-    say_that_the_driver_started();
+    signal_driver_started();
     if request.uuid.is_empty() {
         return CudaGpu::open(request.gpu);
     }
@@ -87,7 +87,7 @@ fn open(request: &Request) -> Result<CudaGpu, Failure> {
 
 /// Writes an empty line before the answer. From here on, a timeout is attributed to the GPU rather
 /// than to the driver.
-fn say_that_the_driver_started() {
+fn signal_driver_started() {
     let mut out = io::stdout().lock();
     // If nothing reads the pipe, nothing waits for this line.
     let _ = out.write_all(b"\n").and_then(|()| out.flush());
@@ -106,13 +106,13 @@ pub fn answer_stdin() -> Result<(), Fault> {
     }
     let mut text = String::new();
     let mut stdin = io::stdin().lock();
-    let read = stdin.by_ref().take(QUESTION_BYTES_MAX).read_line(&mut text);
+    let read = stdin.by_ref().take(REQUEST_BYTES_MAX).read_line(&mut text);
     read.map_err(|error| invalid("cannot read the question", error))?;
     let mut request: Request = serde_json::from_str(&text)
         .map_err(|error| invalid("a check is started by a burn-in alone", error))?;
     let read = stdin.take(dump::BYTES_MAX as u64 + 1).read_to_end(&mut request.dump);
     read.map_err(|error| invalid("cannot read what follows the question", error))?;
-    let text = serde_json::to_string(&answer_whatever(&request)).map_err(error::internal)?;
+    let text = serde_json::to_string(&answer_catching_panics(&request)).map_err(error::internal)?;
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Fault::new(FaultCode::Internal, format!("cannot answer: {error}")))

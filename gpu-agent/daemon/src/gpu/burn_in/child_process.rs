@@ -15,7 +15,7 @@ use crate::THIS_PROGRAM;
 /// Longest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
 /// How long a killed child may take to exit before it is abandoned.
-const BURIAL: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a check has no measurements.
 pub(super) enum Missed {
@@ -58,9 +58,9 @@ impl Stop {
         Self(None)
     }
 
-    async fn told(&mut self) {
-        if let Some(told) = &mut self.0
-            && told.wait_for(|it| *it).await.is_ok()
+    async fn stopped(&mut self) {
+        if let Some(stopped) = &mut self.0
+            && stopped.wait_for(|it| *it).await.is_ok()
         {
             return;
         }
@@ -69,15 +69,14 @@ impl Stop {
 }
 
 /// Runs one check in a child.
-pub(super) async fn ask(
+pub(super) async fn run_check(
     request: &Request,
     patience: Duration,
     stop: &Stop,
 ) -> Result<CheckAnswer, Missed> {
-    let mut question =
-        serde_json::to_vec(request).map_err(|error| Missed::Died(error.to_string()))?;
-    question.push(b'\n');
-    question.extend(&request.dump);
+    let mut input = serde_json::to_vec(request).map_err(|error| Missed::Died(error.to_string()))?;
+    input.push(b'\n');
+    input.extend(&request.dump);
     let mut command = Command::new(THIS_PROGRAM);
     command.arg("check").kill_on_drop(true);
     if !request.uuid.is_empty() && request.check != Check::Peers {
@@ -92,30 +91,30 @@ pub(super) async fn ask(
         command.spawn().map_err(|error| Missed::Died(format!("cannot start: {error}")))?;
     let mut stop = stop.clone();
     let mut text = Vec::new();
-    let talked = tokio::select! {
+    let exchanged = tokio::select! {
         biased;
-        () = stop.told() => Err(None),
-        talked = timeout(patience, talk(&mut child, &question, &mut text)) => {
-            talked.map_err(|_| Some(()))
+        () = stop.stopped() => Err(None),
+        exchanged = timeout(patience, exchange(&mut child, &input, &mut text)) => {
+            exchanged.map_err(|_| Some(()))
         }
     };
-    let talked = match talked {
-        Ok(talked) => talked,
+    let exchanged = match exchanged {
+        Ok(exchanged) => exchanged,
         Err(late) => {
             let is_of_gpu = !text.is_empty();
             let missed = late.map_or(Missed::Stopped, |()| Missed::Deadline { is_of_gpu });
             // A child that is blocked in the driver may not die; it is abandoned then.
             let _ = child.start_kill();
-            let _ = timeout(BURIAL, child.wait()).await;
+            let _ = timeout(EXIT_TIMEOUT, child.wait()).await;
             return Err(missed);
         }
     };
-    talked.map_err(|error| Missed::Died(format!("the check's process: {error}")))?;
+    exchanged.map_err(|error| Missed::Died(format!("the check's process: {error}")))?;
     match serde_json::from_slice(&text) {
         Ok(CheckAnswer::Failed(failure)) => Err(Missed::Failed(failure)),
         Ok(answer) => Ok(answer),
         Err(_) => {
-            let status = timeout(BURIAL, child.wait()).await;
+            let status = timeout(EXIT_TIMEOUT, child.wait()).await;
             let status = status.ok().and_then(Result::ok);
             let how = status.map_or_else(|| "unknown".to_owned(), |it| it.to_string());
             Err(Missed::Died(format!("the check's process ended without an answer ({how})")))
@@ -125,9 +124,9 @@ pub(super) async fn ask(
 
 /// Sends the request, and reads into `text` incrementally: an empty line signals that the driver
 /// has started.
-async fn talk(child: &mut Child, question: &[u8], text: &mut Vec<u8>) -> std::io::Result<()> {
+async fn exchange(child: &mut Child, input: &[u8], text: &mut Vec<u8>) -> std::io::Result<()> {
     if let Some(mut to) = child.stdin.take() {
-        to.write_all(question).await?;
+        to.write_all(input).await?;
         to.shutdown().await?;
     }
     if let Some(from) = child.stdout.take() {
@@ -135,6 +134,6 @@ async fn talk(child: &mut Child, question: &[u8], text: &mut Vec<u8>) -> std::io
     }
     // The GPU and its memory are free only once the child has exited, which is after the end of its
     // answer. A child that cannot exit is abandoned.
-    let _ = timeout(BURIAL, child.wait()).await;
+    let _ = timeout(EXIT_TIMEOUT, child.wait()).await;
     Ok(())
 }

@@ -6,7 +6,7 @@ use gpu_agent_core::burn_in::vote::{self, Expected, Round};
 
 use super::cuda::{Argument, CudaGpu, Failure, FailureKind, Kernel, Pinned};
 use super::request::Request;
-use super::sm_launch::{self, About, Ballot};
+use super::sm_launch::{self, RoundSpec, SmLauncher};
 use super::{arch, caches, kernels, power};
 
 /// The number of steps doubles until a launch takes this long.
@@ -119,7 +119,8 @@ pub(super) fn own(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failur
 fn refused(gpu: &CudaGpu, family: &arch::GpuFamily, failure: &Failure) -> Vec<Round> {
     let mut rounds = Vec::new();
     for test in family.tests {
-        let mut round = sm_launch::empty(gpu, About { name: test.name, ..About::default() });
+        let mut round =
+            sm_launch::empty(gpu, RoundSpec { name: test.name, ..RoundSpec::default() });
         round.refused = Some(failure.message.clone());
         rounds.push(round);
     }
@@ -133,23 +134,23 @@ fn family(
     tests: &[VoteTest],
 ) -> Result<Vec<Round>, Failure> {
     let names: Vec<&str> = tests.iter().map(|it| it.name).collect();
-    let ballot = Ballot::new(gpu)?;
-    let loaded = ballot.load(ptx, &names)?;
-    let bench = VoteCheck { ballot, scratch: gpu.pinned(64 * gpu.info.sms as usize)? };
+    let launcher = SmLauncher::new(gpu)?;
+    let loaded = launcher.load(ptx, &names)?;
+    let check = VoteCheck { launcher, scratch: gpu.pinned(64 * gpu.info.sms as usize)? };
     let mut rounds = Vec::new();
     for (nth, (test, kernel)) in tests.iter().zip(&loaded).enumerate() {
-        rounds.extend(bench.test(test, kernel, request)?);
+        rounds.extend(check.test(test, kernel, request)?);
         // One canary round in each family proves that a deviating SM is detected.
         if nth == 0 {
-            let liar = Ballot::liar(request.seed, &rounds);
-            rounds.push(bench.round(test, kernel, request.seed, test.steps, Some(liar))?.0);
+            let canary_sm = SmLauncher::canary_sm(request.seed, &rounds);
+            rounds.push(check.round(test, kernel, request.seed, test.steps, Some(canary_sm))?.0);
         }
     }
     Ok(rounds)
 }
 
 struct VoteCheck<'a> {
-    ballot: Ballot<'a>,
+    launcher: SmLauncher<'a>,
     /// Scratch memory for the test of atomic operations. It is host memory, so that a broken memory
     /// cell is not mistaken for a broken unit.
     scratch: Pinned,
@@ -167,22 +168,22 @@ impl VoteCheck<'_> {
         let budget = request.nanos_each();
         let mut spent = 0_u64;
         let mut steps = test.steps;
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         for nth in 0_u64.. {
             let (round, nanos) = self.round(test, kernel, request.seed_of(nth), steps, None)?;
             spent = spent.saturating_add(nanos.max(1));
             let is_last = nth >= 1 && spent >= budget;
             if is_last || nth == 0 || !vote::is_unanimous(&round) {
-                kept.push(round);
+                retained.push(round);
             }
-            if is_last || kept.len() >= 4 {
+            if is_last || retained.len() >= 4 {
                 break;
             }
             if nanos < LAUNCH_NANOS && budget > 0 {
                 steps = (steps * 2).min(STEPS_MAX);
             }
         }
-        Ok(kept)
+        Ok(retained)
     }
 
     fn round(
@@ -196,7 +197,7 @@ impl VoteCheck<'_> {
         use Argument::{Long, Word};
         let mut between = vec![Long(seed)];
         match test.name {
-            "unit_shared" => between.push(Word(self.ballot.shared / 4)),
+            "unit_shared" => between.push(Word(self.launcher.shared / 4)),
             "unit_atomic" => between.push(Long(self.scratch.address())),
             _ => {}
         }
@@ -207,7 +208,7 @@ impl VoteCheck<'_> {
         let name = test.name;
         let is_paced = test.is_paced;
         let expected = test.expected(seed, steps);
-        let about = About { name, canary, is_paced, steps, expected };
-        self.ballot.round(about, kernel, &between)
+        let spec = RoundSpec { name, canary, is_paced, steps, expected };
+        self.launcher.round(spec, kernel, &between)
     }
 }

@@ -101,11 +101,11 @@ fn failure(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
 fn unopened(action: &str) -> impl FnOnce(DriverError) -> Failure + '_ {
     move |error| {
         let code = error.0 as u32;
-        let mut it = failure(action)(error);
+        let mut converted = failure(action)(error);
         if code == UNKNOWN {
-            it.kind = FailureKind::Driver;
+            converted.kind = FailureKind::Driver;
         }
-        it
+        converted
     }
 }
 
@@ -147,8 +147,8 @@ fn start() -> Result<(), Failure> {
     init()?;
     let mut release = 0;
     // SAFETY: writes one number.
-    let asked = unsafe { sys::cuDriverGetVersion(&raw mut release) }.result();
-    asked.map_err(failure("ask for the driver's version"))?;
+    let queried = unsafe { sys::cuDriverGetVersion(&raw mut release) }.result();
+    queried.map_err(failure("ask for the driver's version"))?;
     if release < RELEASE_MIN {
         let has = release_text(release);
         let needs = release_text(RELEASE_MIN);
@@ -423,8 +423,8 @@ impl CudaGpu {
     /// # Errors
     /// A driver call fails.
     pub(super) fn free_bytes(&self) -> Result<(u64, u64), Failure> {
-        let asked = result::mem_get_info().map_err(failure("ask for free memory"))?;
-        Ok((asked.0 as u64, asked.1 as u64))
+        let queried = result::mem_get_info().map_err(failure("ask for free memory"))?;
+        Ok((queried.0 as u64, queried.1 as u64))
     }
 
     /// Free and total memory, once the numbers have stopped changing. The driver may briefly hold
@@ -435,21 +435,21 @@ impl CudaGpu {
     pub(super) fn settled_bytes(&self) -> Result<(u64, u64), Failure> {
         const PAUSE: Duration = Duration::from_millis(25);
         const TRIES: u32 = 120;
-        let mut seen = self.free_bytes()?;
+        let mut previous = self.free_bytes()?;
         for _ in 0..TRIES {
             thread::sleep(PAUSE);
             let now = self.free_bytes()?;
-            if now == seen {
+            if now == previous {
                 break;
             }
-            seen = now;
+            previous = now;
         }
-        Ok(seen)
+        Ok(previous)
     }
 
     /// Allocates GPU memory; none if there is no contiguous range of that size. It is held until
     /// the process exits.
-    pub(super) fn take(&self, bytes: u64) -> Option<u64> {
+    pub(super) fn allocate(&self, bytes: u64) -> Option<u64> {
         // SAFETY: the callers write the memory before they read it.
         unsafe { result::malloc_sync(usize::try_from(bytes).ok()?) }.ok()
     }

@@ -8,7 +8,7 @@ use gpu_agent_core::burn_in::vote::{Expected, Round};
 
 use super::cuda::{Argument, CudaGpu, Failure, Kernel, Pinned};
 use super::request::Request;
-use super::sm_launch::{About, Ballot};
+use super::sm_launch::{RoundSpec, SmLauncher};
 use super::{caches, kernels};
 
 /// Repetitions of a step in one launch.
@@ -35,16 +35,18 @@ const TESTS: [GoldenTest; 4] = [
 /// # Errors
 /// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Failure> {
-    let ballot = Ballot::new(gpu)?;
-    let kernels = ballot.load(kernels::GOLDEN, &TESTS.map(|it| it.name))?;
-    let pinned = Places::new(gpu, Shape::TILE)?;
-    let bench = GoldenCheck { ballot, pinned };
+    let launcher = SmLauncher::new(gpu)?;
+    let kernels = launcher.load(kernels::GOLDEN, &TESTS.map(|it| it.name))?;
+    let pinned = OperandBuffers::new(gpu, Shape::TILE)?;
+    let check = GoldenCheck { launcher, pinned };
     let mut rounds = Vec::new();
     for (nth, (test, kernel)) in TESTS.iter().zip(&kernels).enumerate() {
-        rounds.extend(caches::vote_on(request, |seed| bench.made(test, kernel, seed, None))?);
+        rounds.extend(caches::vote_on(request, |seed| {
+            check.generated_round(test, kernel, seed, None)
+        })?);
         if nth == 0 {
-            let liar = Ballot::liar(request.seed, &rounds);
-            rounds.push(bench.made(test, kernel, request.seed, Some(liar))?.0);
+            let canary_sm = SmLauncher::canary_sm(request.seed, &rounds);
+            rounds.push(check.generated_round(test, kernel, request.seed, Some(canary_sm))?.0);
         }
     }
     Ok(rounds)
@@ -61,31 +63,31 @@ pub(super) fn replay(gpu: &CudaGpu, file: &[u8]) -> Result<Vec<Round>, Failure> 
         OperandFormat::Bf16 => "golden_bf16",
         OperandFormat::Fp16 => "golden_fp16",
     };
-    let ballot = Ballot::new(gpu)?;
-    let kernels = ballot.load(kernels::GOLDEN, &[name])?;
-    let bench = GoldenCheck { pinned: Places::new(gpu, operands.shape())?, ballot };
-    bench.pinned.fill(&operands);
+    let launcher = SmLauncher::new(gpu)?;
+    let kernels = launcher.load(kernels::GOLDEN, &[name])?;
+    let check = GoldenCheck { pinned: OperandBuffers::new(gpu, operands.shape())?, launcher };
+    check.pinned.fill(&operands);
     let mut rounds = Vec::new();
     for kernel in kernels.iter().cycle().take(REPLAYS) {
-        let about = About { name, steps: STEPS, ..About::default() };
-        rounds.push(bench.step(about, kernel, operands.shape(), seed)?.0);
+        let spec = RoundSpec { name, steps: STEPS, ..RoundSpec::default() };
+        rounds.push(check.step(spec, kernel, operands.shape(), seed)?.0);
     }
     Ok(rounds)
 }
 
 struct GoldenCheck<'a> {
-    ballot: Ballot<'a>,
-    pinned: Places,
+    launcher: SmLauncher<'a>,
+    pinned: OperandBuffers,
 }
 
 /// The operands. They are in host memory, so that a broken memory cell is not mistaken for a broken
 /// unit.
-struct Places {
+struct OperandBuffers {
     x: Pinned,
     w: Pinned,
 }
 
-impl Places {
+impl OperandBuffers {
     fn new(gpu: &CudaGpu, shape: Shape) -> Result<Self, Failure> {
         let (x, w) = shape.counts();
         Ok(Self { x: gpu.pinned(x / 2)?, w: gpu.pinned(w / 2)? })
@@ -100,7 +102,7 @@ impl Places {
 }
 
 impl GoldenCheck<'_> {
-    fn made(
+    fn generated_round(
         &self,
         test: &GoldenTest,
         kernel: &Kernel,
@@ -114,13 +116,13 @@ impl GoldenCheck<'_> {
         let exact = if test.is_exact { exact_digests(&operands, seed, STEPS) } else { None };
         let expected =
             exact.map(|it| Expected { by_warp: it.into(), if_most_differ: Severity::Fault });
-        let about = About { name: test.name, canary, is_paced: false, steps: STEPS, expected };
-        self.step(about, kernel, Shape::TILE, seed)
+        let spec = RoundSpec { name: test.name, canary, is_paced: false, steps: STEPS, expected };
+        self.step(spec, kernel, Shape::TILE, seed)
     }
 
     fn step(
         &self,
-        about: About,
+        spec: RoundSpec,
         kernel: &Kernel,
         shape: Shape,
         seed: u64,
@@ -136,6 +138,6 @@ impl GoldenCheck<'_> {
             Long(seed),
             Word(STEPS),
         ];
-        self.ballot.round(about, kernel, &between)
+        self.launcher.round(spec, kernel, &between)
     }
 }

@@ -20,7 +20,7 @@ const SHARE: u64 = 8;
 /// Copies that are timed together.
 const COPIES: u32 = 8;
 /// The most wrong words that are reported.
-const TOLD_MAX: usize = 16;
+const REPORTED_MAX: usize = 16;
 const THREADS: u32 = 256;
 /// Blocks of each SM.
 const BLOCKS: u32 = 8;
@@ -40,10 +40,10 @@ fn words(seed: u64) -> impl Iterator<Item = u32> {
     })
 }
 
-fn low(it: u64) -> u32 {
+fn low(value: u64) -> u32 {
     #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
-    let it = it as u32;
-    it
+    let value = value as u32;
+    value
 }
 
 /// One GPU's kernels that write and check memory.
@@ -79,8 +79,8 @@ impl<'a> Checker<'a> {
         Ok(Self { gpu, fill, check, writers, log, bytes })
     }
 
-    fn take(&self) -> Result<u64, Failure> {
-        let address = self.gpu.take(self.bytes);
+    fn allocate(&self) -> Result<u64, Failure> {
+        let address = self.gpu.allocate(self.bytes);
         address.ok_or_else(|| Failure::driver("no memory of the GPU is free"))
     }
 
@@ -106,10 +106,10 @@ impl<'a> Checker<'a> {
         let mut first = self.check_once(at, seed, 0)?;
         if !first.wrong.is_empty() {
             let second = self.check_once(at, seed, 1)?;
-            let are_all_told = first.is_all && second.is_all;
-            let is_other = are_all_told && first.wrong != second.wrong;
+            let is_complete = first.is_all && second.is_all;
+            let is_other = is_complete && first.wrong != second.wrong;
             first.is_unsteady |= second.is_unsteady || is_other;
-            first.wrong.truncate(TOLD_MAX);
+            first.wrong.truncate(REPORTED_MAX);
         }
         Ok(first)
     }
@@ -130,36 +130,36 @@ impl<'a> Checker<'a> {
         ];
         self.gpu.launch(&self.check, self.shape(), &arguments)?;
         self.gpu.wait()?;
-        Ok(self.seen())
+        Ok(self.read_log())
     }
 
-    fn seen(&self) -> LinkErrors {
+    fn read_log(&self) -> LinkErrors {
         let log = self.log.read();
         let count = log[0] as usize;
-        let mut seen = LinkErrors { is_all: count <= memory::RECORDS, ..LinkErrors::default() };
+        let mut errors = LinkErrors { is_all: count <= memory::RECORDS, ..LinkErrors::default() };
         let (records, _) = log[memory::HEAD..].as_chunks::<{ memory::RECORD }>();
         for record in records.iter().take(count) {
             let is_whole = record[memory::RECORD - 1] == kernels::sum(record[..16].iter().copied());
             let [want, got, again] = [2, 6, 10].map(|at| &record[at..at + 4]);
-            seen.is_unsteady |= !is_whole || got != again;
+            errors.is_unsteady |= !is_whole || got != again;
             let index = kernels::join_words(record[0], record[1]);
             for (nth, (want, got)) in iter::zip(want, got).enumerate() {
                 if want != got {
                     let offset = index * 16 + nth as u64 * 4;
-                    seen.wrong.push(WrongWord { offset, want: *want, got: *got });
+                    errors.wrong.push(WrongWord { offset, want: *want, got: *got });
                 }
             }
         }
         // SMs write their records in any order.
-        seen.wrong.sort_unstable_by_key(|it| it.offset);
-        seen
+        errors.wrong.sort_unstable_by_key(|it| it.offset);
+        errors
     }
 
     /// True if memory holds what the GPU itself writes to it.
     fn holds(&self, at: u64, seed: u64) -> Result<bool, Failure> {
         self.fill(at, seed)?;
-        let seen = self.check(at, seed)?;
-        Ok(seen.wrong.is_empty() && !seen.is_unsteady)
+        let errors = self.check(at, seed)?;
+        Ok(errors.wrong.is_empty() && !errors.is_unsteady)
     }
 }
 
@@ -177,17 +177,17 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Links, Failure> {
 /// # Errors
 /// A driver call or the GPU fails.
 pub(super) fn test_peers(gpu: &CudaGpu, request: &Request) -> Result<Links, Failure> {
-    let bench = LinkCheck::new(gpu, request)?;
-    let is_sound = bench.checker.holds(bench.here[0], bench.seed)?;
+    let check = LinkCheck::new(gpu, request)?;
+    let is_sound = check.checker.holds(check.buffers[0], check.seed)?;
     let mut links = Links::default();
     for info in &cuda::devices()? {
         let is_requested = request.peers.as_ref().is_none_or(|peers| peers.contains(&info.uuid));
         if info.uuid == gpu.info.uuid || !is_requested {
             continue;
         }
-        match bench.peer(info, is_sound) {
-            Ok(Some(it)) => {
-                links.transfers.push(it);
+        match check.peer(info, is_sound) {
+            Ok(Some(transfer)) => {
+                links.transfers.push(transfer);
                 links.peers = Peers::Tested;
             }
             Ok(None) => links.peers = links.peers.or_no_access(),
@@ -205,7 +205,7 @@ pub(super) fn test_peers(gpu: &CudaGpu, request: &Request) -> Result<Links, Fail
 struct LinkCheck<'a> {
     checker: Checker<'a>,
     /// The addresses of two buffers on the GPU.
-    here: [u64; 2],
+    buffers: [u64; 2],
     source: Pinned,
     sink: Pinned,
     streams: [Stream; 2],
@@ -219,7 +219,7 @@ impl<'a> LinkCheck<'a> {
         let checker = Checker::new(gpu, bytes)?;
         let words = usize::try_from(bytes / 4).unwrap_or(0);
         Ok(Self {
-            here: [checker.take()?, checker.take()?],
+            buffers: [checker.allocate()?, checker.allocate()?],
             source: gpu.pinned(words)?,
             sink: gpu.pinned(words)?,
             streams: [gpu.stream()?, gpu.stream()?],
@@ -235,10 +235,10 @@ impl<'a> LinkCheck<'a> {
         let mut links = Links { transfers: host.into(), ..Links::default() };
         self.wake(&sampler)?;
         let samples = sampler.end();
-        links.lanes = samples.iter().filter_map(|it| it.lanes).max();
-        links.lanes_max = samples.iter().filter_map(|it| it.lanes_max).max();
-        links.generation = samples.iter().filter_map(|it| it.generation).max();
-        links.generation_max = samples.iter().filter_map(|it| it.generation_max).max();
+        links.lanes = samples.iter().filter_map(|sample| sample.lanes).max();
+        links.lanes_max = samples.iter().filter_map(|sample| sample.lanes_max).max();
+        links.generation = samples.iter().filter_map(|sample| sample.generation).max();
+        links.generation_max = samples.iter().filter_map(|sample| sample.generation_max).max();
         self.within(&mut links)?;
         Ok(links)
     }
@@ -248,10 +248,10 @@ impl<'a> LinkCheck<'a> {
     fn wake(&self, sampler: &Sampler) -> Result<(), Failure> {
         const TRIES: u32 = 60;
         const PAUSE: Duration = Duration::from_millis(25);
-        let [at, _] = self.here;
+        let [at, _] = self.buffers;
         for _ in 0..TRIES {
-            let seen = sampler.seen();
-            if seen.is_empty() || seen.iter().any(is_at_full_speed) {
+            let samples = sampler.samples();
+            if samples.is_empty() || samples.iter().any(is_at_full_speed) {
                 break;
             }
             self.in_once(at, &self.streams[0])?;
@@ -285,41 +285,41 @@ impl<'a> LinkCheck<'a> {
     }
 
     fn host_to_device(&self) -> Result<Transfer, Failure> {
-        let [at, _] = self.here;
+        let [at, _] = self.buffers;
         let nanos = self.timed_copies(|| self.in_once(at, &self.streams[0]))?;
-        let mut it = self.transfer(Way::HostToDevice, COPIES, nanos);
-        self.judge_arrival(at, &mut it)?;
-        Ok(it)
+        let mut transfer = self.transfer(Way::HostToDevice, COPIES, nanos);
+        self.judge_arrival(at, &mut transfer)?;
+        Ok(transfer)
     }
 
     /// Verifies a copy from the host to an address on the GPU.
-    fn judge_arrival(&self, at: u64, it: &mut Transfer) -> Result<(), Failure> {
-        let seen = self.checker.check(at, self.seed)?;
-        if !seen.wrong.is_empty() {
-            it.is_doubtful = seen.is_unsteady || !self.checker.holds(at, self.seed)?;
-            it.wrong = seen.wrong;
+    fn judge_arrival(&self, at: u64, transfer: &mut Transfer) -> Result<(), Failure> {
+        let errors = self.checker.check(at, self.seed)?;
+        if !errors.wrong.is_empty() {
+            transfer.is_doubtful = errors.is_unsteady || !self.checker.holds(at, self.seed)?;
+            transfer.wrong = errors.wrong;
         }
         Ok(())
     }
 
     fn device_to_host(&self) -> Result<Transfer, Failure> {
-        let [at, _] = self.here;
+        let [at, _] = self.buffers;
         let is_sound = self.checker.holds(at, self.seed)?;
         self.sink.clear();
         let nanos = self.timed_copies(|| self.out_once(at, &self.streams[0]))?;
-        let mut it = self.transfer(Way::DeviceToHost, COPIES, nanos);
-        it.wrong = self.arrived();
-        it.is_doubtful = !is_sound;
-        Ok(it)
+        let mut transfer = self.transfer(Way::DeviceToHost, COPIES, nanos);
+        transfer.wrong = self.arrived();
+        transfer.is_doubtful = !is_sound;
+        Ok(transfer)
     }
 
     /// The wrong words that arrived at the host.
     fn arrived(&self) -> Vec<WrongWord> {
-        self.sink.differing(words(self.seed), TOLD_MAX)
+        self.sink.differing(words(self.seed), REPORTED_MAX)
     }
 
     fn both_ways(&self) -> Result<Transfer, Failure> {
-        let [here, there] = self.here;
+        let [here, there] = self.buffers;
         let mut is_sound = self.checker.holds(there, self.seed)?;
         // Detects aliased addresses, where a copy to one buffer would change the copy from the
         // other.
@@ -330,17 +330,17 @@ impl<'a> LinkCheck<'a> {
             self.in_once(here, &self.streams[0])?;
             self.out_once(there, &self.streams[1])
         })?;
-        let mut it = self.transfer(Way::BothWays, 2 * COPIES, nanos);
-        self.judge_arrival(here, &mut it)?;
-        if it.wrong.is_empty() {
-            it.wrong = self.arrived();
+        let mut transfer = self.transfer(Way::BothWays, 2 * COPIES, nanos);
+        self.judge_arrival(here, &mut transfer)?;
+        if transfer.wrong.is_empty() {
+            transfer.wrong = self.arrived();
         }
-        it.is_doubtful |= !is_sound;
-        Ok(it)
+        transfer.is_doubtful |= !is_sound;
+        Ok(transfer)
     }
 
     fn within(&self, links: &mut Links) -> Result<(), Failure> {
-        let [from, to] = self.here;
+        let [from, to] = self.buffers;
         let gpu = self.checker.gpu;
         links.copy_nanos = self.timed_copies(|| gpu.copy_within(to, from, self.bytes()))?;
         // Each byte is read and written.
@@ -351,23 +351,24 @@ impl<'a> LinkCheck<'a> {
     /// Tests copies to another GPU; none if the driver provides no access to it.
     fn peer(&self, info: &DeviceInfo, is_sound: bool) -> Result<Option<Transfer>, Failure> {
         let gpu = self.checker.gpu;
-        let [from, _] = self.here;
+        let [from, _] = self.buffers;
         let other = CudaGpu::open(info.index)?;
         let Some(peer) = gpu.peer(&other)? else { return Ok(None) };
         other.enter()?;
         let there = Checker::new(&other, self.checker.bytes)?;
-        let to = there.take()?;
+        let to = there.allocate()?;
         gpu.enter()?;
         let nanos = self.timed_copies(|| peer.copy(to, from, self.bytes()))?;
-        let mut it = self.transfer(Way::Peer, COPIES, nanos);
-        it.peer.clone_from(&info.uuid);
+        let mut transfer = self.transfer(Way::Peer, COPIES, nanos);
+        transfer.peer.clone_from(&info.uuid);
         other.enter()?;
-        let seen = there.check(to, self.seed)?;
-        if !seen.wrong.is_empty() {
-            it.is_doubtful = !is_sound || seen.is_unsteady || !there.holds(to, self.seed)?;
-            it.wrong = seen.wrong;
+        let errors = there.check(to, self.seed)?;
+        if !errors.wrong.is_empty() {
+            transfer.is_doubtful =
+                !is_sound || errors.is_unsteady || !there.holds(to, self.seed)?;
+            transfer.wrong = errors.wrong;
         }
-        Ok(Some(it))
+        Ok(Some(transfer))
     }
 }
 

@@ -21,7 +21,7 @@ const TURNS_MAX: u64 = 20_000;
 /// A launch that takes this long is enough to measure the duration of a step.
 const PROBE_NANOS: u64 = 1_000_000;
 /// The most rounds that are reported besides the first. Only rounds that are not unanimous are.
-const TOLD_MAX: usize = 4;
+const REPORTED_MAX: usize = 4;
 /// The samples that have to show a throttle reason before it counts as permanent, and the most
 /// pauses to wait for them.
 const HELD_MIN: usize = 3;
@@ -31,14 +31,14 @@ const RESTS_MAX: u32 = 50;
 /// A driver call or the GPU fails.
 pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<(Wave, Vec<Round>), Failure> {
     let idle = Sampler::start(&request.uuid).end();
-    let mut bench =
+    let mut check =
         WaveCheck { gpu, load: Load::brief(gpu, request)?, step: 1, rounds: Vec::new(), rests: 0 };
-    bench.probe()?;
+    check.probe()?;
     let budget = u64::from(request.seconds) * 1_000_000_000 / SHARE;
     let is_silent = idle.is_empty();
     let start = if is_silent { Sampler::start_again } else { Sampler::start };
     let sampler = start(&request.uuid);
-    let steady = bench.steady(budget / STEADY)?.then(|| sampler.seen());
+    let steady = check.steady(budget / STEADY)?.then(|| sampler.samples());
     let mut sweeps = Vec::new();
     let each = (budget - budget / STEADY) / HERTZ.len() as u64;
     for (nth, hertz) in HERTZ.into_iter().enumerate() {
@@ -48,17 +48,17 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<(Wave, Vec<Round>
         let turns = if nth + 1 == HERTZ.len() { turns.max(1) } else { turns };
         if turns > 0 {
             let turns = u32::try_from(turns).unwrap_or(u32::MAX);
-            sweeps.push(bench.sweep(hertz, period / 2, turns)?);
+            sweeps.push(check.sweep(hertz, period / 2, turns)?);
         }
     }
     // A permanent throttle reason needs several samples.
-    while !is_silent && sampler.seen().len() < HELD_MIN && bench.rests < RESTS_MAX {
-        bench.rest()?;
+    while !is_silent && sampler.samples().len() < HELD_MIN && check.rests < RESTS_MAX {
+        check.rest()?;
     }
     let samples = sampler.end();
     let mut wave = Wave { sweeps, ..Wave::default() };
     sum_up(&idle, steady.as_deref().unwrap_or_default(), &samples, &mut wave);
-    Ok((wave, bench.rounds))
+    Ok((wave, check.rounds))
 }
 
 struct WaveCheck<'a> {
@@ -101,7 +101,7 @@ impl WaveCheck<'_> {
 
     fn vote(&mut self, steps: u32) -> Result<(), Failure> {
         let round = self.load.finish(steps)?;
-        if !vote::is_unanimous(&round) && self.rounds.len() <= TOLD_MAX {
+        if !vote::is_unanimous(&round) && self.rounds.len() <= REPORTED_MAX {
             self.rounds.push(round);
         }
         Ok(())
@@ -136,19 +136,21 @@ impl WaveCheck<'_> {
 }
 
 fn sum_up(idle: &[Sample], steady: &[Sample], all: &[Sample], wave: &mut Wave) {
-    let bits = all.iter().filter_map(|it| it.throttle);
+    let bits = all.iter().filter_map(|sample| sample.throttle);
     wave.throttle = bits.reduce(|all, it| all | it);
     // The samples of the steady load once clocks have settled; all samples if there are too few.
-    let settled = steady.get(steady.len() / 2..).filter(|it| it.len() >= HELD_MIN).unwrap_or(all);
-    let bits = settled.iter().filter_map(|it| it.throttle);
+    let settled =
+        steady.get(steady.len() / 2..).filter(|sample| sample.len() >= HELD_MIN).unwrap_or(all);
+    let bits = settled.iter().filter_map(|sample| sample.throttle);
     wave.throttle_held = bits.reduce(|held, it| held & it).filter(|_| settled.len() >= HELD_MIN);
-    wave.idle_celsius = idle.iter().find_map(|it| it.celsius);
-    wave.most_milliwatts = all.iter().filter_map(|it| it.power_milliwatts).max().map(u64::from);
+    wave.idle_celsius = idle.iter().find_map(|sample| sample.celsius);
+    wave.most_milliwatts =
+        all.iter().filter_map(|sample| sample.power_milliwatts).max().map(u64::from);
     // Only in the second half does the reported power reflect the load.
     let steady = steady.get(steady.len() / 2..).unwrap_or_default();
     wave.load_milliwatts = mean(steady, |sample| sample.power_milliwatts);
     wave.load_megahertz = mean(steady, |sample| sample.clock_megahertz);
-    wave.load_celsius = steady.iter().rev().find_map(|it| it.celsius);
+    wave.load_celsius = steady.iter().rev().find_map(|sample| sample.celsius);
 }
 
 fn mean(samples: &[Sample], field: fn(&Sample) -> Option<u32>) -> Option<u64> {

@@ -22,7 +22,7 @@ const ROWS: [u64; 4] = [1 << 10, 2 << 10, 4 << 10, 8 << 10];
 const ROW_TIMES: u32 = 4;
 const STRETCH: u64 = 4;
 /// The most mismatches that are reported for one pass, so that an answer stays small.
-const TOLD_MAX: usize = 256;
+const REPORTED_MAX: usize = 256;
 /// The largest and smallest allocation, and the memory that is left to the driver.
 const PIECE_MAX: u64 = 4 << 30;
 const PIECE_MIN: u64 = 1 << 10;
@@ -77,9 +77,9 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Numbers, Failure>
     let checks = fills.split_off(PATTERNS.len());
     let pairs = PATTERNS.iter().zip(fills).zip(checks);
     let (free, total) = gpu.settled_bytes()?;
-    let pieces = take_all(gpu, total)?;
+    let pieces = allocate_all(gpu, total)?;
     let blocks = (gpu.info.sms * BLOCKS) as usize * pieces.len();
-    let bench = MemoryCheck {
+    let check = MemoryCheck {
         gpu,
         rows,
         pairs: pairs.map(|((it, fill), check)| Pair { pattern: it.0, fill, check }).collect(),
@@ -87,18 +87,18 @@ pub(super) fn test(gpu: &CudaGpu, request: &Request) -> Result<Numbers, Failure>
         log: gpu.pinned(HEAD + RECORDS * RECORD)?,
         pieces,
     };
-    bench.run(request, free)
+    check.run(request, free)
 }
 
 /// Allocates the largest possible pieces until almost nothing is left.
-fn take_all(gpu: &CudaGpu, total: u64) -> Result<Vec<Piece>, Failure> {
+fn allocate_all(gpu: &CudaGpu, total: u64) -> Result<Vec<Piece>, Failure> {
     let reserve = (total / 256).min(RESERVE_MAX);
     let mut pieces = Vec::new();
     let mut size = PIECE_MAX;
     let mut first = 0;
     while size >= PIECE_MIN && pieces.len() < PIECES_MAX {
         let (free, _) = gpu.free_bytes()?;
-        let taken = if free < size + reserve { None } else { gpu.take(size) };
+        let taken = if free < size + reserve { None } else { gpu.allocate(size) };
         match taken {
             Some(address) => {
                 let count = size / VECTOR;
@@ -273,14 +273,14 @@ impl MemoryCheck<'_> {
         numbers.count += u64::from(words[0]);
         let writers = self.writers[usize::from(flipped)].read();
         let (records, _) = words[HEAD..].as_chunks::<RECORD>();
-        let mut told = 0;
+        let mut reported = 0;
         for record in records.iter().take(count.min(RECORDS)) {
             if record[RECORD - 1] != kernels::sum(record[..16].iter().copied()) {
                 numbers.spoiled += 1;
                 continue;
             }
-            told += 1;
-            if told > TOLD_MAX {
+            reported += 1;
+            if reported > REPORTED_MAX {
                 break;
             }
             let index = kernels::join_words(record[0], record[1]);
@@ -328,9 +328,9 @@ impl MemoryCheck<'_> {
         self.log.clear();
         self.check(pair, seed, 1 % (self.gpu.info.sms * BLOCKS), false)?;
         self.gpu.wait()?;
-        let mut seen = Numbers { pieces: self.pieces.clone(), ..Numbers::default() };
-        self.collect(numbers.passes, pair.pattern, seed, false, &mut seen);
-        let found = seen.mismatches.iter().map(|it| it.index).collect();
+        let mut canary_numbers = Numbers { pieces: self.pieces.clone(), ..Numbers::default() };
+        self.collect(numbers.passes, pair.pattern, seed, false, &mut canary_numbers);
+        let found = canary_numbers.mismatches.iter().map(|it| it.index).collect();
         numbers.canary = Some(Canary { index: piece.first + nth, found });
         Ok(())
     }

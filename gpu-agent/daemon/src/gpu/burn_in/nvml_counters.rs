@@ -47,7 +47,7 @@ pub(super) fn read(uuid: &str) -> Result<(Counters, DriverInfo), Failure> {
     with(uuid, |nvml, device| {
         let mut counters = counters(nvml, device);
         counters.nvlinks_usual = usual_nvlinks(nvml, device);
-        (counters, driven(nvml, device))
+        (counters, driver_info(nvml, device))
     })
 }
 
@@ -74,7 +74,7 @@ fn usual_nvlinks(nvml: &Nvml, device: &Device) -> Option<u32> {
     (up.len() >= 2 && up.iter().all(|it| *it == Some(first))).then_some(first)
 }
 
-fn driven(nvml: &Nvml, device: &Device) -> DriverInfo {
+fn driver_info(nvml: &Nvml, device: &Device) -> DriverInfo {
     let version = nvml.sys_driver_version().unwrap_or_default();
     let first = version.split('.').next().and_then(|it| it.parse().ok());
     DriverInfo {
@@ -96,7 +96,7 @@ pub(super) fn watch(uuid: &str) -> Result<GpuSample, Failure> {
     })
 }
 
-fn with<T>(uuid: &str, ask: impl FnOnce(&Nvml, &Device) -> T) -> Result<T, Failure> {
+fn with<T>(uuid: &str, query: impl FnOnce(&Nvml, &Device) -> T) -> Result<T, Failure> {
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let device = nvml.device_by_uuid(uuid).map_err(|error| {
         if matches!(error, NvmlError::NotFound | NvmlError::Unknown) {
@@ -105,7 +105,7 @@ fn with<T>(uuid: &str, ask: impl FnOnce(&Nvml, &Device) -> T) -> Result<T, Failu
             explain(&error)
         }
     })?;
-    Ok(ask(&nvml, &device))
+    Ok(query(&nvml, &device))
 }
 
 fn counters(nvml: &Nvml, device: &Device) -> Counters {
@@ -139,25 +139,25 @@ fn sram_exceeded(nvml: &Nvml, device: &Device) -> Option<bool> {
     /// The structure's version, which is combined with its size (nvml.h,
     /// `nvmlEccSramErrorStatus_v1`).
     const LAYOUT: u32 = 1 << 24;
-    let ask = nvml.lib().nvmlDeviceGetSramEccErrorStatus.as_ref().ok()?;
+    let query = nvml.lib().nvmlDeviceGetSramEccErrorStatus.as_ref().ok()?;
     let size = u32::try_from(size_of::<nvmlEccSramErrorStatus_v1_t>()).ok()?;
     // SAFETY: the structure consists of numbers, for which zero is valid.
-    let mut it: nvmlEccSramErrorStatus_v1_t = unsafe { std::mem::zeroed() };
-    it.version = LAYOUT | size;
+    let mut status: nvmlEccSramErrorStatus_v1_t = unsafe { std::mem::zeroed() };
+    status.version = LAYOUT | size;
     // SAFETY: the device is of this library, and the structure is the one that its version names.
-    let code = unsafe { ask(device.handle(), &raw mut it) };
-    (code == 0).then_some(it.bThresholdExceeded != 0)
+    let code = unsafe { query(device.handle(), &raw mut status) };
+    (code == 0).then_some(status.bThresholdExceeded != 0)
 }
 
 /// Remapped rows: correctable, uncorrectable, pending, failed. The wrapper crate lacks this call.
 #[expect(unsafe_code, reason = "a question that the wrapper of the library lacks")]
 fn remapped(nvml: &Nvml, device: &Device) -> Option<[u32; 4]> {
-    let ask = nvml.lib().nvmlDeviceGetRemappedRows.as_ref().ok()?;
-    let mut it = [0_u32; 4];
-    let [correctable, uncorrectable, pending, failed] = &mut it;
+    let query = nvml.lib().nvmlDeviceGetRemappedRows.as_ref().ok()?;
+    let mut rows = [0_u32; 4];
+    let [correctable, uncorrectable, pending, failed] = &mut rows;
     // SAFETY: the device belongs to this library, and each output has its own location.
-    let code = unsafe { ask(device.handle(), correctable, uncorrectable, pending, failed) };
-    (code == 0).then_some(it)
+    let code = unsafe { query(device.handle(), correctable, uncorrectable, pending, failed) };
+    (code == 0).then_some(rows)
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library has 30 errors that say it well")]

@@ -138,8 +138,8 @@ fn profile(nvml: &Nvml, device: &Device) -> Option<BTreeMap<String, f64>> {
     let before = device.gpm_sample().ok()?;
     thread::sleep(PROFILE_SPAN);
     let after = device.gpm_sample().ok()?;
-    let asked = gpm_metrics_get(nvml, &before, &after, &PROFILE.map(|it| it.1)).ok()?;
-    let read = PROFILE.into_iter().zip(asked);
+    let metrics = gpm_metrics_get(nvml, &before, &after, &PROFILE.map(|it| it.1)).ok()?;
+    let read = PROFILE.into_iter().zip(metrics);
     let known = read.filter_map(|((name, _, unit), it)| {
         Some((format!("DCGM_FI_PROF_{name}"), it.ok()?.value * unit))
     });
@@ -150,7 +150,7 @@ fn profile(nvml: &Nvml, device: &Device) -> Option<BTreeMap<String, f64>> {
 /// first link.
 #[expect(unsafe_code, reason = "a question that the wrapper of the library lacks")]
 fn all_links(nvml: &Nvml, device: &Device, field: u32) -> Option<u64> {
-    let ask = nvml.lib().nvmlDeviceGetFieldValues.as_ref().ok()?;
+    let query = nvml.lib().nvmlDeviceGetFieldValues.as_ref().ok()?;
     // SAFETY: the structure consists of numbers, for which zero is valid.
     let mut all: Vec<nvmlFieldValue_t> =
         (0..LINKS_MAX).map(|_| unsafe { std::mem::zeroed() }).collect();
@@ -160,7 +160,7 @@ fn all_links(nvml: &Nvml, device: &Device, field: u32) -> Option<u64> {
     }
     let count = i32::try_from(all.len()).ok()?;
     // SAFETY: the device belongs to this library, and the array has `count` elements.
-    let code = unsafe { ask(device.handle(), count, all.as_mut_ptr()) };
+    let code = unsafe { query(device.handle(), count, all.as_mut_ptr()) };
     let known = all.iter().filter(|it| code == 0 && it.nvmlReturn == 0);
     // SAFETY: these counters are 64-bit integers, and the union was zeroed before.
     let values: Vec<u64> = known.map(|it| unsafe { it.value.ullVal }).collect();

@@ -17,7 +17,7 @@ const WAIT_MILLIS: u32 = 1_000;
 /// A line of the listener's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum ChildLine {
+pub(crate) enum ListenerLine {
     Event {
         uuid: String,
         code: u32,
@@ -34,16 +34,16 @@ pub fn listen(uuids: &[String], out: &mut impl Write) -> Result<(), Fault> {
     // Die with the agent, which is the only reader.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let ended = match Nvml::init() {
-        Ok(nvml) => tell(&nvml, uuids, out),
+        Ok(nvml) => forward_events(&nvml, uuids, out),
         Err(error) => Ok(error),
     };
     ended
-        .and_then(|error| write(out, &ChildLine::Deaf(error.to_string())))
+        .and_then(|error| write(out, &ListenerLine::Deaf(error.to_string())))
         .map_err(|error| Fault::new(FaultCode::Internal, format!("cannot tell of events: {error}")))
 }
 
 /// Returns the error that ended it.
-fn tell(nvml: &Nvml, uuids: &[String], out: &mut impl Write) -> io::Result<NvmlError> {
+fn forward_events(nvml: &Nvml, uuids: &[String], out: &mut impl Write) -> io::Result<NvmlError> {
     let found = uuids.iter().filter_map(|uuid| {
         // A missing GPU must not suppress the events of the others.
         let device = nvml.device_by_uuid(uuid.as_str()).ok()?;
@@ -64,7 +64,7 @@ fn tell(nvml: &Nvml, uuids: &[String], out: &mut impl Write) -> io::Result<NvmlE
                 };
                 let of = devices.iter().find(|(_, device)| is_same(device, &event.device));
                 if let (Some(code), Some((uuid, _))) = (code, of) {
-                    write(out, &ChildLine::Event { uuid: (*uuid).clone(), code })?;
+                    write(out, &ListenerLine::Event { uuid: (*uuid).clone(), code })?;
                 }
             }
             Err(NvmlError::Timeout) => {}
@@ -78,7 +78,7 @@ fn register<'a>(
     nvml: &'a Nvml,
     devices: &mut Vec<(&String, Device<'a>)>,
 ) -> Result<EventSet<'a>, NvmlError> {
-    'anew: loop {
+    'restart: loop {
         if devices.is_empty() {
             return Err(NvmlError::NotSupported);
         }
@@ -89,7 +89,7 @@ fn register<'a>(
                 Ok(it) => set = it,
                 Err(_) => {
                     devices.remove(nth);
-                    continue 'anew;
+                    continue 'restart;
                 }
             }
         }
@@ -105,8 +105,8 @@ fn is_same(one: &Device, other: &Device) -> bool {
     unsafe { one.handle() == other.handle() }
 }
 
-fn write(out: &mut impl Write, told: &ChildLine) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, told)?;
+fn write(out: &mut impl Write, line: &ListenerLine) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, line)?;
     writeln!(out)?;
     out.flush()
 }

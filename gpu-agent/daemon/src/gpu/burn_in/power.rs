@@ -9,14 +9,14 @@ use super::arch::{self, Power};
 use super::cuda::{Argument, CudaGpu, Failure, FailureKind, Kernel};
 use super::kernels;
 use super::request::Request;
-use super::sm_launch::{About, Ballot};
+use super::sm_launch::{RoundSpec, SmLauncher};
 
 /// The load that runs on all GPUs.
 const COMMON: Power = Power { name: "tensor_bf16", chain: 64, brief: 64 };
 
 /// A load on all SMs of a GPU.
 pub(super) struct Load<'a> {
-    ballot: Ballot<'a>,
+    launcher: SmLauncher<'a>,
     kernel: Kernel,
     name: String,
     chain: u32,
@@ -48,19 +48,19 @@ impl<'a> Load<'a> {
         seed: u64,
         chain: impl Fn(Power) -> u32,
     ) -> Result<Self, Failure> {
-        let ballot = Ballot::new(gpu)?;
+        let launcher = SmLauncher::new(gpu)?;
         let family = arch::family(gpu.info.compute).filter(|_| !request.plain);
         let own = family.and_then(|family| Some((family.ptx, family.power?)));
         let (ptx, power) = own.unwrap_or((kernels::TENSOR, COMMON));
-        let (kernel, power) = match load_kernel(&ballot, ptx, power) {
+        let (kernel, power) = match load_kernel(&launcher, ptx, power) {
             Err(failure) if failure.kind == FailureKind::Kernels => {
-                (load_kernel(&ballot, kernels::TENSOR, COMMON)?, COMMON)
+                (load_kernel(&launcher, kernels::TENSOR, COMMON)?, COMMON)
             }
             loaded => (loaded?, power),
         };
         let chain = chain(power);
         let name = format!("{}_power", power.name.trim_end_matches("_power"));
-        Ok(Self { ballot, kernel, name, chain, seed, was_warm: Cell::new(false) })
+        Ok(Self { launcher, kernel, name, chain, seed, was_warm: Cell::new(false) })
     }
 
     /// Starts a launch of `steps` steps on all SMs without waiting; launches are queued. The
@@ -71,7 +71,7 @@ impl<'a> Load<'a> {
     pub(super) fn start(&self, steps: u32) -> Result<(), Failure> {
         use Argument::{Long, Word};
         self.was_warm.set(self.kernel.is_warm());
-        self.ballot.start(&self.kernel, &[Long(self.seed), Word(steps), Word(self.chain)], None)
+        self.launcher.start(&self.kernel, &[Long(self.seed), Word(steps), Word(self.chain)], None)
     }
 
     /// Waits for all launches, and returns the votes of the last one, which had `steps` steps.
@@ -80,18 +80,18 @@ impl<'a> Load<'a> {
     /// # Errors
     /// The GPU fails.
     pub(super) fn finish(&self, steps: u32) -> Result<Round, Failure> {
-        self.ballot.gpu.wait()?;
-        let about = About { name: &self.name, is_paced: true, steps, ..About::default() };
-        let mut round = self.ballot.empty(about);
+        self.launcher.gpu.wait()?;
+        let spec = RoundSpec { name: &self.name, is_paced: true, steps, ..RoundSpec::default() };
+        let mut round = self.launcher.empty(spec);
         round.is_warm = self.was_warm.get();
-        self.ballot.take(&mut round);
-        self.ballot.clear();
+        self.launcher.collect(&mut round);
+        self.launcher.clear();
         Ok(round)
     }
 }
 
-fn load_kernel(ballot: &Ballot, ptx: &str, power: Power) -> Result<Kernel, Failure> {
-    let kernel = ballot.load(ptx, &[power.name])?.pop();
+fn load_kernel(launcher: &SmLauncher, ptx: &str, power: Power) -> Result<Kernel, Failure> {
+    let kernel = launcher.load(ptx, &[power.name])?.pop();
     kernel.ok_or_else(|| Failure::driver("the load's kernel is missing"))
 }
 
@@ -107,18 +107,18 @@ pub(super) fn rounds(gpu: &CudaGpu, request: &Request) -> Result<Vec<Round>, Fai
     let mut load = Load::new(gpu, request, request.seed_of(0))?;
     let mut spent = 0_u64;
     let mut steps = 1_u32;
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     loop {
         let nanos = gpu.timed(|| load.start(steps))?;
         let round = load.finish(steps)?;
         spent = spent.saturating_add(nanos.max(1));
         // The first round ran with a cold instruction cache.
         let is_last = round.is_warm && spent >= budget_nanos;
-        if is_last || kept.is_empty() || !vote::is_unanimous(&round) {
-            kept.push(round);
+        if is_last || retained.is_empty() || !vote::is_unanimous(&round) {
+            retained.push(round);
         }
-        if is_last || kept.len() >= 4 {
-            return Ok(kept);
+        if is_last || retained.len() >= 4 {
+            return Ok(retained);
         }
         if nanos < LAUNCH_NANOS {
             steps = steps.saturating_mul(2);

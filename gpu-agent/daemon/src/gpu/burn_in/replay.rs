@@ -11,7 +11,7 @@ use gpu_agent_core::burn_in::{FaultLocation, Finding, Severity, Verdict, verdict
 use serde::Serialize;
 use specs::fault::{Fault, FaultCode};
 
-use super::child_process::{Stop, ask};
+use super::child_process::{Stop, run_check};
 use super::cuda::DeviceInfo;
 use super::kernels;
 use super::report::{API_VERSION, gravest};
@@ -123,7 +123,7 @@ fn stopped() -> Fault {
 
 /// None if it was stopped.
 async fn on(device: DeviceInfo, request: &Request, patience: Duration) -> Option<ReplayOfGpu> {
-    let (findings, digest) = match ask(request, patience, &Stop::never()).await {
+    let (findings, digest) = match run_check(request, patience, &Stop::never()).await {
         Ok(CheckAnswer::Votes(rounds)) => (judge(&rounds), rounds.first().and_then(vote::digest)),
         Ok(_) => {
             (vec![Finding::unknown(Check::Replay.name(), "another question was answered")], None)

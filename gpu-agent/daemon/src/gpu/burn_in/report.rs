@@ -94,14 +94,14 @@ pub(super) struct Numbers {
     pub compared: Measured,
     /// The digests that a site compares, if first rounds use the common seed.
     #[serde(skip)]
-    said: BTreeMap<String, u64>,
+    comparable_digests: BTreeMap<String, u64>,
 }
 
 impl Numbers {
     pub(super) fn add_rounds(&mut self, rounds: &[Round]) {
         for round in rounds.iter().filter(|it| it.canary.is_none()) {
             self.compared.add_round(round);
-            measured::add_digest(&mut self.said, round);
+            measured::add_digest(&mut self.comparable_digests, round);
             if let Some(slowest) = vote::slowest_permille(round) {
                 self.slowest_permille.insert(round.name.clone(), slowest);
             }
@@ -119,7 +119,7 @@ impl Numbers {
     }
 
     /// The measurements that are compared with the product's baseline.
-    pub(super) fn seen(&self, device: &DeviceInfo) -> ObservedGpu<'_> {
+    pub(super) fn observed(&self, device: &DeviceInfo) -> ObservedGpu<'_> {
         let links = self.links.as_ref();
         ObservedGpu {
             sms: device.sms,
@@ -131,22 +131,22 @@ impl Numbers {
     }
 
     /// Adds measurements: copies to other GPUs come after those to the host, and are added to them.
-    pub(super) fn add_links(&mut self, it: Links) {
-        links::measure(&it, &mut self.compared);
-        let is_to_host = it.copy_bytes > 0;
+    pub(super) fn add_links(&mut self, added: Links) {
+        links::measure(&added, &mut self.compared);
+        let is_to_host = added.copy_bytes > 0;
         match &mut self.links {
             Some(links) if !is_to_host => {
-                links.transfers.extend(it.transfers);
-                links.missed.extend(it.missed);
-                links.peers = it.peers;
+                links.transfers.extend(added.transfers);
+                links.missed.extend(added.missed);
+                links.peers = added.peers;
             }
-            links => *links = Some(it),
+            links => *links = Some(added),
         }
     }
 
-    pub(super) fn add_wave(&mut self, it: Wave) {
-        wave::measure(&it, &mut self.compared);
-        self.wave = Some(it);
+    pub(super) fn add_wave(&mut self, measured_wave: Wave) {
+        wave::measure(&measured_wave, &mut self.compared);
+        self.wave = Some(measured_wave);
     }
 
     pub(super) fn add_memory(&mut self, numbers: &memory::Numbers) {
@@ -175,20 +175,21 @@ impl GpuReport {
     }
 
     fn compared(&self, kernels: Blob, first: Option<u64>) -> Compared {
-        let it = &self.measured;
-        let make = it.driven.as_ref().map(|driven| ComparisonGroup {
+        let numbers = &self.measured;
+        let make = numbers.driven.as_ref().map(|driven| ComparisonGroup {
             product: self.name.clone(),
             vbios: driven.vbios.clone(),
             driver: driven.driver,
             power_limit_milliwatts: driven.power_limit_milliwatts,
             kernels,
         });
-        let counted = it.counters.as_ref().and_then(|it| it.throttle);
-        let seen = it.wave.as_ref().and_then(|it| it.throttle);
-        let is_capped = counters::is_capped(counted) || counters::is_capped(seen);
+        let counted = numbers.counters.as_ref().and_then(|it| it.throttle);
+        let sampled = numbers.wave.as_ref().and_then(|it| it.throttle);
+        let is_capped = counters::is_capped(counted) || counters::is_capped(sampled);
         let digests = first.filter(|it| *it == FIRST_SEED);
-        let digests = digests.map(|_| Digests { recipe: RECIPE, by_kernel: it.said.clone() });
-        Compared { measured: it.compared.clone(), digests, make, is_capped }
+        let digests = digests
+            .map(|_| Digests { recipe: RECIPE, by_kernel: numbers.comparable_digests.clone() });
+        Compared { measured: numbers.compared.clone(), digests, make, is_capped }
     }
 }
 
@@ -286,22 +287,22 @@ pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
             Verdict::Unknown => "UNKNOWN",
         };
         writeln!(out, "GPU {} {}: {word}  ({})", gpu.index, gpu.name, gpu.uuid)?;
-        let it = &gpu.measured;
-        if it.memory_passes > 0 {
+        let numbers = &gpu.measured;
+        if numbers.memory_passes > 0 {
             // An emulated GPU has little memory.
             let (shift, unit) =
-                if it.memory_bytes_free < 1 << 26 { (10, "KiB") } else { (20, "MiB") };
-            let tested = it.memory_bytes >> shift;
-            let free = it.memory_bytes_free >> shift;
-            let passes = it.memory_passes;
-            let rate = it.memory_bytes_per_second >> 20;
+                if numbers.memory_bytes_free < 1 << 26 { (10, "KiB") } else { (20, "MiB") };
+            let tested = numbers.memory_bytes >> shift;
+            let free = numbers.memory_bytes_free >> shift;
+            let passes = numbers.memory_passes;
+            let rate = numbers.memory_bytes_per_second >> 20;
             write!(out, "  memory: {tested} of {free} {unit} that were free, ")?;
             writeln!(out, "{passes} passes, {rate} MiB/s")?;
         }
-        if !it.digests.is_empty() {
-            writeln!(out, "  votes: {} kernels, on all SMs", it.digests.len())?;
+        if !numbers.digests.is_empty() {
+            writeln!(out, "  votes: {} kernels, on all SMs", numbers.digests.len())?;
         }
-        if let Some(links) = &it.links {
+        if let Some(links) = &numbers.links {
             let from = mib_rate(links, Way::HostToDevice);
             let to = mib_rate(links, Way::DeviceToHost);
             let peers = match links.peers {

@@ -13,7 +13,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
 
 use super::arch;
-use super::child_process::{Missed, Stop, ask};
+use super::child_process::{Missed, Stop, run_check};
 use super::cuda::{DeviceInfo, FailureKind};
 use super::nvml_counters::GpuSample;
 use super::report::{GpuReport, Numbers, Report};
@@ -150,7 +150,7 @@ pub(crate) enum Reading {
 /// Reads a GPU's counters and gauges from NVML, in a child.
 pub(crate) async fn watch(uuid: &str, patience: Duration) -> Reading {
     let request = Request::of(Check::Watch, uuid);
-    match ask(&request, patience, &Stop::never()).await {
+    match run_check(&request, patience, &Stop::never()).await {
         Ok(CheckAnswer::Watch(it)) => Reading::Watched(it),
         Err(Missed::Failed(failure)) => match failure.kind {
             FailureKind::Device | FailureKind::Trap => Reading::Broken(failure.message),
@@ -166,7 +166,7 @@ pub(crate) async fn watch(uuid: &str, patience: Duration) -> Reading {
 pub(crate) async fn cuda_uuids() -> Option<Vec<String>> {
     // Without persistence mode, the driver takes seconds for each GPU.
     const TIMEOUT: Duration = Duration::from_secs(30);
-    let answer = ask(&Request::of(Check::Order, ""), TIMEOUT, &Stop::never()).await;
+    let answer = run_check(&Request::of(Check::Order, ""), TIMEOUT, &Stop::never()).await;
     let Ok(CheckAnswer::Devices(devices)) = answer else { return None };
     Some(devices.into_iter().map(|device| device.uuid).collect())
 }
@@ -178,7 +178,7 @@ async fn devices(
     stop: &Stop,
 ) -> Result<Option<Vec<DeviceInfo>>, Fault> {
     let request = Request::of(Check::Devices, uuid);
-    let message = match ask(&request, patience, stop).await {
+    let message = match run_check(&request, patience, stop).await {
         Ok(CheckAnswer::Devices(devices)) if !devices.is_empty() => return Ok(Some(devices)),
         Ok(CheckAnswer::Devices(_)) => {
             return Err(Fault::new(FaultCode::NotFound, "the NVIDIA driver knows no GPU"));
@@ -240,7 +240,7 @@ impl GpuChecks<'_> {
         if matches!(self.options.tier, Tier::T1 | Tier::T2 | Tier::T3)
             && let Some(baseline) = baseline::of(&self.device.name)
         {
-            findings.extend(baseline.judge(&numbers.seen(self.device)));
+            findings.extend(baseline.judge(&numbers.observed(self.device)));
         }
         Some(GpuReport::new(self.device, verdict(&findings), findings, numbers))
     }
@@ -275,9 +275,9 @@ impl GpuChecks<'_> {
             let mut request = self.request(check, round);
             request.plain = is_plain && check == Check::Wave;
             let patience = self.options.patience + Duration::from_secs(u64::from(request.seconds));
-            let asked_at = self.options.clock.now();
-            let answer = ask(&request, patience, &self.options.stop).await;
-            let spent = self.options.clock.now().since(asked_at).0;
+            let started_at = self.options.clock.now();
+            let answer = run_check(&request, patience, &self.options.stop).await;
+            let spent = self.options.clock.now().since(started_at).0;
             *numbers.check_millis.entry(check.name().to_owned()).or_default() += spent;
             match answer {
                 Ok(CheckAnswer::Votes(rounds)) => {
@@ -363,22 +363,22 @@ impl GpuChecks<'_> {
     }
 
     fn request(&self, check: Check, round: u32) -> Request {
-        let it = self.options;
-        let seconds = match it.tier {
-            Tier::T3 => (it.seconds / SOAK_ROUNDS).min(it.tier.work_seconds()),
-            Tier::T0 | Tier::T1 | Tier::T2 | Tier::T4 => it.seconds,
+        let options = self.options;
+        let seconds = match options.tier {
+            Tier::T3 => (options.seconds / SOAK_ROUNDS).min(options.tier.work_seconds()),
+            Tier::T0 | Tier::T1 | Tier::T2 | Tier::T4 => options.seconds,
         };
         Request {
             gpu: self.device.index,
             // Each round of a soak has its own seed.
-            seed: it.seed.wrapping_add(u64::from(round).wrapping_mul(0xd134_2543_de82_ef95)),
-            first: it.first.filter(|_| round == 0),
-            passes: it.tier.memory_passes(),
+            seed: options.seed.wrapping_add(u64::from(round).wrapping_mul(0xd134_2543_de82_ef95)),
+            first: options.first.filter(|_| round == 0),
+            passes: options.tier.memory_passes(),
             seconds,
-            turn: it.turn,
-            peers: it.peers.clone(),
-            hold_seconds: if it.tier == Tier::T3 { seconds } else { 0 },
-            rows: it.tier == Tier::T3,
+            turn: options.turn,
+            peers: options.peers.clone(),
+            hold_seconds: if options.tier == Tier::T3 { seconds } else { 0 },
+            rows: options.tier == Tier::T3,
             ..Request::of(check, &self.device.uuid)
         }
     }

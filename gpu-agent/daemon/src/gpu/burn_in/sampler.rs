@@ -76,7 +76,7 @@ impl Sampler {
     }
 
     /// All samples until now.
-    pub(super) fn seen(&self) -> Vec<Sample> {
+    pub(super) fn samples(&self) -> Vec<Sample> {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

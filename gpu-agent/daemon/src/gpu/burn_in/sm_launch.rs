@@ -13,11 +13,11 @@ const WARPS: u32 = THREADS / 32;
 /// Words of a record.
 const RECORD: usize = 8;
 /// No SM is the canary.
-const NOBODY: u32 = u32::MAX;
+const NO_CANARY: u32 = u32::MAX;
 /// The most launches until every SM has taken part.
 const TRIES: u32 = 8;
 
-pub(super) struct Ballot<'a> {
+pub(super) struct SmLauncher<'a> {
     pub gpu: &'a CudaGpu,
     /// Bytes of shared memory per block: so many that two blocks do not fit on one SM.
     pub shared: u32,
@@ -26,7 +26,7 @@ pub(super) struct Ballot<'a> {
 
 /// The parameters of a round.
 #[derive(Default)]
-pub(super) struct About<'a> {
+pub(super) struct RoundSpec<'a> {
     pub name: &'a str,
     /// The SM that is instructed to return a wrong result.
     pub canary: Option<u32>,
@@ -37,7 +37,7 @@ pub(super) struct About<'a> {
     pub expected: Option<Expected>,
 }
 
-impl<'a> Ballot<'a> {
+impl<'a> SmLauncher<'a> {
     /// # Errors
     /// There is no memory for records.
     pub(super) fn new(gpu: &'a CudaGpu) -> Result<Self, Failure> {
@@ -57,7 +57,7 @@ impl<'a> Ballot<'a> {
 
     /// Chooses the SM that returns a wrong result, to prove that deviations are detected. It is one
     /// that took part, because SM ids need not be consecutive.
-    pub(super) fn liar(seed: u64, of: &[Round]) -> u32 {
+    pub(super) fn canary_sm(seed: u64, of: &[Round]) -> u32 {
         let votes = of.first().map_or(&[][..], |round| &round.votes);
         let sms: BTreeSet<u32> = votes.iter().map(|it| it.sm).collect();
         let nth = seed.checked_rem(sms.len() as u64).and_then(|nth| usize::try_from(nth).ok());
@@ -77,7 +77,7 @@ impl<'a> Ballot<'a> {
     ) -> Result<(), Failure> {
         use Argument::{Long, Word};
         let records = Long(self.pinned.address());
-        let canary = Word(canary.unwrap_or(NOBODY));
+        let canary = Word(canary.unwrap_or(NO_CANARY));
         let all = [&[records], between, &[canary]].concat();
         let shape = Shape { blocks: self.gpu.info.sms, threads: THREADS, shared: self.shared };
         self.gpu.launch(kernel, shape, &all)
@@ -90,26 +90,26 @@ impl<'a> Ballot<'a> {
     /// A driver call or the GPU fails.
     pub(super) fn round(
         &self,
-        about: About,
+        spec: RoundSpec,
         kernel: &Kernel,
         between: &[Argument],
     ) -> Result<(Round, u64), Failure> {
-        let canary = about.canary;
-        let mut round = self.empty(about);
+        let canary = spec.canary;
+        let mut round = self.empty(spec);
         round.is_warm = kernel.is_warm();
         let mut nanos = 0;
         for _ in 0..TRIES {
             self.clear();
             nanos += self.gpu.timed(|| self.start(kernel, between, canary))?;
-            if self.take(&mut round) {
+            if self.collect(&mut round) {
                 break;
             }
         }
         Ok((round, nanos))
     }
 
-    pub(super) fn empty(&self, about: About) -> Round {
-        empty(self.gpu, about)
+    pub(super) fn empty(&self, spec: RoundSpec) -> Round {
+        empty(self.gpu, spec)
     }
 
     /// Clears the records.
@@ -119,7 +119,7 @@ impl<'a> Ballot<'a> {
 
     /// Adds the records of finished launches to the round, and counts those with a wrong checksum.
     /// Returns true if all SMs have taken part.
-    pub(super) fn take(&self, round: &mut Round) -> bool {
+    pub(super) fn collect(&self, round: &mut Round) -> bool {
         let words = self.pinned.read();
         let (records, _) = words.as_chunks::<RECORD>();
         for [sm, block, warp, sum, low, high, spent_low, spent_high] in records.iter().copied() {
@@ -127,8 +127,8 @@ impl<'a> Ballot<'a> {
             if low | high | spent_low | spent_high == 0 {
                 continue;
             }
-            let wanted = kernels::sum([sm, block, warp, low, high, spent_low, spent_high]);
-            if sum != wanted {
+            let expected_sum = kernels::sum([sm, block, warp, low, high, spent_low, spent_high]);
+            if sum != expected_sum {
                 round.spoiled += 1;
                 continue;
             }
@@ -136,16 +136,16 @@ impl<'a> Ballot<'a> {
             let cycles = kernels::join_words(spent_low, spent_high);
             round.votes.push(Vote { sm, warp, digest, cycles });
         }
-        let mut seen: Vec<u32> = round.votes.iter().map(|it| it.sm).collect();
-        seen.sort_unstable();
-        seen.dedup();
-        seen.len() >= self.gpu.info.sms as usize
+        let mut sms: Vec<u32> = round.votes.iter().map(|it| it.sm).collect();
+        sms.sort_unstable();
+        sms.dedup();
+        sms.len() >= self.gpu.info.sms as usize
     }
 }
 
 /// A round without votes.
-pub(super) fn empty(gpu: &CudaGpu, about: About) -> Round {
-    let About { name, canary, is_paced, steps, expected } = about;
+pub(super) fn empty(gpu: &CudaGpu, spec: RoundSpec) -> Round {
+    let RoundSpec { name, canary, is_paced, steps, expected } = spec;
     Round {
         name: name.to_owned(),
         votes: Vec::new(),

@@ -15,17 +15,17 @@ use specs::unit::{Instant, Millis};
 use tokio::process::Command;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use super::kernel_log::HeardLines;
+use super::kernel_log::LogCursor;
 use super::proof::{self, Signer};
-use super::{HealthOptions, News, kernel_log, nvml_events};
+use super::{HealthOptions, HealthUpdate, kernel_log, nvml_events};
 use crate::gpu::burn_in::{self, BurnInOptions, Reading, Stop, StopHandle};
 
 /// How often counters are read.
 const READ_SPAN: Millis = Millis(10_000);
 /// The pause before a read is retried that was not answered.
-const ASK_AGAIN_SPAN: Millis = Millis(1_000);
+const RETRY_PAUSE: Millis = Millis(1_000);
 /// The time for monitoring processes to exit before a reset.
-const LET_GO_SPAN: Millis = Millis(1_000);
+const RELEASE_SPAN: Millis = Millis(1_000);
 /// The timeout of a read. With the two intervals above, a hung NVML is detected within half a
 /// minute.
 const READ_PATIENCE: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ const RESET_SPAN: Millis = Millis(600_000);
 type BurnInFindings = (Evidence, Compared);
 
 /// A running burn-in.
-pub(super) struct UnderWay {
+pub(super) struct RunningBurnIn {
     pub(super) number: u64,
     pub(super) tier: BurnInTier,
     pub(super) begun: Instant,
@@ -47,7 +47,7 @@ pub(super) struct UnderWay {
     ended: oneshot::Receiver<()>,
 }
 
-impl UnderWay {
+impl RunningBurnIn {
     pub(super) fn stop(&self) {
         self.stop.stop();
     }
@@ -58,13 +58,13 @@ impl UnderWay {
     }
 }
 
-pub(super) struct BurnInRunner {
+pub(super) struct GpuTasks {
     env: Env,
     pub(super) gpus: Vec<GpuInfo>,
     pub(super) signer: Signer,
     options: HealthOptions,
-    tell: mpsc::Sender<News>,
-    pub(super) heard: HeardLines,
+    sender: mpsc::Sender<HealthUpdate>,
+    pub(super) cursor: LogCursor,
     /// Notified when the driver did not answer for a GPU. Its answers for the other GPUs then show
     /// whether that GPU is lost.
     silence: Notify,
@@ -72,14 +72,14 @@ pub(super) struct BurnInRunner {
     is_resetting: watch::Sender<bool>,
 }
 
-impl BurnInRunner {
+impl GpuTasks {
     pub(super) fn new(
         env: &Env,
         gpus: Vec<GpuInfo>,
         signer: Signer,
         options: HealthOptions,
-        tell: mpsc::Sender<News>,
-        heard: HeardLines,
+        sender: mpsc::Sender<HealthUpdate>,
+        cursor: LogCursor,
     ) -> Arc<Self> {
         let silence = Notify::new();
         let is_resetting = watch::Sender::new(false);
@@ -88,8 +88,8 @@ impl BurnInRunner {
             gpus,
             signer,
             options,
-            tell,
-            heard,
+            sender,
+            cursor,
             silence,
             is_resetting,
         })
@@ -103,34 +103,45 @@ impl BurnInRunner {
     pub(super) fn burn_in(
         self: &Arc<Self>,
         number: u64,
-        it: BurnIn,
+        request: BurnIn,
         peers: &[GpuIndex],
-    ) -> UnderWay {
-        tracing::info!(gpu = %it.gpu, tier = %it.tier, "a burn-in begins");
+    ) -> RunningBurnIn {
+        tracing::info!(gpu = %request.gpu, tier = %request.tier, "a burn-in begins");
         let (handle, stop) = StopHandle::new();
         let (end, ended) = oneshot::channel();
-        let others = peers.iter().filter(|peer| **peer != it.gpu);
+        let others = peers.iter().filter(|peer| **peer != request.gpu);
         let peers = others.filter_map(|peer| Some(self.info(*peer)?.uuid.clone())).collect();
-        let doctor = self.clone();
+        let tasks = self.clone();
         self.env.spawn(async move {
-            let told = doctor.burnt_in(it, peers, stop).await;
+            let result = tasks.run_burn_in(request, peers, stop).await;
             drop(end);
             // The receiver is gone once the agent has exited.
-            let _ = doctor.tell.send(News::BurntIn(number, it, told)).await;
+            let _ = tasks.sender.send(HealthUpdate::BurntIn(number, request, result)).await;
         });
-        UnderWay { number, tier: it.tier, begun: self.env.clock.now(), stop: handle, ended }
+        RunningBurnIn {
+            number,
+            tier: request.tier,
+            begun: self.env.clock.now(),
+            stop: handle,
+            ended,
+        }
     }
 
     /// None if it was stopped.
-    async fn burnt_in(&self, it: BurnIn, peers: Vec<String>, stop: Stop) -> Option<BurnInFindings> {
-        let Some(info) = self.info(it.gpu) else {
+    async fn run_burn_in(
+        &self,
+        request: BurnIn,
+        peers: Vec<String>,
+        stop: Stop,
+    ) -> Option<BurnInFindings> {
+        let Some(info) = self.info(request.gpu) else {
             return Some(hindered("the GPU is gone".into()));
         };
-        let tier = Tier::from(it.tier);
-        let most = self.options.burn_in_seconds;
+        let tier = Tier::from(request.tier);
+        let seconds_max = self.options.burn_in_seconds;
         let seconds = match tier {
-            Tier::T0 | Tier::T1 | Tier::T4 => most.min(tier.work_seconds()),
-            Tier::T2 => most,
+            Tier::T0 | Tier::T1 | Tier::T4 => seconds_max.min(tier.work_seconds()),
+            Tier::T2 => seconds_max,
             Tier::T3 => self.options.soak_minutes.saturating_mul(60),
         };
         let mut seed = [0; 8];
@@ -143,7 +154,7 @@ impl BurnInRunner {
             seed: u64::from_le_bytes(seed),
             first: Some(FIRST_SEED),
             patience: CHECK_PATIENCE,
-            turn: it.turn,
+            turn: request.turn,
             peers: Some(peers),
             stop,
             clock: self.env.clock.clone(),
@@ -153,7 +164,7 @@ impl BurnInRunner {
             Err(fault) => return Some(hindered(fault.to_string())),
         };
         let evidence = Evidence::of_burn_in(report.conclusion(), |warning| {
-            self.passed(info, report.product(), it.tier, warning)
+            self.passed(info, report.product(), request.tier, warning)
         });
         Some((evidence, report.compared(proof::kernels(&self.env))))
     }
@@ -175,32 +186,32 @@ impl BurnInRunner {
     }
 
     /// Resets a GPU or the machine with the operator's command. The result is sent as an update.
-    pub(super) fn reset(self: &Arc<Self>, it: Reset) {
+    pub(super) fn reset(self: &Arc<Self>, request: Reset) {
         let Some(program) = self.options.reset_command.clone() else { return };
-        tracing::warn!(gpu = %it.gpu, rung = %it.rung, program = %program.display(), "a reset begins");
-        let doctor = self.clone();
+        tracing::warn!(gpu = %request.gpu, rung = %request.rung, program = %program.display(), "a reset begins");
+        let tasks = self.clone();
         self.env.spawn(async move {
-            doctor.is_resetting.send_replace(true);
-            doctor.env.sleep(LET_GO_SPAN).await;
-            let outcome = doctor.run_reset(&program, it).await;
-            doctor.is_resetting.send_replace(false);
-            let outcome = match (it.rung, outcome) {
+            tasks.is_resetting.send_replace(true);
+            tasks.env.sleep(RELEASE_SPAN).await;
+            let outcome = tasks.run_reset(&program, request).await;
+            tasks.is_resetting.send_replace(false);
+            let outcome = match (request.rung, outcome) {
                 (ResetLevel::Gpu, outcome) => outcome,
                 (ResetLevel::Machine | ResetLevel::Power, Ok(())) => {
                     // This process ends with the machine; the next lifetime detects the reboot.
-                    doctor.env.sleep(RESET_SPAN).await;
+                    tasks.env.sleep(RESET_SPAN).await;
                     Err("the machine is still up".to_owned())
                 }
                 (ResetLevel::Machine | ResetLevel::Power, Err(why)) => Err(why),
             };
-            let _ = doctor.tell.send(News::Reset(it.gpu, outcome)).await;
+            let _ = tasks.sender.send(HealthUpdate::Reset(request.gpu, outcome)).await;
         });
     }
 
-    async fn run_reset(&self, program: &Path, it: Reset) -> Result<(), String> {
-        let uuid = self.info(it.gpu).map(|info| info.uuid.clone()).unwrap_or_default();
+    async fn run_reset(&self, program: &Path, request: Reset) -> Result<(), String> {
+        let uuid = self.info(request.gpu).map(|info| info.uuid.clone()).unwrap_or_default();
         let mut command = Command::new(program);
-        command.args([it.rung.as_str(), &uuid]).kill_on_drop(true);
+        command.args([request.rung.as_str(), &uuid]).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit());
         let ended = self.env.timeout(RESET_SPAN, command.status()).await;
         let program = program.display();
@@ -215,18 +226,18 @@ impl BurnInRunner {
     /// Starts the tasks that read counters, follow the kernel log, and listen to NVML.
     pub(super) fn watch(self: &Arc<Self>) {
         for info in &self.gpus {
-            let doctor = self.clone();
+            let tasks = self.clone();
             let info = info.clone();
-            self.env.spawn(async move { doctor.read_counters(&info).await });
+            self.env.spawn(async move { tasks.read_counters(&info).await });
         }
         if !self.gpus.is_empty() {
             let log = &self.options.kernel_log;
-            let heard = self.heard.clone();
-            kernel_log::follow(log, self.gpus.clone(), heard, self.tell.clone());
-            let doctor = self.clone();
+            let cursor = self.cursor.clone();
+            kernel_log::follow(log, self.gpus.clone(), cursor, self.sender.clone());
+            let tasks = self.clone();
             self.env.spawn(async move {
-                let resets = doctor.is_resetting.subscribe();
-                nvml_events::hear(&doctor.env, &doctor.gpus, &doctor.tell, resets).await;
+                let resets = tasks.is_resetting.subscribe();
+                nvml_events::run(&tasks.env, &tasks.gpus, &tasks.sender, resets).await;
             });
         }
     }
@@ -242,26 +253,26 @@ impl BurnInRunner {
                 read = burn_in::watch(&info.uuid, READ_PATIENCE) => read,
                 _ = resets.wait_for(|is_resetting| *is_resetting) => continue,
             };
-            let (told, gauges) = match read {
-                Reading::Watched(it) => {
-                    let told = history.handle_reading(&it.counters, it.gauges.recovery);
-                    (told, Some(Box::new(it.gauges)))
+            let (evidence, gauges) = match read {
+                Reading::Watched(sample) => {
+                    let evidence = history.handle_reading(&sample.counters, sample.gauges.recovery);
+                    (evidence, Some(Box::new(sample.gauges)))
                 }
                 Reading::Broken(why) => (vec![Evidence::Fault(why)], None),
                 Reading::Refused(why) => (vec![Evidence::Refused(why)], None),
                 Reading::None => (vec![Evidence::Silent], None),
             };
-            let is_silent = told == [Evidence::Silent];
+            let is_silent = evidence == [Evidence::Silent];
             silences = if is_silent { silences + 1 } else { 0 };
-            let told = told.into_iter().map(|it| News::Learnt(info.index, it));
-            for news in told.chain([News::Read(info.index, gauges)]) {
-                if self.tell.send(news).await.is_err() {
+            let evidence = evidence.into_iter().map(|it| HealthUpdate::Evidence(info.index, it));
+            for update in evidence.chain([HealthUpdate::Read(info.index, gauges)]) {
+                if self.sender.send(update).await.is_err() {
                     return;
                 }
             }
             if is_silent && silences <= SILENCES_MAX {
                 self.silence.notify_waiters();
-                self.env.sleep(ASK_AGAIN_SPAN).await;
+                self.env.sleep(RETRY_PAUSE).await;
             } else {
                 tokio::select! {
                     () = self.env.sleep(READ_SPAN) => {}

@@ -17,7 +17,7 @@ use specs::gpu::GpuInfo;
 use specs::id::GpuIndex;
 use tokio::sync::mpsc;
 
-use super::News;
+use super::HealthUpdate;
 use crate::gpu::inventory;
 
 /// The pause at the end of the log.
@@ -25,21 +25,21 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The sequence number of the last line that was read; 0 for none.
 #[derive(Debug, Clone, Default)]
-pub(super) struct HeardLines(Arc<AtomicU64>);
+pub(super) struct LogCursor(Arc<AtomicU64>);
 
-impl HeardLines {
+impl LogCursor {
     pub(super) fn after(last: Option<u64>) -> Self {
         Self(Arc::new(AtomicU64::new(last.unwrap_or(0))))
     }
 
     /// Marks all existing lines as read.
-    fn note_last(&self, log: &Path) -> std::io::Result<()> {
+    fn skip_existing(&self, log: &Path) -> std::io::Result<()> {
         let mut lines = BufReader::new(open(log)?);
         let mut line = Vec::new();
         loop {
             match lines.read_until(b'\n', &mut line) {
                 Ok(0) => return Ok(()),
-                Ok(_) => self.note(xid::sequence(&String::from_utf8_lossy(&line))),
+                Ok(_) => self.advance(xid::sequence(&String::from_utf8_lossy(&line))),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
                 Err(error) => return Err(error),
@@ -48,7 +48,7 @@ impl HeardLines {
         }
     }
 
-    fn note(&self, number: Option<u64>) {
+    fn advance(&self, number: Option<u64>) {
         self.0.fetch_max(number.unwrap_or(0), Ordering::Relaxed);
     }
 
@@ -65,11 +65,16 @@ fn open(path: &Path) -> std::io::Result<File> {
 
 /// Follows the log on a separate thread, from the last line that an earlier lifetime read, or else
 /// from its end.
-pub(super) fn follow(path: &Path, gpus: Vec<GpuInfo>, heard: HeardLines, tell: mpsc::Sender<News>) {
+pub(super) fn follow(
+    path: &Path,
+    gpus: Vec<GpuInfo>,
+    cursor: LogCursor,
+    sender: mpsc::Sender<HealthUpdate>,
+) {
     let path = path.to_owned();
     let thread = thread::Builder::new().name("kernel-log".into());
     let spawned = thread.spawn(move || {
-        if let Err(error) = read(&path, &gpus, &heard, &tell) {
+        if let Err(error) = read(&path, &gpus, &cursor, &sender) {
             let path = path.display();
             tracing::warn!(%path, %error, "the kernel's log cannot be read: events go unseen");
         }
@@ -82,17 +87,17 @@ pub(super) fn follow(path: &Path, gpus: Vec<GpuInfo>, heard: HeardLines, tell: m
 fn read(
     path: &Path,
     gpus: &[GpuInfo],
-    heard: &HeardLines,
-    tell: &mpsc::Sender<News>,
+    cursor: &LogCursor,
+    sender: &mpsc::Sender<HealthUpdate>,
 ) -> std::io::Result<()> {
     let mut file = open(path)?;
     // Skip existing lines without an earlier lifetime, and always in a copy of the log.
     let is_kernels = file.metadata()?.file_type().is_char_device();
-    let mut missed_after = if is_kernels { heard.get() } else { None };
+    let mut missed_after = if is_kernels { cursor.get() } else { None };
     if missed_after.is_none() {
         file.seek(SeekFrom::End(0))?;
         if is_kernels {
-            heard.note_last(path)?;
+            cursor.skip_existing(path)?;
         }
     }
     let mut lines = BufReader::new(file);
@@ -108,18 +113,18 @@ fn read(
                 let number = xid::sequence(&text).unwrap_or(0);
                 let event = xid::parse(&text);
                 line.clear();
-                heard.note(Some(number));
+                cursor.advance(Some(number));
                 let is_new = missed_after.is_none_or(|last| number > last);
                 let Some(event) = event.filter(|_| is_new) else { continue };
                 if of_place(&places, &event.place).is_none() && places.len() < gpus.len() {
                     places = inventory::places(gpus);
                 }
                 let Some(index) = of_place(&places, &event.place) else { continue };
-                let news = match event.recovery.and_then(Recovery::of) {
-                    Some(recovery) => News::Learnt(index, Evidence::Recovery(recovery)),
-                    None => News::Told(index, event.event, Source::KernelLog),
+                let update = match event.recovery.and_then(Recovery::of) {
+                    Some(recovery) => HealthUpdate::Evidence(index, Evidence::Recovery(recovery)),
+                    None => HealthUpdate::DriverEvent(index, event.event, Source::KernelLog),
                 };
-                if tell.blocking_send(news).is_err() {
+                if sender.blocking_send(update).is_err() {
                     return Ok(());
                 }
             }
@@ -131,7 +136,7 @@ fn read(
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => line.clear(),
             Err(error) => return Err(error),
         }
-        if tell.is_closed() {
+        if sender.is_closed() {
             return Ok(());
         }
     }

@@ -11,9 +11,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
-use super::News;
+use super::HealthUpdate;
 use crate::THIS_PROGRAM;
-use crate::gpu::burn_in::ChildLine;
+use crate::gpu::burn_in::ListenerLine;
 
 /// The pause before a process that ended is started again.
 const PAUSE: Millis = Millis(10_000);
@@ -21,19 +21,19 @@ const PAUSE: Millis = Millis(10_000);
 const LINE_BYTES_MAX: u64 = 4 << 10;
 
 /// Listens indefinitely, except during a reset.
-pub(super) async fn hear(
+pub(super) async fn run(
     env: &Env,
     gpus: &[GpuInfo],
-    tell: &mpsc::Sender<News>,
+    sender: &mpsc::Sender<HealthUpdate>,
     mut resets: watch::Receiver<bool>,
 ) {
     let mut why = String::new();
-    while !tell.is_closed() {
+    while !sender.is_closed() {
         if resets.wait_for(|is_resetting| !is_resetting).await.is_err() {
             return;
         }
         let ended = tokio::select! {
-            ended = listen(gpus, tell) => ended,
+            ended = listen(gpus, sender) => ended,
             _ = resets.wait_for(|is_resetting| *is_resetting) => continue,
         };
         let ended = match ended {
@@ -50,7 +50,7 @@ pub(super) async fn hear(
 }
 
 /// Listens until the child exits, and returns the reason.
-async fn listen(gpus: &[GpuInfo], tell: &mpsc::Sender<News>) -> std::io::Result<String> {
+async fn listen(gpus: &[GpuInfo], sender: &mpsc::Sender<HealthUpdate>) -> std::io::Result<String> {
     let mut command = Command::new(THIS_PROGRAM);
     command.arg("listen").args(gpus.iter().map(|gpu| &gpu.uuid)).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -64,14 +64,15 @@ async fn listen(gpus: &[GpuInfo], tell: &mpsc::Sender<News>) -> std::io::Result<
             return Ok(format!("the process ended ({})", child.wait().await?));
         }
         match serde_json::from_str(&line) {
-            Ok(ChildLine::Event { uuid, code }) => {
+            Ok(ListenerLine::Event { uuid, code }) => {
                 let Some(gpu) = gpus.iter().find(|gpu| gpu.uuid == uuid) else { continue };
-                let update = News::Told(gpu.index, DriverEvent::of(code), Source::Library);
-                if tell.send(update).await.is_err() {
+                let update =
+                    HealthUpdate::DriverEvent(gpu.index, DriverEvent::of(code), Source::Library);
+                if sender.send(update).await.is_err() {
                     return Ok("the agent ends".into());
                 }
             }
-            Ok(ChildLine::Deaf(why)) => return Ok(why),
+            Ok(ListenerLine::Deaf(why)) => return Ok(why),
             Err(error) => return Ok(format!("it said what makes no sense: {error}")),
         }
     }

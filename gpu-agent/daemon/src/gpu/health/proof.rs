@@ -9,12 +9,12 @@ use specs::gpu::{BurnInTier, GpuInfo, HealthProof, SignedProof};
 use specs::id::NodeId;
 
 use crate::gpu::burn_in;
-use crate::link::certificate_renewal::Current;
+use crate::link::certificate_renewal::SharedCredentials;
 
 /// Signs with the agent's own key, so that any site that trusts the agent's site can verify it.
 pub(super) struct Signer {
     node: NodeId,
-    credentials: Current,
+    credentials: SharedCredentials,
 }
 
 /// SHA-256 of the list of the kernels' hashes.
@@ -23,7 +23,7 @@ pub(super) fn kernels(env: &Env) -> Blob {
 }
 
 impl Signer {
-    pub(super) fn new(node: NodeId, credentials: Current) -> Self {
+    pub(super) fn new(node: NodeId, credentials: SharedCredentials) -> Self {
         Self { node, credentials }
     }
 
@@ -81,7 +81,7 @@ mod tests {
     /// Peers identify a release's kernels by its version.
     #[test]
     fn kernels_of_this_release_are_registered() {
-        let said = HealthProof {
+        let proof = HealthProof {
             site: "giga".parse().unwrap(),
             node: "g1".parse().unwrap(),
             index: specs::id::GpuIndex(0),
@@ -94,16 +94,16 @@ mod tests {
             agent: env!("CARGO_PKG_VERSION").into(),
             baseline: String::new(),
         };
-        assert!(KERNELS.iter().any(|(version, _)| *version == said.agent), "{}", said.agent);
-        let digits: Vec<String> = said.kernels.0.iter().map(|it| format!("{it:02x}")).collect();
+        assert!(KERNELS.iter().any(|(version, _)| *version == proof.agent), "{}", proof.agent);
+        let digits: Vec<String> = proof.kernels.0.iter().map(|it| format!("{it:02x}")).collect();
         assert!(
-            said.names_its_kernels(),
+            proof.names_its_kernels(),
             "write {} into KERNELS in specs/src/gpu.rs",
             digits.concat()
         );
-        let other = HealthProof { kernels: Blob(vec![7; 32]), ..said.clone() };
+        let other = HealthProof { kernels: Blob(vec![7; 32]), ..proof.clone() };
         assert!(!other.names_its_kernels());
-        assert!(!HealthProof { kernels: Blob::default(), ..said }.names_its_kernels());
+        assert!(!HealthProof { kernels: Blob::default(), ..proof }.names_its_kernels());
         assert!(HealthProof { agent: "99.0.0".into(), ..other }.names_its_kernels());
     }
 }

@@ -81,13 +81,13 @@ fn read(
     if raw.site != site.as_str() {
         return Ok(all);
     }
-    for it in raw.gpus {
-        let decoded = it.results.iter().map(|bytes| BurnInResult::decode(bytes));
+    for stored in raw.gpus {
+        let decoded = stored.results.iter().map(|bytes| BurnInResult::decode(bytes));
         let mut results: Vec<BurnInResult> = decoded
             .collect::<Result<_, _>>()
-            .map_err(|error| invalid_data(format!("a result of {}: {error}", it.uuid)))?;
+            .map_err(|error| invalid_data(format!("a result of {}: {error}", stored.uuid)))?;
         results.drain(..results.len().saturating_sub(RESULTS_MAX));
-        let known = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == it.uuid);
+        let known = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == stored.uuid);
         if let Some(gpu) = known {
             all.insert(gpu.index, results);
         }

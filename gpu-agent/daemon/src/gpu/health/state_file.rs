@@ -17,7 +17,7 @@ const FILE: &str = "health.json";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeptFile {
+struct StateFile {
     /// When this was written, by this machine's clock.
     at_millis: u64,
     /// The kernel's boot id at that time; empty if it is unavailable.
@@ -26,12 +26,12 @@ struct KeptFile {
     /// The last line of the kernel log that was read in that boot.
     #[serde(default)]
     heard: Option<u64>,
-    gpus: Vec<KeptGpu>,
+    gpus: Vec<StoredGpu>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeptGpu {
+struct StoredGpu {
     uuid: String,
     state: String,
     why: String,
@@ -74,18 +74,18 @@ pub(super) fn text(
 ) -> io::Result<Vec<u8>> {
     let boot_id = boot_id();
     let gpus = kept.iter().filter_map(|health| raw_gpu(health, gpus)).collect();
-    let raw = KeptFile { at_millis: at.0, boot_id, heard, gpus };
+    let raw = StateFile { at_millis: at.0, boot_id, heard, gpus };
     Ok(serde_json::to_vec(&raw)?)
 }
 
-fn raw_gpu(stored: &KeptHealth, gpus: &[GpuInfo]) -> Option<KeptGpu> {
+fn raw_gpu(stored: &KeptHealth, gpus: &[GpuInfo]) -> Option<StoredGpu> {
     let info = gpus.iter().find(|gpu| gpu.index == stored.health.index)?;
     let proof = stored.proof.clone().map(|proof| RawProof {
         body: proof.body.0,
         signature: proof.signature.0,
         certificate: proof.certificate.0,
     });
-    Some(KeptGpu {
+    Some(StoredGpu {
         uuid: info.uuid.clone(),
         state: stored.health.state.to_string(),
         why: stored.health.why.clone(),
@@ -95,13 +95,13 @@ fn raw_gpu(stored: &KeptHealth, gpus: &[GpuInfo]) -> Option<KeptGpu> {
     })
 }
 
-fn raw_history(it: &History) -> RawHistory {
+fn raw_history(history: &History) -> RawHistory {
     RawHistory {
-        quarantines_millis: it.quarantines.iter().map(|ago| ago.0).collect(),
-        resets_millis: it.resets.iter().map(|(rung, ago)| (rung.to_string(), ago.0)).collect(),
-        needs: it.needs.map(|rung| rung.to_string()),
-        is_soaked: !it.needs_soak,
-        rules: it.rules,
+        quarantines_millis: history.quarantines.iter().map(|ago| ago.0).collect(),
+        resets_millis: history.resets.iter().map(|(rung, ago)| (rung.to_string(), ago.0)).collect(),
+        needs: history.needs.map(|rung| rung.to_string()),
+        is_soaked: !history.needs_soak,
+        rules: history.rules,
     }
 }
 
@@ -126,7 +126,7 @@ fn reset_level(name: &str) -> Option<ResetLevel> {
     ResetLevel::ALL.into_iter().find(|level| level.as_str() == name)
 }
 
-fn read(directory: &Path) -> Option<KeptFile> {
+fn read(directory: &Path) -> Option<StateFile> {
     let path = path(directory);
     let bytes = fs::read(&path).ok()?;
     let read = serde_json::from_slice(&bytes);
@@ -139,7 +139,7 @@ fn read(directory: &Path) -> Option<KeptFile> {
 
 /// The last line of the kernel log that an earlier lifetime read, unless the machine has rebooted
 /// since.
-pub(super) fn heard(directory: &Path) -> Option<u64> {
+pub(super) fn last_log_line(directory: &Path) -> Option<u64> {
     read(directory).filter(|it| !it.boot_id.is_empty() && it.boot_id == boot_id())?.heard
 }
 
@@ -207,7 +207,7 @@ mod tests {
         let all = [kept(0, GpuState::Healthy), kept(1, GpuState::Quarantined)];
         let written = text(&before, &all, Some(7), Timestamp(10_000)).unwrap();
         fs::write(path(folder.path()), written).unwrap();
-        assert!(boot_id().is_empty() || heard(folder.path()) == Some(7));
+        assert!(boot_id().is_empty() || last_log_line(folder.path()) == Some(7));
         let after = [info(0, "GPU-b"), info(1, "GPU-c"), info(2, "GPU-a")];
         let found = load(folder.path(), &after, Timestamp(10_400));
         assert_eq!(found.len(), 2);
@@ -224,7 +224,7 @@ mod tests {
         assert!(!then.needs_soak && !then.is_restarted);
         let text = fs::read_to_string(path(folder.path())).unwrap();
         fs::write(path(folder.path()), text.replace(&boot_id(), "another")).unwrap();
-        assert_eq!(heard(folder.path()), None);
+        assert_eq!(last_log_line(folder.path()), None);
         let restarted = load(folder.path(), &after, Timestamp(10_400));
         assert!(boot_id().is_empty() || restarted[&GpuIndex(2)].history.is_restarted);
         let early = load(folder.path(), &after, Timestamp(9_000));
