@@ -1,7 +1,9 @@
-//! Gives the programs of this package `OUT_DIR`, from which `src/emulator.rs` finds the emulator's library.
+//! Sets `OUT_DIR` for the programs of this package, from which `src/emulator.rs` finds the
+//! emulator's library.
 //!
-//! `cargo check`, clippy and rustdoc link nothing, so that in a new clone there is no library for them to
-//! read. They get an empty file in its place, which the linker replaces before a program is built.
+//! `cargo check`, clippy and rustdoc link nothing, so that in a new clone there is no library for
+//! them to read. They get an empty file in its place, which the linker replaces before a program is
+//! built.
 
 use std::env;
 use std::fs::{self, File};

@@ -151,8 +151,8 @@ impl Agent {
         self.metrics.unsound.set(i64::from(is_unsound));
     }
 
-    /// Begins a new lifetime if the site's inventory of this node is outdated, the node is idle, and
-    /// the site places nothing more here.
+    /// Begins a new lifetime if the site's inventory of this node is outdated, the node is idle,
+    /// and the site places nothing more here.
     fn register_again_if_due(&mut self, data_dir: &DataDir) {
         if self.is_leaving() {
             return;
@@ -173,8 +173,8 @@ impl Agent {
         self.reporter.send(&self.env, now, report);
     }
 
-    /// Why the node accepts nothing new. A job that ends because the agent leaves must not be placed
-    /// here again.
+    /// Why the node accepts nothing new. A job that ends because the agent leaves must not be
+    /// placed here again.
     fn trouble(&self, now: Instant) -> Option<NodeTrouble> {
         if self.is_leaving() {
             let trouble = node::trouble(Cause::Node, "its agent has been told to end");

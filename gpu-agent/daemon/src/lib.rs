@@ -34,7 +34,8 @@ mod output;
 pub mod remote_shell;
 mod start;
 
-/// For a child that is this program again, also when its file was replaced since, as an upgrade does.
+/// For a child that is this program again, also when its file was replaced since, as an upgrade
+/// does.
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
 
 pub use attempt::engine::{Launcher, SelfLauncher};

@@ -1,5 +1,5 @@
-//! The remote shell of a gang: a program with the interface of `ssh HOST COMMAND`, which `mpirun` uses to start its daemons.
-//! Decision 0048 describes the protocol and its failures.
+//! The remote shell of a gang: a program with the interface of `ssh HOST COMMAND`, which `mpirun`
+//! uses to start its daemons. Decision 0048 describes the protocol and its failures.
 //!
 //! ```text
 //!   mpirun ─▶ spillway-rsh ──Unix socket──▶ own supervisor: hosts, port, gang key
@@ -8,10 +8,12 @@
 //!
 //! # Invariants
 //! * A command runs only for a client that has the attempt's gang key, and at most once.
-//! * A supervisor gives the key only to its own descendants. The key is in no file and no environment.
+//! * A supervisor gives the key only to its own descendants. The key is in no file and no
+//!   environment.
 //! * A command is a child of the supervisor, so signals and fencing apply to it as to a task.
 //!
-//! Deliberately absent: agents and controllers, which may restart at any time; terminals; encryption.
+//! Deliberately absent: agents and controllers, which may restart at any time; terminals;
+//! encryption.
 
 mod channel;
 mod children;

@@ -394,7 +394,8 @@ fn each_tier_does_its_checks_and_a_soak_repeats_them() {
     let gate = tier("t1", "0", &[]);
     assert!(votes(&gate) >= 12, "{gate}");
     assert_eq!(gate["memoryPasses"], 6);
-    // On a busy machine one round may outlast the soak: the next is to last twice as long as that took.
+    // On a busy machine one round may outlast the soak: the next is to last twice as long as that
+    // took.
     let clock = Env::system().clock;
     let mut seconds = 4;
     let mut soaks = (0..4).map(|_| {
@@ -428,7 +429,8 @@ fn corrupted_copy_is_reported_with_its_direction() {
 
 #[test]
 fn link_is_not_blamed_for_a_faulty_sm() {
-    // Whichever of its additions goes wrong, the check of a copy on that SM goes wrong too at times.
+    // Whichever of its additions goes wrong, the check of a copy on that SM goes wrong too at
+    // times.
     let flaky = |seed| Fault::FlakySm { sm: 7, unit: UnitKind::Integer, bit: 26, every: 370, seed };
     for (planted, seed) in [
         (2_371_471_436_897_494_550, "131639465097007"),

@@ -96,7 +96,8 @@ impl LocalNode {
         self.registration.handle_response(now, is_idle)
     }
 
-    /// Begins a new lifetime if the registration requires one. The caller has to replace its runner.
+    /// Begins a new lifetime if the registration requires one. The caller has to replace its
+    /// runner.
     pub(super) fn poll_new_lifetime(
         &mut self,
         env: &Env,

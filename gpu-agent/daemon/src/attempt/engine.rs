@@ -109,7 +109,8 @@ pub(crate) enum AttemptProgress {
     Ended { lease: LeaseId, exit: ExitRecord },
 }
 
-/// A supervisor's process: a child of this one, or one that an earlier process of the agent started.
+/// A supervisor's process: a child of this one, or one that an earlier process of the agent
+/// started.
 #[derive(Debug)]
 enum SupervisorProcess {
     Child(Child),

@@ -1,9 +1,11 @@
-//! Delays an attempt whose working directory or output files are not mounted yet, on a machine that has just booted.
+//! Delays an attempt whose working directory or output files are not mounted yet, on a machine that
+//! has just booted.
 //!
-//! systemd does not wait for `nofail` mounts. Without the delay, every node would refuse the jobs at the head of the queue after
-//! a power cut, or start them in an empty mount point.
+//! systemd does not wait for `nofail` mounts. Without the delay, every node would refuse the jobs
+//! at the head of the queue after a power cut, or start them in an empty mount point.
 //!
-//! The agent waits, not the supervisor: in a container, a supervisor's mount namespace does not receive later mounts.
+//! The agent waits, not the supervisor: in a container, a supervisor's mount namespace does not
+//! receive later mounts.
 
 use std::fs;
 use std::io;
@@ -22,7 +24,8 @@ use crate::attempt::protocol::{Assignment, SupervisorOrders};
 
 /// How long after the start of the machine or container a mount may still appear.
 const AFTER_BOOT: Millis = Millis(300_000);
-/// The same after the start of the agent, for slow boots and for machines that are set up by a script.
+/// The same after the start of the agent, for slow boots and for machines that are set up by a
+/// script.
 const AFTER_AGENT_START: Millis = Millis(30_000);
 const POLL_INTERVAL: Millis = Millis(200);
 /// Linux reports the start of a process in hundredths of a second.
@@ -46,7 +49,8 @@ pub(crate) enum WorkdirWait {
 impl BootWindow {
     /// The window of an agent that starts now.
     pub(crate) fn new(now: Instant) -> Self {
-        // The agent's clock counts from the kernel's start. A container starts later, with its first process.
+        // The agent's clock counts from the kernel's start. A container starts later, with its
+        // first process.
         let init_ticks = process_table::process(1).map_or(0, |init| init.started);
         let booted = Instant(init_ticks.saturating_mul(MILLIS_PER_TICK));
         Self { until: booted.after(AFTER_BOOT).max(now.after(AFTER_AGENT_START)) }
@@ -98,7 +102,8 @@ fn interruption(orders: &SupervisorOrders, now: Instant) -> Option<Outcome> {
     has_expired.then(|| Outcome::of(Ending::Fenced, "its lease ran out"))
 }
 
-/// Checks whether a job has to wait. Uses a thread of its own, because a network file system may block.
+/// Checks whether a job has to wait. Uses a thread of its own, because a network file system may
+/// block.
 fn spawn_check(spec: Arc<JobSpec>) -> oneshot::Receiver<bool> {
     let (sender, receiver) = oneshot::channel();
     // Without a thread the channel closes, and the attempt starts at once.
@@ -131,7 +136,8 @@ fn is_unmounted(path: &Path, fstab: &str, mounted: &str) -> bool {
         .any(|point| existing.starts_with(&point) && !mounted.contains(&point))
 }
 
-/// The mount points in a table in the format of `fstab`, without those that are not mounted at boot.
+/// The mount points in a table in the format of `fstab`, without those that are not mounted at
+/// boot.
 fn mount_points(table: &str) -> impl Iterator<Item = PathBuf> {
     table.lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace();

@@ -2,8 +2,8 @@
 //! assignment comes first, then orders in one direction and notices in the other. After the
 //! attempt's end, another assignment may follow.
 //!
-//! A supervisor outlives its agent, and a job may run for months: every later release understands the messages of this
-//! one. Fields are only added.
+//! A supervisor outlives its agent, and a job may run for months: every later release understands
+//! the messages of this one. Fields are only added.
 
 use std::io::{self, Read};
 
@@ -33,7 +33,8 @@ specs::message! {
         /// The supervisor waits for another attempt when this one has ended: starting a supervisor
         /// takes longer than a short job.
         10 => awaits_next: bool,
-        /// The launch's GPUs as `CUDA_VISIBLE_DEVICES` has to name them. Empty for declared GPUs, which keep their indexes.
+        /// The launch's GPUs as `CUDA_VISIBLE_DEVICES` has to name them. Empty for declared GPUs,
+        /// which keep their indexes.
         11 => cuda_devices: Vec<String>,
     }
 

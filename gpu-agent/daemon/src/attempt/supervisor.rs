@@ -347,7 +347,8 @@ impl Supervisor {
         }
     }
 
-    /// Waits for the rest of the output to be copied, while the copy makes progress and the lease holds.
+    /// Waits for the rest of the output to be copied, while the copy makes progress and the lease
+    /// holds.
     fn complete_output_files(&mut self) -> Result<(), String> {
         let Some(copy) = self.output_copy.take() else { return Ok(()) };
         copy.begin_last_pass();

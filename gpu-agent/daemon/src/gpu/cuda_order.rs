@@ -1,7 +1,8 @@
 //! Translates the site's GPU indexes into CUDA's device numbers when an attempt starts.
 //!
-//! The site numbers GPUs as NVML did when the agent started. CUDA numbers those that it can use at the moment, so a GPU that drops
-//! off the bus shifts the numbers after it. Tasks get numbers rather than UUIDs because DeepSpeed and other programs parse them.
+//! The site numbers GPUs as NVML did when the agent started. CUDA numbers those that it can use at
+//! the moment, so a GPU that drops off the bus shifts the numbers after it. Tasks get numbers
+//! rather than UUIDs because DeepSpeed and other programs parse them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -113,8 +113,9 @@ fn device(nvml: &Nvml, index: u32) -> Result<GpuInfo, NvmlError> {
     })
 }
 
-/// The memory of a GPU, from which the site derives its sized class. The product name counts if the driver reports less than any
-/// such model has, as an emulated one does. The size of a model with several is never guessed.
+/// The memory of a GPU, from which the site derives its sized class. The product name counts if the
+/// driver reports less than any such model has, as an emulated one does. The size of a model with
+/// several is never guessed.
 fn memory_mib(product: &str, class: &GpuClass, reported_mib: Option<u64>) -> u64 {
     if let Some(mib) = reported_mib.filter(|mib| *mib >= 1_024) {
         return mib;

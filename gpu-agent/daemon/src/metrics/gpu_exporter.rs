@@ -191,7 +191,8 @@ fn labels(host: &str, index: GpuIndex, gpu: &ExportedGpu) -> String {
     )
 }
 
-/// `err_code` and `err_msg` mean the same as in NVIDIA's exporter, whose users' rules group by them.
+/// `err_code` and `err_msg` mean the same as in NVIDIA's exporter, whose users' rules group by
+/// them.
 fn xid_labels(code: u32) -> String {
     let name = match xid::name(code) {
         "" => format!("Xid {code}"),

@@ -88,9 +88,15 @@ pub(crate) struct SelfTest {
     wake: Arc<Notify>,
     probe: Arc<DiskProbe>,
     probed_at: Option<Instant>,
-    /// The end of the pause after a failed start, and the reason for the failure.
-    paused: Option<(Instant, String)>,
+    paused: Option<StartPause>,
     pause: Millis,
+}
+
+/// The pause after a failed start.
+#[derive(Debug)]
+struct StartPause {
+    until: Instant,
+    why: String,
 }
 
 impl SelfTest {
@@ -137,7 +143,8 @@ impl SelfTest {
                 self.probed_at = Some(now);
             }
             Some(Cause::Start) => {
-                self.paused = Some((now.after(self.pause), outcome.detail.clone()));
+                let until = now.after(self.pause);
+                self.paused = Some(StartPause { until, why: outcome.detail.clone() });
                 self.pause = Millis(self.pause.0.saturating_mul(2)).min(PAUSE_MAX);
             }
             Some(
@@ -172,7 +179,7 @@ impl SelfTest {
         if let Some(why) = self.probe.disk().why() {
             return Some(node::trouble(Cause::Disk, why));
         }
-        let (until, why) = self.paused.as_ref()?;
+        let StartPause { until, why } = self.paused.as_ref()?;
         (now < *until).then(|| node::trouble(Cause::Start, why))
     }
 }

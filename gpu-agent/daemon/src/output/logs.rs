@@ -29,7 +29,12 @@ const POLL_INTERVAL: Millis = Millis(100);
 const ANSWER_SPAN: Millis = Millis(500);
 
 /// How readers identify an attempt.
-type Key = (SiteId, JobId, Epoch);
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    home: SiteId,
+    job: JobId,
+    epoch: Epoch,
+}
 
 /// The attempts whose output is on this node.
 #[derive(Debug, Clone, Default)]
@@ -52,15 +57,17 @@ impl LogIndex {
     pub(crate) fn of(records: Vec<AttemptRecord>) -> Self {
         let log_index = Self::default();
         for AttemptRecord { home, job, epoch, lease, tasks, .. } in records {
-            log_index.lock().all.insert((home, job, epoch), Entry { lease, tasks });
+            log_index.lock().all.insert(Key { home, job, epoch }, Entry { lease, tasks });
         }
         log_index
     }
 
     pub(crate) fn begin(&self, assignment: &Assignment) {
         let entry = Entry { lease: assignment.lease, tasks: assignment.launch.spec.tasks_per_node };
+        let key =
+            Key { home: assignment.home.clone(), job: assignment.job, epoch: assignment.epoch };
         let mut indexed = self.lock();
-        indexed.all.insert((assignment.home.clone(), assignment.job, assignment.epoch), entry);
+        indexed.all.insert(key, entry);
         indexed.running.insert(assignment.lease);
     }
 
@@ -81,8 +88,9 @@ impl LogIndex {
 
     /// The attempt's entry, and whether it is running.
     fn get(&self, query: &NodeLogs) -> Option<(Entry, bool)> {
+        let key = Key { home: query.home.clone(), job: query.job, epoch: query.epoch };
         let indexed = self.lock();
-        let entry = *indexed.all.get(&(query.home.clone(), query.job, query.epoch))?;
+        let entry = *indexed.all.get(&key)?;
         Some((entry, indexed.running.contains(&entry.lease)))
     }
 

@@ -173,7 +173,7 @@ fn read(
     let mut pieces = Vec::new();
     for task in 0..record.tasks {
         for stream in [LogStream::Stdout, LogStream::Stderr] {
-            // An unreadable stream is skipped: a retry would rarely help.
+            // An unreadable stream is skipped rather than waited for.
             if let Ok((offset, data)) = end_of(&attempts.output(lease, task, stream), share) {
                 pieces.push(OutputPiece { task, stream, offset, data: Blob(data) });
             }

@@ -72,7 +72,8 @@ specs::message! {
 
 specs::choice! {
     pub enum Packet {
-        /// Each side sends one first, to prove that it has the key. The server repeats it while a command runs.
+        /// Each side sends one first, to prove that it has the key. The server repeats it while a
+        /// command runs.
         1 => Heartbeat(Heartbeat),
         2 => Command(RemoteCommand),
         /// An empty chunk closes the command's input.
@@ -123,7 +124,8 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    /// Connects to the supervisor of a node, and returns when both sides have proved that they have the key.
+    /// Connects to the supervisor of a node, and returns when both sides have proved that they have
+    /// the key.
     pub(super) fn connect(
         env: &Env,
         access: &GangAccess,
@@ -143,8 +145,8 @@ impl Channel {
         Ok(channel)
     }
 
-    /// Exchanges nonces. The keys depend on both nonces, the direction and the server's node rank, so a packet cannot be
-    /// replayed, reflected, or redirected to another node.
+    /// Exchanges nonces. The keys depend on both nonces, the direction and the server's node rank,
+    /// so a packet cannot be replayed, reflected, or redirected to another node.
     pub(super) fn open(
         env: &Env,
         mut stream: TcpStream,
@@ -194,8 +196,8 @@ pub(super) struct PacketReceiver {
 
 impl PacketReceiver {
     /// # Errors
-    /// `InvalidData` for a packet without the right tag. `WouldBlock` after the stream's read timeout; the call may then be
-    /// repeated.
+    /// `InvalidData` for a packet without the right tag. `WouldBlock` after the stream's read
+    /// timeout; the call may then be repeated.
     pub(super) fn receive(&mut self) -> io::Result<Packet> {
         loop {
             match self.inbox.wait(&mut self.stream) {

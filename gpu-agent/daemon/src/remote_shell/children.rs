@@ -1,5 +1,6 @@
-//! The processes that sessions start. Sessions run on their own threads, while the supervisor's main thread reaps and kills
-//! all children. The main thread never waits for a spawn, which may hang on a disk.
+//! The processes that sessions start. Sessions run on their own threads, while the supervisor's
+//! main thread reaps and kills all children. The main thread never waits for a spawn, which may
+//! hang on a disk.
 
 use std::collections::BTreeMap;
 use std::io;

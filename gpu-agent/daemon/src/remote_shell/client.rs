@@ -121,8 +121,8 @@ impl Target {
         Ok(Self { access, address: hosts[rank as usize].clone(), rank })
     }
 
-    /// Retries, because the nodes of a gang start at slightly different times. Dials on a thread, because a name lookup has
-    /// no timeout.
+    /// Retries, because the nodes of a gang start at slightly different times. Dials on a thread,
+    /// because a name lookup has no timeout.
     fn connect(&self, env: &Env) -> Result<Channel, String> {
         let deadline = env.clock.now().after(SILENCE_MAX);
         let (sender, results) = mpsc::channel();
@@ -167,7 +167,8 @@ fn is_this_machine(host: &str) -> bool {
     host == "localhost" || host.as_bytes() == rustix::system::uname().nodename().to_bytes()
 }
 
-/// Also finds a host by its name without the domain, which Open MPI removes, if only one host has that name.
+/// Also finds a host by its name without the domain, which Open MPI removes, if only one host has
+/// that name.
 fn rank_of(hosts: &[String], host: &str) -> Option<u32> {
     if let Some(rank) = hosts.iter().position(|it| it.eq_ignore_ascii_case(host)) {
         return u32::try_from(rank).ok();

@@ -1,8 +1,8 @@
-//! Tells a stopping node when the trainers of all nodes have saved. `mpirun` kills all ranks as soon as one rank or daemon is
-//! terminated, so no node may terminate its own earlier.
+//! Notifies a stopping node when the trainers of all nodes have saved. `mpirun` kills all ranks as
+//! soon as one rank or daemon is terminated, so no node may terminate its own earlier.
 //!
-//! The first node waits for each worker in turn, and each worker waits for the first node. A node that cannot be reached counts as
-//! saved. The grace period limits every wait.
+//! The first node waits for each worker in turn, and each worker waits for the first node. A node
+//! that cannot be reached counts as saved. The grace period limits every wait.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! The supervisor's side of the remote shell. Its main thread only accepts connections; each connection has its own thread.
+//! The supervisor's side of the remote shell. Its main thread only accepts connections; each
+//! connection has its own thread.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -46,7 +47,8 @@ struct ServerState {
 }
 
 impl RemoteShellServer {
-    /// Listens on the port after the job's own. The job also starts if that fails, because most gangs need no remote shell.
+    /// Listens on the port after the job's own. The job also starts if that fails, because most
+    /// gangs need no remote shell.
     pub(crate) fn new(
         env: &Env,
         launch: &Launch,
@@ -120,7 +122,7 @@ impl RemoteShellServer {
         self.shared.children.is_spawning()
     }
 
-    /// Tells the other nodes whether the trainers of this stopping node have exited.
+    /// Reports to the other nodes whether the trainers of this stopping node have exited.
     pub(crate) fn report_stop(&self, has_saved: bool) {
         self.shared.barrier.report(has_saved);
     }
@@ -177,8 +179,8 @@ fn disconnect(stream: &Weak<TcpStream>) {
     }
 }
 
-/// Listens on the node's address if that is an IP address of this machine, and otherwise on all addresses: a host name may
-/// resolve to another address here than on the other nodes.
+/// Listens on the node's address if that is an IP address of this machine, and otherwise on all
+/// addresses: a host name may resolve to another address here than on the other nodes.
 fn listen(access: &GangAccess) -> io::Result<Option<TcpListener>> {
     let hosts = host_list::expand(&access.hosts);
     let rank = access.own_rank as usize;

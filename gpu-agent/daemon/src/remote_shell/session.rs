@@ -50,8 +50,8 @@ impl CommandContext {
         command
     }
 
-    /// Replaces the client's path of the remote shell with this node's. Open MPI 4 passes the path to its daemons, which crash
-    /// if it does not exist.
+    /// Replaces the client's path of the remote shell with this node's. Open MPI 4 passes the path
+    /// to its daemons, which crash if it does not exist.
     fn localize(&self, text: &[u8], request: &RemoteCommand) -> OsString {
         if let Ok(text) = str::from_utf8(text)
             && let Some(own_path) =
@@ -112,7 +112,8 @@ impl Session {
             && self.sender.lock().unwrap_or_else(PoisonError::into_inner).send(packet).is_ok()
     }
 
-    /// Sends heartbeats until all senders of `exit` are dropped: the process has exited and its output is forwarded.
+    /// Sends heartbeats until all senders of `exit` are dropped: the process has exited and its
+    /// output is forwarded.
     fn wait(&self, exit: &Receiver<i32>) -> Option<i32> {
         let mut code = None;
         loop {
@@ -124,8 +125,8 @@ impl Session {
         }
     }
 
-    /// Forwards a pipe, and holds `exit` meanwhile. Without a client, output goes to the node's log for a while: a trainer that
-    /// saves must not die of a broken pipe, but `yes` must.
+    /// Forwards a pipe, and holds `exit` meanwhile. Without a client, output goes to the node's log
+    /// for a while: a trainer that saves must not die of a broken pipe, but `yes` must.
     fn start_output(
         self: Arc<Self>,
         mut pipe: impl Read + Send + 'static,
@@ -147,7 +148,8 @@ impl Session {
         Ok(())
     }
 
-    /// Forwards input until the client disconnects. Closing a socket with unread input would discard output in transit.
+    /// Forwards input until the client disconnects. Closing a socket with unread input would
+    /// discard output in transit.
     fn forward(&self, mut receiver: PacketReceiver, mut stdin: Option<ChildStdin>) {
         loop {
             match receiver.receive() {

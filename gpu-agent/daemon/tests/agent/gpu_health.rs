@@ -272,7 +272,8 @@ async fn event_from_both_sources_counts_once() {
     assert_eq!(node.agent.log().matches("the driver reports an event").count(), 1);
 }
 
-/// Prints the UUID of each device that CUDA shows to a task. The emulator puts a GPU's index into the last byte.
+/// Prints the UUID of each device that CUDA shows to a task. The emulator puts a GPU's index into
+/// the last byte.
 const PRINT_DEVICES: &str = r#"python3 -c '
 import ctypes
 cuda = ctypes.CDLL("libcuda.so.1")

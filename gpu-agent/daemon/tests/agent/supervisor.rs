@@ -462,8 +462,8 @@ fn trainer_saves_behind_shells_and_filters() {
     assert!(log.ends_with("saved\n"), "{log}");
 }
 
-/// A trainer with a process that loads its data, as PyTorch's loaders are: a copy of the trainer that catches signals, and whose
-/// end is an error.
+/// A trainer with a process that loads its data, as PyTorch's loaders are: a copy of the trainer
+/// that catches signals, and whose end is an error.
 const LOADS: &str = r#"
 import os, signal, time
 told = []

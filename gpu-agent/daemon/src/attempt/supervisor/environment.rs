@@ -1,7 +1,7 @@
 //! The environment of a task. The manual's page `reference/environment.md` lists all variables.
 //!
-//! Later layers replace earlier ones: the agent's environment, defaults for launchers and frameworks, the job's own variables, and
-//! at last the variables that a job cannot set.
+//! Later layers replace earlier ones: the agent's environment, defaults for launchers and
+//! frameworks, the job's own variables, and at last the variables that a job cannot set.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -40,7 +40,8 @@ struct World {
 }
 
 impl World {
-    /// With `startsOn: first` the first node is alone: the others run what its launcher starts there.
+    /// With `startsOn: first` the first node is alone: the others run what its launcher starts
+    /// there.
     fn of(assignment: &Assignment) -> Self {
         let spec = &assignment.launch.spec;
         if spec.launch.starts_on_first {
@@ -144,7 +145,8 @@ impl Environment<'_> {
             Err(_) => launch.master_address.clone(),
         };
         variables.set("JAX_COORDINATOR_ADDRESS", format!("{host}:{}", launch.master_port));
-        // A single task may be `mpirun`, whose ranks JAX assigns to GPUs only without this variable.
+        // A single task may be `mpirun`, whose ranks JAX assigns to GPUs only without this
+        // variable.
         if launch.spec.tasks_per_node > 1 {
             let share = gpu_share(launch.gpus.len(), launch.spec.tasks_per_node, local_rank);
             // JAX counts among the visible GPUs.
@@ -172,13 +174,15 @@ impl Environment<'_> {
         // Open MPI would bind the ranks of all jobs on a node to the same cores.
         variables.set("OMPI_MCA_hwloc_base_binding_policy", "none");
         variables.set("PRTE_MCA_hwloc_default_binding_policy", "none");
-        // Daemons that `mpirun` starts directly detach, so a short network outage does not end them.
+        // Daemons that `mpirun` starts directly detach, so a short network outage does not end
+        // them.
         variables.set("OMPI_MCA_plm_rsh_no_tree_spawn", 1);
         variables.set("PRTE_MCA_plm_ssh_no_tree_spawn", 1);
         variables.set_path("HYDRA_HOST_FILE", &gang.mpich_hostfile);
         variables.set("HYDRA_LAUNCHER", "ssh");
         variables.set_path("HYDRA_LAUNCHER_EXEC", &gang.remote_shell);
-        // MPICH would copy this node's whole environment to all ranks, and with it this node's GPU numbers.
+        // MPICH would copy this node's whole environment to all ranks, and with it this node's GPU
+        // numbers.
         variables.set("HYDRA_ENV", "none");
         variables.set("HYDRA_LAUNCHER_EXTRA_ARGS", "--export");
     }
@@ -254,7 +258,8 @@ fn inherited() -> BTreeMap<OsString, OsString> {
     variables
 }
 
-/// The positions of a task's GPUs among those of the job on the node; all of them if they cannot be divided evenly.
+/// The positions of a task's GPUs among those of the job on the node; all of them if they cannot be
+/// divided evenly.
 fn gpu_share(gpus: usize, tasks: u32, local_rank: u32) -> Range<usize> {
     if tasks <= 1 || !gpus.is_multiple_of(tasks as usize) {
         return 0..gpus;

@@ -41,7 +41,8 @@ impl LauncherFiles {
         let mpich_hostfile = directory.join("hosts.mpich");
         fs::write(&mpich_hostfile, lines(&hosts, &format!(":{slots}\n")))?;
         let remote_shell = directory.join(remote_shell::PROGRAM);
-        // This link also works after an upgrade has replaced the program, and on a disk mounted with `noexec`.
+        // This link also works after an upgrade has replaced the program, and on a disk mounted
+        // with `noexec`.
         symlink(format!("/proc/{}/exe", process_table::own_pid()), &remote_shell)?;
         let gang = GangFiles { mpich_hostfile, remote_shell };
         Ok(Self { hostfile: Some(hostfile), gang: Some(gang) })

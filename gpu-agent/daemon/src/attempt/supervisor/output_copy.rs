@@ -1,7 +1,7 @@
 //! Copies the tasks' logs to the files that `spec.run.stdout` and `spec.run.stderr` name.
 //!
-//! A thread follows the logs. The files are often on network storage, and a write that hangs there must block neither the
-//! tasks nor the supervisor's deadline.
+//! A thread follows the logs. The files are often on network storage, and a write that hangs there
+//! must block neither the tasks nor the supervisor's deadline.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -177,7 +177,8 @@ fn open_file(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// After a failed write, each pass tries again from the same place. The result is that of the last pass.
+/// After a failed write, each pass tries again from the same place. The result is that of the last
+/// pass.
 fn follow(mut destinations: Vec<Destination>, control: &Control) -> Result<(), String> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -218,14 +219,16 @@ impl Destination {
             }
         }
         if is_last {
-            // Network file systems report a full disk only here, and other nodes see the data only afterwards.
+            // Network file systems report a full disk only here, and other nodes see the data only
+            // afterwards.
             self.file.sync_data()?;
         }
         Ok(())
     }
 }
 
-/// How many of the bytes that were read end with a line. A line that fills the buffer counts as whole.
+/// How many of the bytes that were read end with a line. A line that fills the buffer counts as
+/// whole.
 fn whole_lines(buffer: &[u8], read: usize) -> usize {
     match buffer[..read].iter().rposition(|byte| matches!(byte, b'\n' | b'\r')) {
         Some(last) => last + 1,

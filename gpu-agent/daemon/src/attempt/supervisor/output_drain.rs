@@ -1,5 +1,5 @@
-//! Lets output finish after tasks have exited by themselves. With `exec > >(tee log)`, the end of a script's output is still in a
-//! pipe when the script exits.
+//! Lets output finish after tasks have exited by themselves. With `exec > >(tee log)`, the end of a
+//! script's output is still in a pipe when the script exits.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,8 @@ use specs::unit::{Instant, Millis};
 
 use crate::attempt::process_table;
 
-/// After this, all processes but filters are killed. A filter does not flush and exit while a daemon holds its pipe open.
+/// After this, all processes but filters are killed. A filter does not flush and exit while a
+/// daemon holds its pipe open.
 const WRITERS_SPAN: Millis = Millis(5_000);
 /// After this, filters are killed too.
 const FILTERS_SPAN: Millis = Millis(10_000);

@@ -235,7 +235,8 @@ impl Reaper {
         for process in &pause {
             process_table::signal(process, Signal::STOP);
         }
-        // A stopped shell gets SIGTERM in advance, which stays pending: Open MPI resumes its children before it kills them.
+        // A stopped shell gets SIGTERM in advance, which stays pending: Open MPI resumes its
+        // children before it kills them.
         self.pausing_shells.extend(pause);
         for shell in
             self.pausing_shells.extract_if(.., |process| process_table::is_stopped(process))

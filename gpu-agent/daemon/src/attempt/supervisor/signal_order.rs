@@ -11,9 +11,9 @@
 //! paused meanwhile, or they would run the next command of their script as if the trainer had
 //! finished.
 //!
-//! A launcher gets time to exit by itself after its trainers. The launchers of a gang wait for each other before they exit, and
-//! `torchrun` does not handle signals while it waits for one that was terminated. The trainers of an MPI launcher are those of all
-//! nodes.
+//! A launcher gets time to exit by itself after its trainers. The launchers of a gang wait for each
+//! other before they exit, and `torchrun` does not handle signals while it waits for one that was
+//! terminated. The trainers of an MPI launcher are those of all nodes.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,8 @@ pub(super) enum Role {
     Shell,
     /// A launcher that forwards signals, and exits with its command.
     Launcher,
-    /// An MPI launcher or daemon: it kills the ranks on all nodes when it or one of its children is terminated.
+    /// An MPI launcher or daemon: it kills the ranks on all nodes when it or one of its children is
+    /// terminated.
     Mpi,
 }
 
@@ -156,8 +157,8 @@ impl Termination {
         Signals { pause, terminate }
     }
 
-    /// Classifies the processes, and returns the shells to pause. This happens only once: a process may
-    /// later look as if it had nothing more to do.
+    /// Classifies the processes, and returns the shells to pause. This happens only once: a process
+    /// may later look as if it had nothing more to do.
     fn begin(
         &mut self,
         alive: &[Process],
@@ -271,8 +272,8 @@ mod tests {
         asked_at(0, termination, alive, catching)
     }
 
-    /// Only the shell waits for others, and only the loader works for another. The grace period is 120 s, and other nodes
-    /// save for 30 s.
+    /// Only the shell waits for others, and only the loader works for another. The grace period is
+    /// 120 s, and other nodes save for 30 s.
     fn asked_at(
         seconds: u64,
         termination: &mut Termination,

@@ -31,8 +31,8 @@ pub(super) fn is_worker(process: &Process, attempt: &[Process], signal: Signal) 
         })
 }
 
-/// True for a rank that rank 0 has started by running its own script again, as Lightning does. Rank 0 forwards SIGTERM to it,
-/// and a second SIGTERM makes the ranks deadlock.
+/// True for a rank that rank 0 has started by running its own script again, as Lightning does. Rank
+/// 0 forwards SIGTERM to it, and a second SIGTERM makes the ranks deadlock.
 fn is_spawned_rank(process: &Process, parent: &Process) -> bool {
     process.parent == parent.pid
         && process_table::variable(process.pid, "LOCAL_RANK").is_some()

@@ -162,7 +162,8 @@ pub(crate) async fn watch(uuid: &str, patience: Duration) -> Reading {
     }
 }
 
-/// The UUIDs of all GPUs, by the device numbers that a task would see. None if CUDA fails or does not answer.
+/// The UUIDs of all GPUs, by the device numbers that a task would see. None if CUDA fails or does
+/// not answer.
 pub(crate) async fn cuda_uuids() -> Option<Vec<String>> {
     // Without persistence mode, the driver takes seconds for each GPU.
     const TIMEOUT: Duration = Duration::from_secs(30);
