@@ -376,7 +376,8 @@ impl Agent {
         let trouble = node::trouble(Cause::Node, "its agent was stopped, to be started again");
         self.runner.set_trouble(Some(NodeTrouble { restarts: true, ..trouble }));
         let report = self.runner.ask(self.env.clock.now()).encode();
-        let _ = self.env.timeout(RESTART_REPORT_SPAN, self.reporter.link().ask(report)).await;
+        let _ =
+            self.env.timeout(RESTART_REPORT_SPAN, self.reporter.link().send_report(report)).await;
     }
 
     /// Reports how the attempts ended, if a controller answers, and waits for their uploads.
@@ -386,7 +387,7 @@ impl Agent {
         let is_received = async {
             for _ in 0..link.len().max(1) {
                 let report = self.runner.ask(self.env.clock.now()).encode();
-                if link.ask(report).await.is_ok() {
+                if link.send_report(report).await.is_ok() {
                     return true;
                 }
             }

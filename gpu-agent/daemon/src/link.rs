@@ -152,7 +152,7 @@ impl Link {
     ///
     /// # Errors
     /// A fault that is not retryable, or no orders in time.
-    pub(crate) async fn ask(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
+    pub(crate) async fn send_report(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
         let env = self.endpoint.env();
         let report = Bytes::from(report);
         let begun = env.clock.now();

@@ -93,7 +93,7 @@ impl Reporter {
         let link = self.link.clone();
         let results = self.result_sender.clone();
         env.spawn(async move {
-            let outcome = link.ask(report).await;
+            let outcome = link.send_report(report).await;
             // The receiver is gone once the agent has exited.
             let _ = results.send(ReportResult { sent_at: now, outcome }).await;
         });

@@ -8,6 +8,7 @@ use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::trust::TrustStore;
+use gpu_agent_core::Runner;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{HeartbeatSeq, Incarnation};
 use tokio::sync::Notify;
@@ -83,14 +84,8 @@ impl Agent {
         let gpu_health =
             GpuHealthTask::new(env, path, &config.node, &gpus, credentials, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts);
-        let mut runner = node.new_runner(&takeover.lifetime, left_behind);
-        if !takeover.adopted.is_empty() {
-            // A process sends at most one report in several milliseconds, so the clock is ahead of
-            // the sequence numbers of all earlier processes.
-            let sequence = HeartbeatSeq(env.clock.now().0);
-            runner =
-                runner.resumed(sequence, takeover.adopted.iter().map(AdoptedSupervisor::attempt));
-        }
+        let runner = node.new_runner(&takeover.lifetime, left_behind);
+        let runner = resume(env, runner, &takeover.adopted);
         for supervisor in takeover.adopted {
             log_index.mark_running(supervisor.lease);
             running.adopt(supervisor);
@@ -114,6 +109,17 @@ impl Agent {
         };
         Ok((agent, endpoint))
     }
+}
+
+/// Adds the adopted attempts to a new runner.
+fn resume(env: &Env, runner: Runner, adopted: &[AdoptedSupervisor]) -> Runner {
+    if adopted.is_empty() {
+        return runner;
+    }
+    // A process sends at most one report in several milliseconds, so the clock is ahead of the
+    // sequence numbers of all earlier processes.
+    let sequence = HeartbeatSeq(env.clock.now().0);
+    runner.resumed(sequence, adopted.iter().map(AdoptedSupervisor::attempt))
 }
 
 /// Binds the agent's endpoint, which serves `logs`, and starts to connect to all controllers.

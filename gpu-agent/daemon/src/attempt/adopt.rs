@@ -89,7 +89,8 @@ pub(crate) async fn adopt(
         for call in calls {
             let left = ANSWER_SPAN.minus(env.clock.now().since(connected_at)).max(PAUSE);
             if let Ok(Some(supervisor)) = env.timeout(left, call.answer()).await {
-                tracing::info!(lease = %supervisor.lease, job = %supervisor.record.job, "its attempt runs on");
+                let job = supervisor.record.job;
+                tracing::info!(lease = %supervisor.lease, %job, "its attempt runs on");
                 adopted.push(supervisor);
             }
         }

@@ -121,9 +121,8 @@ fn evidence(folder: &Path) -> Vec<String> {
             let lanes_max = number_text(&links["lanesMax"]);
             let generation = number_text(&links["generation"]);
             let generation_max = number_text(&links["generationMax"]);
-            lines.push(format!(
-                "{name}: link: {lanes} of {lanes_max} lanes, generation {generation} of {generation_max}"
-            ));
+            let generation = format!("generation {generation} of {generation_max}");
+            lines.push(format!("{name}: link: {lanes} of {lanes_max} lanes, {generation}"));
         }
     }
     lines

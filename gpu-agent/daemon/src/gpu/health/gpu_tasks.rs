@@ -188,7 +188,8 @@ impl GpuTasks {
     /// Resets a GPU or the machine with the operator's command. The result is sent as an update.
     pub(super) fn reset(self: &Arc<Self>, request: Reset) {
         let Some(program) = self.options.reset_command.clone() else { return };
-        tracing::warn!(gpu = %request.gpu, rung = %request.rung, program = %program.display(), "a reset begins");
+        let Reset { gpu, rung, .. } = request;
+        tracing::warn!(%gpu, %rung, program = %program.display(), "a reset begins");
         let tasks = self.clone();
         self.env.spawn(async move {
             tasks.is_resetting.send_replace(true);
