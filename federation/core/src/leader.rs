@@ -15,31 +15,19 @@
 //! * A span is counted on this leader's clock alone; a new leader starts at zero.
 
 pub(crate) mod archive;
-mod burn_in;
-mod evict;
-mod features;
-mod gangs;
-mod health;
 mod heartbeat;
-mod idle_grants;
-mod maintenance;
 mod maintenance_status;
+pub(crate) mod nodes;
+mod old_terms;
 pub(crate) mod orders;
 mod outliers;
 mod peers;
 pub(crate) mod placement;
-mod proofs;
 pub(crate) mod queue;
 mod rehearse;
-pub(crate) mod release;
 pub(crate) mod reservation;
-mod saves;
-mod shown;
-mod sites;
+mod scheduler;
 mod standby;
-mod takeover;
-mod terms;
-mod withdraw;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -76,9 +64,12 @@ use crate::state::index::{DrawKey, QueueKey};
 use crate::state::table::{Index, Table};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Job, Lease, Node, Peer, State};
 use archive::{Archivist, Retention};
-use burn_in::BurnInNeeds;
 use heartbeat::{HeartbeatTracker, NodeLiveness};
+use nodes::burn_in_permits::{self, BurnInNeeds};
+use nodes::checkpoints::CheckpointTimes;
+use nodes::{drain_deadlines, failed_gangs, features, health, maintenance, reclaim, takeover};
 use outliers::watch;
+use peers::{proof_exchange, withdraw_loans};
 use placement::capacity::Capacity;
 use placement::capacity::plan_view::PlanView;
 use placement::capacity_summary::Summary;
@@ -93,7 +84,7 @@ use queue::fair_share::FairShareInputs;
 use queue::job_groups::JobGroups;
 use queue::lease_ends::LeaseEnds;
 use queue::preemption::PreemptionPlanner;
-use saves::CheckpointTimes;
+use scheduler::{idle_grants, unplaced_jobs};
 
 pub use outliers::watch::ComparedCounts;
 pub use standby::Standby;
@@ -136,7 +127,7 @@ struct PeerMemory {
     answered_at: Option<Instant>,
     confirmed: BTreeMap<(JobId, Epoch), LoanConfirmation>,
     demand: Vec<Demand>,
-    shown: shown::ProofExchange,
+    shown: proof_exchange::ProofExchange,
     /// As its home: the last loan whose job was told in full.
     told_until: Option<JobId>,
     heeds_limits: bool,
@@ -207,11 +198,11 @@ pub struct Leader {
     compared: watch::OutlierWatch,
     saves: CheckpointTimes,
     reclaimer: idle_grants::IdleGrants,
-    gangs: gangs::FailedGangs,
+    gangs: failed_gangs::FailedGangs,
     /// Which change of terms is being waited out, and since when it is known here.
     old_terms: Option<(Revision, Instant)>,
-    unheard: withdraw::UnnamedLoans,
-    deadlines: evict::DrainDeadlines,
+    unheard: withdraw_loans::UnnamedLoans,
+    deadlines: drain_deadlines::DrainDeadlines,
     /// Most bytes with which an answer tells what new leases or loans ask for.
     answer_room: usize,
 }
@@ -325,10 +316,10 @@ impl Leader {
             compared: watch::OutlierWatch::default(),
             saves: CheckpointTimes::default(),
             reclaimer: idle_grants::IdleGrants::default(),
-            gangs: gangs::FailedGangs::default(),
+            gangs: failed_gangs::FailedGangs::default(),
             old_terms: None,
-            unheard: withdraw::UnnamedLoans::default(),
-            deadlines: evict::DrainDeadlines::default(),
+            unheard: withdraw_loans::UnnamedLoans::default(),
+            deadlines: drain_deadlines::DrainDeadlines::default(),
             answer_room: orders::ANSWER_ROOM,
         }
     }
@@ -436,7 +427,7 @@ impl Leader {
             0 => self.spared.remove(&report.node),
             gpus => self.spared.insert(report.node.clone(), gpus),
         };
-        let needs = burn_in::needs(state, report);
+        let needs = burn_in_permits::needs(state, report);
         if needs.is_empty() {
             self.needs.remove(&report.node);
         } else {
@@ -506,7 +497,9 @@ impl Leader {
             commands.extend(maintenance::advance_reboots(state, at));
         }
         if (self.have_returned(state) || looks) && !self.needs.is_empty() {
-            commands.extend(burn_in::plan(state, self.needs.iter()).map(Command::PermitBurnIns));
+            commands.extend(
+                burn_in_permits::plan(state, self.needs.iter()).map(Command::PermitBurnIns),
+            );
         }
         // Ends carry the wall clock of who led then, which may be another. A job that ended before this
         // term is surely that old once the term is.
@@ -566,9 +559,9 @@ impl Leader {
         let mut over = Vec::new();
         for (node, suspicion) in self.liveness.suspected() {
             let watch = &mut self.nodes.entry(node.clone()).or_default().watch;
-            over.extend(release::due(watch, (now, at), state, (node, suspicion)));
+            over.extend(reclaim::due(watch, (now, at), state, (node, suspicion)));
             let waited = watch.waited(now, suspicion, terms.release_node_after());
-            if waited && burn_in::has_permits(state, node) {
+            if waited && burn_in_permits::has_permits(state, node) {
                 let node = node.clone();
                 commands.push(Command::EndPermits(EndPermits { node, suspicion }));
             }
@@ -650,7 +643,7 @@ impl Leader {
         self.backfill.review((now, at), state, &barred);
 
         let order = self.order(now, at);
-        let sites = sites::sites(&self.peers, now, at, state);
+        let sites = unplaced_jobs::sites(&self.peers, now, at, state);
         let mut all = core::mem::take(&mut self.capacity);
         let mut capacity = all.plan_view(state);
         let queue = (&mut self.pending_jobs, &self.groups);

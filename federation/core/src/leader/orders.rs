@@ -22,7 +22,7 @@ use specs::wire::peer::{
     Loans, PeerOrders, PeerReport, Slot,
 };
 
-use super::{burn_in, features, maintenance, release};
+use super::nodes::{burn_in_permits, features, maintenance, reclaim};
 use crate::apply;
 use crate::apply::address::own_addresses;
 use crate::apply::gang_driver;
@@ -70,7 +70,7 @@ pub(crate) fn node_orders(
         // Agents learnt both in one release.
         released: apply::health::released(node, report.heeds_limits),
         permits_only: state.version >= apply::burn_in::SINCE,
-        permits: burn_in::permits_of(node),
+        permits: burn_in_permits::permits_of(node),
         tell_earlier: false,
         controllers: own_addresses(state),
         report_after: if report_after < REPORT_SPAN { report_after } else { Millis::ZERO },
@@ -115,7 +115,7 @@ fn validity_of(
     guest: impl Fn(&Lease) -> LeaseValidity,
 ) -> LeaseValidity {
     let plain = |kind| LeaseValidity { kind, remaining: Millis::ZERO };
-    match (lease.spec.on_partition, release::silence_of(state, lease)) {
+    match (lease.spec.on_partition, reclaim::silence_of(state, lease)) {
         (OnPartition::Wait, _) => plain(ValidityKind::Open),
         (OnPartition::Restart, Some(remaining)) => {
             LeaseValidity { kind: ValidityKind::Until, remaining }

@@ -19,8 +19,8 @@
 
 mod cordon;
 mod digests;
-mod ranked;
-mod rule;
+mod grading;
+mod sorted_numbers;
 pub(crate) mod watch;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -37,8 +37,8 @@ use specs::measure::{
 };
 
 use digests::{DigestReport, Digests};
-use ranked::SortedNumbers;
-use rule::{Grade, RUNS, Spread, lag};
+use grading::{Grade, RUNS, Spread, lag};
+use sorted_numbers::SortedNumbers;
 
 /// Most names of numbers that are compared at a site; what comes after is not.
 const NAMES_MAX: usize = 512;

@@ -1,6 +1,8 @@
 //! Messages between the leaders of two sites: a host asks what a home wants, and is answered.
 
-mod sized;
+pub(crate) mod proof_exchange;
+mod sized_classes;
+pub(crate) mod withdraw_loans;
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,7 +20,9 @@ use specs::wire::peer::{
     PeerReport, Slot,
 };
 
-use super::{Leader, LoanConfirmation, PEER_ASKED_MAX, PendingRequest, is_own, orders, sites};
+use super::{
+    Leader, LoanConfirmation, PEER_ASKED_MAX, PendingRequest, is_own, orders, unplaced_jobs,
+};
 use crate::apply::address;
 use crate::apply::peering::host::{Admission, Specs, in_use, judge};
 use crate::command::{
@@ -47,11 +51,11 @@ impl Leader {
         if report.revision < peer.seen {
             return Err(Fault::new(FaultCode::Conflict, "a later report was taken in"));
         }
-        let report = &*sized::unfold(state.version, report);
+        let report = &*sized_classes::unfold(state.version, report);
         let memory = self.peers.entry(report.host.clone()).or_default();
         let before = memory.watch.heard();
         memory.watch.hear(now, report.question, report.answered);
-        memory.told = sites::told(now, report);
+        memory.told = unplaced_jobs::told(now, report);
         memory.heeds_limits = report.heeds_limits;
         let mut commands = Vec::new();
         let guests = news_of_guests(state, report);
@@ -111,7 +115,7 @@ impl Leader {
         let free = self.capacity.plan_view(state).free_by_class();
         report.outlook = self.outlook(state, free);
         report.proofs = self.proofs_to_show(state, home);
-        sized::fold(state.version, &mut report);
+        sized_classes::fold(state.version, &mut report);
         let memory = self.peers.entry(home.clone()).or_default();
         self.next_question = HeartbeatSeq(question.0 + 1);
         let ended = report.guests.iter().filter(|guest| guest.phase == GuestPhase::Ended);

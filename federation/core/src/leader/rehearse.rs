@@ -7,7 +7,7 @@ use specs::unit::Instant;
 use super::placement::plan::plan;
 use super::queue::backfill::BarredNodes;
 use super::queue::fair_share::FairShareInputs;
-use super::{Leader, sites};
+use super::{Leader, unplaced_jobs};
 use crate::command::Assignment;
 use crate::state::State;
 
@@ -26,7 +26,7 @@ impl Leader {
         let claims = preemption.claims().to_vec();
         let kept = backfill.kept().cloned();
         let order = FairShareInputs { claims, kept, ..self.order(now, at) };
-        let sites = sites::sites(&self.peers, now, at, view);
+        let sites = unplaced_jobs::sites(&self.peers, now, at, view);
         let queue = (&mut self.pending_jobs.clone(), &self.groups);
         let made = plan(view, &order, &mut self.capacity.plan_view(view), queue, &sites);
         made.assignments

@@ -16,7 +16,7 @@ use specs::measure::{
     ComparisonGroup, DIGESTS_MAX, DigestMismatch, NAME_BYTES_MAX, OutlierSeverity,
 };
 
-use super::rule::PEERS_MIN;
+use super::grading::PEERS_MIN;
 
 /// Most names of kernels that are compared at a site; what comes after is not.
 const KERNELS_MAX: usize = 256;

@@ -15,7 +15,7 @@ use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::{Millis, Timestamp};
 
-use crate::leader::saves::CheckpointTimes;
+use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::{self, fits};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Lease, Node, State};

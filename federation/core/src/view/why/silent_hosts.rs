@@ -10,7 +10,8 @@ use specs::wire::client::SiteWhy;
 
 use super::messages::span;
 use super::one_site;
-use crate::leader::{Leader, release};
+use crate::leader::Leader;
+use crate::leader::nodes::reclaim;
 use crate::state::{Job, JobPhase, Node, State};
 
 /// Most nodes of a gang that are named.
@@ -38,7 +39,7 @@ pub(crate) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Ve
             let Some(own) = state.own() else { return Vec::new() };
             let Some(lease) = state.leases.get(&leased.lease) else { return Vec::new() };
             let nodes = lease.parts.iter().filter_map(|part| state.nodes.get(&part.node));
-            let over = terms.suspect_node_after.plus(release::after(state, lease));
+            let over = terms.suspect_node_after.plus(reclaim::after(state, lease));
             let why = |node: &Node| {
                 let silence = leader.node_silence(now, &node.id);
                 let who = alloc::format!("its node {}", node.id);

@@ -12,15 +12,15 @@ use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
 use specs::wire::peer::Demand;
 
-use super::placement::capacity::Capacity;
-use super::placement::capacity::plan_view::PlanView;
-use super::placement::plan::{TriedAsk, keep, place_at_home};
-use super::queue::fair_share::FairShareInputs;
-use super::{Leader, placement};
 use crate::apply;
 use crate::apply::effect::Effects;
 use crate::apply::peering::reclaim::{SINCE, idle, reclaim, without_idle};
 use crate::command::{Assignment, AssignmentPlace, Command, PartPlan, ReclaimGpus};
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::capacity::plan_view::PlanView;
+use crate::leader::placement::plan::{TriedAsk, keep, place_at_home};
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::{Leader, placement};
 use crate::rules::fits;
 use crate::rules::quota::PlannedUse;
 use crate::state::table::Table;
@@ -89,7 +89,7 @@ impl IdleGrants {
     }
 
     /// Own jobs that wait for guests to leave.
-    pub(super) fn awaiting(&self) -> impl Iterator<Item = JobId> + '_ {
+    pub(crate) fn awaiting(&self) -> impl Iterator<Item = JobId> + '_ {
         self.chosen.keys().copied()
     }
 }
@@ -101,7 +101,7 @@ fn is_time(now: Instant, last: Option<Instant>, every: Millis, state: &State) ->
 
 impl Leader {
     /// For jobs of this site that found no place, in the order of their turns.
-    pub(super) fn reclaim_for_own(
+    pub(crate) fn reclaim_for_own(
         &mut self,
         state: &State,
         order: &FairShareInputs,
@@ -209,7 +209,7 @@ impl Leader {
     }
 
     /// For homes whose demand nothing free covers.
-    pub(super) fn reclaim_for_homes(
+    pub(crate) fn reclaim_for_homes(
         &mut self,
         now: Instant,
         state: &State,

@@ -17,13 +17,13 @@ use crate::state::{Node, State};
 
 /// The maintenance that an agent supports, according to its last report.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct AgentAbilities {
-    pub(super) reboot_obstacle: Option<&'static str>,
-    pub(super) follows_renames: bool,
+pub(crate) struct AgentAbilities {
+    pub(crate) reboot_obstacle: Option<&'static str>,
+    pub(crate) follows_renames: bool,
 }
 
 impl AgentAbilities {
-    pub(super) fn of(report: &NodeReport) -> Self {
+    pub(crate) fn of(report: &NodeReport) -> Self {
         Self {
             reboot_obstacle: RebootReport::obstacle(report.reboot.as_ref()),
             follows_renames: report.follows_renames,
@@ -32,7 +32,7 @@ impl AgentAbilities {
 }
 
 /// The refusal of a report from a node that the site does not have.
-pub(super) fn unknown_node(state: &State, node: &NodeId) -> Fault {
+pub(crate) fn unknown_node(state: &State, node: &NodeId) -> Fault {
     if let Some(name) = state.renames.get(node) {
         let fault = Fault::new(FaultCode::NotFound, format!("node {node} was renamed to {name}"));
         return fault.with_hint("if the agent does not adopt the new name by itself, upgrade it");
@@ -41,23 +41,23 @@ pub(super) fn unknown_node(state: &State, node: &NodeId) -> Fault {
     fault.with_hint("if it was taken out, enrol it again: a fresh token, an empty directory")
 }
 
-pub(super) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {
+pub(crate) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
     Command::SuspectNode(SuspectNode { node: node.id.clone(), incarnation: node.incarnation, at })
 }
 
-pub(super) fn advance_reboots(state: &State, at: Timestamp) -> Option<Command> {
+pub(crate) fn advance_reboots(state: &State, at: Timestamp) -> Option<Command> {
     let is_due = !reboot::due(state).is_empty();
     is_due.then_some(Command::AdvanceReboots(AdvanceReboots { at }))
 }
 
-pub(super) fn reboot_order(state: &State, node: &NodeId) -> Option<RebootOrder> {
+pub(crate) fn reboot_order(state: &State, node: &NodeId) -> Option<RebootOrder> {
     let reboot = state.reboots.get(node).filter(|it| it.phase == RebootPhase::Rebooting)?;
     Some(RebootOrder { request: reboot.request, boot_id: reboot.boot_id.clone() })
 }
 
 /// The next step of the node's reboot, if the report allows one.
-pub(super) fn reboot_news(state: &State, report: &NodeReport, at: Timestamp) -> Option<Command> {
+pub(crate) fn reboot_news(state: &State, report: &NodeReport, at: Timestamp) -> Option<Command> {
     let reboot = state.reboots.get(&report.node)?;
     if reboot.phase == RebootPhase::Queued {
         return None;

@@ -8,7 +8,7 @@ use specs::id::{LeaseId, NodeId};
 use specs::unit::Timestamp;
 use specs::wire::agent::NodeReport;
 
-use super::Leader;
+use crate::leader::Leader;
 use crate::state::{Job, JobPhase, Lease, State};
 
 /// By node, of the attempts that run there. A node whose attempts never saved has no entry.
@@ -17,7 +17,7 @@ pub(crate) struct CheckpointTimes(BTreeMap<NodeId, BTreeMap<LeaseId, Timestamp>>
 
 impl CheckpointTimes {
     /// No more is kept of a node than it has attempts.
-    pub(super) fn hear(&mut self, state: &State, report: &NodeReport) {
+    pub(crate) fn hear(&mut self, state: &State, report: &NodeReport) {
         let runs_there = |lease: &LeaseId| {
             let parts = state.leases.get(lease).map(|lease| lease.parts.as_slice());
             parts.unwrap_or_default().iter().any(|part| part.node == report.node)
@@ -31,7 +31,7 @@ impl CheckpointTimes {
         }
     }
 
-    pub(super) fn forget(&mut self, node: &NodeId) {
+    pub(crate) fn forget(&mut self, node: &NodeId) {
         self.0.remove(node);
     }
 

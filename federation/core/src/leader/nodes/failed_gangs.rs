@@ -10,16 +10,16 @@ use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Cause, Ending, NodeReport, Outcome};
 
-use super::{Leader, news_of_parts};
+use crate::leader::{Leader, news_of_parts};
 use crate::state::{Lease, NodeAllocation, State, StopReason};
 
 /// When ends were first reported that are not judged yet.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FailedGangs(BTreeMap<LeaseId, Instant>);
+pub(crate) struct FailedGangs(BTreeMap<LeaseId, Instant>);
 
 impl Leader {
     /// The news of a report, but for ends of gangs that cannot be judged yet.
-    pub(super) fn news_of_parts(
+    pub(crate) fn news_of_parts(
         &mut self,
         now: Instant,
         state: &State,
@@ -78,7 +78,7 @@ fn was_fenced_before(part: &NodeAllocation, failed_at: Timestamp) -> bool {
 impl FailedGangs {
     /// Puts an error off until all other nodes of its gang were heard after it. If one of them is silent instead, the end
     /// is told as the loss of that node. The agent repeats what was put off.
-    pub(super) fn judge(
+    pub(crate) fn judge(
         &mut self,
         now: Instant,
         state: &State,

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use super::rule::Spread;
+use super::grading::Spread;
 
 /// Most numbers that lie together: so many are moved for one.
 const CHUNK_MAX: usize = 512;

@@ -9,8 +9,8 @@ use specs::id::SiteId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey, ShownProof};
 
-use super::Leader;
 use crate::command::{Command, RecordProofs};
+use crate::leader::Leader;
 use crate::rules::peer_proofs;
 use crate::state::table::Table;
 use crate::state::{BorrowedGrant, BorrowedGrantKey, State};
@@ -38,7 +38,7 @@ pub(crate) struct ProofExchange {
     /// The borrowed grants when no proof was lacking. Held only to be compared.
     complete: Option<Table<BorrowedGrantKey, BorrowedGrant>>,
     /// As its host: what the home asked for, until it is told.
-    pub(super) wanted: Vec<ProofKey>,
+    pub(crate) wanted: Vec<ProofKey>,
 }
 
 impl ProofExchange {
@@ -69,7 +69,7 @@ impl ProofExchange {
 
 impl Leader {
     /// As a home: whether proofs of a grant's GPUs are on their way, so that it lies idle for a reason.
-    pub(super) fn awaits_proofs(&self, key: &BorrowedGrantKey, held: &BorrowedGrant) -> bool {
+    pub(crate) fn awaits_proofs(&self, key: &BorrowedGrantKey, held: &BorrowedGrant) -> bool {
         let asked = self.peers.get(&key.host).map(|memory| &memory.shown.asked);
         let Some(asked) = asked.filter(|asked| !asked.is_empty()) else { return false };
         peer_proofs::lacking_of(held)
@@ -77,7 +77,7 @@ impl Leader {
     }
 
     /// As a home: what to ask a host for.
-    pub(super) fn proofs_to_ask(
+    pub(crate) fn proofs_to_ask(
         &mut self,
         now: Instant,
         state: &State,
@@ -96,7 +96,7 @@ impl Leader {
     }
 
     /// As a host: what the home asked for, as far as it is at hand.
-    pub(super) fn proofs_to_show(&mut self, state: &State, home: &SiteId) -> Vec<ShownProof> {
+    pub(crate) fn proofs_to_show(&mut self, state: &State, home: &SiteId) -> Vec<ShownProof> {
         let Some(memory) = self.peers.get_mut(home) else { return Vec::new() };
         let wanted = core::mem::take(&mut memory.shown.wanted);
         let show = |key: &ProofKey| {

@@ -12,11 +12,11 @@ use specs::signals::{ClassForecast, DATA_SETS_MAX, FreeNodes, PRICES_MAX, SiteCo
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, Demand, PeerReport};
 
-use super::placement::pending_jobs::PendingJob;
-use super::placement::sites::cost::{aged, signals_of};
-use super::placement::sites::forecast::{CLASSES_MAX, WaitingAges as Ages, outlook};
-use super::placement::sites::{PeerStatus, Sites};
-use super::{Leader, PeerMemory, UnplacedJob};
+use crate::leader::placement::pending_jobs::PendingJob;
+use crate::leader::placement::sites::cost::{aged, signals_of};
+use crate::leader::placement::sites::forecast::{CLASSES_MAX, WaitingAges as Ages, outlook};
+use crate::leader::placement::sites::{PeerStatus, Sites};
+use crate::leader::{Leader, PeerMemory, UnplacedJob};
 use crate::rules::peer_proofs;
 use crate::rules::quota::PlannedUse;
 use crate::state::{Job, JobPhase, State};
@@ -24,7 +24,7 @@ use crate::state::{Job, JobPhase, State};
 impl Leader {
     /// The capacity that waiting jobs would use at the peer, if it is their best choice of those
     /// that could hold them.
-    pub(super) fn demand_for(&self, now: Instant, state: &State, peer: &SiteId) -> Vec<Demand> {
+    pub(crate) fn demand_for(&self, now: Instant, state: &State, peer: &SiteId) -> Vec<Demand> {
         let sites = sites(&self.peers, now, self.at, state);
         let mut demand: Vec<Demand> = Vec::new();
         for waiting in &self.waiting {
@@ -65,7 +65,7 @@ impl Leader {
     }
 
     /// Remembers who waits in vain, and whose home is no longer worth waiting for.
-    pub(super) fn note_waiting(
+    pub(crate) fn note_waiting(
         &mut self,
         now: Instant,
         state: &State,

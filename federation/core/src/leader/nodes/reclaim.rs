@@ -6,8 +6,8 @@ use specs::site::surely_over;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
-use super::heartbeat::HeartbeatTracker;
 use crate::command::{Command, ReclaimJobs, ReclaimNode};
+use crate::leader::heartbeat::HeartbeatTracker;
 use crate::state::{Lease, State};
 
 /// A job that waits out partitions is not given up by time: its processes run on behind one.
@@ -17,7 +17,7 @@ fn is_released_by_time(lease: &Lease) -> bool {
 
 /// How long a job allows its node to be silent. A guest's loan says that for it: while the two sites are cut off, only a host
 /// that keeps it running does it any good.
-pub(super) fn silence_of(state: &State, lease: &Lease) -> Option<Millis> {
+pub(crate) fn silence_of(state: &State, lease: &Lease) -> Option<Millis> {
     lease.spec.restart_after.filter(|_| state.is_own(&lease.home))
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn after(state: &State, lease: &Lease) -> Millis {
 }
 
 /// What is over of all that a suspected node had.
-pub(super) fn due(
+pub(crate) fn due(
     watch: &mut HeartbeatTracker,
     (now, at): (Instant, Timestamp),
     state: &State,

@@ -37,7 +37,7 @@ impl DrainDeadlines {
     }
 
     /// Which nodes jobs have to leave now.
-    pub(super) fn over(&mut self, at: Timestamp, state: &State) -> Vec<EvictJobs> {
+    pub(crate) fn over(&mut self, at: Timestamp, state: &State) -> Vec<EvictJobs> {
         self.follow(state);
         let drained = self.drains.iter().filter(|(_, until)| **until <= at).map(|(node, _)| node);
         let begun = state.reservations.values().filter(|it| it.evicts && it.is_on(at));

@@ -29,7 +29,7 @@ pub(crate) struct UnnamedLoans {
 impl UnnamedLoans {
     /// A plan proposes them. One made from an older state than a peer was answered from may repeat what
     /// the answer named.
-    pub(super) fn draw(&mut self, base: Revision, assignments: &[Assignment]) {
+    pub(crate) fn draw(&mut self, base: Revision, assignments: &[Assignment]) {
         for it in assignments {
             if let AssignmentPlace::There(loan) = &it.place
                 && self.answered.get(&loan.peer).is_none_or(|answered| *answered <= base)
@@ -40,7 +40,7 @@ impl UnnamedLoans {
     }
 
     /// An answer names them, whether it arrives or not.
-    pub(super) fn name(&mut self, state: &State, host: &SiteId) {
+    pub(crate) fn name(&mut self, state: &State, host: &SiteId) {
         let answered = self.answered.entry(host.clone()).or_default();
         *answered = state.revision.max(*answered);
         let is_to_come = |job: &JobId, epoch: &Epoch| {
@@ -50,7 +50,7 @@ impl UnnamedLoans {
     }
 
     /// Loans to take back from a suspected peer.
-    pub(super) fn withdrawn(
+    pub(crate) fn withdrawn(
         &self,
         state: &State,
         peer: &Peer,

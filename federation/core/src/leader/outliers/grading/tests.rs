@@ -3,7 +3,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::leader::outliers::ranked::SortedNumbers;
+use crate::leader::outliers::sorted_numbers::SortedNumbers;
 
 /// As the rule is written in books.
 #[expect(clippy::cast_precision_loss, reason = "numbers of a test are small")]

@@ -7,8 +7,8 @@ use specs::id::NodeId;
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 
-use super::{Leader, NodeMemory};
 use crate::apply::remove_node::waits_there;
+use crate::leader::{Leader, NodeMemory};
 use crate::state::State;
 
 impl Leader {
@@ -21,7 +21,7 @@ impl Leader {
 
 impl NodeMemory {
     /// Takes note of which life and which process a report is from.
-    pub(super) fn enter(&mut self, report: &NodeReport) -> Result<(), Fault> {
+    pub(crate) fn enter(&mut self, report: &NodeReport) -> Result<(), Fault> {
         let is_same_life =
             self.incarnation == report.incarnation && self.process > 0 && report.process > 0;
         if is_same_life && self.process != report.process {
@@ -48,7 +48,7 @@ impl NodeMemory {
 ///
 /// # Errors
 /// The earlier machine may still run jobs: the agent asks again.
-pub(super) fn check(
+pub(in crate::leader) fn check(
     state: &State,
     report: &NodeReport,
     memory: Option<&NodeMemory>,

@@ -8,7 +8,7 @@ use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeReport, NodeTrouble, TROUBLE_BYTES_MAX};
 
-use super::burn_in;
+use super::burn_in_permits;
 use crate::apply;
 use crate::apply::health::{UNPROVEN, condition};
 use crate::command::{MarkNode, RecordHealth};
@@ -30,7 +30,7 @@ pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<
     };
     let told = report.health.iter().map(claim);
     let gpus: Vec<GpuHealth> = told.filter(differs).collect();
-    let ended = burn_in::ends(state, report);
+    let ended = burn_in_permits::ends(state, report);
     let proven = apply::health::proofs::news(state, node, report, at);
     let at = if state.version >= apply::burn_in::SINCE { at } else { Timestamp(0) };
     let node = report.node.clone();

@@ -7,11 +7,11 @@ use specs::id::{GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use super::Leader;
-use super::placement::capacity::plan_view::PlanView;
-use super::placement::capacity::proof_filter::Blocker;
 use crate::apply::breaker;
 use crate::command::RequestBurnIns;
+use crate::leader::Leader;
+use crate::leader::placement::capacity::plan_view::PlanView;
+use crate::leader::placement::capacity::proof_filter::Blocker;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
 use crate::state::{Gpu, State};
@@ -53,7 +53,7 @@ impl Leader {
     /// Requests burn-ins of idle GPUs, for jobs that could start there if their proofs were what is
     /// demanded. Never of more than the site admits at once, or one job needs. The chosen GPUs are
     /// taken from the capacity.
-    pub(super) fn wishes(
+    pub(crate) fn wishes(
         &mut self,
         at: Timestamp,
         state: &State,
