@@ -39,17 +39,17 @@ use crate::burn_in::conclusion::BurnInConclusion;
 use crate::burn_in::measured::Compared;
 use crate::xid::DriverEvent;
 
-mod causes;
-mod dates;
+mod counter_history;
 mod gpu;
-mod ladder;
-mod readings;
+mod proof_dates;
+mod quarantine_rules;
+mod reset;
 mod results;
 
-pub use causes::RULES;
+pub use counter_history::CounterHistory;
 use gpu::Gpu;
-pub use ladder::{Recovery, ResetLevel};
-pub use readings::CounterHistory;
+pub use quarantine_rules::RULES;
+pub use reset::{Recovery, ResetLevel};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;

@@ -7,9 +7,9 @@
 use alloc::string::String;
 
 mod catalogue;
-mod heard;
+mod recent_events;
 
-pub use heard::{RecentEvents, SAME_SPAN, Source};
+pub use recent_events::{RecentEvents, SAME_SPAN, Source};
 
 /// The consequence of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,11 +13,11 @@ use specs::gpu::{
 use specs::id::Revision;
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::ladder::{Recovery, ResetEscalation, ResetLevel};
+use super::reset::{Recovery, ResetEscalation, ResetLevel};
 use super::{
     CLEAN_SPAN, Evidence, History, KeptHealth, Moment, PROGRAM_EVENTS_SPAN, PROOF_SPAN, Policy,
     QUARANTINES_MAX, QUARANTINES_SPAN, RENEWED_BEFORE, RETRY_FIRST, RETRY_MAX, SILENCES_MAX,
-    SUBMITTERS_MAX, TRIES_MAX, causes, moment, span,
+    SUBMITTERS_MAX, TRIES_MAX, moment, quarantine_rules, span,
 };
 use crate::xid::{Class, DriverEvent};
 
@@ -123,7 +123,10 @@ impl Gpu {
         let Some(kept) = kept else { return it };
         it.remember(now, &kept.history);
         let is_left = matches!(kept.health.state, GpuState::Quarantined | GpuState::Rma);
-        if is_left && kept.history.rules < causes::RULES && !causes::counts(&kept.health.why) {
+        if is_left
+            && kept.history.rules < quarantine_rules::RULES
+            && !quarantine_rules::counts(&kept.health.why)
+        {
             it.quarantines.clear();
             it.come_back("what it was quarantined for no longer counts; it must be burnt in");
             return it;
@@ -168,7 +171,7 @@ impl Gpu {
             needs: self.needs,
             needs_soak: self.needs_soak,
             is_restarted: false,
-            rules: causes::RULES,
+            rules: quarantine_rules::RULES,
         }
     }
 
