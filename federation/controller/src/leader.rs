@@ -153,7 +153,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
 
 fn log_alarm(alarm: &Alarm) {
     match alarm {
-        Alarm::ReleasesHeld { heard, nodes } => tracing::warn!(
+        Alarm::ReclaimsHeld { heard, nodes } => tracing::warn!(
             heard,
             nodes,
             "too few nodes are reachable: none is reclaimed, since the fault may be this site's own"

@@ -1,36 +1,36 @@
-//! Which ended jobs leave the state, and when.
+//! Decides which ended jobs are moved from the state to the archive, and when.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use specs::id::RequestId;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Millis;
 
+use super::clock::LeaderClock;
 use crate::apply::archive::{is_over, may_leave};
 use crate::command::ArchiveJobs;
 use crate::state::State;
-use crate::state::index::EndKey;
 
-/// Ended jobs that stay, the newest: some tens of megabytes on each controller, and more than
-/// people look at in a listing.
+/// The number of newest ended jobs that stay in the state. They need some tens of megabytes on each
+/// controller, and are more than a listing usually shows.
 const ENDED_KEPT: usize = 100_000;
-/// A job stays so long after its end, however many there are: a request may be repeated for that
-/// long, which outlasts whoever waits through a change of leaders or a restart.
+/// A job stays this long after its end, however many have ended. A request can be repeated for that
+/// long, which outlasts a client's retries during a failover or a restart.
 const ENDED_AGE_MIN: Millis = Millis(600_000);
-/// Most jobs of one command: some hundred kilobytes that every member takes out at once.
-const LEAVING_MAX: usize = 1_000;
-/// Requests looked at in one turn.
+/// Most jobs of one command: some hundred kilobytes, which every member removes at once.
+const ARCHIVED_MAX: usize = 1_000;
+/// Most requests that one poll examines.
 const SWEPT_MAX: usize = 500;
-/// Requests that are looked at for each job that has left, in the mean: a round begins when so many
-/// jobs have left that it costs no more. The others' requests stay until then.
-const SWEPT_FOR_EACH: u64 = 8;
+/// The amortized number of requests that are examined for each archived job. A sweep begins only
+/// when enough jobs have been archived to pay for it; their requests stay until then.
+const SWEPT_PER_JOB: u64 = 8;
 
-/// Which ended jobs stay in the state. The others go into the archive.
+/// Which ended jobs stay in the state. The others are archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// How many stay, the newest.
+    /// The number of newest jobs that stay.
     pub jobs: usize,
-    /// None goes sooner after its end, by the clocks of leaders.
+    /// The least time between a job's end and its archiving, by the leaders' clocks.
     pub age_min: Millis,
 }
 
@@ -40,52 +40,63 @@ impl Default for Retention {
     }
 }
 
-/// A leader's memory for archiving ended jobs.
+/// Selects the ended jobs to archive, and the requests to forget.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Archivist {
-    /// None: nothing leaves.
-    pub(crate) retention: Option<Retention>,
-    /// The request that was looked at last; none between two rounds through all of them.
-    at: Option<RequestId>,
-    /// How many jobs had left when the present round, or the last one, began.
-    round: u64,
+    /// None disables archiving.
+    retention: Option<Retention>,
+    /// The request that was examined last. None between two sweeps.
+    cursor: Option<RequestId>,
+    /// The number of archived jobs when the current or last sweep began.
+    archived_at_sweep: u64,
 }
 
 impl Archivist {
-    /// The jobs and requests that may leave by now.
-    pub(crate) fn plan(&mut self, at: Timestamp, state: &State) -> Option<ArchiveJobs> {
-        let retention = self.retention?;
-        let requests = self.sweep(state);
-        let spare = state.ended.len().saturating_sub(retention.jobs);
-        let mut jobs = Vec::new();
-        // A command for each job that ends would double the log.
-        if spare > retention.jobs / 64 {
-            let is_old = |key: &&EndKey| key.at.0.saturating_add(retention.age_min.0) <= at.0;
-            let oldest = state.ended.keys().take(spare.min(LEAVING_MAX)).take_while(is_old);
-            let known = oldest.filter_map(|key| state.jobs.get(&key.job));
-            jobs.extend(known.filter(|job| may_leave(state, job)).map(|job| job.id));
-        }
-        let nothing = jobs.is_empty() && requests.is_empty();
-        (!nothing).then_some(ArchiveJobs { jobs, requests })
+    pub(crate) fn set_retention(&mut self, retention: Retention) {
+        self.retention = Some(retention);
     }
 
-    /// The next requests that may be forgotten. Goes through all of them, some in each turn, and
-    /// rests while few jobs have left since a round began.
+    /// The jobs and requests that may be removed now.
+    pub(crate) fn poll(&mut self, clock: LeaderClock, state: &State) -> Option<ArchiveJobs> {
+        let retention = self.retention?;
+        // An end time may be from another leader's wall clock. A job that ended before this reign
+        // is certainly old enough once the reign is.
+        if clock.reign_age() < retention.age_min {
+            return None;
+        }
+        let requests = self.sweep(state);
+        let excess = state.ended.len().saturating_sub(retention.jobs);
+        let mut jobs = Vec::new();
+        // One command for each job that ends would double the log.
+        if excess > retention.jobs / 64 {
+            let oldest = state.ended.keys().take(excess.min(ARCHIVED_MAX));
+            let expired = oldest
+                .take_while(|key| key.at.0.saturating_add(retention.age_min.0) <= clock.at.0)
+                .filter_map(|key| state.jobs.get(&key.job));
+            jobs.extend(expired.filter(|job| may_leave(state, job)).map(|job| job.id));
+        }
+        let is_empty = jobs.is_empty() && requests.is_empty();
+        (!is_empty).then_some(ArchiveJobs { jobs, requests })
+    }
+
+    /// The next requests that may be forgotten. A sweep examines all requests over several polls.
+    /// The next sweep waits until enough jobs have been archived since the last one began.
     fn sweep(&mut self, state: &State) -> Vec<RequestId> {
-        if self.at.is_none() {
-            let left = state.archived.saturating_sub(self.round);
-            let few = state.requests.len() as u64 / SWEPT_FOR_EACH;
-            if left == 0 || left < few {
+        if self.cursor.is_none() {
+            let archived = state.archived.saturating_sub(self.archived_at_sweep);
+            let threshold = state.requests.len() as u64 / SWEPT_PER_JOB;
+            if archived == 0 || archived < threshold {
                 return Vec::new();
             }
-            self.round = state.archived;
+            self.archived_at_sweep = state.archived;
         }
-        let from = self.at.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let from = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let range = state.requests.range::<RequestId, _>((from, Bound::Unbounded));
-        let looked: Vec<&RequestId> = range.take(SWEPT_MAX).map(|(request, _)| request).collect();
-        let last = looked.last().filter(|_| looked.len() == SWEPT_MAX);
-        let over = looked.iter().filter(|id| is_over(state, id)).map(|id| (*id).clone()).collect();
-        self.at = last.map(|id| (*id).clone());
-        over
+        let batch: Vec<&RequestId> = range.take(SWEPT_MAX).map(|(request, _)| request).collect();
+        let last = batch.last().filter(|_| batch.len() == SWEPT_MAX);
+        let expired =
+            batch.iter().filter(|id| is_over(state, id)).map(|id| (*id).clone()).collect();
+        self.cursor = last.map(|id| (*id).clone());
+        expired
     }
 }

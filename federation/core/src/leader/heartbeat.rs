@@ -1,5 +1,8 @@
-//! Heartbeats: the leader's own memory of the nodes and peers that it hears. It never enters the
-//! log; only its conclusions do.
+//! Heartbeats of nodes and peers. They never enter the log; only suspicions and reclaims do.
+//!
+//! Each report carries a question number, and acknowledges the last answer that its sender
+//! received. A sender is *heard* only through such an acknowledgement, which proves that messages
+//! arrive in both directions.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -11,57 +14,65 @@ use specs::unit::{Instant, Millis};
 use crate::state::Node;
 use crate::state::table::Table;
 
-/// Most questions remembered while they wait for the proof that their answer arrived.
-const ASKED_MAX: usize = 32;
+/// Most questions that are remembered until their answers are acknowledged.
+const QUESTIONS_MAX: usize = 32;
 
-/// When a question came: the network may bring it more than once.
+/// When a question arrived. The network may deliver it more than once.
 #[derive(Debug, Clone, Copy)]
 struct QuestionArrival {
     first: Instant,
     last: Instant,
 }
 
-/// A leader's memory of one counterpart that asks it.
+/// The heartbeat of one node or peer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HeartbeatTracker {
-    /// When questions came.
-    asked: BTreeMap<HeartbeatSeq, QuestionArrival>,
-    /// The latest question whose answer is known to have arrived.
+    questions: BTreeMap<HeartbeatSeq, QuestionArrival>,
+    /// The latest question whose answer was acknowledged.
     answered: HeartbeatSeq,
-    /// When the last question came whose answer is known to have arrived.
+    /// The latest arrival of a question whose answer was acknowledged.
     heard: Option<Instant>,
-    /// The suspicion that is being waited out, and since when it is known here to be applied.
-    waiting: Option<(Revision, Instant)>,
+    /// The current suspicion, and when this leader first saw it in the state.
+    suspected: Option<(Revision, Instant)>,
 }
 
 impl HeartbeatTracker {
-    /// A question came, and with it the proof that the answer to `answered` arrived.
-    pub(crate) fn hear(&mut self, now: Instant, question: HeartbeatSeq, answered: HeartbeatSeq) {
-        if let Some(&asked) = self.asked.get(&answered) {
-            self.heard = self.heard.max(Some(asked.last));
+    /// Records a question that acknowledges the answer to `answered`. Returns true if that advances
+    /// the time at which the sender was heard.
+    pub(crate) fn record(
+        &mut self,
+        now: Instant,
+        question: HeartbeatSeq,
+        answered: HeartbeatSeq,
+    ) -> bool {
+        let before = self.heard;
+        if let Some(&arrival) = self.questions.get(&answered) {
+            self.heard = self.heard.max(Some(arrival.last));
             self.answered = self.answered.max(answered);
-            self.asked = self.asked.split_off(&answered);
+            self.questions = self.questions.split_off(&answered);
         }
-        self.asked.entry(question).or_insert(QuestionArrival { first: now, last: now }).last = now;
-        while self.asked.len() > ASKED_MAX {
-            self.asked.pop_first();
+        let arrival = QuestionArrival { first: now, last: now };
+        self.questions.entry(question).or_insert(arrival).last = now;
+        while self.questions.len() > QUESTIONS_MAX {
+            self.questions.pop_first();
         }
+        self.heard > before
     }
 
-    /// When the question first came whose answer is known to have arrived: no later than that answer
-    /// was given. None of one that is forgotten: a late copy of it says nothing.
-    pub(crate) fn asked_at(&self, answered: HeartbeatSeq) -> Option<Instant> {
-        let asked = self.asked.get(&answered).filter(|_| answered >= self.answered);
-        asked.map(|asked| asked.first)
+    /// When an acknowledged question first arrived, which is not later than its answer was sent.
+    /// None for a forgotten question, because a late duplicate of it proves nothing.
+    pub(crate) fn first_arrival(&self, answered: HeartbeatSeq) -> Option<Instant> {
+        let arrival = self.questions.get(&answered).filter(|_| answered >= self.answered);
+        arrival.map(|arrival| arrival.first)
     }
 
-    /// The counterpart began a new life; what it asked before means nothing.
+    /// Forgets the questions of an earlier incarnation.
     pub(crate) fn reset(&mut self) {
-        self.asked.clear();
+        self.questions.clear();
         self.answered = HeartbeatSeq(0);
     }
 
-    /// Since when there is silence: the last proof, or the beginning of the reign.
+    /// When the sender was last heard, and at the earliest `reign`.
     pub(crate) fn silent_since(&self, reign: Instant) -> Instant {
         self.heard.map_or(reign, |heard| heard.max(reign))
     }
@@ -70,46 +81,45 @@ impl HeartbeatTracker {
         self.heard
     }
 
-    /// True if a later question has come before this one, so that what it tells is old.
+    /// True if a later question has arrived before this one, whose report is therefore outdated.
     pub(crate) fn is_late(&self, question: HeartbeatSeq) -> bool {
-        self.asked.last_key_value().is_some_and(|(newest, _)| *newest > question)
+        self.questions.last_key_value().is_some_and(|(newest, _)| *newest > question)
     }
 
-    /// When the last question came: no lease that this leader gave began later.
-    pub(crate) fn last_asked(&self) -> Option<Instant> {
-        self.asked.values().map(|asked| asked.last).max().max(self.heard)
+    /// When the last question arrived. No lease that this leader issued began later.
+    pub(crate) fn last_question_at(&self) -> Option<Instant> {
+        self.questions.values().map(|arrival| arrival.last).max().max(self.heard)
     }
 
-    /// True if the suspicion has been waited out. Counted from when this leader first saw that it
-    /// is applied, for each suspicion anew.
-    pub(crate) fn waited(&mut self, now: Instant, suspicion: Revision, span: Millis) -> bool {
-        match self.waiting {
-            Some((known, since)) if known == suspicion => now.since(since) >= span,
+    /// How long this leader has seen the suspicion in the state. The first call for each suspicion
+    /// starts the timer.
+    pub(crate) fn suspected_for(&mut self, now: Instant, suspicion: Revision) -> Millis {
+        match self.suspected {
+            Some((known, since)) if known == suspicion => now.since(since),
             _ => {
-                self.waiting = Some((suspicion, now));
-                false
+                self.suspected = Some((suspicion, now));
+                Millis::ZERO
             }
         }
     }
 }
 
-/// Which nodes there are to be heard, which of them are silent, and which are suspected. Follows from
-/// the agreed nodes: a look costs as much as was written since the last one, and as there are nodes
-/// that are silent or suspected or may have become silent.
+/// An index of the registered nodes that finds the silent and the suspected ones. The cost of a
+/// check is proportional to the nodes that changed, are silent or suspected, or are due.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeLiveness {
-    /// The nodes that this follows.
+    /// The nodes as of the last update.
     seen: Table<NodeId, Node>,
-    /// Nodes whose agents were ever heard, and when each is to be looked at again. Invariant: none
-    /// has been silent since before that.
+    /// For each registered node, the time from which its next check counts. Invariant: the node has
+    /// not been silent since an earlier time.
     due: BTreeMap<NodeId, Instant>,
-    /// The same, the earliest first.
+    /// The same entries, the earliest first.
     by_time: BTreeSet<(Instant, NodeId)>,
     suspected: BTreeMap<NodeId, Revision>,
 }
 
 impl NodeLiveness {
-    /// Takes over what was written since the last time, and tells which nodes left the site. Silence
+    /// Applies the changes since the last call. Returns the nodes that left the site. Silence
     /// counts from `reign` at the earliest.
     pub(crate) fn follow(&mut self, nodes: &Table<NodeId, Node>, reign: Instant) -> Vec<NodeId> {
         let changes = nodes.changes(&mut self.seen);
@@ -144,12 +154,12 @@ impl NodeLiveness {
         }
     }
 
-    /// How many nodes there are to be heard.
+    /// The number of registered nodes.
     pub(crate) fn nodes(&self) -> usize {
         self.due.len()
     }
 
-    /// The nodes that are silent since `until` or longer, in the order of their names.
+    /// The nodes that have been silent since `until` or longer, in the order of their names.
     pub(crate) fn silent(
         &mut self,
         until: Instant,
@@ -185,16 +195,16 @@ impl NodeLiveness {
     ) -> Vec<String> {
         self.follow(nodes, reign);
         let mut found = Vec::new();
-        let heard = || nodes.values().filter(|node| node.incarnation != Incarnation(0));
-        if !heard().map(|node| &node.id).eq(self.due.keys()) {
+        if !registered(nodes).map(|node| &node.id).eq(self.due.keys()) {
             found.push("others are listened for than there are".into());
         }
-        let suspected = heard().filter_map(|node| Some((&node.id, node.suspicion?)));
+        let suspected = registered(nodes).filter_map(|node| Some((&node.id, node.suspicion?)));
         if !suspected.eq(self.suspected()) {
             found.push("others are taken for suspected than are".into());
         }
-        let stands = |(id, time): (&NodeId, &Instant)| self.by_time.contains(&(*time, id.clone()));
-        if self.due.len() != self.by_time.len() || !self.due.iter().all(stands) {
+        if self.due.len() != self.by_time.len()
+            || !self.due.iter().all(|(id, time)| self.by_time.contains(&(*time, id.clone())))
+        {
             found.push("the order of looks is not that of their times".into());
         }
         for (id, time) in self.due.iter().filter(|(id, time)| silent_since(id) < **time) {
@@ -202,6 +212,10 @@ impl NodeLiveness {
         }
         found
     }
+}
+
+fn registered(nodes: &Table<NodeId, Node>) -> impl Iterator<Item = &Node> {
+    nodes.values().filter(|node| node.incarnation != Incarnation(0))
 }
 
 #[cfg(test)]

@@ -1,11 +1,268 @@
-//! The nodes of the site, as the leader tracks them.
+//! The leader's view of the site's nodes: handles their reports, detects silent nodes, and decides
+//! on burn-ins, outliers and evictions.
 
+pub(crate) mod attempt_updates;
 pub(crate) mod burn_in_permits;
 pub(crate) mod checkpoints;
-pub(crate) mod drain_deadlines;
-pub(crate) mod failed_gangs;
+mod drain_deadlines;
+mod failed_gangs;
 pub(crate) mod features;
-pub(crate) mod health;
+mod health;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
-pub(crate) mod takeover;
+mod takeover;
+pub(crate) mod tracked_node;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::gpu::SignedProof;
+use specs::id::{GpuIndex, NodeId};
+use specs::unit::{Instant, Timestamp};
+use specs::wire::agent::{AttemptReport, NodeReport};
+
+use super::alarm::Alarm;
+use super::clock::LeaderClock;
+use super::heartbeat::NodeLiveness;
+use super::outliers::watch::OutlierWatch;
+use crate::apply::{breaker, remove_node};
+use crate::command::{
+    ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
+};
+use crate::state::{Node, State};
+use burn_in_permits::PendingBurnIns;
+use checkpoints::CheckpointTimes;
+use drain_deadlines::DrainDeadlines;
+use failed_gangs::FailedGangs;
+use tracked_node::{TrackedNode, TrackedNodes};
+
+/// A site with fewer nodes reclaims a node however few of the others are heard.
+const HEARD_SHARE_FROM_NODES: usize = 4;
+
+/// All that the leader knows of nodes besides the replicated state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nodes {
+    tracked: TrackedNodes,
+    liveness: NodeLiveness,
+    burn_ins: PendingBurnIns,
+    /// For each node that has any, the number of bad GPUs on which jobs keep running.
+    spared_gpus: BTreeMap<NodeId, usize>,
+    outliers: OutlierWatch,
+    checkpoints: CheckpointTimes,
+    failed_gangs: FailedGangs,
+    drain_deadlines: DrainDeadlines,
+}
+
+impl Nodes {
+    /// Records an agent's report. Returns the commands to commit before it is answered.
+    pub(crate) fn handle_report(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        report: &NodeReport,
+    ) -> Result<Vec<Command>, Fault> {
+        let LeaderClock { now, at, .. } = clock;
+        let node = self.validate(clock, state, report)?;
+        let attempts = self.attempt_updates(clock, state, node, report);
+        let tracked = self.tracked.entry(&report.node);
+        tracked.identify(report)?;
+        let is_late = tracked.heartbeat.is_late(report.question);
+        let is_heard = tracked.heartbeat.record(now, report.question, report.answered);
+
+        let mut commands = Vec::new();
+        // Precedes the attempts that the node refused: their jobs must not be placed there again.
+        let trouble = health::trouble_update(state, report, at).filter(|_| !is_late);
+        commands.extend(trouble.map(Command::MarkNode));
+        if !attempts.is_empty() {
+            commands.push(Command::RecordParts(RecordParts {
+                node: report.node.clone(),
+                incarnation: report.incarnation,
+                attempts,
+                at,
+            }));
+        }
+        if report.incarnation > node.incarnation {
+            commands.push(Command::RegisterNode(RegisterNode {
+                node: report.node.clone(),
+                incarnation: report.incarnation,
+                inventory: report.inventory.clone(),
+                at,
+            }));
+        } else if let Some(suspicion) = node.suspicion.filter(|_| is_heard) {
+            let node = report.node.clone();
+            self.burn_ins.mark_returning(node.clone());
+            commands.push(Command::ClearNodeSuspicion(ClearNodeSuspicion { node, suspicion }));
+        }
+        if is_late {
+            // A later report has superseded the rest of this one.
+            return Ok(commands);
+        }
+        commands.extend(features::update(state, report).map(Command::RecordFeatures));
+        commands.extend(health::gpu_update(state, report, at).map(Command::RecordHealth));
+        commands.extend(maintenance::reboot_step(state, report, at));
+
+        tracked.update(report);
+        self.outliers.handle_report(now, report);
+        self.checkpoints.handle_report(state, report);
+        self.burn_ins.handle_report(state, report);
+        match breaker::spared(node) {
+            0 => self.spared_gpus.remove(&report.node),
+            gpus => self.spared_gpus.insert(report.node.clone(), gpus),
+        };
+        Ok(commands)
+    }
+
+    /// Returns the reporting node, or the reason to refuse its report.
+    fn validate<'a>(
+        &self,
+        clock: LeaderClock,
+        state: &'a State,
+        report: &NodeReport,
+    ) -> Result<&'a Node, Fault> {
+        let Some(node) = state.nodes.get(&report.node) else {
+            return Err(maintenance::unknown_node(state, &report.node));
+        };
+        if report.incarnation < node.incarnation || report.incarnation <= node.before {
+            let message = format!("a later life of the agent of {} is known", report.node);
+            let hint = "run one agent per node and directory; if it came back from a backup, start it again";
+            return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+        }
+        takeover::check(clock, state, node, report, &self.tracked)?;
+        if let Err(why) = report.inventory.facts.check() {
+            let message = format!("what {} says of itself is wrong: {why}", report.node);
+            return Err(Fault::new(FaultCode::InvalidArgument, message));
+        }
+        Ok(node)
+    }
+
+    /// The attempts of a report to record now. Errors of gangs whose cause is not known yet are
+    /// left out.
+    fn attempt_updates(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        node: &Node,
+        report: &NodeReport,
+    ) -> Vec<AttemptReport> {
+        let is_late = self.get(&node.id).is_some_and(|it| it.heartbeat.is_late(report.question));
+        // A report that was in flight while the node was cut off omits the attempts that began later.
+        let is_current = !is_late && node.suspicion.is_none();
+        let mut updates = attempt_updates::of(state, report, is_current);
+        // Nothing is deferred for a new incarnation: its registration discards unrecorded attempts.
+        if node.incarnation >= report.incarnation {
+            self.failed_gangs.attribute(clock, state, &self.tracked, &node.id, &mut updates);
+        }
+        updates
+    }
+
+    /// Suspects silent nodes, and reclaims the leases and permits of suspected ones once they have
+    /// expired.
+    pub(crate) fn poll_liveness(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+        alarms: &mut Vec<Alarm>,
+    ) {
+        let LeaderClock { now, at, reign } = clock;
+        let terms = state.longest_terms();
+        for node in self.liveness.follow(&state.nodes, reign) {
+            self.forget(&node);
+        }
+        let silent = match now.0.checked_sub(terms.suspect_node_after.0).map(Instant) {
+            Some(until) => self.liveness.silent(until, |id| self.tracked.silent_since(id, reign)),
+            None => Vec::new(),
+        };
+        for node in silent.iter().filter_map(|id| state.nodes.get(id)) {
+            if node.suspicion.is_none() {
+                commands.push(maintenance::suspect(state, node, at));
+            }
+        }
+        let mut reclaims = Vec::new();
+        for (node, suspicion) in self.liveness.suspected() {
+            let suspected_for = self.tracked.entry(node).heartbeat.suspected_for(now, suspicion);
+            reclaims.extend(reclaim::due(state, node, suspicion, suspected_for, at));
+            let is_expired = suspected_for >= terms.release_node_after();
+            if is_expired && burn_in_permits::has_permits(state, node) {
+                commands.push(Command::EndPermits(EndPermits { node: node.clone(), suspicion }));
+            }
+        }
+        if !self.spared_gpus.is_empty() {
+            alarms.push(Alarm::GpusSpared { gpus: self.spared_gpus.values().sum() });
+        }
+
+        // The silence of a retired node is no evidence of a network fault.
+        let retired = silent.iter().filter(|id| remove_node::is_retired(state, id)).count();
+        let nodes = self.liveness.nodes() - retired;
+        let heard = self.liveness.nodes() - silent.len();
+        let too_few = heard * 100 < nodes * usize::try_from(terms.heard_percent_min).unwrap_or(100);
+        if nodes >= HEARD_SHARE_FROM_NODES && too_few && !reclaims.is_empty() {
+            alarms.push(Alarm::ReclaimsHeld { heard, nodes });
+            return;
+        }
+        commands.extend(reclaims);
+    }
+
+    /// Drops all records of a node that has left the site.
+    fn forget(&mut self, node: &NodeId) {
+        self.tracked.remove(node);
+        self.burn_ins.forget(node);
+        self.spared_gpus.remove(node);
+        self.checkpoints.forget(node);
+        self.outliers.forget(node);
+    }
+
+    /// Continues the comparison of GPUs, and cordons the faulty ones.
+    pub(crate) fn poll_outliers(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+        alarms: &mut Vec<Alarm>,
+    ) {
+        self.outliers.poll(clock, state, &self.tracked, commands, alarms);
+    }
+
+    /// The nodes from which jobs must be evicted now.
+    pub(crate) fn poll_evictions(&mut self, at: Timestamp, state: &State) -> Vec<EvictJobs> {
+        self.drain_deadlines.poll(at, state)
+    }
+
+    /// The burn-ins to permit: at a periodic check, or when a node has returned.
+    pub(crate) fn poll_burn_ins(
+        &mut self,
+        state: &State,
+        is_check_due: bool,
+    ) -> Option<PermitBurnIns> {
+        self.burn_ins.poll(state, is_check_due)
+    }
+
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {
+        self.tracked.get(node)
+    }
+
+    /// The GPU's proof, according to its node's last report.
+    pub(crate) fn proof(&self, node: &NodeId, gpu: GpuIndex) -> Option<&SignedProof> {
+        self.get(node)?.proofs.get(&gpu)
+    }
+
+    pub(crate) fn silent_since(&self, node: &NodeId, reign: Instant) -> Instant {
+        self.tracked.silent_since(node, reign)
+    }
+
+    pub(crate) fn outliers(&self) -> &OutlierWatch {
+        &self.outliers
+    }
+
+    pub(crate) fn checkpoints(&self) -> &CheckpointTimes {
+        &self.checkpoints
+    }
+
+    /// The entries of the liveness index that do not follow from the state.
+    pub(crate) fn violations(&mut self, state: &State, reign: Instant) -> Vec<String> {
+        self.liveness.violations(&state.nodes, reign, |id| self.tracked.silent_since(id, reign))
+    }
+}

@@ -1,20 +1,29 @@
-//! Waiting until leases that were given by longer terms have run out.
+//! After the site's terms were shortened: waits until the leases and loans that were issued under
+//! the old terms have expired.
 
+use specs::id::Revision;
 use specs::unit::Instant;
 
-use super::Leader;
 use crate::command::{Command, EndOldTerms};
 use crate::state::State;
 
-impl Leader {
-    /// Old terms have run out once this leader has known for that long that they changed: no answer has named them since.
-    pub(super) fn poll_terms(&mut self, now: Instant, state: &State) -> Option<Command> {
+/// Measures how long this leader has known of a change of terms.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OldTermsTimer {
+    /// The revision of the change, and when this leader first saw it.
+    started: Option<(Revision, Instant)>,
+}
+
+impl OldTermsTimer {
+    /// Ends the old terms once this leader has known of the change for their whole length. No
+    /// answer has carried them during that time.
+    pub(crate) fn poll(&mut self, now: Instant, state: &State) -> Option<Command> {
         let changed = state.old_terms.as_ref()?.changed;
-        let since = match self.old_terms {
+        let since = match self.started {
             Some((known, since)) if known == changed => since,
-            Some(_) | None => self.old_terms.insert((changed, now)).1,
+            Some(_) | None => self.started.insert((changed, now)).1,
         };
-        // Whichever was not shortened is as it was.
+        // Only a term that was shortened has to be waited out.
         let old = state.longest_terms();
         let new = state.terms();
         let node = (old.node_lease > new.node_lease).then(|| old.release_node_after());

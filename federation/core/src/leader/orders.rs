@@ -1,26 +1,22 @@
-//! State as the other side needs it: orders for nodes and hosts, reports for homes. Pure readings;
-//! what only the leader remembers comes in as an argument.
+//! Builds the orders for a node from the replicated state. The caller adds what only the leader
+//! knows.
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
-use specs::id::{DataName, Epoch, GpuClass, HeartbeatSeq, JobId, LeaseId, SiteId};
+use specs::id::{GpuClass, LeaseId};
 use specs::job::{JobSpec, OnPartition};
 use specs::packed::PackedSpec;
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
-    DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeFacts, NodeOrders,
-    NodeReport, ValidityKind,
+    DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
+    ValidityKind,
 };
-use specs::wire::peer::{
-    ATTRIBUTES_TOLD_MAX, ClassCapacity, Demand, GrantReport, GuestReport, LoanBody, LoanOrder,
-    Loans, PeerOrders, PeerReport, Slot,
-};
+use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, ClassCapacity};
 
 use super::nodes::{burn_in_permits, features, maintenance, reclaim};
 use crate::apply;
@@ -28,34 +24,31 @@ use crate::apply::address::own_addresses;
 use crate::apply::gang_driver;
 use crate::apply::ports::{self, PORTS_PER_JOB};
 use crate::rules::capacity::attribute;
-use crate::rules::{self, peer_proofs, residency, resources};
+use crate::rules::{self, peer_proofs, resources};
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::index::count_gpus;
 use crate::state::lease_spec::LeaseSpec;
-use crate::state::{Gpu, Grant, JobPhase, Lease, Node, State};
+use crate::state::{Lease, Node, State};
 
-/// Most bytes with which an answer tells what new leases or loans ask for; one that has more goes
-/// alone. The host takes it in as one command of its log.
-pub(crate) const ANSWER_ROOM: usize = 4 << 20;
-/// About what a slot of a loan takes of that.
-const SLOT_BYTES: usize = 128;
-/// Longest wait of an idle node between two reports.
-const REPORT_AFTER_MAX: Millis = Millis(2_000);
-/// Nodes report so often unless they are told otherwise.
-const REPORT_SPAN: Millis = Millis(1_000);
+/// The size limit for the specs of new leases or loans in one answer. A larger spec is sent alone.
+/// A host commits an answer as one command.
+pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// The longest interval between two reports of an idle node.
+const IDLE_REPORT_INTERVAL_MAX: Millis = Millis(2_000);
+/// The interval at which nodes report unless their orders set another.
+const DEFAULT_REPORT_INTERVAL: Millis = Millis(1_000);
 
-/// The answer to a node's question. `validity` says how long a guest's attempt may go on.
-/// A suspected node is told only that it was heard; a node of another life is told nothing.
+/// The answer to a node's report. `guest_validity` returns how long a guest's attempt may run. A
+/// suspected node receives no leases, and another incarnation receives no answer.
 pub(crate) fn node_orders(
     state: &State,
     report: &NodeReport,
-    validity: impl Fn(&Lease) -> LeaseValidity,
-    bytes: usize,
+    bytes_max: usize,
+    guest_validity: impl Fn(&Lease) -> LeaseValidity,
 ) -> Option<NodeOrders> {
     let node =
         state.nodes.get(&report.node).filter(|node| node.incarnation == report.incarnation)?;
-    // A node is heard when it reports that the last answer came. So two reports, and one that a controller fails to
-    // answer, can be made before it is suspected.
+    // A node counts as heard when it acknowledges the last answer. This interval allows two reports,
+    // and one that a controller fails to answer, before the node is suspected.
     let report_after = Millis(state.terms().suspect_node_after.0 * 2 / 5);
     let mut orders = NodeOrders {
         node: report.node.clone(),
@@ -67,30 +60,34 @@ pub(crate) fn node_orders(
         hold: node.suspicion.is_some(),
         prove: rules::health::asks_for_proofs(state),
         withheld: apply::health::withheld(node),
-        // Agents learnt both in one release.
+        // Agents gained both features in the same release.
         released: apply::health::released(node, report.heeds_limits),
         permits_only: state.version >= apply::burn_in::SINCE,
         permits: burn_in_permits::permits_of(node),
         tell_earlier: false,
         controllers: own_addresses(state),
-        report_after: if report_after < REPORT_SPAN { report_after } else { Millis::ZERO },
+        report_after: if report_after < DEFAULT_REPORT_INTERVAL {
+            report_after
+        } else {
+            Millis::ZERO
+        },
         reboot: maintenance::reboot_order(state, &report.node),
     };
     if orders.hold {
         return Some(orders);
     }
     let known: BTreeSet<LeaseId> = report.attempts.iter().map(|it| it.lease).collect();
-    let mut room = AnswerBudget { left: bytes, is_used: false, last: None };
+    let mut budget = AnswerBudget { left: bytes_max, is_used: false, last: None };
     for lease in state.leases_of(&report.node) {
-        let validity = validity_of(state, lease, &validity);
+        let validity = validity_of(state, lease, &guest_validity);
         let is_new = !known.contains(&lease.id) && lease.stop.is_none();
         // The agent was downgraded after the lease was granted.
         let is_unsupported = is_new && !features::are_reported(&lease.spec, report);
         let stops = lease.stop.is_some() || is_unsupported;
         let is_ready = is_new && !stops && !gang_driver::awaits_workers(lease, &node.id);
-        // On this an agent never starts anything.
+        // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
-        let spec = if is_ready && may_start { room.take(&lease.spec) } else { None };
+        let spec = if is_ready && may_start { budget.take(&lease.spec) } else { None };
         orders.leases.push(LeaseOrder {
             lease: lease.id,
             home: lease.home.clone(),
@@ -103,8 +100,8 @@ pub(crate) fn node_orders(
         });
     }
     if report.attempts.is_empty() && orders.leases.is_empty() && orders.permits.is_empty() {
-        // Work whose wake-up was lost does not wait for long.
-        orders.report_after = report_after.min(REPORT_AFTER_MAX);
+        // Bounds the delay of new work if its wakeup is lost.
+        orders.report_after = report_after.min(IDLE_REPORT_INTERVAL_MAX);
     }
     Some(orders)
 }
@@ -114,27 +111,27 @@ fn validity_of(
     lease: &Lease,
     guest: impl Fn(&Lease) -> LeaseValidity,
 ) -> LeaseValidity {
-    let plain = |kind| LeaseValidity { kind, remaining: Millis::ZERO };
-    match (lease.spec.on_partition, reclaim::silence_of(state, lease)) {
-        (OnPartition::Wait, _) => plain(ValidityKind::Open),
-        (OnPartition::Restart, Some(remaining)) => {
-            LeaseValidity { kind: ValidityKind::Until, remaining }
+    let (kind, remaining) = match (lease.spec.on_partition, reclaim::silence_limit(state, lease)) {
+        (OnPartition::Wait, _) => (ValidityKind::Open, Millis::ZERO),
+        (OnPartition::Restart, Some(limit)) => (ValidityKind::Until, limit),
+        (OnPartition::Restart, None) if state.is_own(&lease.home) => {
+            (ValidityKind::NodeLease, Millis::ZERO)
         }
-        (OnPartition::Restart, None) if state.is_own(&lease.home) => plain(ValidityKind::NodeLease),
-        (OnPartition::Restart, None) => guest(lease),
-    }
+        (OnPartition::Restart, None) => return guest(lease),
+    };
+    LeaseValidity { kind, remaining }
 }
 
 /// The bytes of an answer that are left for specs.
 struct AnswerBudget {
     left: usize,
     is_used: bool,
-    /// Read once for all leases of an array.
+    /// The last spec, which is decoded once for all leases of an array.
     last: Option<(PackedSpec, Arc<JobSpec>)>,
 }
 
 impl AnswerBudget {
-    /// The whole spec, if there is room for it.
+    /// The whole spec, if it fits. The first spec always fits.
     fn take(&mut self, of: &LeaseSpec) -> Option<Arc<JobSpec>> {
         let packed = of.packed();
         if packed.size() > self.left && self.is_used {
@@ -169,8 +166,8 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
     })
 }
 
-/// The address of the lease's first node, and its ports. A lease from before the site's version had ports of its own may share
-/// them.
+/// The address of the lease's first node, and its ports. Leases that were created before the site's
+/// version allocated ports may share them.
 pub(crate) fn endpoint_of(state: &State, lease: &Lease) -> Option<JobEndpoint> {
     let first = state.nodes.get(&lease.parts.first()?.node)?;
     Some(JobEndpoint {
@@ -286,165 +283,4 @@ pub(crate) fn tell(class: &mut ClassCapacity, attributes: impl ExactSizeIterator
 /// Milli-CPU and MiB that a GPU of the node carries when it is granted.
 pub(crate) fn told_share(version: ClusterVersion, node: &Node) -> (u32, u32) {
     if version < ClusterVersion::DEMANDS { (0, 0) } else { resources::share(node).numbers() }
-}
-
-fn grant_report(state: &State, grant: &Grant) -> GrantReport {
-    let slots = grant.slots.iter().map(|slot| {
-        let node = state.nodes.get(&slot.node).filter(|node| node.is_usable());
-        let of_slot = |gpu: &&Gpu| slot.gpus.contains(&gpu.info.index) && gpu.is_fit();
-        let which = peer_proofs::told(
-            state.version,
-            node.into_iter().flat_map(|it| &it.gpus).filter(of_slot),
-        );
-        let carried = node.map(|node| resources::carried(node, |gpu| of_slot(&gpu)));
-        let (cpu_milli, memory_mib) = carried.unwrap_or_default().numbers();
-        let gpus = node.map_or(0, |node| node.gpus.iter().filter(of_slot).count());
-        let gpus = u32::try_from(gpus).unwrap_or(u32::MAX);
-        let facts = state.nodes.get(&slot.node).filter(|_| state.version >= ClusterVersion::SITES);
-        let facts = facts.map(|node| Box::new(told(&node.facts)));
-        let is_told = state.version >= ClusterVersion::DEMANDS;
-        let node_gpus = GpuCount(node.filter(|_| is_told).map_or(0, count_gpus));
-        let node = slot.node.clone();
-        let class = slot.class.clone();
-        let gpus = GpuCount(gpus);
-        Slot { node, class, gpus, facts, cpu_milli, memory_mib, node_gpus, which }
-    });
-    GrantReport { grant: grant.id, slots: slots.collect(), recalled: grant.recalled }
-}
-
-/// The facts of a node that its home may go by: of its CPU and memory, only those that come with
-/// its slots.
-fn told(facts: &NodeFacts) -> NodeFacts {
-    NodeFacts { cpu_milli: 0, memory_mib: 0, ..facts.clone() }
-}
-
-/// The data sets that lie here.
-fn held_data(state: &State) -> Vec<DataName> {
-    state.data_sets.iter().filter(|(_, set)| set.held).map(|(name, _)| name.clone()).collect()
-}
-
-/// At the host: all that the home should know and that is agreed.
-pub(crate) fn peer_report(
-    state: &State,
-    home: &SiteId,
-    (question, answered): (HeartbeatSeq, HeartbeatSeq),
-    capacity: Vec<ClassCapacity>,
-) -> Option<PeerReport> {
-    let site = state.site.as_ref()?;
-    let peer = state.peers.get(home)?;
-    let guests = state.guests_of(home).map(|guest| GuestReport {
-        job: guest.key.job,
-        epoch: guest.key.epoch,
-        phase: guest.phase,
-        outcome: guest.outcome.clone(),
-        started_at: guest.started_at,
-        ended_at: guest.ended_at,
-        nodes: guest.nodes.clone(),
-        endpoint: guest
-            .lease
-            .and_then(|lease| state.leases.get(&lease))
-            .filter(|lease| lease.first_port > 0)
-            .and_then(|lease| endpoint_of(state, lease)),
-    });
-    let grants = state.grants.values().filter(|grant| grant.home == *home);
-    Some(PeerReport {
-        host: site.site.clone(),
-        revision: state.revision,
-        question,
-        obeyed: peer.obeyed,
-        answered,
-        guests: guests.collect(),
-        grants: grants.map(|grant| grant_report(state, grant)).collect(),
-        capacity,
-        country: site.country,
-        signals: None,
-        data: held_data(state),
-        outlook: Vec::new(),
-        shows: state.version >= peer_proofs::SINCE,
-        proofs: Vec::new(),
-        reads_shared: true,
-        heeds_limits: state.version >= ClusterVersion::ENDINGS,
-        addresses: own_addresses(state),
-        sized: None,
-    })
-}
-
-/// Says what is asked for of loans that the host does not know, as far as an answer has room: the next
-/// ones bring the rest. It begins behind the loan named, so that one that the host puts off does not
-/// keep others from it, and says which was the last.
-fn put_bodies(
-    state: &State,
-    report: &PeerReport,
-    loans: &mut Loans,
-    (after, mut left): (Option<JobId>, usize),
-) -> Option<JobId> {
-    let known: BTreeSet<(JobId, Epoch)> =
-        report.guests.iter().map(|guest| (guest.job, guest.epoch)).collect();
-    let is_new =
-        |it: &LoanOrder| it.want == DesiredState::Run && !known.contains(&(it.job, it.epoch));
-    let begin = loans.partition_point(|it| Some(it.job) <= after);
-    let (before, behind) = loans.split_at_mut(begin);
-    // The spec that was put last, and the one that its home made of it.
-    let mut last: Option<(PackedSpec, PackedSpec)> = None;
-    let mut told = after;
-    for order in behind.iter_mut().chain(before).filter(|it| is_new(it)) {
-        let Some(job) = state.jobs.get(&order.job) else { continue };
-        let JobPhase::Loaned(loan) = &job.phase else { continue };
-        let same = last.clone().filter(|(packed, _)| packed.is_same(&job.spec));
-        let is_shared = same.is_some() && report.reads_shared;
-        let (packed, spec) =
-            same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
-        let bytes = loan.slots.len() * SLOT_BYTES + if is_shared { 0 } else { spec.size() };
-        if bytes > left && last.is_some() {
-            break;
-        }
-        left = left.saturating_sub(bytes);
-        order.body = Some(LoanBody {
-            slots: loan.slots.clone(),
-            spec: spec.clone(),
-            array_index: job.array_index,
-            submitter: job.submitter.clone(),
-        });
-        last = Some((packed, spec));
-        told = Some(order.job);
-    }
-    told
-}
-
-/// At the home: the answer to a host's question. Specs for new loans begin behind the loan named, and
-/// have so many bytes; the last of them comes back.
-pub(crate) fn peer_orders(
-    state: &State,
-    report: &PeerReport,
-    demand: Vec<Demand>,
-    room: (Option<JobId>, usize),
-) -> Option<(PeerOrders, Option<JobId>)> {
-    let peer = state.peers.get(&report.host)?;
-    let hold = peer.suspicion.is_some();
-    let mut orders = PeerOrders {
-        home: state.own()?.clone(),
-        question: report.question,
-        revision: state.revision,
-        loan_term: state.terms().loan_term,
-        loans: Loans::new(report.reads_shared),
-        returned: Vec::new(),
-        demand,
-        hold,
-        show: Vec::new(),
-        addresses: own_addresses(state),
-    };
-    if hold {
-        orders.demand.clear();
-        return Some((orders, room.0));
-    }
-    for (job, loan) in state.loans_to(&report.host) {
-        let want = if loan.stop.is_some() { DesiredState::Stop } else { DesiredState::Run };
-        let time_limit = job.changed_limit();
-        let (job, epoch) = (job.id, job.epoch);
-        orders.loans.push(LoanOrder { job, epoch, want, body: None, time_limit });
-    }
-    let told = put_bodies(state, report, &mut orders.loans, room);
-    let returned = state.held_at(&report.host).filter(|(_, held)| held.returned);
-    orders.returned = returned.map(|(grant, _)| grant).collect();
-    Some((orders, told))
 }

@@ -2,7 +2,7 @@
 //! digests are not theirs.
 //!
 //! ```text
-//!   results of burn-ins ─▶ take_in ─▶ runs of each GPU ─▶ numbers of a make, in order ─▶ spread
+//!   results of burn-ins ─▶ import ─▶ runs of each GPU ─▶ numbers of a make, in order ─▶ spread
 //!                                        │ │    └───────▶ digests of a make, counted ──────┤
 //!                                        │ └────────── judge ◀─────────────────────────────┘
 //!                                        └──────────────▶ └─▶ found
@@ -10,7 +10,7 @@
 //!
 //! The last [`RUNS`] burn-ins of a GPU are known; its latest value of a number stands for it among the
 //! others. The findings follow from the runs alone, in whatever order they came: a GPU that was judged
-//! before others came is judged again ([`Comparison::go_on`]), a few nodes at a time.
+//! before others came is judged again ([`Comparison::advance`]), a few nodes at a time.
 //!
 //! # Invariants
 //! * The numbers of a make are the latest of each GPU whose latest run was of it
@@ -154,9 +154,14 @@ impl GpuFindings {
         differs.or_else(behind)
     }
 
-    /// The gravest of what its numbers, and its digests, are.
-    pub(crate) fn lags(&self) -> (Option<OutlierSeverity>, Option<OutlierSeverity>) {
-        (self.behind.first().map(|it| it.lag), self.differs.first().map(|it| it.lag))
+    /// The severity of the worst metric.
+    pub(crate) fn metric_severity(&self) -> Option<OutlierSeverity> {
+        self.behind.first().map(|metric| metric.lag)
+    }
+
+    /// The severity of the worst digest.
+    pub(crate) fn digest_severity(&self) -> Option<OutlierSeverity> {
+        self.differs.first().map(|mismatch| mismatch.lag)
     }
 }
 
@@ -188,7 +193,7 @@ impl BurnInRun {
 
 impl Comparison {
     /// Takes in an agent's results for all of its GPUs. GPUs that it does not name are forgotten.
-    pub(crate) fn take_in(&mut self, node: &NodeId, told: &[GpuResults<'_>]) {
+    pub(crate) fn import(&mut self, node: &NodeId, told: &[GpuResults<'_>]) {
         let mut gpus = self.nodes.remove(node).unwrap_or_default();
         let is_named = |index: &GpuIndex, known: &GpuRuns| {
             told.iter().any(|it| it.index == *index && it.uuid == known.uuid)
@@ -366,7 +371,7 @@ impl Comparison {
 
     /// Judges those of which something came, and some nodes again if numbers of others have come since;
     /// of these, forgets those that `is_there` does not know.
-    pub(crate) fn go_on(
+    pub(crate) fn advance(
         &mut self,
         nodes: usize,
         is_there: impl Fn(&NodeId, GpuIndex, &str) -> bool,
@@ -407,17 +412,17 @@ impl Comparison {
     }
 
     /// The GPU's slow numbers, the gravest first.
-    pub(crate) fn behind(&self, node: &NodeId, index: GpuIndex) -> &[SlowMetric] {
+    pub(crate) fn slow_metrics(&self, node: &NodeId, index: GpuIndex) -> &[SlowMetric] {
         self.found(node, index).map_or(&[], |found| &found.behind)
     }
 
     /// The GPU's digests that others do not have, the gravest first.
-    pub(crate) fn differs(&self, node: &NodeId, index: GpuIndex) -> &[DigestMismatch] {
+    pub(crate) fn mismatches(&self, node: &NodeId, index: GpuIndex) -> &[DigestMismatch] {
         self.found(node, index).map_or(&[], |found| &found.differs)
     }
 
     /// All GPUs against which others say something.
-    pub(crate) fn all_found(&self) -> impl Iterator<Item = (&NodeId, GpuIndex, &GpuFindings)> {
+    pub(crate) fn all_findings(&self) -> impl Iterator<Item = (&NodeId, GpuIndex, &GpuFindings)> {
         self.found
             .iter()
             .flat_map(|(node, gpus)| gpus.iter().map(move |(index, found)| (node, *index, found)))

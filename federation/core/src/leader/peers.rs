@@ -1,335 +1,294 @@
-//! Messages between the leaders of two sites: a host asks what a home wants, and is answered.
+//! The leader's view of the site's peers. Each peer has two roles: it is a host for this site's
+//! jobs (`hosts`), and the home of guests that run here (`homes`). A host sends reports, and the
+//! home answers with orders.
 
-pub(crate) mod proof_exchange;
+mod apply_orders;
+mod homes;
+pub(crate) mod hosts;
+mod messages;
+mod proof_requests;
 mod sized_classes;
-pub(crate) mod withdraw_loans;
+mod withdraw_loans;
 
-use alloc::borrow::Cow;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Epoch, GrantId, HeartbeatSeq, JobId, SiteId};
-use specs::job::{JobSpec, TIME_LIMIT_MAX};
-use specs::packed::PackedSpec;
-use specs::unit::{GpuCount, Instant, Timestamp};
-use specs::version::ClusterVersion;
-use specs::wire::agent::DesiredState;
-use specs::wire::peer::{
-    GrantReport, GuestPhase, GuestReport, LoanOrder, Loans, PROOFS_SHOWN_MAX, PeerOrders,
-    PeerReport, Slot,
-};
+use specs::id::{HeartbeatSeq, Revision, SiteId};
+use specs::job::OnPartition;
+use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::agent::{LeaseValidity, ValidityKind};
+use specs::wire::peer::{ClassCapacity, Demand, PeerOrders, PeerReport, ProofKey, ShownProof};
 
-use super::{
-    Leader, LoanConfirmation, PEER_ASKED_MAX, PendingRequest, is_own, orders, unplaced_jobs,
-};
-use crate::apply::address;
-use crate::apply::peering::host::{Admission, Specs, in_use, judge};
-use crate::command::{
-    ApplyPeerOrders, AttemptKey, AttemptLimit, ClearPeerSuspicion, Command, RecordPeer,
-};
-use crate::rules::peer_proofs;
-use crate::state::{Grant, GuestKey, JobPhase, State};
+use super::clock::LeaderClock;
+use super::nodes::Nodes;
+use super::placement::sites::Sites;
+use crate::apply::peering::host::in_use;
+use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
+use crate::rules::{peer_proofs, resources};
+use crate::state::{BorrowedGrant, BorrowedGrantKey, Lease, State};
+use homes::{HandledOrders, TrackedHome};
+use hosts::TrackedHost;
+use withdraw_loans::UnsentLoans;
 
-impl Leader {
-    /// As a home: a host asks. Returns the commands that must be agreed before it is answered.
-    ///
-    /// # Errors
-    /// The asker is not a peer, or its report is older than one taken in.
-    pub fn handle_peer_report(
+/// All that the leader knows of peers besides the replicated state.
+#[derive(Debug, Clone)]
+pub(crate) struct Peers {
+    tracked: BTreeMap<SiteId, TrackedPeer>,
+    /// The number of this site's next report to any home.
+    next_question: HeartbeatSeq,
+    unsent_loans: UnsentLoans,
+    /// Since when each borrowed grant has had no loans. Waiting for proofs delays the start of this
+    /// timer but does not restart it, because flapping GPUs need new proofs each time.
+    idle_since: BTreeMap<BorrowedGrantKey, Instant>,
+}
+
+/// One peer in its two roles.
+#[derive(Debug, Clone, Default)]
+struct TrackedPeer {
+    host: TrackedHost,
+    home: TrackedHome,
+}
+
+impl Peers {
+    /// `reign` numbers the leader. It makes question numbers unique across leaders.
+    pub(crate) fn new(reign: u64) -> Self {
+        Self {
+            tracked: BTreeMap::new(),
+            next_question: HeartbeatSeq(reign.saturating_mul(1 << 32) + 1),
+            unsent_loans: UnsentLoans::default(),
+            idle_since: BTreeMap::new(),
+        }
+    }
+
+    /// Returns borrowed grants that are idle, and expires the unused grants of silent homes.
+    pub(crate) fn poll_grants(
         &mut self,
-        now: Instant,
-        at: Timestamp,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+    ) {
+        self.return_idle_grants(clock.now, state, commands);
+        let grant_term = state.terms().grant_term;
+        for grant in state.grants.values() {
+            let answered_at = self.home(&grant.home).and_then(TrackedHome::answered_at);
+            let silence = clock.now.since(answered_at.unwrap_or(clock.reign));
+            if silence >= grant_term && !in_use(state, grant) {
+                commands.push(Command::ExpireGrant(ExpireGrant { grant: grant.id }));
+            }
+        }
+    }
+
+    pub(crate) fn host(&self, peer: &SiteId) -> Option<&TrackedHost> {
+        self.tracked.get(peer).map(|peer| &peer.host)
+    }
+
+    fn home(&self, peer: &SiteId) -> Option<&TrackedHome> {
+        self.tracked.get(peer).map(|peer| &peer.home)
+    }
+
+    fn entry(&mut self, peer: &SiteId) -> &mut TrackedPeer {
+        self.tracked.entry(peer.clone()).or_default()
+    }
+}
+
+/// This site as a home.
+impl Peers {
+    /// Records a host's report. Returns the commands to commit before it is answered.
+    pub(crate) fn handle_report(
+        &mut self,
+        clock: LeaderClock,
         state: &State,
         report: &PeerReport,
     ) -> Result<Vec<Command>, Fault> {
-        self.at = at;
         let Some(peer) = state.peers.get(&report.host) else {
-            let message = alloc::format!("site {} is not joined", report.host);
+            let message = format!("site {} is not joined", report.host);
             return Err(Fault::new(FaultCode::Forbidden, message));
         };
         if report.revision < peer.seen {
             return Err(Fault::new(FaultCode::Conflict, "a later report was taken in"));
         }
-        let report = &*sized_classes::unfold(state.version, report);
-        let memory = self.peers.entry(report.host.clone()).or_default();
-        let before = memory.watch.heard();
-        memory.watch.hear(now, report.question, report.answered);
-        memory.told = unplaced_jobs::told(now, report);
-        memory.heeds_limits = report.heeds_limits;
-        let mut commands = Vec::new();
-        let guests = news_of_guests(state, report);
-        let grants = grants_kept(state, &report.grants);
-        let shows = report.shows && state.version >= peer_proofs::SINCE;
-        let is_news = grants_differ(state, &report.host, &grants) || (shows && !peer.shows);
-        if !guests.is_empty() || is_news {
-            commands.push(Command::RecordPeer(RecordPeer {
-                peer: report.host.clone(),
-                revision: report.revision,
-                grants: grants.into_owned(),
-                guests,
-                at,
-                shows,
-            }));
-        }
-        commands.extend(address::news(state, peer, report.revision, &report.addresses));
-        if let Some(suspicion) = peer.suspicion.filter(|_| memory.watch.heard() > before) {
-            let peer = report.host.clone();
-            commands.push(Command::ClearPeerSuspicion(ClearPeerSuspicion { peer, suspicion }));
-        }
-        Ok(commands)
+        let report = sized_classes::unfold(state.version, report);
+        Ok(self.entry(&report.host).host.handle_report(clock, state, peer, &report))
     }
 
-    /// As a home: the answer to a host's question, from a state read after it came.
-    #[must_use]
-    pub fn peer_orders(&mut self, state: &State, report: &PeerReport) -> Option<PeerOrders> {
-        // No older than the report that is answered.
-        let now = self.peers.get(&report.host).map_or(self.since, |memory| memory.told.at);
-        let demand = self.demand_for(now, state, &report.host);
-        let memory = self.peers.entry(report.host.clone()).or_default();
-        let room = (memory.told_until, self.answer_room);
-        let (mut orders, told) = orders::peer_orders(state, report, demand, room)?;
-        memory.told_until = told;
+    /// Returns the command that records the valid proofs, and the proofs that were refused.
+    pub(crate) fn handle_proofs(
+        &mut self,
+        clock: LeaderClock,
+        report: &PeerReport,
+        checked: Vec<(ShownProof, Result<(), String>)>,
+    ) -> (Option<Command>, Vec<(ProofKey, String)>) {
+        match self.tracked.get_mut(&report.host) {
+            Some(peer) => peer.host.handle_proofs(clock, report, checked),
+            None => (None, Vec::new()),
+        }
+    }
+
+    /// The answer to a host's report.
+    pub(crate) fn orders(
+        &mut self,
+        now: Instant,
+        state: &State,
+        report: &PeerReport,
+        demand: Vec<Demand>,
+        bytes_max: usize,
+    ) -> Option<PeerOrders> {
+        let orders = self.entry(&report.host).host.orders(now, state, report, demand, bytes_max)?;
         if !orders.hold {
-            self.unheard.name(state, &report.host);
-            orders.show = self.proofs_to_ask(now, state, &report.host);
+            self.unsent_loans.mark_sent(state, &report.host);
         }
         Some(orders)
     }
 
-    /// As a host: the next question to a home.
-    #[must_use]
-    pub fn ask_peer(&mut self, now: Instant, state: &State, home: &SiteId) -> Option<PeerReport> {
-        // A home that is told nothing gives nothing up before its loans have run out.
-        if state.recovering.is_some() {
-            return None;
-        }
-        let memory = self.peers.entry(home.clone()).or_default();
-        let question = self.next_question;
-        self.summary.follow(state);
-        let capacity = self.summary.classes(state.version);
-        let mut report = orders::peer_report(state, home, (question, memory.answered), capacity)?;
-        report.signals = self.own_signals(state);
-        self.capacity.follow(state);
-        // Reserved nodes are no room for others.
-        let free = self.capacity.plan_view(state).free_by_class();
-        report.outlook = self.outlook(state, free);
-        report.proofs = self.proofs_to_show(state, home);
-        sized_classes::fold(state.version, &mut report);
-        let memory = self.peers.entry(home.clone()).or_default();
-        self.next_question = HeartbeatSeq(question.0 + 1);
-        let ended = report.guests.iter().filter(|guest| guest.phase == GuestPhase::Ended);
-        let ended = ended.map(|guest| (guest.job, guest.epoch)).collect();
-        memory.asked.insert(question, PendingRequest { at: now, revision: report.revision, ended });
-        while memory.asked.len() > PEER_ASKED_MAX {
-            memory.asked.pop_first();
-        }
-        Some(report)
+    /// Records the loans of a plan that was made from revision `base`.
+    pub(crate) fn record_planned_loans(&mut self, base: Revision, assignments: &[Assignment]) {
+        self.unsent_loans.record(base, assignments);
     }
 
-    /// As a host: a home answered. Returns the commands for the log.
-    #[must_use]
-    pub fn handle_peer_orders(
+    /// Suspects silent hosts, and withdraws or reclaims the loans of suspected ones.
+    pub(crate) fn poll_liveness(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+    ) {
+        let LeaderClock { now, at, reign } = clock;
+        let terms = state.longest_terms();
+        for peer in state.peers.values() {
+            let host = &mut self.tracked.entry(peer.site.clone()).or_default().host;
+            let silence = now.since(host.silent_since(reign));
+            let Some(suspicion) = peer.suspicion else {
+                if silence >= terms.suspect_peer_after {
+                    commands.push(Command::SuspectPeer(SuspectPeer { peer: peer.site.clone() }));
+                }
+                continue;
+            };
+            // A short silence must not cost a job an attempt.
+            if silence >= terms.suspect_peer_after.times(2) {
+                let unsent = self.unsent_loans.withdraw(state, peer, at);
+                commands.extend(unsent.map(Command::WithdrawLoans));
+            }
+            let is_expired = host.suspected_for(now, suspicion) >= terms.release_peer_after();
+            let mut loans = state.loans_to(&peer.site);
+            if is_expired && loans.any(|(job, _)| job.spec().on_partition == OnPartition::Restart) {
+                let reclaim = ReclaimLoans { peer: peer.site.clone(), suspicion, at };
+                commands.push(Command::ReclaimLoans(reclaim));
+            }
+        }
+    }
+
+    fn return_idle_grants(&mut self, now: Instant, state: &State, commands: &mut Vec<Command>) {
+        let grant_idle = state.terms().grant_idle;
+        let idle: BTreeMap<BorrowedGrantKey, bool> = state
+            .held
+            .iter()
+            .filter(|(key, grant)| self.is_idle(state, key, grant))
+            .map(|(key, grant)| (key.clone(), grant.recalled))
+            .collect();
+        self.idle_since.retain(|key, _| idle.contains_key(key));
+        for (key, is_recalled) in idle {
+            let since = *self.idle_since.entry(key.clone()).or_insert(now);
+            let is_due = is_recalled || now.since(since) >= grant_idle;
+            // Loans on other grants may use the CPU and memory that this one carries.
+            if is_due && !resources::is_drawn(state, &key) {
+                let command = ReturnGrant { peer: key.host, grant: key.grant };
+                commands.push(Command::ReturnGrant(command));
+            }
+        }
+    }
+
+    /// True if the idle timer of a borrowed grant runs.
+    fn is_idle(&self, state: &State, key: &BorrowedGrantKey, grant: &BorrowedGrant) -> bool {
+        if grant.returned || state.is_drawn(key) {
+            return false;
+        }
+        if grant.recalled || self.idle_since.contains_key(key) {
+            return true;
+        }
+        !self.host(&key.host).is_some_and(|host| host.proof_requests().awaits(grant))
+    }
+
+    /// All sites, for scoring.
+    pub(crate) fn sites<'a>(&'a self, clock: LeaderClock, state: &'a State) -> Sites<'a> {
+        let statuses = self.tracked.iter().map(|(site, peer)| (site, peer.host.status()));
+        Sites::new(state, statuses, clock.now, clock.at)
+    }
+
+    /// The capacity of all hosts, according to their last reports.
+    pub(crate) fn reported_capacity(&self) -> impl Iterator<Item = &ClassCapacity> {
+        self.tracked.values().flat_map(|peer| &peer.host.status().capacity)
+    }
+}
+
+/// This site as a host.
+impl Peers {
+    /// The part of the next report to a home that follows from the state.
+    pub(crate) fn begin_report(
+        &mut self,
+        state: &State,
+        home: &SiteId,
+        capacity: Vec<ClassCapacity>,
+    ) -> Option<PeerReport> {
+        let answered = self.entry(home).home.answered();
+        messages::report(state, home, self.next_question, answered, capacity)
+    }
+
+    /// Adds the proofs that the home requested, and records that the report is sent.
+    pub(crate) fn finish_report(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        nodes: &Nodes,
+        home: &SiteId,
+        mut report: PeerReport,
+    ) -> PeerReport {
+        self.next_question = HeartbeatSeq(report.question.0 + 1);
+        let tracked = &mut self.entry(home).home;
+        for key in tracked.take_requested_proofs() {
+            let Some(proof) = nodes.proof(&key.node, key.index) else { continue };
+            report.proofs.extend(peer_proofs::shown(state, home, &key, proof, clock.at));
+        }
+        sized_classes::fold(state.version, &mut report);
+        tracked.record_sent(clock.now, &report);
+        report
+    }
+
+    /// Handles a home's answer. None if it answers no pending report of this leader.
+    pub(crate) fn handle_orders(
         &mut self,
         now: Instant,
         at: Timestamp,
         state: &State,
         orders: &PeerOrders,
-    ) -> Vec<Command> {
-        let Some(peer) = state.peers.get(&orders.home) else { return Vec::new() };
-        let Some(memory) = self.peers.get_mut(&orders.home) else { return Vec::new() };
-        let Some(asked) = memory.asked.remove(&orders.question) else { return Vec::new() };
-        memory.answered = memory.answered.max(orders.question);
-        memory.answered_at = Some(now);
-        self.at = at;
-        let news = address::news(state, peer, orders.revision, &orders.addresses);
-        let mut commands = Vec::from_iter(news);
-        if orders.hold || orders.revision < peer.obeyed {
-            return commands;
-        }
-        if memory.demand != orders.demand {
-            memory.demand.clone_from(&orders.demand);
-            self.planned = None;
-        }
-        memory.shown.wanted.clone_from(&orders.show);
-        memory.shown.wanted.truncate(PROOFS_SHOWN_MAX);
-        for loan in orders.loans.iter().filter(|loan| loan.want == DesiredState::Run) {
-            let confirmed = LoanConfirmation { asked_at: asked.at, term: orders.loan_term };
-            memory.confirmed.insert((loan.job, loan.epoch), confirmed);
-        }
-        let named: BTreeSet<_> = orders.loans.iter().map(|loan| (loan.job, loan.epoch)).collect();
-        memory.confirmed.retain(|key, _| named.contains(key));
-        commands.extend(obedience(state, orders, &asked, at).map(Command::ApplyPeerOrders));
-        commands
+    ) -> Option<HandledOrders> {
+        let peer = state.peers.get(&orders.home)?;
+        self.tracked.get_mut(&orders.home)?.home.handle_orders(now, at, state, peer, orders)
     }
-}
 
-/// The part of the report that the log does not have yet.
-fn news_of_guests(state: &State, report: &PeerReport) -> Vec<GuestReport> {
-    let is_news = |it: &&GuestReport| {
-        let Some(job) = state.jobs.get(&it.job).filter(|job| !job.has_ended()) else {
-            return false;
-        };
-        match &job.phase {
-            JobPhase::Loaned(loan) if job.epoch == it.epoch => {
-                loan.peer == report.host && loan.phase != it.phase
-            }
-            JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => {
-                let exited = it.outcome.as_ref().is_some_and(|it| is_own(state, it));
-                job.kept.is_none() && exited && job.epoch >= it.epoch
-            }
-            JobPhase::Ended(_) => false,
-        }
-    };
-    let mut news: Vec<GuestReport> = report.guests.iter().filter(is_news).cloned().collect();
-    let outcomes = news.iter_mut().filter_map(|it| it.outcome.as_mut());
-    outcomes.for_each(|outcome| outcome.cut_to(state.version));
-    news
-}
-
-/// The grants with only as much of their slots as all members of this site's group keep.
-fn grants_kept<'a>(state: &State, reports: &'a [GrantReport]) -> Cow<'a, [GrantReport]> {
-    let all = || reports.iter().flat_map(|grant| &grant.slots);
-    let is_kept = |slot: &Slot| slot.which.is_empty() || peer_proofs::is_told_well(slot);
-    if state.version >= peer_proofs::SINCE && all().all(is_kept) {
-        return Cow::Borrowed(reports);
-    }
-    let mut grants = reports.to_vec();
-    for slot in grants.iter_mut().flat_map(|grant| &mut grant.slots) {
-        if state.version < peer_proofs::SINCE || !is_kept(slot) {
-            slot.which.clear();
-        }
-        if state.version >= ClusterVersion::DEMANDS {
-            continue;
-        }
-        (slot.cpu_milli, slot.memory_mib, slot.node_gpus) = (0, 0, GpuCount::ZERO);
-        if state.version < ClusterVersion::SITES {
-            slot.facts = None;
+    /// How long a guest's attempt may run: until its loan expires, as far as this leader knows. A
+    /// leader that has no confirmation of the loan extends nothing.
+    pub(crate) fn guest_validity(&self, now: Instant, lease: &Lease) -> LeaseValidity {
+        match self.home(&lease.home).and_then(|home| home.loan_remaining(now, lease)) {
+            Some(remaining) => LeaseValidity { kind: ValidityKind::Until, remaining },
+            None => LeaseValidity { kind: ValidityKind::AsBefore, remaining: Millis::ZERO },
         }
     }
-    Cow::Owned(grants)
-}
 
-fn grants_differ(state: &State, host: &SiteId, reports: &[GrantReport]) -> bool {
-    let held = state.held_at(host).map(|(grant, held)| (grant, &held.slots, held.recalled));
-    let said = reports.iter().map(|report| (report.grant, &report.slots, report.recalled));
-    !held.eq(said)
-}
-
-/// As much of a home's job as all members of this site's group keep: the home may have a later version.
-struct KeptSpec {
-    spec: PackedSpec,
-    /// The job cannot do without something that is not kept.
-    lacks: bool,
-}
-
-impl KeptSpec {
-    fn of(state: &State, told: &PackedSpec, spec: &JobSpec) -> Self {
-        let mut kept = spec.clone();
-        kept.cut_to(state.version);
-        let lacks_needs = !spec.needs.fit_a_loan() && kept.needs.fit_a_loan();
-        let lacks = lacks_needs || !spec.features().eq(kept.features());
-        let spec = PackedSpec::from(&kept);
-        // A spec that nobody here has read is not kept, either.
-        Self { spec: if spec.is_same(told) { told.clone() } else { spec }, lacks }
+    /// True if any home requests capacity.
+    pub(crate) fn has_demand(&self) -> bool {
+        self.tracked.values().any(|peer| !peer.home.demand().is_empty())
     }
-}
 
-/// The order as it enters the log. Without what the job cannot do without, it names no slots: members
-/// that know less of it refuse it all the same.
-fn kept_here(state: &State, order: &LoanOrder, kept: Option<&KeptSpec>) -> LoanOrder {
-    let mut order = LoanOrder { time_limit: None, ..order.clone() };
-    if let (Some(body), Some(kept)) = (&mut order.body, kept) {
-        body.spec = kept.spec.clone();
-        if kept.lacks {
-            body.slots.clear();
-        }
+    /// The capacity that the home requests.
+    pub(crate) fn demand_of(&self, home: &SiteId) -> &[Demand] {
+        self.home(home).map_or(&[], TrackedHome::demand)
     }
-    if let Some(body) = &mut order.body
-        && state.version < peer_proofs::SINCE
-    {
-        body.slots.iter_mut().for_each(|slot| slot.which.clear());
-    }
-    order
-}
 
-/// The time limit of a guest, if its home has changed it.
-fn new_limit(state: &State, home: &SiteId, loan: &LoanOrder) -> Option<AttemptLimit> {
-    let time_limit = loan.time_limit.filter(|_| state.version >= ClusterVersion::ENDINGS)?;
-    let job = loan.job;
-    let epoch = loan.epoch;
-    let guest = state.guests.get(&GuestKey { home: home.clone(), job, epoch })?;
-    let lease = state.leases.get(&guest.lease?)?;
-    let is_new = lease.spec.time_limit != time_limit && time_limit <= TIME_LIMIT_MAX;
-    is_new.then_some(AttemptLimit { job, epoch, time_limit })
-}
-
-/// A home's orders that have not been carried out; none if all have.
-fn obedience(
-    state: &State,
-    orders: &PeerOrders,
-    asked: &PendingRequest,
-    at: Timestamp,
-) -> Option<ApplyPeerOrders> {
-    let mut obey = ApplyPeerOrders {
-        peer: orders.home.clone(),
-        revision: orders.revision,
-        admit: Loans::new(state.version >= ClusterVersion::ENDINGS),
-        stop: Vec::new(),
-        forget: Vec::new(),
-        returned: Vec::new(),
-        at,
-        shown: asked.revision,
-        limits: Vec::new(),
-    };
-    let mut named: BTreeMap<(JobId, Epoch), DesiredState> = BTreeMap::new();
-    let mut specs = Specs::default();
-    // The last spec that was taken in: an array has one.
-    let mut last: Option<(PackedSpec, KeptSpec)> = None;
-    for loan in orders.loans.iter() {
-        named.insert((loan.job, loan.epoch), loan.want);
-        match judge(state, &orders.home, loan, &mut specs, at) {
-            Admission::Admit(_) | Admission::Refuse(_) => {
-                if let Some(body) = &loan.body
-                    && !last.as_ref().is_some_and(|(told, _)| told.is_same(&body.spec))
-                    && let Some(spec) = specs.read(&body.spec)
-                {
-                    last = Some((body.spec.clone(), KeptSpec::of(state, &body.spec, &spec)));
-                }
-                let kept = last.as_ref().map(|(_, kept)| kept).filter(|_| loan.body.is_some());
-                obey.admit.push(kept_here(state, loan, kept));
-            }
-            Admission::Known => obey.limits.extend(new_limit(state, &orders.home, loan)),
-            Admission::Later => {}
-        }
+    /// True if the home waits for proofs that it requested.
+    pub(crate) fn owes_proofs(&self, home: &SiteId) -> bool {
+        self.home(home).is_some_and(TrackedHome::awaits_proofs)
     }
-    for guest in state.guests_of(&orders.home) {
-        let GuestKey { job, epoch, .. } = guest.key;
-        let want = named.get(&(job, epoch));
-        let stopping =
-            guest.lease.and_then(|id| state.leases.get(&id)).is_some_and(|it| it.stop.is_some());
-        let is_shown = asked.ended.contains(&(job, epoch)) && guest.ended_in <= asked.revision;
-        match guest.phase {
-            GuestPhase::Ended if want.is_none() && is_shown => {
-                obey.forget.push(AttemptKey { job, epoch });
-            }
-            GuestPhase::Admitted | GuestPhase::Running
-                if want != Some(&DesiredState::Run) && !stopping =>
-            {
-                obey.stop.push(AttemptKey { job, epoch });
-            }
-            GuestPhase::Admitted | GuestPhase::Running | GuestPhase::Ended => {}
-        }
-    }
-    let returnable = |id: &GrantId| {
-        let grant: Option<&Grant> = state.grants.get(id).filter(|it| it.home == orders.home);
-        grant.is_some_and(|grant| !in_use(state, grant))
-    };
-    obey.returned = orders.returned.iter().copied().filter(returnable).collect();
-    let nothing = obey.admit.is_empty()
-        && obey.stop.is_empty()
-        && obey.forget.is_empty()
-        && obey.limits.is_empty()
-        && obey.returned.is_empty();
-    (!nothing).then_some(obey)
 }

@@ -1,5 +1,301 @@
-//! The steps that follow each plan.
+//! One scheduling round: plans the queue, unblocks the jobs that wait, and lends spare GPUs.
 
 mod burn_in_requests;
-pub(crate) mod idle_grants;
-pub(crate) mod unplaced_jobs;
+mod idle_grants;
+mod last_plan;
+mod unplaced_jobs;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, JobId, SiteId};
+use specs::job::JobSpec;
+use specs::signals::{ClassForecast, FreeNodes};
+use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::peer::Demand;
+
+use super::clock::LeaderClock;
+use super::indexes::Indexes;
+use super::nodes::Nodes;
+use super::peers::Peers;
+use super::placement::capacity::Capacity;
+use super::placement::capacity::plan_view::PlanView;
+use super::placement::dry_run::{HomeBlocker, trial};
+use super::placement::lend;
+use super::placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
+use super::placement::plan::{Plan, plan};
+use super::placement::sites::Sites;
+use super::queue::backfill::{Backfill, BarredNodes};
+use super::queue::fair_share::FairShareInputs;
+use super::queue::held_nodes::PendingPreemption;
+use super::queue::preemption::{PlanResult, PreemptionPlanner};
+use crate::command::{Assignment, Command, CommitPlan};
+use crate::rules::fits;
+use crate::state::{Job, State};
+use idle_grants::IdleGrants;
+use last_plan::LastPlan;
+use unplaced_jobs::UnplacedJobs;
+
+/// The state that one scheduling round leaves for the next.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Scheduler {
+    /// None if the next poll must plan, whatever the state.
+    last_plan: Option<LastPlan>,
+    /// The jobs at the head of the queue.
+    pending_jobs: PendingJobs,
+    unplaced: UnplacedJobs,
+    backfill: Backfill,
+    preemption: PreemptionPlanner,
+    idle_grants: IdleGrants,
+}
+
+impl Scheduler {
+    pub(crate) fn set_patience(&mut self, patience: Millis) {
+        self.backfill.patience = patience;
+    }
+
+    /// Makes the next poll plan, even if the state has not changed.
+    pub(crate) fn invalidate_plan(&mut self) {
+        self.last_plan = None;
+    }
+
+    /// Runs one round, unless the last plan is still current. Each step builds on the one before:
+    ///
+    /// 1. The indexes are updated to the state.
+    /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
+    /// 3. For the waiting jobs, granted GPUs are reclaimed, jobs are preempted and GPUs are tested.
+    /// 4. GPUs that no job of this site waits for are lent.
+    /// 5. Nodes are held for the first waiting job. The next plan respects that hold.
+    pub(crate) fn poll(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        indexes: &mut Indexes,
+        nodes: &Nodes,
+        peers: &mut Peers,
+        commands: &mut Vec<Command>,
+    ) {
+        let LeaderClock { now, at, .. } = clock;
+        if self.last_plan.as_ref().is_some_and(|last| last.is_current(now, state)) {
+            return;
+        }
+        if !indexes.follow(state, at) {
+            return;
+        }
+        self.preemption.review(at, state);
+        let barred = BarredNodes { jobs: &self.pending_jobs, claims: self.preemption.claims() };
+        self.backfill.review((now, at), state, &barred);
+
+        let inputs = self.fair_share_inputs(clock, indexes, peers);
+        let (mut capacity, groups) = indexes.for_plan(state);
+        let queue = (&mut self.pending_jobs, groups);
+        let plan = plan(state, &inputs, &mut capacity, queue, &peers.sites(clock, state));
+        self.last_plan = Some(LastPlan::new(now, state, plan.leaves_some));
+        self.pending_jobs.sweep(state);
+        self.unplaced.record(now, state, &plan, &self.pending_jobs);
+
+        let unblocking = self.unblock(state, &inputs, &plan, nodes, &mut capacity);
+        let Plan { base, assignments, waiting, .. } = plan;
+        peers.record_planned_loans(base, &assignments);
+        if !assignments.is_empty() {
+            commands.push(Command::CommitPlan(CommitPlan { base, assignments, at }));
+        }
+        commands.extend(unblocking);
+
+        self.lend(clock, state, peers, &mut capacity, commands);
+        drop(capacity);
+
+        self.backfill.see(now, state, indexes.capacity(), waiting, &self.pending_jobs);
+        self.backfill.leave(self.preemption.claims());
+    }
+
+    fn fair_share_inputs(
+        &self,
+        clock: LeaderClock,
+        indexes: &Indexes,
+        peers: &Peers,
+    ) -> FairShareInputs {
+        let mut capacity: BTreeMap<GpuClass, u64> = indexes.capacity().totals().collect();
+        for class in peers.reported_capacity() {
+            *capacity.entry(class.class.clone()).or_default() += u64::from(class.total.0);
+        }
+        FairShareInputs {
+            now: clock.now,
+            at: clock.at,
+            reign: clock.reign,
+            capacity,
+            claims: self.preemption.claims().to_vec(),
+            kept: self.backfill.kept().cloned(),
+            soon: indexes.lease_ends().soon(clock.at),
+            looks: LOOKED_AT_MAX,
+        }
+    }
+
+    /// The commands that make GPUs available to the jobs that the plan left waiting.
+    fn unblock(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        plan: &Plan,
+        nodes: &Nodes,
+        capacity: &mut PlanView<'_>,
+    ) -> Vec<Command> {
+        let result = PlanResult {
+            waiting: &plan.waiting,
+            asking: &plan.asking,
+            assignments: &plan.assignments,
+            pending_jobs: &self.pending_jobs,
+            kept: self.backfill.kept(),
+            saves: nodes.checkpoints(),
+            since: inputs.reign,
+        };
+        let preemptions = self.preemption.make(inputs.now, inputs.at, state, &result);
+        let reclaim = self.idle_grants.reclaim_for_own_jobs(state, inputs, &result);
+        let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
+
+        let mut commands = Vec::new();
+        commands.extend(reclaim.filter(|it| !it.parts.is_empty()).map(Command::ReclaimGpus));
+        commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
+        commands.extend(burn_ins.into_iter().map(Command::RequestBurnIns));
+        commands
+    }
+
+    /// Grants to peers the GPUs that no job of this site waits for.
+    fn lend(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        peers: &Peers,
+        capacity: &mut PlanView<'_>,
+        commands: &mut Vec<Command>,
+    ) {
+        if !peers.has_demand() {
+            return;
+        }
+        let needed = self.classes_needed_here(state, capacity);
+        if capacity.classes().all(|class| needed.contains(class)) {
+            return;
+        }
+        let mut unmet = Vec::new();
+        for peer in state.peers.values().filter(|peer| peer.suspicion.is_none()) {
+            let demand = peers.demand_of(&peer.site);
+            if demand.is_empty() {
+                continue;
+            }
+            let covered =
+                lend::cover(state, &peer.site, demand, &needed, (&mut *capacity, clock.at));
+            commands.extend(covered.grant.map(Command::CreateGrant));
+            if !covered.unmet.is_empty() {
+                unmet.push((peer.site.clone(), covered.unmet));
+            }
+        }
+        commands.extend(self.idle_grants.reclaim_for_homes(clock, state, &unmet, &needed));
+    }
+
+    /// The classes that must not be lent, because the site's own jobs have precedence. These are
+    /// the classes that fit a job which is unplaced, or for which nodes are held or being freed.
+    fn classes_needed_here(&self, state: &State, capacity: &Capacity) -> BTreeSet<GpuClass> {
+        let mut requests: BTreeSet<&[u8]> = BTreeSet::new();
+        let unplaced = self.unplaced.ids().filter_map(|id| self.pending_jobs.get(id));
+        let distinct = unplaced.filter(|pending| requests.insert(&pending.ask));
+        let mut specs: Vec<Arc<JobSpec>> = distinct.map(|pending| pending.spec.clone()).collect();
+
+        let held = self.backfill.kept().map(|kept| kept.job);
+        let preempting = self.preemption.claims().iter().map(|claim| claim.job);
+        let next = held.into_iter().chain(preempting).chain(self.idle_grants.awaiting());
+        specs.extend(next.filter_map(|id| state.jobs.get(&id)).map(|job| job.spec()));
+
+        let mut needed = BTreeSet::new();
+        for spec in specs.iter().filter(|spec| fits::may_be_here(state, spec)) {
+            for class in capacity.classes() {
+                if !needed.contains(class) && capacity.could_hold_on(spec, class) {
+                    needed.insert(class.clone());
+                }
+            }
+        }
+        needed
+    }
+
+    /// Checks whether the job could be placed here if it were first in the queue.
+    pub(crate) fn trial(
+        &self,
+        clock: LeaderClock,
+        state: &State,
+        indexes: &mut Indexes,
+        peers: &Peers,
+        job: &Job,
+    ) -> Result<(), HomeBlocker> {
+        indexes.current_capacity(state);
+        let inputs = self.fair_share_inputs(clock, indexes, peers);
+        trial(state, &inputs, indexes.current_capacity(state), job)
+    }
+
+    /// The assignments that the next plan would make in the state `view`. The indexes are left at
+    /// that state.
+    pub(crate) fn dry_run(
+        &self,
+        clock: LeaderClock,
+        view: &State,
+        indexes: &mut Indexes,
+        peers: &Peers,
+    ) -> Vec<Assignment> {
+        indexes.switch_to(view);
+        let mut preemption = self.preemption.clone();
+        let mut backfill = self.backfill.clone();
+        preemption.review(clock.at, view);
+        let barred = BarredNodes { jobs: &self.pending_jobs, claims: preemption.claims() };
+        backfill.review((clock.now, clock.at), view, &barred);
+        let inputs = FairShareInputs {
+            claims: preemption.claims().to_vec(),
+            kept: backfill.kept().cloned(),
+            ..self.fair_share_inputs(clock, indexes, peers)
+        };
+        let (mut capacity, groups) = indexes.for_plan(view);
+        let queue = (&mut self.pending_jobs.clone(), groups);
+        plan(view, &inputs, &mut capacity, queue, &peers.sites(clock, view)).assignments
+    }
+
+    /// The capacity to request from a peer for the unplaced jobs.
+    pub(crate) fn demand_for(
+        &self,
+        state: &State,
+        sites: &Sites<'_>,
+        peer: &SiteId,
+    ) -> Vec<Demand> {
+        self.unplaced.demand_for(state, &self.pending_jobs, sites, peer)
+    }
+
+    /// True if a job has begun to wait for a peer since the last call.
+    pub(crate) fn take_new_demand(&mut self) -> bool {
+        self.unplaced.take_new_demand()
+    }
+
+    /// The forecast for each GPU class, given its free nodes.
+    pub(crate) fn forecast(
+        &self,
+        at: Timestamp,
+        state: &State,
+        free: Vec<(GpuClass, Vec<FreeNodes>)>,
+    ) -> Vec<ClassForecast> {
+        self.unplaced.forecast(at, state, &self.pending_jobs, free)
+    }
+
+    pub(crate) fn waiting_since(&self, job: JobId) -> Option<Instant> {
+        self.pending_jobs.get(job).map(|pending| pending.since)
+    }
+
+    pub(crate) fn backfill(&self) -> &Backfill {
+        &self.backfill
+    }
+
+    pub(crate) fn preemptions(&self) -> &[PendingPreemption] {
+        self.preemption.claims()
+    }
+
+    /// The entries of the preemption index that do not follow from the state.
+    pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
+        self.preemption.violations(state)
+    }
+}

@@ -1,4 +1,4 @@
-//! The vigil beside a walk over all nodes, which says what is right.
+//! Compares the liveness index with a scan of all nodes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use alloc::collections::BTreeMap;
@@ -17,22 +17,22 @@ const AFTER: Millis = Millis(500);
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A node is written: whether its agent was ever heard, and whether it is suspected.
+    /// A node is written: whether it is registered, and whether it is suspected.
     Write(u8, bool, Option<u8>),
     Remove(u8),
-    /// It asks, and its last answer had arrived.
-    Ask(u8),
+    /// The node reports, and acknowledges its last answer.
+    Report(u8),
     Pass(u16),
-    Look,
+    Check,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => (0..12u8, any::<bool>(), any::<Option<u8>>()).prop_map(|(n, heard, s)| Step::Write(n, heard, s)),
         1 => (0..12u8).prop_map(Step::Remove),
-        6 => (0..12u8).prop_map(Step::Ask),
+        6 => (0..12u8).prop_map(Step::Report),
         4 => (0..400u16).prop_map(Step::Pass),
-        6 => Just(Step::Look),
+        6 => Just(Step::Check),
     ]
 }
 
@@ -48,11 +48,11 @@ fn node(n: u8, is_heard: bool, suspicion: Option<u8>) -> Node {
 
 proptest! {
     #[test]
-    fn whoever_a_walk_finds_silent_or_suspected_the_vigil_finds(
+    fn the_index_finds_the_same_nodes_as_a_full_scan(
         steps in prop::collection::vec(step(), 1..200),
     ) {
         let mut nodes: Table<NodeId, Node> = Table::default();
-        let mut watches: BTreeMap<NodeId, HeartbeatTracker> = BTreeMap::new();
+        let mut heartbeats: BTreeMap<NodeId, HeartbeatTracker> = BTreeMap::new();
         let mut liveness = NodeLiveness::default();
         let mut now = REIGN;
         let mut asked = 0;
@@ -64,16 +64,16 @@ proptest! {
                 Step::Remove(n) => {
                     nodes.remove(&id(n));
                 }
-                Step::Ask(n) => {
+                Step::Report(n) => {
                     asked += 1;
-                    let watch = watches.entry(id(n)).or_default();
-                    let last = watch.asked.keys().last().copied().unwrap_or_default();
-                    watch.hear(now, HeartbeatSeq(asked), last);
+                    let heartbeat = heartbeats.entry(id(n)).or_default();
+                    let last = heartbeat.questions.keys().last().copied().unwrap_or_default();
+                    heartbeat.record(now, HeartbeatSeq(asked), last);
                 }
                 Step::Pass(span) => now = now.after(Millis(span.into())),
-                Step::Look => {
+                Step::Check => {
                     let since = |id: &NodeId| {
-                        watches.get(id).map_or(REIGN, |watch| watch.silent_since(REIGN))
+                        heartbeats.get(id).map_or(REIGN, |heartbeat| heartbeat.silent_since(REIGN))
                     };
                     liveness.follow(&nodes, REIGN);
                     let until = Instant(now.0 - AFTER.0);
@@ -91,15 +91,15 @@ proptest! {
 }
 
 #[test]
-fn a_copy_of_a_question_makes_its_answer_no_later() {
-    let mut watch = HeartbeatTracker::default();
-    watch.hear(Instant(10), HeartbeatSeq(1), HeartbeatSeq(0));
-    // A copy, after the answer was given.
-    watch.hear(Instant(20), HeartbeatSeq(1), HeartbeatSeq(0));
-    watch.hear(Instant(30), HeartbeatSeq(2), HeartbeatSeq(1));
-    assert_eq!(watch.asked_at(HeartbeatSeq(1)), Some(Instant(10)));
-    watch.hear(Instant(40), HeartbeatSeq(3), HeartbeatSeq(2));
-    watch.hear(Instant(50), HeartbeatSeq(1), HeartbeatSeq(0));
-    assert_eq!(watch.asked_at(HeartbeatSeq(1)), None, "it was forgotten");
-    assert_eq!(watch.asked_at(HeartbeatSeq(2)), Some(Instant(30)));
+fn a_duplicate_question_does_not_change_its_first_arrival() {
+    let mut heartbeat = HeartbeatTracker::default();
+    heartbeat.record(Instant(10), HeartbeatSeq(1), HeartbeatSeq(0));
+    // A duplicate, after the answer was sent.
+    heartbeat.record(Instant(20), HeartbeatSeq(1), HeartbeatSeq(0));
+    heartbeat.record(Instant(30), HeartbeatSeq(2), HeartbeatSeq(1));
+    assert_eq!(heartbeat.first_arrival(HeartbeatSeq(1)), Some(Instant(10)));
+    heartbeat.record(Instant(40), HeartbeatSeq(3), HeartbeatSeq(2));
+    heartbeat.record(Instant(50), HeartbeatSeq(1), HeartbeatSeq(0));
+    assert_eq!(heartbeat.first_arrival(HeartbeatSeq(1)), None, "it was forgotten");
+    assert_eq!(heartbeat.first_arrival(HeartbeatSeq(2)), Some(Instant(30)));
 }

@@ -1,6 +1,6 @@
-//! Which burn-ins the leader permits: what nodes need, within the site's limits.
+//! Decides which burn-ins to permit: those that nodes need, within the site's limits.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use specs::gpu::{BurnInEnd, BurnInPermit, BurnInTier, GpuReport, GpuState};
@@ -15,127 +15,160 @@ use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
 /// Most permits of one command.
 const PERMITS_MAX: usize = 1_024;
 
-/// The burn-ins that a node's GPUs need, by its last report.
+/// The burn-ins that wait for a permit.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct BurnInNeeds {
+pub(super) struct PendingBurnIns {
+    /// According to each node's last report. Invariant: no entry is empty.
+    needs: BTreeMap<NodeId, BurnInNeeds>,
+    /// Nodes that were heard again, until their suspicion is cleared. Their burn-ins are then
+    /// permitted immediately, because a flapping node may be silent at every periodic check.
+    returning: BTreeSet<NodeId>,
+}
+
+/// The burn-ins that a node's GPUs need.
+#[derive(Debug, Clone, Default)]
+struct BurnInNeeds {
     incarnation: Incarnation,
-    /// The site's own requests go first.
-    wished: Vec<(GpuIndex, BurnInTier)>,
+    /// Requested by the site. These have precedence.
+    requested: Vec<(GpuIndex, BurnInTier)>,
+    /// Due according to the agent.
     due: Vec<(GpuIndex, BurnInTier)>,
 }
 
-impl BurnInNeeds {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.wished.is_empty() && self.due.is_empty()
+impl PendingBurnIns {
+    pub(super) fn handle_report(&mut self, state: &State, report: &NodeReport) {
+        let needs = BurnInNeeds::of(state, report);
+        if needs.requested.is_empty() && needs.due.is_empty() {
+            self.needs.remove(&report.node);
+        } else {
+            self.needs.insert(report.node.clone(), needs);
+        }
+    }
+
+    pub(super) fn mark_returning(&mut self, node: NodeId) {
+        self.returning.insert(node);
+    }
+
+    pub(super) fn forget(&mut self, node: &NodeId) {
+        self.needs.remove(node);
+        self.returning.remove(node);
+    }
+
+    /// The burn-ins to permit: at a periodic check, or when a node has returned.
+    pub(super) fn poll(&mut self, state: &State, is_check_due: bool) -> Option<PermitBurnIns> {
+        let before = self.returning.len();
+        self.returning.retain(|id| state.nodes.get(id).is_some_and(|it| it.suspicion.is_some()));
+        let has_returned = self.returning.len() < before;
+        if !(has_returned || is_check_due) || self.needs.is_empty() {
+            return None;
+        }
+        self.plan(state)
+    }
+
+    /// At most one permit for each node, and the site's requests first.
+    fn plan(&self, state: &State) -> Option<PermitBurnIns> {
+        let mut available = room(state);
+        let mut permits: BTreeMap<&NodeId, NewPermit> = BTreeMap::new();
+        let requested = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.requested));
+        let due = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.due));
+        for (id, incarnation, burn_ins) in requested.chain(due) {
+            if permits.len() >= PERMITS_MAX || permits.contains_key(id) {
+                continue;
+            }
+            let Some(node) = state.nodes.get(id) else { continue };
+            for &(index, tier) in burn_ins {
+                let Some(gpu) = gpu_at(node, index) else { continue };
+                let Some(left) = available.get_mut(&kind_of(gpu)) else { continue };
+                let permit = NewPermit { node: id.clone(), incarnation, index, tier };
+                if *left > 0 && !bars(node, &permit) {
+                    *left -= 1;
+                    permits.insert(id, permit);
+                    break;
+                }
+            }
+        }
+        let permits: Vec<NewPermit> = permits.into_values().collect();
+        (!permits.is_empty()).then_some(PermitBurnIns { permits })
     }
 }
 
-/// True if some GPU of the node may be burnt in.
-pub(crate) fn has_permits(state: &State, node: &NodeId) -> bool {
-    state.nodes.get(node).is_some_and(|node| node.gpus.iter().any(|gpu| gpu.permit.is_some()))
+impl BurnInNeeds {
+    /// The needs that follow from the site's requests and the agent's report. An agent that does
+    /// not support permits has none: it schedules its own burn-ins and answers no request.
+    fn of(state: &State, report: &NodeReport) -> Self {
+        let mut needs = Self { incarnation: report.incarnation, ..Self::default() };
+        let Some(node) = state.nodes.get(&report.node) else { return needs };
+        if !report.heeds_permits || state.version < SINCE {
+            return needs;
+        }
+        let requires_proofs = rules::health::asks_for_proofs(state);
+        // A result in this report meets its request, although the log does not have it yet.
+        let ended = ends(state, report);
+        for reported in report.health.iter().filter(|gpu| is_testable(gpu.health.state)) {
+            let index = reported.health.index;
+            let Some(gpu) = gpu_at(node, index) else { continue };
+            let request =
+                gpu.burn_in_request.as_ref().filter(|request| !is_met(gpu, request, &ended));
+            match (request, reported.due.filter(|_| requires_proofs)) {
+                (Some(request), _) => needs.requested.push((index, request.tier)),
+                (None, Some(tier)) => needs.due.push((index, tier)),
+                (None, None) => {}
+            }
+        }
+        // The least recently tested GPU is first, so that repeated tests of one starve no other.
+        needs.due.sort_by_key(|(index, _)| {
+            let gpu = report.health.iter().find(|gpu| gpu.health.index == *index)?;
+            Some(gpu.last.as_ref()?.ended_at)
+        });
+        needs
+    }
 }
 
-/// Results of permits in a report that the log does not have yet.
-pub(crate) fn ends(state: &State, report: &NodeReport) -> Vec<PermitEnd> {
+fn is_testable(state: GpuState) -> bool {
+    match state {
+        GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => false,
+        GpuState::Discovered | GpuState::BurningIn | GpuState::Healthy | GpuState::Suspect => true,
+    }
+}
+
+/// True if a burn-in that was permitted after the request has ended with a verdict.
+fn is_met(gpu: &Gpu, request: &BurnInRequest, ended: &[PermitEnd]) -> bool {
+    let is_later = gpu.permit.as_ref().is_some_and(|permit| request.number < permit.number);
+    is_later && ended.iter().any(|end| end.judged && end.index == gpu.info.index)
+}
+
+fn gpu_at(node: &Node, index: GpuIndex) -> Option<&Gpu> {
+    node.gpus.iter().find(|gpu| gpu.info.index == index)
+}
+
+/// The results of permitted burn-ins in a report that the log does not have yet.
+pub(super) fn ends(state: &State, report: &NodeReport) -> Vec<PermitEnd> {
     let node = state.nodes.get(&report.node).filter(|node| node.incarnation == report.incarnation);
-    let of = |it: &GpuReport| {
-        let gpu = node?.gpus.iter().find(|gpu| gpu.info.index == it.health.index)?;
-        let permit = gpu.permit.as_ref()?;
-        let last = it.last.as_ref()?;
-        let judged = match last.end {
-            BurnInEnd::Passed | BurnInEnd::Fault => true,
-            BurnInEnd::Unknown | BurnInEnd::Interrupted => false,
-        };
-        let index = gpu.info.index;
-        let number = last.number;
-        (permit.number <= number).then_some(PermitEnd { index, number, judged })
+    report.health.iter().filter_map(|reported| end_of(node?, reported)).collect()
+}
+
+fn end_of(node: &Node, reported: &GpuReport) -> Option<PermitEnd> {
+    let index = reported.health.index;
+    let permit = gpu_at(node, index)?.permit.as_ref()?;
+    let last = reported.last.as_ref()?;
+    let judged = match last.end {
+        BurnInEnd::Passed | BurnInEnd::Fault => true,
+        BurnInEnd::Unknown | BurnInEnd::Interrupted => false,
     };
-    report.health.iter().filter_map(of).collect()
+    let number = last.number;
+    (permit.number <= number).then_some(PermitEnd { index, number, judged })
+}
+
+/// True if a GPU of the node has a permit.
+pub(super) fn has_permits(state: &State, node: &NodeId) -> bool {
+    state.nodes.get(node).is_some_and(|node| node.gpus.iter().any(|gpu| gpu.permit.is_some()))
 }
 
 /// The burn-ins that a node may run.
 pub(crate) fn permits_of(node: &Node) -> Vec<BurnInPermit> {
-    let permit = |gpu: &Gpu| {
+    let permits = node.gpus.iter().filter_map(|gpu| {
         let Permit { number, tier, .. } = gpu.permit.clone()?;
         Some(BurnInPermit { index: gpu.info.index, number, tier })
-    };
-    node.gpus.iter().filter_map(permit).collect()
-}
-
-/// The burn-ins that a node's GPUs need, by the site's requests and by its agent's report. Nothing
-/// of an agent that does not heed permits: it burns in as it likes, and answers no wish.
-pub(crate) fn needs(state: &State, report: &NodeReport) -> BurnInNeeds {
-    let mut needs = BurnInNeeds { incarnation: report.incarnation, ..BurnInNeeds::default() };
-    let Some(node) = state.nodes.get(&report.node).filter(|_| report.heeds_permits) else {
-        return needs;
-    };
-    if state.version < SINCE {
-        return needs;
-    }
-    let asks = rules::health::asks_for_proofs(state);
-    // A result in this very report meets its need, although the log does not have it yet.
-    let ended = ends(state, report);
-    let is_answered = |gpu: &Gpu, wish: &BurnInRequest| {
-        let is_after = gpu.permit.as_ref().is_some_and(|permit| wish.number < permit.number);
-        is_after && ended.iter().any(|end| end.judged && end.index == gpu.info.index)
-    };
-    for it in &report.health {
-        let index = it.health.index;
-        let is_left = match it.health.state {
-            GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => true,
-            GpuState::Discovered | GpuState::BurningIn | GpuState::Healthy | GpuState::Suspect => {
-                false
-            }
-        };
-        let gpu = node.gpus.iter().find(|gpu| gpu.info.index == index);
-        let Some(gpu) = gpu.filter(|_| !is_left) else { continue };
-        let wish = gpu.burn_in_request.as_ref().filter(|request| !is_answered(gpu, request));
-        match (wish, it.due.filter(|_| asks)) {
-            (Some(wish), _) => needs.wished.push((index, wish.tier)),
-            (None, Some(tier)) => needs.due.push((index, tier)),
-            (None, None) => {}
-        }
-    }
-    // Those that are tried again and again must not keep others waiting.
-    let tested_at = |(index, _): &(GpuIndex, BurnInTier)| {
-        let it = report.health.iter().find(|it| it.health.index == *index)?;
-        Some(it.last.as_ref()?.ended_at)
-    };
-    needs.due.sort_by_key(tested_at);
-    needs
-}
-
-/// The burn-ins to permit, of what nodes need: wishes go first.
-pub(crate) fn plan<'a>(
-    state: &State,
-    needs: impl Iterator<Item = (&'a NodeId, &'a BurnInNeeds)>,
-) -> Option<PermitBurnIns> {
-    let mut room = room(state);
-    let needs: Vec<(&NodeId, &BurnInNeeds)> = needs.collect();
-    let mut permits: BTreeMap<&NodeId, NewPermit> = BTreeMap::new();
-    for wished in [true, false] {
-        for (id, needs) in &needs {
-            if permits.len() >= PERMITS_MAX || permits.contains_key(*id) {
-                continue;
-            }
-            let Some(node) = state.nodes.get(*id) else { continue };
-            let wants = if wished { &needs.wished } else { &needs.due };
-            let new = wants.iter().find_map(|(index, tier)| {
-                let index = *index;
-                let tier = *tier;
-                let incarnation = needs.incarnation;
-                let new = NewPermit { node: (*id).clone(), incarnation, index, tier };
-                let gpu = node.gpus.iter().find(|gpu| gpu.info.index == index)?;
-                let left = room.get_mut(&kind_of(gpu)).filter(|left| **left > 0)?;
-                if bars(node, &new) {
-                    return None;
-                }
-                *left -= 1;
-                Some(new)
-            });
-            permits.extend(new.map(|new| (*id, new)));
-        }
-    }
-    let permits: Vec<NewPermit> = permits.into_values().collect();
-    (!permits.is_empty()).then_some(PermitBurnIns { permits })
+    });
+    permits.collect()
 }

@@ -1,4 +1,5 @@
-//! Nodes that have to be left: at a time that an operator set, or since their agents end.
+//! Finds the nodes whose jobs must be evicted: at the deadline of a drain, at the start of a
+//! reservation, or because their agents are stopping.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,10 +12,10 @@ use crate::command::EvictJobs;
 use crate::state::table::Table;
 use crate::state::{Node, State};
 
-/// The deadlines of drains; zero for nodes whose agents end. They follow from the nodes: a look costs as much as was written since the
-/// last one.
+/// The deadline of each drain, or zero for a node whose agent is stopping. The cost of an update is
+/// proportional to the nodes that changed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DrainDeadlines {
+pub(super) struct DrainDeadlines {
     seen: Table<NodeId, Node>,
     drains: BTreeMap<NodeId, Timestamp>,
 }
@@ -36,8 +37,8 @@ impl DrainDeadlines {
         }
     }
 
-    /// Which nodes jobs have to leave now.
-    pub(crate) fn over(&mut self, at: Timestamp, state: &State) -> Vec<EvictJobs> {
+    /// The nodes from which jobs must be evicted now.
+    pub(super) fn poll(&mut self, at: Timestamp, state: &State) -> Vec<EvictJobs> {
         self.follow(state);
         let drained = self.drains.iter().filter(|(_, until)| **until <= at).map(|(node, _)| node);
         let begun = state.reservations.values().filter(|it| it.evicts && it.is_on(at));

@@ -9,9 +9,9 @@ use specs::wire::agent::NodeReport;
 use crate::command::RecordFeatures;
 use crate::state::State;
 
-/// The features of the report, if the site has recorded others. Features that this release does not know are left out: the
-/// site could not do its part.
-pub(crate) fn news(state: &State, report: &NodeReport) -> Option<RecordFeatures> {
+/// The features of the report, if the site has recorded others. Features that this release does not
+/// know are omitted, because the site could not support them.
+pub(super) fn update(state: &State, report: &NodeReport) -> Option<RecordFeatures> {
     if state.version < ClusterVersion::FEATURES {
         return None;
     }

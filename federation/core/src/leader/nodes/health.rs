@@ -1,4 +1,4 @@
-//! News of a node's health: the part of its report that the log does not have yet.
+//! Compares the health in a node's report with the health that the site has recorded.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,41 +15,45 @@ use crate::command::{MarkNode, RecordHealth};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, State};
 
-/// The news of GPUs' health in a report.
-pub(crate) fn news(state: &State, report: &NodeReport, at: Timestamp) -> Option<RecordHealth> {
+/// The GPU states, burn-in results and proofs in a report that the log does not have yet.
+pub(super) fn gpu_update(
+    state: &State,
+    report: &NodeReport,
+    at: Timestamp,
+) -> Option<RecordHealth> {
     if state.version < SINCE {
         return None;
     }
     let node = state.nodes.get(&report.node)?;
-    let is_new_life = report.incarnation > node.incarnation;
-    let source = if is_new_life { Some(report.inventory.source) } else { node.source };
+    let is_new_incarnation = report.incarnation > node.incarnation;
+    let source = if is_new_incarnation { Some(report.inventory.source) } else { node.source };
     let trust = trust(state);
-    let differs = |it: &GpuHealth| {
-        let known = node.gpus.iter().find(|gpu| gpu.info.index == it.index);
-        is_new_life || known.is_some_and(|gpu| !is_same(gpu, condition(trust, source, it).as_ref()))
-    };
-    let told = report.health.iter().map(claim);
-    let gpus: Vec<GpuHealth> = told.filter(differs).collect();
+    let changed = report.health.iter().map(reported_health).filter(|health| {
+        let known = node.gpus.iter().find(|gpu| gpu.info.index == health.index);
+        is_new_incarnation
+            || known
+                .is_some_and(|gpu| !has_condition(gpu, condition(trust, source, health).as_ref()))
+    });
+    let gpus: Vec<GpuHealth> = changed.collect();
     let ended = burn_in_permits::ends(state, report);
     let proven = apply::health::proofs::news(state, node, report, at);
     let at = if state.version >= apply::burn_in::SINCE { at } else { Timestamp(0) };
     let node = report.node.clone();
     let incarnation = report.incarnation;
-    let is_news = !gpus.is_empty() || !ended.is_empty() || !proven.is_empty();
-    is_news.then_some(RecordHealth { node, incarnation, gpus, ended, at, proven })
+    let has_changed = !gpus.is_empty() || !ended.is_empty() || !proven.is_empty();
+    has_changed.then_some(RecordHealth { node, incarnation, gpus, ended, at, proven })
 }
 
-/// True if that much is held against a GPU; whether it was spared is the site's to say.
-fn is_same(gpu: &Gpu, condition: Option<&GpuCondition>) -> bool {
-    let of = |condition: &GpuCondition| (condition.state, condition.why.clone());
-    gpu.condition.as_ref().map(of) == condition.map(of)
+/// True if that condition is recorded. Whether the GPU was spared is ignored: the site decides it.
+fn has_condition(gpu: &Gpu, condition: Option<&GpuCondition>) -> bool {
+    gpu.condition.as_ref().map(|it| (it.state, &it.why)) == condition.map(|it| (it.state, &it.why))
 }
 
-/// An agent that calls a GPU healthy shows a proof; without one the GPU is unproven.
-fn claim(it: &GpuReport) -> GpuHealth {
-    let GpuHealth { index, state, why } = it.health.clone();
+/// A GPU that is reported as healthy without a proof counts as unproven.
+fn reported_health(gpu: &GpuReport) -> GpuHealth {
+    let GpuHealth { index, state, why } = gpu.health.clone();
     match state {
-        GpuState::Healthy if it.proof.is_none() => {
+        GpuState::Healthy if gpu.proof.is_none() => {
             GpuHealth::new(index, GpuState::Discovered, UNPROVEN)
         }
         GpuState::Healthy => GpuHealth { index, state, why: String::new() },
@@ -62,15 +66,18 @@ fn claim(it: &GpuReport) -> GpuHealth {
     }
 }
 
-/// The news about whether the node can take new attempts.
-pub(crate) fn news_of_trouble(
+/// The change in the node's ability to start attempts, if there is one.
+pub(super) fn trouble_update(
     state: &State,
     report: &NodeReport,
     at: Timestamp,
 ) -> Option<MarkNode> {
     let node = state.nodes.get(&report.node)?;
-    let cause = |it: &NodeTrouble| (it.cause_number, it.restarts, it.leaves);
-    let is_known = node.trouble.as_deref().map(cause) == report.trouble.as_ref().map(cause);
+    let is_known = match (node.trouble.as_deref(), &report.trouble) {
+        (Some(recorded), Some(reported)) => is_same_trouble(recorded, reported),
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
+    };
     if is_known || state.version < ClusterVersion::ENDINGS {
         return None;
     }
@@ -81,4 +88,9 @@ pub(crate) fn news_of_trouble(
     }
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
     Some(MarkNode { node: report.node.clone(), incarnation: report.incarnation, trouble, at })
+}
+
+/// Ignores the message.
+fn is_same_trouble(a: &NodeTrouble, b: &NodeTrouble) -> bool {
+    a.cause_number == b.cause_number && a.restarts == b.restarts && a.leaves == b.leaves
 }

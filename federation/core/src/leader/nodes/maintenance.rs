@@ -32,7 +32,7 @@ impl AgentAbilities {
 }
 
 /// The refusal of a report from a node that the site does not have.
-pub(crate) fn unknown_node(state: &State, node: &NodeId) -> Fault {
+pub(super) fn unknown_node(state: &State, node: &NodeId) -> Fault {
     if let Some(name) = state.renames.get(node) {
         let fault = Fault::new(FaultCode::NotFound, format!("node {node} was renamed to {name}"));
         return fault.with_hint("if the agent does not adopt the new name by itself, upgrade it");
@@ -41,7 +41,7 @@ pub(crate) fn unknown_node(state: &State, node: &NodeId) -> Fault {
     fault.with_hint("if it was taken out, enrol it again: a fresh token, an empty directory")
 }
 
-pub(crate) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {
+pub(super) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
     Command::SuspectNode(SuspectNode { node: node.id.clone(), incarnation: node.incarnation, at })
 }
@@ -57,14 +57,14 @@ pub(crate) fn reboot_order(state: &State, node: &NodeId) -> Option<RebootOrder> 
 }
 
 /// The next step of the node's reboot, if the report allows one.
-pub(crate) fn reboot_news(state: &State, report: &NodeReport, at: Timestamp) -> Option<Command> {
+pub(super) fn reboot_step(state: &State, report: &NodeReport, at: Timestamp) -> Option<Command> {
     let reboot = state.reboots.get(&report.node)?;
     if reboot.phase == RebootPhase::Queued {
         return None;
     }
     let mut end =
         EndReboot { node: report.node.clone(), request: reboot.request, failure: None, at };
-    // This also ends a failed reboot: the machine was slow, or somebody rebooted it by hand.
+    // This also ends a failed reboot: the machine was slow, or an operator rebooted it.
     if has_rebooted(reboot, report) {
         return Some(Command::EndReboot(end));
     }

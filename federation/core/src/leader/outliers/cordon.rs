@@ -1,7 +1,8 @@
-//! Which GPUs that are behind, or differ, are taken out of service. As agents' word alone does, a comparison
-//! takes no more of a class than the site's limits allow: a fleet is never emptied by it. And it does so only
-//! where an operator has said so, since no comparison of real GPUs has been seen yet. Without that word it
-//! reports, and GPUs that it took out before are let go.
+//! Decides which outliers are cordoned.
+//!
+//! The site's limits on quarantines apply as they do to agents' own findings, so a comparison never
+//! empties a class. An operator must enable cordoning, because the comparison has not been validated
+//! on real GPUs. While it is disabled, outliers are only reported, and earlier cordons are lifted.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,90 +14,92 @@ use super::GpuFault;
 use crate::apply::breaker;
 use crate::command::CordonGpu;
 use crate::rules::health::Availability;
-use crate::state::{Gpu, Node, State};
+use crate::state::{Gpu, State};
 
-/// A GPU that is at fault.
-pub(crate) struct HoldCandidate<'a> {
+/// Most cordons that are lifted at once. Each of these GPUs then needs a burn-in.
+const LIFTED_MAX: usize = 64;
+
+/// A GPU that the comparison found faulty.
+pub(crate) struct CordonCandidate<'a> {
     pub node: &'a NodeId,
     pub index: GpuIndex,
     pub fault: GpuFault<'a>,
 }
 
-/// GPUs that are let go at once, at most: each is burnt in then.
-const FREED_MAX: usize = 64;
-
-/// The action for GPUs at fault.
-pub(crate) struct Holds {
-    /// GPUs that are taken out of service, with a reason, and that are let go, without one.
-    pub held: Vec<CordonGpu>,
-    /// GPUs that stay in service because too many are out of it.
+#[derive(Default)]
+pub(crate) struct CordonPlan {
+    /// The GPUs to cordon, with a reason, or to uncordon, without one.
+    pub changes: Vec<CordonGpu>,
+    /// The number of faulty GPUs that stay in service because a limit is reached.
     pub spared: usize,
 }
 
-/// True if a GPU that is at fault is to be taken out of service. Not one that is to be burnt in: what
-/// comes of that is younger.
-pub(crate) fn is_open(gpu: &Gpu) -> bool {
+/// The GPUs of one class.
+#[derive(Default)]
+struct ClassService {
+    total: u32,
+    out_of_service: u32,
+}
+
+/// Cordons as many candidates as the limits allow. `recent` cordons count towards the rate limit.
+pub(crate) fn plan<'a>(
+    state: &State,
+    candidates: impl Iterator<Item = CordonCandidate<'a>>,
+    recent: usize,
+) -> CordonPlan {
+    let limits = breaker::limits(state);
+    if !limits.withholds_outliers {
+        return CordonPlan { changes: lift_cordons(state), spared: 0 };
+    }
+    let mut plan = CordonPlan::default();
+    let rate_limit = usize::try_from(limits.quarantines).unwrap_or(usize::MAX);
+    let mut classes = None;
+    for CordonCandidate { node, index, fault } in candidates {
+        let mut gpus = state.nodes.get(node).into_iter().flat_map(|node| &node.gpus);
+        let gpu = gpus.find(|gpu| gpu.info.index == index);
+        let Some(gpu) = gpu.filter(|gpu| may_cordon(gpu)) else { continue };
+        let classes = classes.get_or_insert_with(|| count_by_class(state));
+        let Some(class) = classes.get_mut(&gpu.info.class) else { continue };
+        let class_limit = limits.quarantined.of(class.total).max(QUARANTINED_FEW);
+        if class.out_of_service >= class_limit || recent + plan.changes.len() >= rate_limit {
+            plan.spared += 1;
+            continue;
+        }
+        class.out_of_service += 1;
+        let why = cut_to_limit(alloc::format!("{fault}"));
+        plan.changes.push(CordonGpu { node: node.clone(), index, why: Some(why) });
+    }
+    plan
+}
+
+/// A GPU that awaits a burn-in is not cordoned, because that result will be more recent.
+fn may_cordon(gpu: &Gpu) -> bool {
     matches!(gpu.availability(), Availability::Ready | Availability::Unproven)
 }
 
-fn is_out(gpu: &Gpu) -> bool {
+/// Linear in the GPUs of the site.
+fn count_by_class(state: &State) -> BTreeMap<&GpuClass, ClassService> {
+    let mut classes: BTreeMap<&GpuClass, ClassService> = BTreeMap::new();
+    for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
+        let class = classes.entry(&gpu.info.class).or_default();
+        class.total += 1;
+        class.out_of_service += u32::from(is_out_of_service(gpu));
+    }
+    classes
+}
+
+fn is_out_of_service(gpu: &Gpu) -> bool {
     match gpu.availability() {
         Availability::Resetting | Availability::Quarantined | Availability::Cordoned => true,
         Availability::Ready | Availability::Unproven | Availability::BurnIn => false,
     }
 }
 
-/// For each class, the number of its GPUs and how many of them are out of service. Linear in the
-/// GPUs of the site.
-fn pools(state: &State) -> BTreeMap<&GpuClass, (u32, u32)> {
-    let mut pools: BTreeMap<&GpuClass, (u32, u32)> = BTreeMap::new();
-    for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
-        let pool = pools.entry(&gpu.info.class).or_default();
-        pool.0 += 1;
-        pool.1 += u32::from(is_out(gpu));
-    }
-    pools
-}
-
-/// GPUs that a comparison took out of service, to be let go.
-fn freed(state: &State) -> Vec<CordonGpu> {
-    let free = |(id, node): (&NodeId, &Node)| {
-        let is_meant = |gpu: &&Gpu| gpu.withheld.as_deref().is_some_and(GpuFault::is_reason);
-        let gpus = node.gpus.iter().filter(is_meant).map(|gpu| gpu.info.index);
-        let node = id.clone();
-        gpus.map(|index| CordonGpu { node: node.clone(), index, why: None }).collect::<Vec<_>>()
-    };
-    state.nodes.iter().flat_map(free).take(FREED_MAX).collect()
-}
-
-/// Takes as many as there is room for; `lately` were taken within the last span.
-pub(crate) fn holds<'a>(
-    state: &State,
-    candidates: impl Iterator<Item = HoldCandidate<'a>>,
-    lately: usize,
-) -> Holds {
-    let mut holds = Holds { held: Vec::new(), spared: 0 };
-    let limits = breaker::limits(state);
-    if !limits.withholds_outliers {
-        holds.held = freed(state);
-        return holds;
-    }
-    let most = usize::try_from(limits.quarantines).unwrap_or(usize::MAX);
-    let mut counted: Option<BTreeMap<&GpuClass, (u32, u32)>> = None;
-    for it in candidates {
-        let node = state.nodes.get(it.node);
-        let gpu = node.and_then(|node| node.gpus.iter().find(|gpu| gpu.info.index == it.index));
-        let Some(gpu) = gpu.filter(|gpu| is_open(gpu)) else { continue };
-        let pools = counted.get_or_insert_with(|| pools(state));
-        let Some((all, out)) = pools.get_mut(&gpu.info.class) else { continue };
-        let has_room = *out < limits.quarantined.of(*all).max(QUARANTINED_FEW);
-        if !has_room || lately + holds.held.len() >= most {
-            holds.spared += 1;
-            continue;
-        }
-        *out += 1;
-        let why = cut_to_limit(alloc::format!("{}", it.fault));
-        holds.held.push(CordonGpu { node: it.node.clone(), index: it.index, why: Some(why) });
-    }
-    holds
+/// Uncordons the GPUs that a comparison cordoned.
+fn lift_cordons(state: &State) -> Vec<CordonGpu> {
+    let gpus = state.nodes.iter().flat_map(|(id, node)| node.gpus.iter().map(move |gpu| (id, gpu)));
+    gpus.filter(|(_, gpu)| gpu.withheld.as_deref().is_some_and(GpuFault::is_reason))
+        .map(|(node, gpu)| CordonGpu { node: node.clone(), index: gpu.info.index, why: None })
+        .take(LIFTED_MAX)
+        .collect()
 }

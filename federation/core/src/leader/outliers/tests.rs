@@ -43,18 +43,18 @@ fn result(number: u64, numbers: &[(&str, u64)]) -> BurnInResult {
 
 fn tell(it: &mut Comparison, nth: usize, results: &[BurnInResult]) {
     let results = results.iter().collect();
-    it.take_in(&node(nth), &[GpuResults { index: GpuIndex(0), uuid: "GPU-a", results }]);
-    it.go_on(0, |_, _, _| true);
+    it.import(&node(nth), &[GpuResults { index: GpuIndex(0), uuid: "GPU-a", results }]);
+    it.advance(0, |_, _, _| true);
 }
 
 fn settle(it: &mut Comparison) {
     while it.stale > 0 {
-        it.go_on(7, |_, _, _| true);
+        it.advance(7, |_, _, _| true);
     }
 }
 
 fn behind(it: &Comparison, nth: usize) -> &[SlowMetric] {
-    it.behind(&node(nth), GpuIndex(0))
+    it.slow_metrics(&node(nth), GpuIndex(0))
 }
 
 /// A burn-in with these digests, at the usual speed.
@@ -66,7 +66,7 @@ fn giving(number: u64, digests: &[(&str, u64)]) -> BurnInResult {
 
 /// The kernels of which others say something else, and how grave that is.
 fn differing(it: &Comparison, nth: usize) -> Vec<(&str, OutlierSeverity)> {
-    let found = it.differs(&node(nth), GpuIndex(0)).iter();
+    let found = it.mismatches(&node(nth), GpuIndex(0)).iter();
     found.map(|it| (it.kernel.as_str(), it.lag)).collect()
 }
 
@@ -93,7 +93,7 @@ fn who_is_behind_is_found_also_if_it_came_before_the_others() {
     let found = &behind(&it, 99)[0];
     assert_eq!((found.lag, found.peers, found.permille), (OutlierSeverity::Fault, 8, 100));
     assert_eq!(found.measure, MEMORY);
-    assert_eq!(it.all_found().count(), 1);
+    assert_eq!(it.all_findings().count(), 1);
     assert_eq!(it.violations(), Vec::<String>::new());
 }
 
@@ -163,9 +163,9 @@ fn who_gives_another_digest_than_its_make_is_at_fault_at_once_also_if_it_came_fi
     }
     settle(&mut it);
     assert_eq!(differing(&it, 99), [("golden", OutlierSeverity::Fault)]);
-    let (of, _, found) = it.all_found().next().unwrap();
+    let (of, _, found) = it.all_findings().next().unwrap();
     assert!(*of == node(99) && matches!(found.fault(), Some(GpuFault::Differs(_))));
-    assert_eq!((it.all_found().count(), it.violations()), (1, vec![]));
+    assert_eq!((it.all_findings().count(), it.violations()), (1, vec![]));
 
     // A digest that a shorter burn-in does not give stands; the latest one counts.
     tell(&mut it, 99, &[giving(2, &[("unit", 5)])]);
@@ -200,7 +200,7 @@ fn digests_are_compared_within_what_may_change_them_and_no_further() {
         [("golden", OutlierSeverity::Fault)],
         "VBIOS and power change nothing"
     );
-    assert_eq!(it.all_found().count(), 1);
+    assert_eq!(it.all_findings().count(), 1);
 }
 
 #[test]
@@ -226,12 +226,12 @@ fn digests_are_bounded_and_a_few_of_them_are_named() {
 fn what_is_gone_is_forgotten() {
     let mut it = fleet(12);
     tell(&mut it, 60, &[result(1, &[(MEMORY, 3_000_000)])]);
-    it.take_in(&node(60), &[GpuResults { index: GpuIndex(0), uuid: "GPU-b", results: vec![] }]);
+    it.import(&node(60), &[GpuResults { index: GpuIndex(0), uuid: "GPU-b", results: vec![] }]);
     assert_eq!((behind(&it, 60), it.gpus()), (&[][..], 12), "another device is there");
     tell(&mut it, 61, &[result(1, &[(MEMORY, 3_000_000)])]);
-    it.go_on(40, |id, _, _| *id != node(61));
+    it.advance(40, |id, _, _| *id != node(61));
     settle(&mut it);
-    assert_eq!((it.all_found().count(), it.gpus()), (0, 12));
+    assert_eq!((it.all_findings().count(), it.gpus()), (0, 12));
     assert_eq!(it.violations(), Vec::<String>::new());
 }
 

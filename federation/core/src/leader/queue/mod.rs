@@ -2,7 +2,7 @@
 
 pub(crate) mod backfill;
 pub(crate) mod fair_share;
-mod held_nodes;
+pub(crate) mod held_nodes;
 pub(crate) mod job_groups;
 pub(crate) mod lease_ends;
 pub(crate) mod preemption;

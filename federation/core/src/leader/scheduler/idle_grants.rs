@@ -16,11 +16,13 @@ use crate::apply;
 use crate::apply::effect::Effects;
 use crate::apply::peering::reclaim::{SINCE, idle, reclaim, without_idle};
 use crate::command::{Assignment, AssignmentPlace, Command, PartPlan, ReclaimGpus};
+use crate::leader::clock::LeaderClock;
+use crate::leader::placement;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::PlanView;
 use crate::leader::placement::plan::{TriedAsk, keep, place_at_home};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::leader::{Leader, placement};
+use crate::leader::queue::preemption::PlanResult;
 use crate::rules::fits;
 use crate::rules::quota::PlannedUse;
 use crate::state::table::Table;
@@ -99,44 +101,32 @@ fn is_time(now: Instant, last: Option<Instant>, every: Millis, state: &State) ->
     last.is_none_or(|last| now.since(last) >= every)
 }
 
-impl Leader {
+impl IdleGrants {
     /// For jobs of this site that found no place, in the order of their turns.
-    pub(crate) fn reclaim_for_own(
+    pub(crate) fn reclaim_for_own_jobs(
         &mut self,
         state: &State,
         order: &FairShareInputs,
-        (jobs, assignments): (&[JobId], &[Assignment]),
-    ) -> Option<Command> {
-        let mut it = core::mem::take(&mut self.reclaimer);
-        let found = self.look_for_own(state, order, (jobs, assignments), &mut it);
-        self.reclaimer = it;
-        found.filter(|it| !it.parts.is_empty()).map(Command::ReclaimGpus)
-    }
-
-    fn look_for_own(
-        &self,
-        state: &State,
-        order: &FairShareInputs,
-        (jobs, assignments): (&[JobId], &[Assignment]),
-        it: &mut IdleGrants,
+        result: &PlanResult<'_>,
     ) -> Option<ReclaimGpus> {
+        let PlanResult { waiting: jobs, assignments, .. } = *result;
         let now = order.now;
         if state.version < SINCE || state.grants.is_empty() || jobs.is_empty() {
-            it.chosen.clear();
+            self.chosen.clear();
             return None;
         }
-        if !is_time(now, it.looked_at, LOOKED_EVERY, state) {
+        if !is_time(now, self.looked_at, LOOKED_EVERY, state) {
             return None;
         }
-        it.looked_at = Some(now);
+        self.looked_at = Some(now);
         let view = without_idle(state);
-        let mut capacity = view_without(&mut it.without_idle, &view, assignments);
+        let mut capacity = view_without(&mut self.without_idle, &view, assignments);
         let mut wanted = ReclaimDemand::default();
         let mut stuck = Vec::new();
         let mut taken = PlannedUse::default();
         let mut full: BTreeSet<TriedAsk> = BTreeSet::new();
         for id in jobs.iter().take(LOOKED_AT_MAX) {
-            let (Some(job), Some(seen)) = (state.jobs.get(id), self.pending_jobs.get(*id)) else {
+            let (Some(job), Some(seen)) = (state.jobs.get(id), result.pending_jobs.get(*id)) else {
                 continue;
             };
             let spec = &*seen.spec;
@@ -157,51 +147,52 @@ impl Leader {
             }
         }
         drop(capacity);
-        self.choose(state, order, (stuck, assignments), (it, &mut wanted));
+        self.choose(state, order, result, stuck, &mut wanted);
         Some(wanted.command(state))
     }
 
     /// Chooses nodes for jobs in whose way guests are.
     fn choose(
-        &self,
+        &mut self,
         state: &State,
         order: &FairShareInputs,
-        (stuck, assignments): (Vec<(JobId, Vec<GpuClass>)>, &[Assignment]),
-        (it, wanted): (&mut IdleGrants, &mut ReclaimDemand),
+        result: &PlanResult<'_>,
+        stuck: Vec<(JobId, Vec<GpuClass>)>,
+        wanted: &mut ReclaimDemand,
     ) {
         let now = order.now;
-        it.chosen.retain(|id, _| stuck.iter().any(|(job, _)| job == id));
+        self.chosen.retain(|id, _| stuck.iter().any(|(job, _)| job == id));
         let is_recent = |chosen: &ReclaimedNodes| now.since(chosen.since) < CHOSEN_FOR;
-        let has_choice = |(id, _): &(JobId, _)| it.chosen.get(id).is_some_and(is_recent);
+        let has_choice = |(id, _): &(JobId, _)| self.chosen.get(id).is_some_and(is_recent);
         let chooses = !stuck.iter().take(CHOSEN_MAX).all(has_choice)
-            && is_time(now, it.chosen_at, CHOSEN_EVERY, state);
+            && is_time(now, self.chosen_at, CHOSEN_EVERY, state);
         let mut capacity = chooses.then(|| {
-            it.chosen_at = Some(now);
-            view_without(&mut it.without_guests, &without_guests(state), assignments)
+            self.chosen_at = Some(now);
+            view_without(&mut self.without_guests, &without_guests(state), result.assignments)
         });
         for (id, closed) in stuck.into_iter().take(CHOSEN_MAX) {
-            let Some(seen) = self.pending_jobs.get(id) else { continue };
-            let known = it.chosen.get(&id);
+            let Some(seen) = result.pending_jobs.get(id) else { continue };
+            let known = self.chosen.get(&id);
             if let Some(capacity) = capacity.as_mut().filter(|_| !known.is_some_and(is_recent)) {
                 let mut tried = known.map(|known| known.tried.clone()).unwrap_or_default();
                 let left_out = capacity.hide_from_one(&seen.left_out);
                 let hidden = capacity.hide_from_one(&tried);
-                let mut found = capacity.take(&seen.spec, &closed, self.at);
+                let mut found = capacity.take(&seen.spec, &closed, order.at);
                 capacity.show(&hidden);
                 if found.is_none() && !tried.is_empty() {
                     tried.clear();
-                    found = capacity.take(&seen.spec, &closed, self.at);
+                    found = capacity.take(&seen.spec, &closed, order.at);
                 }
                 capacity.show(&left_out);
                 keep(state, order, capacity, id);
                 let Some((_, nodes)) = found else {
-                    it.chosen.remove(&id);
+                    self.chosen.remove(&id);
                     continue;
                 };
                 tried.extend(nodes.iter().map(|part| part.node.clone()));
-                it.chosen.insert(id, ReclaimedNodes { nodes, since: now, tried });
+                self.chosen.insert(id, ReclaimedNodes { nodes, since: now, tried });
             }
-            if let Some(chosen) = it.chosen.get(&id) {
+            if let Some(chosen) = self.chosen.get(&id) {
                 let class = apply::quota::class_of(state, &chosen.nodes);
                 class.inspect(|class| wanted.add(state, &seen.spec, class, &chosen.nodes));
             }
@@ -211,37 +202,37 @@ impl Leader {
     /// For homes whose demand nothing free covers.
     pub(crate) fn reclaim_for_homes(
         &mut self,
-        now: Instant,
+        clock: LeaderClock,
         state: &State,
         unmet: &[(SiteId, Vec<Demand>)],
         wanted_here: &BTreeSet<GpuClass>,
     ) -> Option<Command> {
-        let it = &mut self.reclaimer;
+        let now = clock.now;
         if unmet.is_empty()
             || state.version < SINCE
-            || !is_time(now, it.lent_at, LOOKED_EVERY, state)
+            || !is_time(now, self.lent_at, LOOKED_EVERY, state)
         {
             return None;
         }
-        it.lent_at = Some(now);
+        self.lent_at = Some(now);
         let mut since = BTreeMap::new();
         for part in idle(state, |_, _, _| true).parts {
             for gpu in part.gpus {
                 let key = (part.grant, part.node.clone(), gpu);
-                let first = it.idle_since.get(&key).copied().unwrap_or(now);
+                let first = self.idle_since.get(&key).copied().unwrap_or(now);
                 since.insert(key, first);
             }
         }
-        it.idle_since = since;
-        if !it.idle_since.values().any(|since| now.since(*since) >= IDLE_FOR) {
+        self.idle_since = since;
+        if !self.idle_since.values().any(|since| now.since(*since) >= IDLE_FOR) {
             return None;
         }
-        let old: BTreeSet<(GrantId, NodeId, GpuIndex)> = it
+        let old: BTreeSet<(GrantId, NodeId, GpuIndex)> = self
             .idle_since
             .iter()
             .filter(|((grant, ..), since)| {
                 let home = state.grants.get(grant).map(|grant| &grant.home);
-                home.is_some_and(|home| now.since(**since) >= it.patience(now, home))
+                home.is_some_and(|home| now.since(**since) >= self.patience(now, home))
             })
             .map(|(key, _)| key.clone())
             .collect();
@@ -255,7 +246,7 @@ impl Leader {
             let (small, large): (Vec<Demand>, Vec<Demand>) = demand
                 .iter()
                 .cloned()
-                .partition(|it| placement::lend::fits_idle(state, home, it, self.at));
+                .partition(|it| placement::lend::fits_idle(state, home, it, clock.at));
             for (demand, takes_own) in [(large, true), (small, false)] {
                 let old = idle(state, |grant, node, gpu| {
                     (takes_own || grant.home != *home) && is_old(grant.id, node, gpu.info.index)
@@ -265,8 +256,8 @@ impl Leader {
                 }
                 let mut view = state.clone();
                 reclaim(&mut view, &mut Effects::default(), &old);
-                it.without_old.follow(&view);
-                let capacity = (&mut it.without_old.plan_view(&view), self.at);
+                self.without_old.follow(&view);
+                let capacity = (&mut self.without_old.plan_view(&view), clock.at);
                 let covered = placement::lend::cover(&view, home, &demand, wanted_here, capacity);
                 for slot in covered.grant.into_iter().flat_map(|grant| grant.slots) {
                     wanted.gpus.entry(slot.node).or_default().extend(slot.gpus);
@@ -277,7 +268,7 @@ impl Leader {
         if command.parts.is_empty() {
             return None;
         }
-        it.note_taken(now, state, &command);
+        self.note_taken(now, state, &command);
         Some(Command::ReclaimGpus(command))
     }
 }

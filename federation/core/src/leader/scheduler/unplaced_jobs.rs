@@ -1,5 +1,5 @@
-//! The leader's view of sites: the peers' reports, its own reports to them, and which jobs would go
-//! where.
+//! The jobs that the last plan could not place, the demand that they create at peers, and the
+//! waiting times that this site forecasts.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -8,45 +8,97 @@ use alloc::vec::Vec;
 use specs::gpu::{BurnInTier, ProofNeed};
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::NodeRequirements;
-use specs::signals::{ClassForecast, DATA_SETS_MAX, FreeNodes, PRICES_MAX, SiteCosts};
+use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, Demand, PeerReport};
+use specs::wire::peer::Demand;
 
-use crate::leader::placement::pending_jobs::PendingJob;
-use crate::leader::placement::sites::cost::{aged, signals_of};
-use crate::leader::placement::sites::forecast::{CLASSES_MAX, WaitingAges as Ages, outlook};
-use crate::leader::placement::sites::{PeerStatus, Sites};
-use crate::leader::{Leader, PeerMemory, UnplacedJob};
+use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
+use crate::leader::placement::plan::Plan;
+use crate::leader::placement::sites::Sites;
+use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
 use crate::rules::peer_proofs;
 use crate::rules::quota::PlannedUse;
 use crate::state::{Job, JobPhase, State};
 
-impl Leader {
-    /// The capacity that waiting jobs would use at the peer, if it is their best choice of those
-    /// that could hold them.
-    pub(crate) fn demand_for(&self, now: Instant, state: &State, peer: &SiteId) -> Vec<Demand> {
-        let sites = sites(&self.peers, now, self.at, state);
-        let mut demand: Vec<Demand> = Vec::new();
-        for waiting in &self.waiting {
-            let Some(job) = state.jobs.get(&waiting.job) else { continue };
-            let JobPhase::Queued(_) = job.phase else { continue };
-            let Some(seen) = self.pending_jobs.get(waiting.job) else { continue };
-            let Some(turn) = waiting.turn else { continue };
-            // GPUs that its account may not hold now would lie idle, and keep the host from giving
-            // more.
-            let Ok(closed) = PlannedUse::default().closed_to(state, &seen.charge, &seen.spec)
-            else {
+/// The jobs that fit nowhere at present and have waited for at least `spill_after`.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct UnplacedJobs {
+    /// In queue order.
+    jobs: Vec<UnplacedJob>,
+    /// A job has begun to wait for a peer since [`UnplacedJobs::take_new_demand`] was called.
+    has_new_demand: bool,
+    /// How long jobs waited for their first placement here.
+    history: WaitHistory,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct UnplacedJob {
+    id: JobId,
+    /// How many times the job has waited for a grant without success. Each turn tries another
+    /// host. None while waiting at home is the better choice.
+    turn: Option<u64>,
+}
+
+impl UnplacedJobs {
+    /// Records how long the placed jobs waited, and replaces the unplaced jobs.
+    pub(crate) fn record(
+        &mut self,
+        now: Instant,
+        state: &State,
+        plan: &Plan,
+        pending_jobs: &PendingJobs,
+    ) {
+        for (class, nodes, waited) in &plan.waited {
+            self.history.record(class.clone(), *nodes, *waited);
+        }
+        let terms = state.terms();
+        let leaving: BTreeMap<JobId, Millis> = plan.leaving.iter().copied().collect();
+        let had_demand: BTreeSet<JobId> =
+            self.jobs.iter().filter(|job| job.turn.is_some()).map(|job| job.id).collect();
+        self.jobs.clear();
+        for &id in &plan.waiting {
+            let Some(pending) = pending_jobs.get(id) else { continue };
+            if now.since(pending.since) < terms.spill_after {
                 continue;
-            };
-            let Some((site, class)) = best_host(&sites, (job, seen), &closed, turn) else {
+            }
+            let turn = leaving.get(&id).map(|since| since.0 / terms.grant_idle.0.max(1));
+            self.has_new_demand |= turn.is_some() && !had_demand.contains(&id);
+            self.jobs.push(UnplacedJob { id, turn });
+        }
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = JobId> {
+        self.jobs.iter().map(|job| job.id)
+    }
+
+    /// True if a job has begun to wait for a peer since the last call.
+    pub(crate) fn take_new_demand(&mut self) -> bool {
+        core::mem::take(&mut self.has_new_demand)
+    }
+
+    /// The capacity to request from the peer, for the jobs that currently choose it as their host.
+    pub(crate) fn demand_for(
+        &self,
+        state: &State,
+        pending_jobs: &PendingJobs,
+        sites: &Sites<'_>,
+        peer: &SiteId,
+    ) -> Vec<Demand> {
+        let mut demand: Vec<Demand> = Vec::new();
+        for unplaced in &self.jobs {
+            let Some(job) = state.jobs.get(&unplaced.id) else { continue };
+            let JobPhase::Queued(_) = job.phase else { continue };
+            let Some(pending) = pending_jobs.get(unplaced.id) else { continue };
+            let Some(turn) = unplaced.turn else { continue };
+            let Some((site, class)) = choose_host(state, sites, job, pending, turn) else {
                 continue;
             };
             if site != *peer {
                 continue;
             }
-            let nodes = seen.spec.nodes;
-            let gpus_per_node = seen.spec.gpus_per_node;
-            let needs = asked_of(state, peer, &seen.spec.needs);
+            let nodes = pending.spec.nodes;
+            let gpus_per_node = pending.spec.gpus_per_node;
+            let needs = requirements_at(state, peer, &pending.spec.needs);
             let same = demand.iter_mut().find(|it| {
                 it.class.as_ref() == Some(&class)
                     && it.nodes == nodes
@@ -64,93 +116,49 @@ impl Leader {
         demand
     }
 
-    /// Remembers who waits in vain, and whose home is no longer worth waiting for.
-    pub(crate) fn note_waiting(
-        &mut self,
-        now: Instant,
-        state: &State,
-        jobs: &[JobId],
-        leaving: &[(JobId, Millis)],
-    ) {
-        let terms = state.terms();
-        let leaving: BTreeMap<JobId, Millis> = leaving.iter().copied().collect();
-        let in_vain = |job: &JobId| {
-            let waited = now.since(self.pending_jobs.get(*job)?.since);
-            let turn = leaving.get(job).map(|since| since.0 / terms.grant_idle.0.max(1));
-            (waited >= terms.spill_after).then_some(UnplacedJob { job: *job, turn })
-        };
-        let asks = |it: &&UnplacedJob| it.turn.is_some();
-        let known: BTreeSet<JobId> = self.waiting.iter().filter(asks).map(|it| it.job).collect();
-        let waiting: Vec<UnplacedJob> = jobs.iter().filter_map(in_vain).collect();
-        self.waits_anew |= waiting.iter().filter(asks).any(|it| !known.contains(&it.job));
-        self.waiting = waiting;
-    }
-
-    /// This site's forecast for each class of its GPUs, as its own users see it.
-    pub(crate) fn own_outlook(&self, state: &State) -> Vec<ClassForecast> {
-        self.outlook(state, self.capacity.free_by_class())
-    }
-
-    /// The forecast for each class of GPUs, if so many are free.
-    pub(crate) fn outlook(
+    /// The forecast for each GPU class, given its free nodes.
+    pub(crate) fn forecast(
         &self,
+        at: Timestamp,
         state: &State,
+        pending_jobs: &PendingJobs,
         free: Vec<(GpuClass, Vec<FreeNodes>)>,
     ) -> Vec<ClassForecast> {
         let classes: Vec<GpuClass> = free.iter().map(|(class, _)| class.clone()).collect();
-        let mut ages = Ages::default();
-        for waiting in &self.waiting {
-            let (Some(job), Some(seen)) =
-                (state.jobs.get(&waiting.job), self.pending_jobs.get(waiting.job))
-            else {
-                continue;
-            };
-            let waited = Millis(self.at.0.saturating_sub(job.submitted_at.0));
-            ages.add(&seen.spec, &classes, waited);
+        let mut ages = WaitingAges::default();
+        for id in self.ids() {
+            let Some(job) = state.jobs.get(&id) else { continue };
+            let Some(pending) = pending_jobs.get(id) else { continue };
+            ages.add(&pending.spec, &classes, Millis(at.0.saturating_sub(job.submitted_at.0)));
         }
-        outlook(state, free, &self.waits, &ages)
-    }
-
-    /// All sites, as they are weighed now.
-    pub(crate) fn sites<'a>(&'a self, now: Instant, state: &'a State) -> Sites<'a> {
-        sites(&self.peers, now, self.at, state)
-    }
-
-    /// Since when the job is seen to wait.
-    pub(crate) fn seen_since(&self, job: JobId) -> Option<Instant> {
-        self.pending_jobs.get(job).map(|seen| seen.since)
-    }
-
-    /// By the wall clock, as far as it was told.
-    pub(crate) fn wall(&self) -> Timestamp {
-        self.at
-    }
-
-    /// A peer's latest cost figures, with ages as of now; none if it tells nothing.
-    #[must_use]
-    pub fn peer_signals(&self, now: Instant, peer: &SiteId) -> Option<SiteCosts> {
-        let told = &self.peers.get(peer)?.told;
-        let mut signals = told.signals.clone()?;
-        let since = now.since(told.at);
-        signals_of(&mut signals).for_each(|signal| signal.age = signal.age.plus(since));
-        Some(signals)
-    }
-
-    /// This site's own signals with their ages.
-    #[must_use]
-    pub fn own_signals(&self, state: &State) -> Option<SiteCosts> {
-        state.signals.as_deref().map(|said| aged(said, self.at))
-    }
-
-    /// A peer's latest report besides capacity and costs: its data sets, and its forecasts.
-    pub(crate) fn told(&self, peer: &SiteId) -> Option<&PeerStatus> {
-        self.peers.get(peer).map(|memory| &memory.told)
+        outlook(state, free, &self.history, &ages)
     }
 }
 
-/// The requirements for a host's nodes beyond GPUs, if there are any: proofs, too, where this site
-/// uses nothing else.
-fn asked_of(
+/// Of the peers and classes that could hold the job, the one with the best score in the first turn
+/// and the next best in each further turn. A home knows neither a host's lend rules nor its nodes.
+fn choose_host(
+    state: &State,
+    sites: &Sites<'_>,
+    job: &Job,
+    pending: &PendingJob,
+    turn: u64,
+) -> Option<(SiteId, GpuClass)> {
+    // Granted GPUs that the account's quota excludes would be idle, and would prevent the host from
+    // granting others.
+    let closed = PlannedUse::default().closed_to(state, &pending.charge, &pending.spec).ok()?;
+    let scores = sites.weigh(job, pending);
+    let candidates = scores.candidates.iter();
+    let eligible: Vec<_> =
+        candidates.filter(|it| it.could_hold && !closed.contains(&it.class)).collect();
+    let nth = turn.checked_rem(eligible.len() as u64)?;
+    let chosen = eligible.get(usize::try_from(nth).ok()?)?;
+    Some((chosen.site.clone(), chosen.class.clone()))
+}
+
+/// The job's requirements for a host's nodes besides GPUs, if it has any. They include a proof if
+/// this site accepts only proven GPUs from that host.
+fn requirements_at(
     state: &State,
     host: &SiteId,
     needs: &NodeRequirements,
@@ -160,51 +168,4 @@ fn asked_of(
         needs.proof = Some(ProofNeed { tier: BurnInTier::T2, age_max: Millis::ZERO });
     }
     (!needs.fit_a_loan()).then(|| Box::new(needs))
-}
-
-/// All sites, as they are weighed now.
-pub(crate) fn sites<'a>(
-    peers: &'a BTreeMap<SiteId, PeerMemory>,
-    now: Instant,
-    at: Timestamp,
-    state: &'a State,
-) -> Sites<'a> {
-    Sites::new(state, peers.iter().map(|(site, memory)| (site, &memory.told)), now, at)
-}
-
-/// The part of a report that tells where jobs should go. More than a site may have is not looked
-/// at.
-pub(crate) fn told(now: Instant, report: &PeerReport) -> PeerStatus {
-    let mut signals = report.signals.clone();
-    if let Some(signals) = &mut signals {
-        signals.prices.truncate(PRICES_MAX);
-    }
-    let mut capacity = report.capacity.clone();
-    for class in capacity.iter_mut().filter(|it| it.attributes.len() > ATTRIBUTES_TOLD_MAX) {
-        (class.attributes, class.tells_attributes) = (Vec::new(), false);
-    }
-    PeerStatus {
-        capacity,
-        signals,
-        data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
-        outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
-        at: now,
-    }
-}
-
-/// The peer and the class that weigh least for the job among those that could hold it; the next
-/// best at the next turn, since a home knows neither a host's lend rules nor its nodes.
-fn best_host(
-    sites: &Sites<'_>,
-    (job, seen): (&Job, &PendingJob),
-    closed: &[GpuClass],
-    turn: u64,
-) -> Option<(SiteId, GpuClass)> {
-    let weighed = sites.weigh(job, seen);
-    let candidates = weighed.candidates.iter();
-    let able: Vec<_> =
-        candidates.filter(|it| it.could_hold && !closed.contains(&it.class)).collect();
-    let nth = turn.checked_rem(able.len() as u64)?;
-    let best = able.get(usize::try_from(nth).ok()?)?;
-    Some((best.site.clone(), best.class.clone()))
 }

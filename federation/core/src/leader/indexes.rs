@@ -1,0 +1,142 @@
+//! The leader's indexes. Each is derived from the replicated state alone, and is updated
+//! incrementally when it is needed.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, Incarnation};
+use specs::job::JobSpec;
+use specs::signals::FreeNodes;
+use specs::unit::Timestamp;
+use specs::wire::peer::ClassCapacity;
+
+use super::placement::capacity::Capacity;
+use super::placement::capacity::plan_view::PlanView;
+use super::placement::capacity_summary::Summary;
+use super::placement::feasibility::{Inventory, UnmetRule};
+use super::queue::job_groups::JobGroups;
+use super::queue::lease_ends::LeaseEnds;
+use crate::state::State;
+
+/// The indexes that are expensive to rebuild. A follower maintains them, so that it can plan as
+/// soon as it leads, however long the queue is.
+#[derive(Debug, Clone, Default)]
+pub struct Standby {
+    groups: JobGroups,
+    capacity: Capacity,
+}
+
+impl Standby {
+    /// Applies the changes since the last call; of the queue, only a bounded part.
+    pub fn follow(&mut self, state: &State) {
+        self.capacity.follow(state);
+        self.groups.follow(state);
+    }
+}
+
+/// All indexes of a leader.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Indexes {
+    /// Queued jobs with equal requests.
+    groups: JobGroups,
+    /// The free capacity.
+    capacity: Capacity,
+    /// The capacity as it is reported to peers.
+    summary: Summary,
+    /// The installed hardware, for jobs that could never run here.
+    inventory: Inventory,
+    /// When this site's jobs are forecast to end.
+    lease_ends: LeaseEnds,
+}
+
+impl Indexes {
+    pub(crate) fn adopt(&mut self, standby: Standby) {
+        self.groups = standby.groups;
+        self.capacity = standby.capacity;
+    }
+
+    pub(crate) fn into_standby(self) -> Standby {
+        Standby { groups: self.groups, capacity: self.capacity }
+    }
+
+    /// Updates the indexes that a plan reads. Returns false if a part of the queue is left for the
+    /// next call; no plan may be made until then.
+    pub(crate) fn follow(&mut self, state: &State, at: Timestamp) -> bool {
+        if !self.groups.follow(state) {
+            return false;
+        }
+        self.capacity.follow(state);
+        self.lease_ends.follow(state, at);
+        true
+    }
+
+    /// Updates the capacity and the whole queue to a state, which may be hypothetical.
+    pub(crate) fn switch_to(&mut self, state: &State) {
+        self.capacity.follow(state);
+        self.groups.follow_all(state);
+    }
+
+    /// True if a part of the queue is not indexed yet.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.groups.is_behind()
+    }
+
+    /// The capacity as of its last update.
+    pub(crate) fn capacity(&self) -> &Capacity {
+        &self.capacity
+    }
+
+    /// The capacity, updated to the state.
+    pub(crate) fn current_capacity(&mut self, state: &State) -> &mut Capacity {
+        self.capacity.follow(state);
+        &mut self.capacity
+    }
+
+    pub(crate) fn lease_ends(&self) -> &LeaseEnds {
+        &self.lease_ends
+    }
+
+    /// The capacity and the queue for one plan. The indexes must be up to date with the state.
+    pub(crate) fn for_plan(&mut self, state: &State) -> (PlanView<'_>, &JobGroups) {
+        (self.capacity.plan_view(state), &self.groups)
+    }
+
+    /// The capacity of each class, as it is reported to peers.
+    pub(crate) fn class_capacity(&mut self, state: &State) -> Vec<ClassCapacity> {
+        self.summary.follow(state);
+        self.summary.classes(state.version)
+    }
+
+    /// The free nodes of each class, without the reserved ones.
+    pub(crate) fn free_for_peers(&mut self, state: &State) -> Vec<(GpuClass, Vec<FreeNodes>)> {
+        self.current_capacity(state).plan_view(state).free_by_class()
+    }
+
+    /// The rule that excludes the job from this site's nodes even if all were usable and empty.
+    /// None while an enrolled node has not registered, because that node may fit the job.
+    pub(crate) fn unmet_rule(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
+        let needs_locality = spec.needs.together.as_ref().is_some_and(|it| it.required);
+        let is_plain = !needs_locality && spec.needs.proof.is_none();
+        if is_plain && self.current_capacity(state).could_hold(spec) {
+            return None;
+        }
+        if self.capacity.awaits_nodes()
+            && state.nodes.values().any(|node| node.incarnation == Incarnation(0))
+        {
+            return None;
+        }
+        self.inventory.lack(state, spec)
+    }
+
+    pub(crate) fn capacity_violations(&mut self, state: &State) -> Vec<String> {
+        self.capacity.violations(state)
+    }
+
+    pub(crate) fn summary_violations(&mut self, state: &State) -> Vec<String> {
+        self.summary.violations(state)
+    }
+
+    pub(crate) fn group_violations(&mut self, state: &State) -> Vec<String> {
+        self.groups.violations(state)
+    }
+}

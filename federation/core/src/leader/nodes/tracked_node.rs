@@ -1,0 +1,108 @@
+//! One record for each node: its heartbeat, and the parts of its last report that are not in the
+//! log.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use specs::fault::{Fault, FaultCode};
+use specs::gpu::{BurnInResult, GpuReport, SignedProof};
+use specs::id::{GpuIndex, Incarnation, NodeId};
+use specs::unit::Instant;
+use specs::wire::agent::NodeReport;
+
+use super::maintenance::AgentAbilities;
+use crate::leader::heartbeat::HeartbeatTracker;
+
+/// The records of the nodes that reported, or were suspected, in this reign.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TrackedNodes(BTreeMap<NodeId, TrackedNode>);
+
+impl TrackedNodes {
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {
+        self.0.get(node)
+    }
+
+    /// The node's record, which is created if it is missing.
+    pub(super) fn entry(&mut self, node: &NodeId) -> &mut TrackedNode {
+        self.0.entry(node.clone()).or_default()
+    }
+
+    pub(super) fn remove(&mut self, node: &NodeId) {
+        self.0.remove(node);
+    }
+
+    /// When the node was last heard, and at the earliest `reign`.
+    pub(super) fn silent_since(&self, node: &NodeId, reign: Instant) -> Instant {
+        self.get(node).map_or(reign, |node| node.heartbeat.silent_since(reign))
+    }
+
+    /// When the node's last report arrived, and at the earliest `reign`.
+    pub(super) fn last_report_at(&self, node: &NodeId, reign: Instant) -> Instant {
+        let arrived = self.get(node).and_then(|node| node.heartbeat.last_question_at());
+        arrived.unwrap_or(reign).max(reign)
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TrackedNode {
+    pub incarnation: Incarnation,
+    /// The process of that incarnation, as its agent reports it. Zero if unknown.
+    process: u64,
+    /// The machine of that incarnation, likewise.
+    pub machine: u64,
+    pub heartbeat: HeartbeatTracker,
+    pub proofs: BTreeMap<GpuIndex, SignedProof>,
+    /// The last burn-in of each GPU.
+    pub burn_ins: BTreeMap<GpuIndex, BurnInResult>,
+    pub heeds_permits: bool,
+    pub heeds_limits: bool,
+    /// The release of the agent. An incarnation can continue under another release.
+    pub version: String,
+    pub abilities: Option<AgentAbilities>,
+}
+
+impl TrackedNode {
+    /// Records which incarnation and process sent the report.
+    ///
+    /// # Errors
+    /// Another process has reported with the same incarnation.
+    pub(super) fn identify(&mut self, report: &NodeReport) -> Result<(), Fault> {
+        if self.incarnation != report.incarnation {
+            self.incarnation = report.incarnation;
+            self.process = report.process;
+            self.machine = report.machine;
+            self.heartbeat.reset();
+            self.burn_ins.clear();
+        } else if self.process > 0 && report.process > 0 && self.process != report.process {
+            let node = &report.node;
+            let message = format!("another agent of {node} runs with a copy of its directory");
+            let hint = "enrol this machine by itself: a fresh token, an empty directory. Is there no \
+                        other, since the directory came back from a backup? Start the agent again";
+            return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+        }
+        Ok(())
+    }
+
+    /// Stores the contents of the node's latest report.
+    pub(super) fn update(&mut self, report: &NodeReport) {
+        let gpus = &report.health;
+        self.abilities = Some(AgentAbilities::of(report));
+        self.burn_ins = gpus
+            .iter()
+            .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?.clone())))
+            .collect();
+        self.heeds_permits = report.heeds_permits;
+        self.heeds_limits = report.heeds_limits;
+        self.version.clone_from(&report.inventory.version);
+        self.proofs =
+            gpus.iter().filter_map(|gpu| Some((gpu.health.index, gpu.proof.clone()?))).collect();
+    }
+
+    /// An agent reports the burn-ins of its earlier incarnations only on request, so a stored
+    /// result remains until the report has another.
+    fn last_burn_in<'a>(&'a self, gpu: &'a GpuReport) -> Option<&'a BurnInResult> {
+        let reported = gpu.last.as_ref().or_else(|| gpu.earlier.as_ref()?.results.last());
+        reported.or_else(|| self.burn_ins.get(&gpu.health.index))
+    }
+}

@@ -1,0 +1,239 @@
+//! A peer in its role as a host: this site receives its reports and answers with orders.
+
+use alloc::borrow::Cow;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{JobId, Revision, SiteId};
+use specs::signals::{DATA_SETS_MAX, PRICES_MAX, SiteCosts};
+use specs::unit::{GpuCount, Instant, Millis};
+use specs::version::ClusterVersion;
+use specs::wire::peer::{
+    ATTRIBUTES_TOLD_MAX, Demand, GrantReport, GuestReport, PeerOrders, PeerReport, ProofKey,
+    ShownProof, Slot,
+};
+
+use super::messages;
+use super::proof_requests::ProofRequests;
+use crate::apply::address;
+use crate::command::{ClearPeerSuspicion, Command, RecordPeer, RecordProofs};
+use crate::leader::clock::LeaderClock;
+use crate::leader::heartbeat::HeartbeatTracker;
+use crate::leader::nodes::attempt_updates::is_caused_by_job;
+use crate::leader::placement::sites::PeerStatus;
+use crate::leader::placement::sites::cost::signals_of;
+use crate::leader::placement::sites::forecast::CLASSES_MAX;
+use crate::rules::peer_proofs;
+use crate::state::{JobPhase, Peer, State};
+
+/// What this leader, as a home, knows of one host.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TrackedHost {
+    heartbeat: HeartbeatTracker,
+    /// According to its last report.
+    status: PeerStatus,
+    heeds_limits: bool,
+    proof_requests: ProofRequests,
+    /// The last loan whose spec was sent. The next answer continues after it.
+    last_spec_sent: Option<JobId>,
+}
+
+impl TrackedHost {
+    /// Records a report. Returns the commands to commit before it is answered.
+    pub(super) fn handle_report(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        peer: &Peer,
+        report: &PeerReport,
+    ) -> Vec<Command> {
+        let is_heard = self.heartbeat.record(clock.now, report.question, report.answered);
+        self.status = status_of(clock.now, report);
+        self.heeds_limits = report.heeds_limits;
+
+        let mut commands = Vec::new();
+        let guests = guest_updates(state, report);
+        let grants = storable_grants(state, &report.grants);
+        let shows = report.shows && state.version >= peer_proofs::SINCE;
+        let has_changed = grants_differ(state, &report.host, &grants) || (shows && !peer.shows);
+        if !guests.is_empty() || has_changed {
+            commands.push(Command::RecordPeer(RecordPeer {
+                peer: report.host.clone(),
+                revision: report.revision,
+                grants: grants.into_owned(),
+                guests,
+                at: clock.at,
+                shows,
+            }));
+        }
+        commands.extend(address::news(state, peer, report.revision, &report.addresses));
+        if let Some(suspicion) = peer.suspicion.filter(|_| is_heard) {
+            let peer = report.host.clone();
+            commands.push(Command::ClearPeerSuspicion(ClearPeerSuspicion { peer, suspicion }));
+        }
+        commands
+    }
+
+    /// Returns the command that records the valid proofs, and the proofs that were refused.
+    pub(super) fn handle_proofs(
+        &mut self,
+        clock: LeaderClock,
+        report: &PeerReport,
+        checked: Vec<(ShownProof, Result<(), String>)>,
+    ) -> (Option<Command>, Vec<(ProofKey, String)>) {
+        // An earlier leader sent the request, or it is too old to be remembered.
+        let Some(requested_at) = self.heartbeat.first_arrival(report.answered) else {
+            return (None, Vec::new());
+        };
+        let elapsed = clock.now.since(requested_at);
+        let mut proofs = Vec::new();
+        let mut refused = Vec::new();
+        for (shown, signature) in checked {
+            let verdict = signature
+                .and_then(|()| peer_proofs::judge(&report.host, &shown, clock.at, elapsed));
+            match verdict {
+                Ok(proof) => proofs.push(proof),
+                Err(why) => {
+                    self.proof_requests.refuse(clock.now, &shown.key);
+                    refused.push((shown.key, why));
+                }
+            }
+        }
+        let record = RecordProofs { peer: report.host.clone(), proofs };
+        let command = (!record.proofs.is_empty()).then_some(Command::RecordProofs(record));
+        (command, refused)
+    }
+
+    /// The answer to a report. The specs of new loans are limited to `bytes_max`.
+    pub(super) fn orders(
+        &mut self,
+        now: Instant,
+        state: &State,
+        report: &PeerReport,
+        demand: Vec<Demand>,
+        bytes_max: usize,
+    ) -> Option<PeerOrders> {
+        let mut orders = messages::orders(state, report, demand)?;
+        if orders.hold {
+            return Some(orders);
+        }
+        self.last_spec_sent =
+            messages::add_specs(state, report, &mut orders.loans, self.last_spec_sent, bytes_max);
+        orders.show = self.proof_requests.poll(now, state, &report.host);
+        Some(orders)
+    }
+
+    pub(super) fn silent_since(&self, reign: Instant) -> Instant {
+        self.heartbeat.silent_since(reign)
+    }
+
+    pub(super) fn suspected_for(&mut self, now: Instant, suspicion: Revision) -> Millis {
+        self.heartbeat.suspected_for(now, suspicion)
+    }
+
+    pub(crate) fn heard(&self) -> Option<Instant> {
+        self.heartbeat.heard()
+    }
+
+    pub(crate) fn status(&self) -> &PeerStatus {
+        &self.status
+    }
+
+    /// The host's latest cost figures, with their current ages.
+    pub(crate) fn costs(&self, now: Instant) -> Option<SiteCosts> {
+        let mut costs = self.status.signals.clone()?;
+        let elapsed = now.since(self.status.at);
+        signals_of(&mut costs).for_each(|signal| signal.age = signal.age.plus(elapsed));
+        Some(costs)
+    }
+
+    /// False if the host is known to ignore a time limit that is changed while a guest runs.
+    pub(crate) fn may_heed_limits(&self) -> bool {
+        self.heard().is_none() || self.heeds_limits
+    }
+
+    pub(crate) fn proof_requests(&self) -> &ProofRequests {
+        &self.proof_requests
+    }
+}
+
+/// The part of a report that placement reads. Entries beyond a site's limits are dropped.
+fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
+    let mut signals = report.signals.clone();
+    if let Some(signals) = &mut signals {
+        signals.prices.truncate(PRICES_MAX);
+    }
+    let mut capacity = report.capacity.clone();
+    for class in capacity.iter_mut().filter(|class| class.attributes.len() > ATTRIBUTES_TOLD_MAX) {
+        class.attributes = Vec::new();
+        class.tells_attributes = false;
+    }
+    PeerStatus {
+        capacity,
+        signals,
+        data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
+        outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
+        at: now,
+    }
+}
+
+/// The changes of guests in a report that the log does not have yet.
+fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
+    let unrecorded = report.guests.iter().filter(|it| is_unrecorded(state, &report.host, it));
+    let mut updates: Vec<GuestReport> = unrecorded.cloned().collect();
+    for outcome in updates.iter_mut().filter_map(|guest| guest.outcome.as_mut()) {
+        outcome.cut_to(state.version);
+    }
+    updates
+}
+
+fn is_unrecorded(state: &State, host: &SiteId, guest: &GuestReport) -> bool {
+    let Some(job) = state.jobs.get(&guest.job).filter(|job| !job.has_ended()) else {
+        return false;
+    };
+    match &job.phase {
+        JobPhase::Loaned(loan) if job.epoch == guest.epoch => {
+            loan.peer == *host && loan.phase != guest.phase
+        }
+        JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => {
+            let exited = guest.outcome.as_ref().is_some_and(|it| is_caused_by_job(state, it));
+            job.kept.is_none() && exited && job.epoch >= guest.epoch
+        }
+        JobPhase::Ended(_) => false,
+    }
+}
+
+/// The grants without the slot fields that the site's version cannot store, and without malformed
+/// lists of GPUs.
+fn storable_grants<'a>(state: &State, reports: &'a [GrantReport]) -> Cow<'a, [GrantReport]> {
+    let mut slots = reports.iter().flat_map(|grant| &grant.slots);
+    if state.version >= peer_proofs::SINCE && slots.all(is_well_formed) {
+        return Cow::Borrowed(reports);
+    }
+    let mut grants = reports.to_vec();
+    for slot in grants.iter_mut().flat_map(|grant| &mut grant.slots) {
+        if state.version < peer_proofs::SINCE || !is_well_formed(slot) {
+            slot.which.clear();
+        }
+        if state.version >= ClusterVersion::DEMANDS {
+            continue;
+        }
+        slot.cpu_milli = 0;
+        slot.memory_mib = 0;
+        slot.node_gpus = GpuCount::ZERO;
+        if state.version < ClusterVersion::SITES {
+            slot.facts = None;
+        }
+    }
+    Cow::Owned(grants)
+}
+
+fn is_well_formed(slot: &Slot) -> bool {
+    slot.which.is_empty() || peer_proofs::is_told_well(slot)
+}
+
+fn grants_differ(state: &State, host: &SiteId, reports: &[GrantReport]) -> bool {
+    let recorded = state.held_at(host).map(|(grant, held)| (grant, &held.slots, held.recalled));
+    let reported = reports.iter().map(|report| (report.grant, &report.slots, report.recalled));
+    !recorded.eq(reported)
+}

@@ -1,0 +1,188 @@
+//! Builds the messages between sites from the replicated state: a host's report and a home's
+//! orders. The caller adds what only the leader knows.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, HeartbeatSeq, JobId, SiteId};
+use specs::packed::PackedSpec;
+use specs::unit::GpuCount;
+use specs::version::ClusterVersion;
+use specs::wire::agent::{DesiredState, NodeFacts};
+use specs::wire::peer::{
+    ClassCapacity, Demand, GrantReport, GuestReport, LoanBody, LoanOrder, Loans, PeerOrders,
+    PeerReport, Slot,
+};
+
+use crate::apply::address::own_addresses;
+use crate::leader::orders::endpoint_of;
+use crate::rules::{peer_proofs, residency, resources};
+use crate::state::index::count_gpus;
+use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
+
+/// The approximate size of one slot of a loan in an answer.
+const SLOT_BYTES: usize = 128;
+
+/// As a host: the report to a home.
+pub(super) fn report(
+    state: &State,
+    home: &SiteId,
+    question: HeartbeatSeq,
+    answered: HeartbeatSeq,
+    capacity: Vec<ClassCapacity>,
+) -> Option<PeerReport> {
+    let site = state.site.as_ref()?;
+    let peer = state.peers.get(home)?;
+    let guests = state.guests_of(home).map(|guest| GuestReport {
+        job: guest.key.job,
+        epoch: guest.key.epoch,
+        phase: guest.phase,
+        outcome: guest.outcome.clone(),
+        started_at: guest.started_at,
+        ended_at: guest.ended_at,
+        nodes: guest.nodes.clone(),
+        endpoint: guest
+            .lease
+            .and_then(|lease| state.leases.get(&lease))
+            .filter(|lease| lease.first_port > 0)
+            .and_then(|lease| endpoint_of(state, lease)),
+    });
+    let grants = state.grants.values().filter(|grant| grant.home == *home);
+    let data_sets = state.data_sets.iter().filter(|(_, set)| set.held);
+    Some(PeerReport {
+        host: site.site.clone(),
+        revision: state.revision,
+        question,
+        obeyed: peer.obeyed,
+        answered,
+        guests: guests.collect(),
+        grants: grants.map(|grant| grant_report(state, grant)).collect(),
+        capacity,
+        country: site.country,
+        signals: None,
+        data: data_sets.map(|(name, _)| name.clone()).collect(),
+        outlook: Vec::new(),
+        shows: state.version >= peer_proofs::SINCE,
+        proofs: Vec::new(),
+        reads_shared: true,
+        heeds_limits: state.version >= ClusterVersion::ENDINGS,
+        addresses: own_addresses(state),
+        sized: None,
+    })
+}
+
+fn grant_report(state: &State, grant: &Grant) -> GrantReport {
+    let slots = grant.slots.iter().map(|slot| slot_report(state, slot));
+    GrantReport { grant: grant.id, slots: slots.collect(), recalled: grant.recalled }
+}
+
+fn slot_report(state: &State, slot: &GrantSlot) -> Slot {
+    let node = state.nodes.get(&slot.node);
+    let usable = node.filter(|node| node.is_usable());
+    let gpus = usable.into_iter().flat_map(|node| &node.gpus).filter(|gpu| is_offered(slot, gpu));
+    let carried = usable.map(|node| resources::carried(node, |gpu| is_offered(slot, gpu)));
+    let (cpu_milli, memory_mib) = carried.unwrap_or_default().numbers();
+    // The home may use only the CPU and memory that its slots carry, not those of the whole node.
+    let facts = node
+        .filter(|_| state.version >= ClusterVersion::SITES)
+        .map(|node| Box::new(NodeFacts { cpu_milli: 0, memory_mib: 0, ..(*node.facts).clone() }));
+    let node_gpus = usable.filter(|_| state.version >= ClusterVersion::DEMANDS).map(count_gpus);
+    Slot {
+        node: slot.node.clone(),
+        class: slot.class.clone(),
+        gpus: GpuCount(u32::try_from(gpus.clone().count()).unwrap_or(u32::MAX)),
+        facts,
+        cpu_milli,
+        memory_mib,
+        node_gpus: GpuCount(node_gpus.unwrap_or(0)),
+        which: peer_proofs::told(state.version, gpus),
+    }
+}
+
+fn is_offered(slot: &GrantSlot, gpu: &Gpu) -> bool {
+    slot.gpus.contains(&gpu.info.index) && gpu.is_fit()
+}
+
+/// As a home: the answer to a host's report, without the specs of new loans. A suspected host
+/// receives only an acknowledgement.
+pub(super) fn orders(
+    state: &State,
+    report: &PeerReport,
+    demand: Vec<Demand>,
+) -> Option<PeerOrders> {
+    let peer = state.peers.get(&report.host)?;
+    let mut orders = PeerOrders {
+        home: state.own()?.clone(),
+        question: report.question,
+        revision: state.revision,
+        loan_term: state.terms().loan_term,
+        loans: Loans::new(report.reads_shared),
+        returned: Vec::new(),
+        demand,
+        hold: peer.suspicion.is_some(),
+        show: Vec::new(),
+        addresses: own_addresses(state),
+    };
+    if orders.hold {
+        orders.demand.clear();
+        return Some(orders);
+    }
+    for (job, loan) in state.loans_to(&report.host) {
+        orders.loans.push(LoanOrder {
+            job: job.id,
+            epoch: job.epoch,
+            want: if loan.stop.is_some() { DesiredState::Stop } else { DesiredState::Run },
+            body: None,
+            time_limit: job.changed_limit(),
+        });
+    }
+    let returned = state.held_at(&report.host).filter(|(_, held)| held.returned);
+    orders.returned = returned.map(|(grant, _)| grant).collect();
+    Some(orders)
+}
+
+/// Adds the specs of the loans that the host does not know, up to `bytes_max`. Later answers carry
+/// the rest. Starts after the loan `after` and wraps around, so that a loan which the host defers
+/// does not starve the others. Returns the last loan that was added, or else `after`.
+pub(super) fn add_specs(
+    state: &State,
+    report: &PeerReport,
+    loans: &mut Loans,
+    after: Option<JobId>,
+    bytes_max: usize,
+) -> Option<JobId> {
+    let known: BTreeSet<(JobId, Epoch)> =
+        report.guests.iter().map(|guest| (guest.job, guest.epoch)).collect();
+    let start = loans.partition_point(|order| Some(order.job) <= after);
+    let (head, tail) = loans.split_at_mut(start);
+    let mut bytes_left = bytes_max;
+    // The spec that was added last: as it is stored, and as it is sent.
+    let mut last_spec: Option<(PackedSpec, PackedSpec)> = None;
+    let mut last_job = after;
+    for order in tail.iter_mut().chain(head) {
+        if order.want != DesiredState::Run || known.contains(&(order.job, order.epoch)) {
+            continue;
+        }
+        let Some(job) = state.jobs.get(&order.job) else { continue };
+        let JobPhase::Loaned(loan) = &job.phase else { continue };
+        let same = last_spec.clone().filter(|(stored, _)| stored.is_same(&job.spec));
+        let is_shared = same.is_some() && report.reads_shared;
+        let (stored, spec) =
+            same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
+        let bytes = loan.slots.len() * SLOT_BYTES + if is_shared { 0 } else { spec.size() };
+        if bytes > bytes_left && last_spec.is_some() {
+            break;
+        }
+        bytes_left = bytes_left.saturating_sub(bytes);
+        order.body = Some(LoanBody {
+            slots: loan.slots.clone(),
+            spec: spec.clone(),
+            array_index: job.array_index,
+            submitter: job.submitter.clone(),
+        });
+        last_spec = Some((stored, spec));
+        last_job = Some(order.job);
+    }
+    last_job
+}

@@ -1,0 +1,258 @@
+//! Queries that the views, the shell and the simulator send to the leader. None of them changes
+//! what the leader proposes; those with `&mut self` only update indexes.
+
+use alloc::vec::Vec;
+
+use specs::gpu::{BurnInResult, SignedProof};
+use specs::id::{GpuIndex, JobId, NodeId, SiteId};
+use specs::job::JobSpec;
+use specs::measure::{DigestMismatch, SlowMetric};
+use specs::signals::{ClassForecast, SiteCosts};
+use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
+
+use super::peers::hosts::TrackedHost;
+use super::placement::capacity::Capacity;
+use super::placement::dry_run::HomeBlocker;
+use super::placement::feasibility::UnmetRule;
+use super::placement::sites::cost::aged;
+use super::placement::sites::{PeerStatus, Sites};
+use super::queue::backfill::Backfill;
+use super::{ComparedCounts, Leader};
+use crate::apply::invariant::Violation;
+use crate::apply::restore;
+use crate::command::Assignment;
+use crate::state::{Job, JobPhase, State};
+
+/// Nodes and their GPUs.
+impl Leader {
+    /// The time since the node last provably received an answer. None if it never did.
+    #[must_use]
+    pub fn node_silence(&self, now: Instant, node: &NodeId) -> Option<Millis> {
+        Some(now.since(self.nodes.get(node)?.heartbeat.heard()?))
+    }
+
+    /// Like [`Leader::node_silence`], but counts from the start of the reign for a node that was
+    /// never heard.
+    #[must_use]
+    pub fn silent_for(&self, now: Instant, node: &NodeId) -> Millis {
+        now.since(self.nodes.silent_since(node, self.reign))
+    }
+
+    /// The release of the node's agent, according to its last report.
+    #[must_use]
+    pub fn node_version(&self, node: &NodeId) -> Option<&str> {
+        Some(&self.nodes.get(node)?.version)
+    }
+
+    /// Why the node's agent cannot reboot it. None if it can, or has not reported to this leader.
+    #[must_use]
+    pub fn reboot_obstacle(&self, node: &NodeId) -> Option<&'static str> {
+        self.nodes.get(node)?.abilities?.reboot_obstacle
+    }
+
+    /// False if the node's agent is known to be too old for a rename.
+    #[must_use]
+    pub fn may_follow_rename(&self, node: &NodeId) -> bool {
+        let abilities = self.nodes.get(node).and_then(|node| node.abilities);
+        abilities.is_none_or(|abilities| abilities.follows_renames)
+    }
+
+    /// True if attempts on the node obey a time limit that is changed while they run. Also true
+    /// for a node that was never heard: it receives the limit later.
+    pub(crate) fn heeds_limits(&self, node: &NodeId) -> bool {
+        let node = self.nodes.get(node);
+        node.is_none_or(|node| node.heartbeat.heard().is_none() || node.heeds_limits)
+    }
+
+    /// The GPU's proof, according to its node's last report.
+    #[must_use]
+    pub fn proof(&self, node: &NodeId, gpu: GpuIndex) -> Option<&SignedProof> {
+        self.nodes.proof(node, gpu)
+    }
+
+    /// The result of the GPU's last permitted burn-in, according to its node's last report.
+    #[must_use]
+    pub fn last_burn_in(&self, node: &NodeId, gpu: GpuIndex) -> Option<&BurnInResult> {
+        self.nodes.get(node)?.burn_ins.get(&gpu)
+    }
+
+    /// The metrics in which the GPU is slower than its comparison group, the most severe first.
+    #[must_use]
+    pub fn behind(&self, node: &NodeId, gpu: GpuIndex) -> &[SlowMetric] {
+        self.nodes.outliers().comparison().slow_metrics(node, gpu)
+    }
+
+    /// The digests in which the GPU differs from its comparison group, the most severe first.
+    #[must_use]
+    pub fn differs(&self, node: &NodeId, gpu: GpuIndex) -> &[DigestMismatch] {
+        self.nodes.outliers().comparison().mismatches(node, gpu)
+    }
+
+    /// How many GPUs are compared with others, and how many of them are outliers.
+    #[must_use]
+    pub fn compared(&self) -> ComparedCounts {
+        self.nodes.outliers().counts()
+    }
+}
+
+/// This site and its peers.
+impl Leader {
+    /// The latest wall-clock time that the shell passed in.
+    pub(crate) fn wall(&self) -> Timestamp {
+        self.at
+    }
+
+    /// The remaining recovery time of a restored site. A new leader starts the count again.
+    #[must_use]
+    pub fn recovery_left(&self, now: Instant, state: &State) -> Option<Millis> {
+        state.recovering?;
+        Some(restore::hold(state).minus(now.since(self.reign)))
+    }
+
+    /// This site's cost figures, with their ages.
+    #[must_use]
+    pub fn own_signals(&self, state: &State) -> Option<SiteCosts> {
+        state.signals.as_deref().map(|signals| aged(signals, self.at))
+    }
+
+    /// This site's forecast for each GPU class, as its own users see it.
+    pub(crate) fn own_outlook(&self, state: &State) -> Vec<ClassForecast> {
+        self.scheduler.forecast(self.at, state, self.indexes.capacity().free_by_class())
+    }
+
+    /// All sites, for scoring.
+    pub(crate) fn sites<'a>(&'a self, now: Instant, state: &'a State) -> Sites<'a> {
+        self.peers.sites(self.clock(now), state)
+    }
+
+    /// The time since the peer last provably received an answer. None if it never did.
+    #[must_use]
+    pub fn peer_silence(&self, now: Instant, peer: &SiteId) -> Option<Millis> {
+        Some(now.since(self.peers.host(peer)?.heard()?))
+    }
+
+    /// The peer's capacity, costs, data sets and forecasts, according to its last report.
+    pub(crate) fn told(&self, peer: &SiteId) -> Option<&PeerStatus> {
+        self.peers.host(peer).map(TrackedHost::status)
+    }
+
+    /// The peer's capacity, according to its last report.
+    #[must_use]
+    pub fn peer_capacity(&self, peer: &SiteId) -> &[ClassCapacity] {
+        self.peers.host(peer).map_or(&[], |host| &host.status().capacity)
+    }
+
+    /// The peer's latest cost figures, with their current ages. None if it reports none.
+    #[must_use]
+    pub fn peer_signals(&self, now: Instant, peer: &SiteId) -> Option<SiteCosts> {
+        self.peers.host(peer)?.costs(now)
+    }
+
+    /// Like [`Leader::heeds_limits`], for this site's jobs at a peer.
+    pub(crate) fn host_heeds_limits(&self, peer: &SiteId) -> bool {
+        self.peers.host(peer).is_none_or(TrackedHost::may_heed_limits)
+    }
+
+    /// As a host: true if the home waits for proofs that it requested.
+    #[must_use]
+    pub fn is_to_show(&self, home: &SiteId) -> bool {
+        self.peers.owes_proofs(home)
+    }
+
+    /// As a home: the proofs in a report that this leader requested and still lacks. The shell
+    /// checks the signatures of these only.
+    #[must_use]
+    pub fn proofs_to_check(&self, state: &State, report: &PeerReport) -> Vec<ShownProof> {
+        let host = self.peers.host(&report.host);
+        host.map_or_else(Vec::new, |host| host.proof_requests().answered_by(state, report))
+    }
+}
+
+/// Jobs and the queue.
+impl Leader {
+    /// True if nothing is planned until more of the queue is indexed. The shell should poll again
+    /// soon.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.indexes.is_behind()
+    }
+
+    /// The job for which nodes are held, the nodes, and the job's forecast start.
+    #[must_use]
+    pub fn kept(&self) -> Option<(JobId, &[NodeId], Option<Timestamp>)> {
+        self.backfill().kept().map(|kept| (kept.job, kept.nodes.as_slice(), kept.starts_at))
+    }
+
+    /// The jobs for which others are being preempted, with their nodes, in queue order.
+    pub fn claims(&self) -> impl Iterator<Item = (JobId, &[NodeId])> {
+        self.scheduler.preemptions().iter().map(|claim| (claim.job, claim.nodes.as_slice()))
+    }
+
+    pub(crate) fn backfill(&self) -> &Backfill {
+        self.scheduler.backfill()
+    }
+
+    /// Since when the job has been waiting, as far as this leader knows.
+    pub(crate) fn seen_since(&self, job: JobId) -> Option<Instant> {
+        self.scheduler.waiting_since(job)
+    }
+
+    /// The time of the last checkpoint of a job that runs at this site.
+    pub(crate) fn saved_at(&self, state: &State, job: &Job) -> Option<Timestamp> {
+        let JobPhase::Leased(leased) = &job.phase else { return None };
+        self.nodes.checkpoints().of(state.leases.get(&leased.lease)?)
+    }
+
+    /// The capacity index, updated to the state.
+    pub(crate) fn capacity(&mut self, state: &State) -> &Capacity {
+        self.indexes.current_capacity(state)
+    }
+
+    /// The rule that excludes the job from this site's nodes even if all were usable and empty.
+    pub(crate) fn lack(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
+        self.indexes.unmet_rule(state, spec)
+    }
+
+    /// Checks whether the job could be placed here if it were first in the queue.
+    pub(crate) fn trial(
+        &mut self,
+        now: Instant,
+        state: &State,
+        job: &Job,
+    ) -> Result<(), HomeBlocker> {
+        self.scheduler.trial(self.clock(now), state, &mut self.indexes, &self.peers, job)
+    }
+
+    /// Returns the assignments that the next plan would make in a hypothetical state, so that
+    /// `job why` can test a hint. Call [`Leader::settle`] afterwards.
+    pub(crate) fn rehearse(&mut self, now: Instant, view: &State) -> Vec<Assignment> {
+        self.scheduler.dry_run(self.clock(now), view, &mut self.indexes, &self.peers)
+    }
+
+    /// Returns the indexes to the real state after [`Leader::rehearse`].
+    pub(crate) fn settle(&mut self, state: &State) {
+        self.indexes.switch_to(state);
+    }
+
+    /// The entries of this leader's indexes that do not follow from the state. Linear in the nodes
+    /// and the leases: for tests and simulation.
+    pub fn check_capacity(&mut self, state: &State) -> Vec<Violation> {
+        let checks = [
+            ("capacity follows from the state", self.indexes.capacity_violations(state)),
+            ("what peers are told follows from the state", self.indexes.summary_violations(state)),
+            ("who is watched follows", self.nodes.violations(state, self.reign)),
+            ("who may be stopped follows", self.scheduler.violations(state)),
+            ("jobs are grouped as they are queued", self.indexes.group_violations(state)),
+            (
+                "what is compared follows from the results",
+                self.nodes.outliers().comparison().violations(),
+            ),
+        ];
+        let mut violations = Vec::new();
+        for (invariant, details) in checks {
+            violations.extend(details.into_iter().map(|detail| Violation { invariant, detail }));
+        }
+        violations
+    }
+}

@@ -1,0 +1,70 @@
+//! Detects whether a new plan could differ from the last one.
+
+use alloc::sync::Arc;
+
+use specs::id::{AccountId, NodeId, ReservationName, Revision, SiteId};
+use specs::quota::Quota;
+use specs::site::SiteSpec;
+use specs::unit::{GpuCount, Instant, Millis};
+
+use crate::state::charge::{GpuUse, UseKey};
+use crate::state::index::{DrawKey, QueueKey};
+use crate::state::table::{Index, Table};
+use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, State};
+
+/// A plan is repeated after this long even if its inputs are unchanged, because waiting jobs become
+/// eligible for peers with time.
+const REPLAN_INTERVAL: Millis = Millis(200);
+
+/// The tables that the last plan was made from. They are held only to be compared.
+#[derive(Debug, Clone)]
+pub(crate) struct LastPlan {
+    made_at: Instant,
+    /// The plan did not reach the end of the queue. A new job waits behind the unvisited ones, so
+    /// a change of the queue alone needs no new plan.
+    is_partial: bool,
+    site: Option<Arc<SiteSpec>>,
+    queue: Index<QueueKey, Millis>,
+    nodes: Table<NodeId, Node>,
+    peers: Table<SiteId, Peer>,
+    held: Table<BorrowedGrantKey, BorrowedGrant>,
+    drawn: Index<DrawKey, GpuCount>,
+    quotas: Table<AccountId, Quota>,
+    used: Index<UseKey, GpuUse>,
+    running: Index<Revision, u32>,
+    reserved: Index<(NodeId, ReservationName), ()>,
+}
+
+impl LastPlan {
+    pub(crate) fn new(now: Instant, state: &State, is_partial: bool) -> Self {
+        Self {
+            made_at: now,
+            is_partial,
+            site: state.site.clone(),
+            queue: state.queue.clone(),
+            nodes: state.nodes.clone(),
+            peers: state.peers.clone(),
+            held: state.held.clone(),
+            drawn: state.drawn.clone(),
+            quotas: state.quotas.clone(),
+            used: state.used.clone(),
+            running: state.running.clone(),
+            reserved: state.reserved.clone(),
+        }
+    }
+
+    /// True if a new plan would have the same result.
+    pub(crate) fn is_current(&self, now: Instant, state: &State) -> bool {
+        now.since(self.made_at) < REPLAN_INTERVAL
+            && self.site == state.site
+            && (self.is_partial || self.queue.is_same(&state.queue))
+            && self.nodes.is_same(&state.nodes)
+            && self.peers.is_same(&state.peers)
+            && self.held.is_same(&state.held)
+            && self.drawn.is_same(&state.drawn)
+            && self.quotas.is_same(&state.quotas)
+            && self.used.is_same(&state.used)
+            && self.running.is_same(&state.running)
+            && self.reserved.is_same(&state.reserved)
+    }
+}
