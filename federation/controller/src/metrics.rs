@@ -254,14 +254,15 @@ fn compared(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
     let help = "GPUs whose burn-ins are compared with those of their make; on the leader only.";
     gauges.one("spillway_gpus_compared", help, counts.all as u64)?;
     let help = "GPUs that are behind others of their make, by how far; on the leader only.";
-    gauges.many("spillway_gpus_behind", help, ["lag"], by_lag(counts.behind))?;
+    let (warnings, faults) = counts.behind;
+    gauges.many("spillway_gpus_behind", help, ["lag"], by_lag(warnings, faults))?;
     let help = "GPUs that compute something else than others of their make: a fault where a clear \
                 majority says so, or else a warning; on the leader only.";
-    gauges.many("spillway_gpus_differing", help, ["lag"], by_lag(counts.differing))
+    let (warnings, faults) = counts.differing;
+    gauges.many("spillway_gpus_differing", help, ["lag"], by_lag(warnings, faults))
 }
 
-fn by_lag(counts: (usize, usize)) -> [([String; 1], u64); 2] {
-    let (warnings, faults) = counts;
+fn by_lag(warnings: usize, faults: usize) -> [([String; 1], u64); 2] {
     [(["warning".into()], warnings as u64), (["fault".into()], faults as u64)]
 }
 

@@ -33,7 +33,9 @@ use super::network::Network;
 use super::node::{Leadership, NodeInner, RaftNode};
 use super::propose::Proposer;
 use super::serve::{MemberParts, Server};
-use super::snapshot::{SnapshotContent, SnapshotError, Snapshots, Threads, TransferLimit};
+use super::snapshot::{
+    SnapshotContent, SnapshotError, Snapshots, Threads, TransferLimit, UnusableFile,
+};
 use super::snapshot_trigger::watch_snapshots;
 use super::state_machine::{Applied, Outputs, Raft, StateMachine};
 use super::types::{OnFatal, Types};
@@ -154,9 +156,9 @@ impl From<ReplayError> for StartError {
     }
 }
 
-impl From<(String, SnapshotError)> for StartError {
-    fn from(failure: (String, SnapshotError)) -> Self {
-        let (name, error) = failure;
+impl From<UnusableFile> for StartError {
+    fn from(unusable: UnusableFile) -> Self {
+        let UnusableFile { name, error } = unusable;
         let why = std::error::Error::source(&error).map(|why| format!(": {why}"));
         Self::Snapshot { name, why: format!("{error}{}", why.unwrap_or_default()) }
     }
@@ -389,7 +391,9 @@ fn open_snapshots(
     if let (Some(found), Some(latest)) = (found.filter(|it| *it != site), snapshots.latest()) {
         let found = found.to_string();
         let own = site.to_string();
-        return Err((latest.name, SnapshotError::Site { found, own }).into());
+        return Err(
+            UnusableFile { name: latest.name, error: SnapshotError::Site { found, own } }.into()
+        );
     }
     Ok((snapshots, newest))
 }

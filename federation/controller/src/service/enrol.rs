@@ -43,23 +43,11 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 
 async fn one(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let NodeEnroll { node, ttl } = decode(request)?;
-    issue(
-        shared,
-        request,
-        TokenKind::Enrol,
-        Some(node.to_string()),
-        ttl,
-        |token, key, expires_at| {
-            let kind = AgreedKind::Enrol;
-            Command::IssueToken(IssueToken {
-                token,
-                kind,
-                key,
-                bound: node.to_string(),
-                expires_at,
-            })
-        },
-    )
+    let name = node.to_string();
+    issue(shared, request, TokenKind::Enrol, Some(name.clone()), ttl, |token, key, expires_at| {
+        let kind = AgreedKind::Enrol;
+        Command::IssueToken(IssueToken { token, kind, key, bound: name, expires_at })
+    })
     .await
 }
 

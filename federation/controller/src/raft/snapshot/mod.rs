@@ -62,6 +62,13 @@ pub(crate) struct Snapshots {
     pub(crate) trigger: Trigger,
 }
 
+/// The file that prevents the snapshots from opening, and the reason.
+#[derive(Debug)]
+pub(crate) struct UnusableFile {
+    pub(crate) name: String,
+    pub(crate) error: SnapshotError,
+}
+
 /// The newest snapshot.
 #[derive(Debug, Clone)]
 pub(crate) struct Latest {
@@ -119,7 +126,7 @@ impl Snapshots {
         disk: Arc<dyn Disk>,
         threads: Threads,
         pace: TransferLimit,
-    ) -> Result<(Self, Option<SnapshotContent>), (String, SnapshotError)> {
+    ) -> Result<(Self, Option<SnapshotContent>), UnusableFile> {
         let names = disk.list().map_err(directory_error)?;
         let newest = names.iter().filter(|name| name.ends_with(SUFFIX)).max().cloned();
         let snapshots = Self {
@@ -134,7 +141,8 @@ impl Snapshots {
         };
         let content = match newest {
             Some(name) => {
-                let (latest, state) = snapshots.load(&name).map_err(|error| (name, error))?;
+                let (latest, state) =
+                    snapshots.load(&name).map_err(|error| UnusableFile { name, error })?;
                 let content = (latest.meta.clone(), state);
                 *snapshots.lock() = Some(latest);
                 Some(content)
@@ -263,8 +271,8 @@ impl Snapshots {
     }
 }
 
-fn directory_error(error: io::Error) -> (String, SnapshotError) {
-    ("the directory".to_owned(), SnapshotError::Disk(error))
+fn directory_error(error: io::Error) -> UnusableFile {
+    UnusableFile { name: "the directory".to_owned(), error: SnapshotError::Disk(error) }
 }
 
 fn is_outdated(name: &str, newest: &str) -> bool {

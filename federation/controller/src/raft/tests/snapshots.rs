@@ -14,7 +14,8 @@ use specs::unit::Timestamp;
 
 use super::{id, threads};
 use crate::raft::snapshot::{
-    Image, Incoming, Offer, SnapshotContent, SnapshotError, Snapshots, TransferLimit, read_piece,
+    Image, Incoming, Offer, SnapshotContent, SnapshotError, Snapshots, TransferLimit, UnusableFile,
+    read_piece,
 };
 use crate::raft::types::{LogId, Membership, SnapshotMeta, StoredMembership};
 
@@ -46,7 +47,7 @@ pub(super) fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(id(1, index)), last_membership }
 }
 
-type OpenedMember = Result<(Snapshots, Option<SnapshotContent>), (String, SnapshotError)>;
+type OpenedMember = Result<(Snapshots, Option<SnapshotContent>), UnusableFile>;
 
 fn try_open(disk: &SimDisk) -> OpenedMember {
     Snapshots::open(Arc::new(disk.clone()), threads(), TransferLimit::default())
@@ -117,7 +118,8 @@ fn every_flipped_bit_and_every_cut_is_refused_and_nothing_is_overwritten() {
     let refused = |damage: &str| {
         let before = disk.read(&name);
         let error = try_open(&disk).err();
-        let (at, error) = error.unwrap_or_else(|| panic!("{damage} was not seen"));
+        let UnusableFile { name: at, error } =
+            error.unwrap_or_else(|| panic!("{damage} was not seen"));
         assert_eq!(at, name, "{damage}: {error}");
         assert_eq!(
             (disk.list().unwrap(), disk.read(&name)),
@@ -148,7 +150,7 @@ fn a_file_of_format_1_is_refused_by_its_number() {
     let (disk, ..) = source(3, 7);
     let name = disk.list().unwrap().remove(0);
     disk.damage(&name, |bytes| bytes[8] = 1);
-    let (at, error) = try_open(&disk).err().unwrap();
+    let UnusableFile { name: at, error } = try_open(&disk).err().unwrap();
     assert_eq!(at, name);
     assert!(matches!(error, SnapshotError::Format(1)), "{error}");
 }
@@ -173,8 +175,8 @@ fn at_every_step(lie: Lie, work: &Work) -> Result<(), String> {
             } else {
                 disk.power_loss(seed)
             }
-            let (_, content) =
-                try_open(&disk).map_err(|(name, error)| format!("{step}: {name}: {error}"))?;
+            let (_, content) = try_open(&disk)
+                .map_err(|UnusableFile { name, error }| format!("{step}: {name}: {error}"))?;
             let (meta, state) = content.ok_or_else(|| format!("{step}: nothing is left"))?;
             let is_new = meta.last_log_id == Some(id(1, 9));
             if state != *(if is_new { &new } else { &old }) {
@@ -198,14 +200,14 @@ fn at_every_step(lie: Lie, work: &Work) -> Result<(), String> {
 
 fn write_at(disk: Arc<dyn Disk>) -> Result<(), SnapshotError> {
     let opened = Snapshots::open(disk, threads(), TransferLimit::default());
-    opened.map_err(|(_, error)| error)?.0.save(&meta(9), &state(90))?;
+    opened.map_err(|unusable| unusable.error)?.0.save(&meta(9), &state(90))?;
     Ok(())
 }
 
 fn install_at(disk: Arc<dyn Disk>) -> Result<(), SnapshotError> {
     let (_, file, offer) = source(90, 9);
     let opened = Snapshots::open(disk, threads(), TransferLimit::default());
-    let snapshots = opened.map_err(|(_, error)| error)?.0;
+    let snapshots = opened.map_err(|unusable| unusable.error)?.0;
     let incoming = snapshots.receive(offer)?;
     install(&snapshots, incoming, &file)?;
     Ok(())

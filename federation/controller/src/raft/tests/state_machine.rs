@@ -83,7 +83,7 @@ async fn a_damaged_snapshot_is_refused_and_says_so() {
     for offset in 0..length {
         disk.flip_bit(&name, offset, 3);
         let refused = Snapshots::open(disk.clone(), threads(), TransferLimit::default()).err();
-        assert!(refused.is_some_and(|(at, _)| at == name), "offset {offset}");
+        assert!(refused.is_some_and(|unusable| unusable.name == name), "offset {offset}");
         disk.flip_bit(&name, offset, 3);
     }
 }
