@@ -8,16 +8,16 @@
 //! ```
 //!
 //! # Invariants
-//! * `apply` is total and the same everywhere: no clock, no chance, no unordered map. A command
-//!   that lost its sense changes the revision and nothing else.
-//! * A command that ends something names that very thing: a suspicion by the revision at which it
-//!   was applied, an agent by its boot, a lease by an id that is never reused, a home's orders by
-//!   their revision.
-//! * A job's epochs only grow, and a new one begins only after the last is known to have ended, or
-//!   after its lease or loan has surely run out.
-//! * `apply` checks again whatever a plan proposes.
+//! * `apply` is total and deterministic: it uses no clock, no randomness and no unordered map. An
+//!   obsolete command changes only the revision.
+//! * A command that ends something identifies it exactly: a suspicion by the revision at which it
+//!   was applied, an agent by its incarnation, a lease by an id that is never reused, a home's
+//!   orders by their revision.
+//! * A job's epochs only grow. A new one begins only after the previous attempt is known to have
+//!   ended, or after its lease or loan has certainly expired.
+//! * `apply` rechecks everything that a plan proposes.
 //!
-//! Deliberately absent: who may ask (`fabric-core`), how the log is agreed on and kept
+//! Deliberately absent: authorisation (`fabric-core`), and replication and storage of the log
 //! (`federation-controller`, `federation-wal`).
 #![no_std]
 
@@ -76,7 +76,8 @@ pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use specs::packed::PackedSpec;
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
-pub use state::lease_spec::{Few, LeaseSpec};
+pub use state::few::Few;
+pub use state::lease_spec::LeaseSpec;
 pub use state::maintenance::{NodeHistory, Reboot};
 pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::table::{Index, Table};

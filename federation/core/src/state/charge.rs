@@ -1,9 +1,9 @@
-//! How many GPUs jobs hold, counted for their accounts.
+//! The GPUs that jobs hold, charged to their accounts.
 //!
 //! # Invariants
 //! * An account's GPUs are counted once for itself and once for each account above it.
-//! * A job is counted from the command that gives it a lease or a loan until the one that records
-//!   the attempt's end: nothing executes uncounted.
+//! * A job is charged from the command that creates its lease or loan until the command that
+//!   records the attempt's end, so nothing runs uncharged.
 
 use alloc::vec::Vec;
 
@@ -12,14 +12,14 @@ use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
+use super::job::{Job, JobPhase};
 use super::table::Index;
-use super::{Job, JobPhase};
 
 /// The key of a count: GPUs of a class, or of all classes, that an account's jobs hold.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UseKey {
     pub account: AccountId,
-    /// None stands before every class, and for all of them.
+    /// None means all classes, and sorts first.
     pub class: Option<GpuClass>,
 }
 
@@ -36,7 +36,7 @@ impl UseKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct GpuUse {
     whole: GpuCount,
-    /// Jobs that hold a part of a GPU, and thousandths that they hold together.
+    /// The number of fractional GPUs that jobs hold, and their sum in thousandths.
     sharing: GpuCount,
     pub milli: u64,
 }
@@ -58,12 +58,11 @@ impl GpuUse {
         }
     }
 
-    /// Thousandths of GPUs. Before [`ClusterVersion::ENDINGS`] a part counts as a whole GPU.
+    /// Thousandths of GPUs. Below [`ClusterVersion::ENDINGS`] a fraction counts as a whole GPU.
     pub(crate) fn milli(self, version: ClusterVersion) -> u64 {
-        let whole = |gpus: GpuCount| u64::from(gpus.0) * u64::from(GPU_MILLI);
-        let parts =
-            if version < ClusterVersion::ENDINGS { whole(self.sharing) } else { self.milli };
-        whole(self.whole).saturating_add(parts)
+        let fractions =
+            if version < ClusterVersion::ENDINGS { to_milli(self.sharing) } else { self.milli };
+        to_milli(self.whole).saturating_add(fractions)
     }
 
     /// GPUs, rounded up.
@@ -73,11 +72,15 @@ impl GpuUse {
     }
 }
 
+pub(crate) fn to_milli(gpus: GpuCount) -> u64 {
+    u64::from(gpus.0) * u64::from(GPU_MILLI)
+}
+
 /// GPUs that a job holds, or would hold.
 #[derive(Debug, Clone)]
 pub(crate) struct Charge {
     pub account: AccountId,
-    /// None if it is not known: started before the site counted classes.
+    /// None if the job started before the site recorded classes.
     pub class: Option<GpuClass>,
     pub held: GpuUse,
     /// Its array, if that has a limit, and the limit.
@@ -103,7 +106,7 @@ impl Charge {
         Self { account, class, held, array, is_own }
     }
 
-    /// The same, of that class.
+    /// The same charge for the given class.
     pub(crate) fn of(&self, class: GpuClass) -> Self {
         Self { class: Some(class), ..self.clone() }
     }
@@ -117,11 +120,11 @@ impl Charge {
 /// The account of a job that names none: its submitter's.
 #[must_use]
 pub fn account_of(submitter: &str) -> AccountId {
-    let nobody = || AccountId::new("nobody").expect("a constant that keeps the rules of names");
-    AccountId::new(submitter).unwrap_or_else(|_| nobody())
+    AccountId::new(submitter)
+        .unwrap_or_else(|_| AccountId::new("nobody").expect("the constant is a valid account name"))
 }
 
-/// True if a submitter may use the account although nobody has set it up.
+/// True if the account is the submitter's own, which needs no setup.
 pub(crate) fn is_own(account: &AccountId, submitter: &str) -> bool {
     account.as_str() == submitter || *account == account_of(submitter)
 }
@@ -138,7 +141,7 @@ pub(crate) fn charge_of(job: &Job) -> Option<Charge> {
     }
 }
 
-/// Every count that a charge enters.
+/// The keys of all counts that include the charge.
 pub(crate) fn keys(charge: &Charge) -> impl Iterator<Item = UseKey> + '_ {
     charge.account.line().flat_map(|account| {
         let class = charge.class.clone().map(Some);

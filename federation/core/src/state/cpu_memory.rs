@@ -1,4 +1,4 @@
-//! CPU and memory beside GPUs, and what a home's loans use of them at their hosts.
+//! Amounts of CPU and memory, and the index of the amounts that a home's loans use at hosts.
 
 use specs::id::{NodeId, SiteId};
 use specs::job::NodeRequirements;
@@ -11,15 +11,16 @@ use super::table::Index;
 
 /// The nodes of a loan in the order of their ranks, each with its GPUs.
 pub(crate) fn loan_nodes(slots: &[LoanSlot]) -> impl Iterator<Item = (&NodeId, GpuCount)> {
-    let first = |at: usize| slots.iter().position(|slot| slot.node == slots[at].node) == Some(at);
-    (0..slots.len()).filter(move |&at| first(at)).map(|at| {
+    let first_slots = (0..slots.len())
+        .filter(|&at| slots.iter().position(|slot| slot.node == slots[at].node) == Some(at));
+    first_slots.map(|at| {
         let node = &slots[at].node;
         let gpus = slots.iter().filter(|slot| slot.node == *node);
         (node, gpus.fold(GpuCount::ZERO, |sum, slot| sum.plus(slot.gpus)))
     })
 }
 
-/// So much CPU and memory.
+/// An amount of CPU and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct CpuMemory {
     pub cpu_milli: u64,
@@ -35,7 +36,7 @@ impl CpuMemory {
         Self { cpu_milli: facts.cpu_milli.into(), memory_mib: facts.memory_mib.into() }
     }
 
-    /// CPU and memory that come with a slot.
+    /// The CPU and memory that a slot includes.
     pub(crate) fn told(slot: &Slot) -> Self {
         Self { cpu_milli: slot.cpu_milli.into(), memory_mib: slot.memory_mib.into() }
     }
@@ -62,26 +63,27 @@ impl CpuMemory {
         }
     }
 
-    /// True if that much is in it.
+    /// True if this is at least `other`, in both CPU and memory.
     pub(crate) fn covers(self, other: Self) -> bool {
         self.cpu_milli >= other.cpu_milli && self.memory_mib >= other.memory_mib
     }
 
-    /// Milli-CPU and MiB, as they are told and asked for.
+    /// Milli-CPU and MiB, as messages carry them.
     pub(crate) fn numbers(self) -> (u32, u32) {
-        let number = |it| u32::try_from(it).unwrap_or(u32::MAX);
-        (number(self.cpu_milli), number(self.memory_mib))
+        let cpu_milli = u32::try_from(self.cpu_milli).unwrap_or(u32::MAX);
+        let memory_mib = u32::try_from(self.memory_mib).unwrap_or(u32::MAX);
+        (cpu_milli, memory_mib)
     }
 }
 
-/// At the home: takes note of what a loan asks for beside GPUs.
+/// At the home: records the CPU and memory that a loan requests.
 pub(crate) fn draw(
     beside: &mut Index<BesideKey, CpuMemory>,
     host: &SiteId,
     slots: &[LoanSlot],
     needs: &NodeRequirements,
 ) {
-    change(beside, host, (slots, needs), CpuMemory::plus);
+    change(beside, host, slots, needs, CpuMemory::plus);
 }
 
 pub(crate) fn undraw(
@@ -90,14 +92,15 @@ pub(crate) fn undraw(
     slots: &[LoanSlot],
     needs: &NodeRequirements,
 ) {
-    change(beside, host, (slots, needs), CpuMemory::minus);
+    change(beside, host, slots, needs, CpuMemory::minus);
 }
 
 fn change(
     beside: &mut Index<BesideKey, CpuMemory>,
     host: &SiteId,
-    (slots, needs): (&[LoanSlot], &NodeRequirements),
-    how: impl Fn(CpuMemory, CpuMemory) -> CpuMemory,
+    slots: &[LoanSlot],
+    needs: &NodeRequirements,
+    operation: impl Fn(CpuMemory, CpuMemory) -> CpuMemory,
 ) {
     if !needs.ask_beside_gpus() {
         return;
@@ -105,7 +108,7 @@ fn change(
     for (node, _) in loan_nodes(slots) {
         let key = BesideKey { host: host.clone(), node: node.clone() };
         let before = beside.get(&key).copied().unwrap_or_default();
-        let after = how(before, CpuMemory::asked(needs));
+        let after = operation(before, CpuMemory::asked(needs));
         if after == CpuMemory::default() {
             beside.remove(&key);
         } else {

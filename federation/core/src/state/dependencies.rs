@@ -1,14 +1,16 @@
-//! Jobs that wait for other jobs to end. They are queued for their users, but not in the queue that the planner reads.
+//! Jobs that wait for other jobs to end. They are queued for their users, but not in the queue that
+//! the planner reads.
 //!
-//! The elements of an array are admitted together and wait together, so the records are per admission. An array that
-//! depends on another array costs the sum of their sizes, not the product.
+//! The elements of an array are admitted together and wait together, so the records are per
+//! admission. An array that depends on another array costs the sum of their sizes, not the product.
 
 use specs::dependency::Condition;
 use specs::id::{JobId, Revision};
 
-use super::lease_spec::Few;
+use super::few::Few;
+use super::job::Job;
 use super::table::Index;
-use super::{AgreedState, Job, State};
+use super::{AgreedState, State};
 
 specs::message! {
     /// The jobs of one admission, while they wait for their dependencies.

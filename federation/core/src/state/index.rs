@@ -1,16 +1,35 @@
-//! Keys of the indexes that follow from agreed state, and how some of them are derived.
+//! The keys of the indexes that are derived from agreed state, and the derivation of some.
 
-use specs::id::{AccountId, GpuIndex, GrantId, JobId, NodeId, ReservationName, Revision, SiteId};
+use specs::id::{
+    AccountId, GpuIndex, GrantId, JobId, LeaseId, NodeId, ReservationName, Revision, SiteId,
+};
 use specs::unit::Timestamp;
 use specs::wire::peer::LoanSlot;
 
-use super::table::Index;
-use super::{AgreedState, Job, JobPhase, Node, PermitKind};
+use super::job::{Job, JobPhase};
+use super::lease::{Lease, NodeAllocation};
+use super::node::{Node, PermitKind};
+use super::reservation::Reservation;
+use super::table::{Index, Table};
 
-/// The permits of a state.
-pub(crate) fn index_permits(agreed: &AgreedState) -> Index<(NodeId, GpuIndex), PermitKind> {
+/// Indexes leases by the nodes of their selected parts.
+pub(crate) fn index_parts(
+    leases: &Table<LeaseId, Lease>,
+    is_selected: impl Fn(&NodeAllocation) -> bool,
+) -> Index<(NodeId, LeaseId), ()> {
+    let mut index = Index::default();
+    for lease in leases.values() {
+        for part in lease.parts.iter().filter(|part| is_selected(part)) {
+            index.insert((part.node.clone(), lease.id), ());
+        }
+    }
+    index
+}
+
+/// Indexes burn-in permits by GPU.
+pub(crate) fn index_permits(nodes: &Table<NodeId, Node>) -> Index<(NodeId, GpuIndex), PermitKind> {
     let mut permits = Index::default();
-    for node in agreed.nodes.values() {
+    for node in nodes.values() {
         for gpu in &node.gpus {
             if let Some(permit) = &gpu.permit {
                 permits.insert((node.id.clone(), gpu.info.index), permit.kind);
@@ -25,33 +44,35 @@ pub(crate) fn count_gpus(node: &Node) -> u32 {
     u32::try_from(node.gpus.len()).unwrap_or(u32::MAX)
 }
 
-/// Which nodes are reserved.
-pub(crate) fn index_reserved(agreed: &AgreedState) -> Index<(NodeId, ReservationName), ()> {
+/// Indexes reservations by node.
+pub(crate) fn index_reserved(
+    reservations: &Table<ReservationName, Reservation>,
+) -> Index<(NodeId, ReservationName), ()> {
     let mut index = Index::default();
-    for (name, it) in agreed.reservations.iter() {
-        for node in &it.nodes {
+    for (name, reservation) in reservations.iter() {
+        for node in &reservation.nodes {
             index.insert((node.clone(), name.clone()), ());
         }
     }
     index
 }
 
-/// A queued job: higher priority first; then account by account, the one that should start first; then the
-/// earlier admission. [`crate::leader::queue::fair_share`] decides the order within a priority.
+/// The key of a queued job. It sorts by priority (highest first), account, `should_start` and
+/// admission. [`crate::leader::queue::fair_share`] decides the order within a priority.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueKey {
-    /// `PRIORITY_MAX` less the priority.
+    /// `PRIORITY_MAX` minus the priority.
     pub rank: u32,
     pub account: AccountId,
-    /// A day after its admission; sooner if it has to start sooner to meet its deadline. So who is
-    /// pressed goes before who has waited for less than a day, and nobody is put off for ever.
+    /// A day after its admission, or earlier if its deadline requires that. An urgent job therefore
+    /// precedes jobs that have waited for less than a day, and no job starves.
     pub should_start: Timestamp,
     pub order: Revision,
     pub array_index: u32,
     pub job: JobId,
 }
 
-/// When a job ended, by the clock of the leader that said so.
+/// When a job ended, by the clock of the leader that recorded it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EndKey {
     pub at: Timestamp,
@@ -59,7 +80,7 @@ pub(crate) struct EndKey {
 }
 
 impl EndKey {
-    /// None of a job that has not ended.
+    /// None for a job that has not ended.
     pub(crate) fn of(job: &Job) -> Option<Self> {
         match &job.phase {
             JobPhase::Ended(ended) => Some(Self { at: ended.at, job: job.id }),
@@ -69,7 +90,7 @@ impl EndKey {
 }
 
 impl QueueKey {
-    /// Not after any of the account's jobs of this priority.
+    /// A lower bound for the keys of this account and priority.
     pub(crate) fn first_of_account(&self) -> Self {
         Self {
             rank: self.rank,
@@ -81,7 +102,7 @@ impl QueueKey {
         }
     }
 
-    /// Not before any of the account's jobs of this priority.
+    /// An upper bound for the keys of this account and priority.
     pub(crate) fn last_of_account(&self) -> Self {
         Self {
             rank: self.rank,
@@ -99,7 +120,7 @@ impl QueueKey {
 pub(crate) struct DrawKey {
     pub host: SiteId,
     pub grant: GrantId,
-    /// None stands before every node.
+    /// None sorts before every node.
     pub node: Option<NodeId>,
 }
 
@@ -108,7 +129,7 @@ impl DrawKey {
         Self { host: host.clone(), grant: slot.grant, node: Some(slot.node.clone()) }
     }
 
-    /// Before all keys of the grant.
+    /// A lower bound for the keys of the grant.
     pub(crate) fn first(host: &SiteId, grant: GrantId) -> Self {
         Self { host: host.clone(), grant, node: None }
     }
@@ -129,13 +150,12 @@ impl NamedKey {
         host: &'a SiteId,
         slot: &'a LoanSlot,
     ) -> impl Iterator<Item = Self> + use<'a> {
-        let key = |gpu: &GpuIndex| Self {
+        slot.which.iter().map(|gpu| Self {
             host: host.clone(),
             grant: slot.grant,
             node: slot.node.clone(),
             gpu: *gpu,
-        };
-        slot.which.iter().map(key)
+        })
     }
 }
 

@@ -1,18 +1,132 @@
-//! The methods of a job's record.
+//! The record of a job at its home: its phase and its attempts.
 
+use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::id::{AccountId, Epoch, JobId, Revision};
+use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId};
 use specs::job::JobSpec;
 use specs::packed::PackedSpec;
 use specs::unit::{Millis, Timestamp};
+#[cfg(doc)]
+use specs::version::ClusterVersion;
+use specs::wire::agent::{JobEndpoint, Outcome};
+use specs::wire::client::JobState;
+use specs::wire::peer::{GuestPhase, LoanSlot};
 
+use super::charge;
+use super::few::Few;
 use super::index::QueueKey;
-use super::{Attempt, Job, JobPhase, Queued, charge};
+use super::lease::StopReason;
+use super::retry::RetryState;
 
-/// Without a deadline a job should have started after so long.
-const UNHURRIED: Millis = Millis(86_400_000);
+/// Maximum number of attempts in a job's record; the oldest are dropped first.
+pub(crate) const ATTEMPTS_KEPT: usize = 16;
+/// A job without a deadline should start within this time.
+const START_WITHIN: Millis = Millis(86_400_000);
+
+specs::message! {
+    /// A job, at its home.
+    pub struct Job {
+        1 => id: JobId,
+        2 => spec: PackedSpec,
+        3 => array_index: u32,
+        4 => submitter: String,
+        5 => submitted_at: Timestamp,
+        /// The revision of its admission: within a priority, earlier jobs are placed first.
+        6 => order: Revision,
+        7 => phase: JobPhase,
+        /// The epoch of the last attempt; zero before the first. Invariant: only grows.
+        8 => epoch: Epoch,
+        /// Attempts that were lost.
+        9 => losses: u32,
+        10 => cancel: bool,
+        /// The late result of an earlier attempt. It becomes the job's result once the current
+        /// attempt has ended.
+        11 => kept: Option<Box<Outcome>>,
+        12 => attempts: Vec<Attempt>,
+        /// How often it was preempted. Absent below [`ClusterVersion::PREEMPTION`], like the next
+        /// field.
+        13 => preemptions: u32,
+        14 => made_room: Option<Box<PreemptedJobs>>,
+        /// None if no attempt had to be retried, and below [`ClusterVersion::ENDINGS`].
+        20 => tries: Option<Box<RetryState>>,
+        /// Its time limit was changed after it was admitted. Never below
+        /// [`ClusterVersion::ENDINGS`].
+        21 => is_limit_changed: bool,
+    }
+
+    /// A job that waits to be placed.
+    pub struct Queued {}
+
+    /// A job that runs here.
+    pub struct Leased {
+        1 => lease: LeaseId,
+        /// The class of its GPUs. Absent below [`ClusterVersion::QUEUEING`].
+        2 => class: Option<GpuClass>,
+    }
+
+    /// A job that runs, or is about to run, at a peer.
+    pub struct Loan {
+        1 => peer: SiteId,
+        2 => slots: Vec<LoanSlot>,
+        3 => stop: Option<StopReason>,
+        4 => phase: GuestPhase,
+        /// As its host last reported it. Absent below [`ClusterVersion::FEATURES`].
+        10 => endpoint: Option<JobEndpoint>,
+    }
+
+    /// A job in its final state.
+    pub struct Ended {
+        1 => state: JobState,
+        2 => outcome: Outcome,
+        3 => at: Timestamp,
+    }
+
+    /// An attempt of a job, as its home records it.
+    pub struct Attempt {
+        1 => epoch: Epoch,
+        2 => host: SiteId,
+        3 => nodes: Vec<NodeId>,
+        4 => started_at: Timestamp,
+        5 => ended_at: Timestamp,
+        6 => outcome: Option<Outcome>,
+        /// Zero for a loan.
+        7 => lease: LeaseId,
+        /// Absent below [`ClusterVersion::PREEMPTION`].
+        8 => preempted: Option<Box<Preemption>>,
+    }
+
+    /// The record that an attempt was preempted.
+    pub struct Preemption {
+        1 => by: JobId,
+        2 => at: Timestamp,
+    }
+
+    /// The victims of a job's preemptions.
+    pub struct PreemptedJobs {
+        /// The number of preemptions committed for the job. Invariant: only grows.
+        1 => times: u32,
+        /// The most recent victims.
+        2 => jobs: Vec<JobId>,
+    }
+
+    /// The answer to a repeated request.
+    pub struct RequestRecord {
+        1 => jobs: Few<JobId>,
+    }
+}
+
+specs::choice! {
+    /// The phase of a job's lifecycle.
+    pub enum JobPhase {
+        1 => Queued(Queued),
+        2 => Leased(Leased),
+        3 => Loaned(Loan),
+        4 => Ended(Ended),
+    }
+}
 
 impl Job {
     /// A new job that waits for its first attempt.
@@ -54,26 +168,27 @@ impl Job {
         }
     }
 
-    /// By when it should start.
+    /// The time by which it should start.
     fn should_start(&self) -> Timestamp {
-        let unhurried = self.submitted_at.0.saturating_add(UNHURRIED.0);
+        let default = self.submitted_at.0.saturating_add(START_WITHIN.0);
         let latest = self.spec.latest_start(self.submitted_at);
-        Timestamp(latest.map_or(unhurried, |latest| latest.0.min(unhurried)))
+        Timestamp(latest.map_or(default, |latest| latest.0.min(default)))
     }
 
-    /// The job's spec without command, environment, working directory and dependencies: they are empty.
+    /// The job's spec without command, environment, working directory and dependencies: they are
+    /// empty.
     #[must_use]
     pub fn spec(&self) -> Arc<JobSpec> {
         self.spec.outline()
     }
 
-    /// All that the job asks for; up to some megabytes.
+    /// The complete spec; up to several megabytes.
     #[must_use]
     pub fn whole_spec(&self) -> Arc<JobSpec> {
         self.spec.whole()
     }
 
-    /// The account that the job counts for.
+    /// The account that the job is charged to.
     #[must_use]
     pub fn account(&self) -> AccountId {
         self.spec.account().unwrap_or_else(|| charge::account_of(&self.submitter))
@@ -107,9 +222,9 @@ impl Job {
         self.spec.due(self.submitted_at)
     }
 
-    /// How often others were stopped for it.
+    /// The number of preemptions committed for this job.
     pub(crate) fn room_made(&self) -> u32 {
-        self.made_room.as_ref().map_or(0, |it| it.times)
+        self.made_room.as_ref().map_or(0, |victims| victims.times)
     }
 
     pub(crate) fn attempt(&self, epoch: Epoch) -> Option<&Attempt> {

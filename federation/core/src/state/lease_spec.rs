@@ -1,25 +1,24 @@
-//! Records as small as they can be: a million jobs are known, and most of them have ended.
+//! The spec of a lease, stored compactly.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Deref;
-use core::slice;
 
-use specs::codec::{DecodeError, Field, Reader, Value, Wire};
+use specs::codec::{DecodeError, Reader, Value, Wire};
 use specs::job::JobSpec;
 use specs::packed::PackedSpec;
 
-/// The request of a lease's job: all of it as bytes, which the leases of an array share, and the
-/// fields by which a site decides at hand.
+/// The spec of a lease's job: the packed bytes, which the leases of an array share, and the decoded
+/// fields that scheduling reads.
 #[derive(Debug, Clone)]
 pub struct LeaseSpec {
     packed: PackedSpec,
-    /// Invariant: absent only while a chunk is read, of a spec that is as the one before.
+    /// Invariant: absent only while a chunk is read, for a reference to the previous spec.
     outline: Option<Arc<JobSpec>>,
 }
 
 impl LeaseSpec {
-    /// The spec with command, environment and working directory, too.
+    /// The complete spec, including command, environment and working directory.
     #[must_use]
     pub fn whole(&self) -> Arc<JobSpec> {
         self.packed.whole()
@@ -75,62 +74,5 @@ impl Value for LeaseSpec {
         }
         let outline = Some(Arc::new(packed.read_outline()?));
         Ok(Self { packed, outline })
-    }
-}
-
-/// A list that mostly holds one.
-#[derive(Debug, Clone)]
-pub enum Few<T> {
-    One(T),
-    Many(Arc<[T]>),
-}
-
-impl<T> Few<T> {
-    #[must_use]
-    pub fn as_slice(&self) -> &[T] {
-        match self {
-            Self::One(one) => slice::from_ref(one),
-            Self::Many(many) => many,
-        }
-    }
-}
-
-impl<T: Clone> From<&[T]> for Few<T> {
-    fn from(items: &[T]) -> Self {
-        match items {
-            [one] => Self::One(one.clone()),
-            many => Self::Many(many.into()),
-        }
-    }
-}
-
-impl<T: PartialEq> PartialEq for Few<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.as_slice() == other.as_slice()
-    }
-}
-
-impl<T: Eq> Eq for Few<T> {}
-
-impl<T: Value + Clone> Field for Few<T> {
-    type Slot = Vec<T>;
-
-    fn put_field(&self, tag: u32, out: &mut Vec<u8>) {
-        for item in self.as_slice() {
-            specs::codec::put_present(item, tag, out);
-        }
-    }
-
-    fn fill(
-        slot: &mut Vec<T>,
-        tag: u32,
-        wire: Wire,
-        reader: &mut Reader<'_>,
-    ) -> Result<(), DecodeError> {
-        Vec::fill(slot, tag, wire, reader)
-    }
-
-    fn finish(slot: Vec<T>, _name: &'static str) -> Result<Self, DecodeError> {
-        Ok(slot.as_slice().into())
     }
 }

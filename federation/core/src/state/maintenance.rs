@@ -7,13 +7,13 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::node::RebootPhase;
 
 specs::message! {
-    /// Why a node takes nothing new, by who said so.
+    /// The author and the reason of a drain.
     pub struct DrainNote {
         1 => by: String,
-        /// Empty if nobody gave a reason.
+        /// Empty if no reason was given.
         2 => why: String,
         3 => at: Timestamp,
-        /// When what still runs there is stopped; zero if never.
+        /// When the remaining jobs are stopped; zero for never.
         4 => evicts_at: Timestamp,
     }
 
@@ -28,7 +28,7 @@ specs::message! {
         3 => reboot_request: Revision,
         /// When its last requested reboot was completed.
         4 => rebooted_at: Timestamp,
-        /// The revision at which it got its current name by a rename.
+        /// The revision at which it was renamed to its current name.
         5 => renamed_in: Revision,
     }
 

@@ -1,16 +1,16 @@
-//! Agreed state in pieces of bounded size, so that a snapshot is written, sent and read without
-//! ever holding all of its bytes.
+//! Agreed state in chunks of bounded size, so that a snapshot is written, sent and read without
+//! holding all of its bytes in memory.
 //!
 //! ```text
 //!  chunk of table 0:   an `AgreedState` whose tables are empty
 //!  chunk of table n:   the pairs of field n of `AgreedState`, each as a delimited map entry
 //! ```
 //!
-//! Jobs and leases of an array have one spec. Since [`ClusterVersion::ENDINGS`] it stands in a chunk
-//! once: a record without one has that of the record before it.
+//! The jobs and leases of an array share one spec. Since [`ClusterVersion::ENDINGS`] a chunk stores
+//! it once: a record without a spec has that of the previous record.
 //!
 //! # Invariants
-//! * Equal states give equal chunks: tables ascend, keys ascend, and a chunk ends where the next
+//! * Equal states produce equal chunks: tables ascend, keys ascend, and a chunk ends where the next
 //!   record would make it too long.
 
 use alloc::vec::Vec;
@@ -23,22 +23,22 @@ use specs::version::ClusterVersion;
 use super::lease_spec::LeaseSpec;
 use super::{AgreedState, Job, Lease, State};
 
-/// Most bytes of a chunk, unless it holds a single record that is longer.
+/// Maximum size of a chunk, unless it holds a single record that is longer.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// The number that stands for everything that is in no table.
+/// The table number of the fields outside all tables.
 const REST: u16 = 0;
 
 /// A piece of agreed state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
-    /// The table's field number in [`AgreedState`]; zero for all that is in no table.
+    /// The table's field number in [`AgreedState`]; zero for the fields outside all tables.
     pub table: u16,
     pub records: u32,
     pub bytes: Vec<u8>,
 }
 
-/// Why chunks do not make a state.
+/// Why chunks do not form a state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkError {
     #[error("table {0} is unknown: a newer version wrote this")]
@@ -53,7 +53,7 @@ pub enum ChunkError {
     Record { table: u16, source: DecodeError },
 }
 
-/// Makes a state of its chunks, which come in the order in which [`State::chunks`] gives them.
+/// Builds a state from its chunks, in the order in which [`State::chunks`] returns them.
 #[derive(Debug, Default)]
 pub struct StateBuilder {
     /// None before the first chunk.
@@ -62,7 +62,7 @@ pub struct StateBuilder {
     table: u16,
 }
 
-/// A spec that stands for itself, or for the one before it.
+/// A spec that may be a reference to the previous record's spec.
 trait Spec: Clone {
     fn as_before() -> Self;
     fn packed(&self) -> &PackedSpec;
@@ -88,7 +88,7 @@ impl Spec for LeaseSpec {
     }
 }
 
-/// Where the records of a table have a spec, if they have one.
+/// Access to the spec in the records of a table, if they have one.
 trait HasSpec<V> {
     type Spec: Spec;
     fn spec(record: &V) -> Option<&Self::Spec>;
@@ -132,8 +132,8 @@ impl HasSpec<Lease> for OfLease {
     }
 }
 
-/// Names the tables once, in the order of their field numbers. A table that is left out still
-/// travels: in the first chunk, which then has no bound.
+/// Lists the tables once, in the order of their field numbers. A table that is not listed is still
+/// encoded, but in the first chunk, whose size is then unbounded.
 macro_rules! tables {
     ($( $number:literal => $table:ident : $spec:ident ),* $(,)?) => {
         /// Agreed state without its tables.
@@ -147,10 +147,7 @@ macro_rules! tables {
 
         fn table_chunks(agreed: &AgreedState) -> impl Iterator<Item = Chunk> + '_ {
             let shares = agreed.version >= ClusterVersion::ENDINGS;
-            iter::empty()$( .chain(chunks_of::<_, _, $spec>(
-                ($number, shares),
-                agreed.$table.iter(),
-            )) )*
+            iter::empty()$( .chain(chunks_of::<_, _, $spec>($number, shares, agreed.$table.iter())) )*
         }
 
         fn push_records(
@@ -161,7 +158,7 @@ macro_rules! tables {
             match number {
                 $( $number => {
                     let last = agreed.$table.last().and_then(|(_, it)| $spec::spec(it)).cloned();
-                    append_all::<_, _, $spec>((number, last), bytes, |key, value| {
+                    append_all::<_, _, $spec>(number, last, bytes, |key, value| {
                         agreed.$table.append(key, value)
                     })
                 } )*
@@ -195,7 +192,8 @@ tables! {
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(
-    (number, shares): (u16, bool),
+    number: u16,
+    shares: bool,
     mut pairs: impl Iterator<Item = (&'a K, &'a V)>,
 ) -> impl Iterator<Item = Chunk> {
     // The entry that did not fit into the last chunk.
@@ -207,9 +205,7 @@ fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(
         while let Some((key, value)) = left.take().or_else(|| pairs.next()) {
             let before = bytes.len();
             let spec = S::spec(value).filter(|_| shares);
-            let is_told =
-                |last: &S::Spec| spec.is_some_and(|it| it.packed().is_same(last.packed()));
-            if last.is_some_and(is_told) {
+            if last.zip(spec).is_some_and(|(last, spec)| spec.packed().is_same(last.packed())) {
                 let mut value = value.clone();
                 S::spec_mut(&mut value).into_iter().for_each(|spec| *spec = S::Spec::as_before());
                 put_pair(key, &value, &mut bytes);
@@ -228,23 +224,27 @@ fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(
     })
 }
 
-/// Records whose specs are the same share them in memory, whoever wrote them; `last` is that of the
-/// table's last record.
+/// Records with equal specs share one in memory, whichever release wrote them. `last` is the spec
+/// of the table's last record.
 fn append_all<K: Value, V: Value, S: HasSpec<V>>(
-    (number, mut last): (u16, Option<S::Spec>),
+    number: u16,
+    mut last: Option<S::Spec>,
     bytes: &[u8],
     mut append: impl FnMut(K, V) -> bool,
 ) -> Result<u32, ChunkError> {
     let mut reader = Reader::new(bytes);
     let mut records = 0;
     while !reader.is_empty() {
-        let unread = |source| ChunkError::Record { table: number, source };
-        let (key, mut value) = get_pair(&mut reader).map_err(unread)?;
+        let (key, mut value) =
+            get_pair(&mut reader).map_err(|source| ChunkError::Record { table: number, source })?;
         if let Some(spec) = S::spec_mut(&mut value) {
             let is_before = spec.packed().is_as_before();
             match &last {
-                // In the first record of a chunk it stands for nothing.
-                _ if is_before && records == 0 => return Err(unread(DecodeError::Missing("spec"))),
+                // The first record of a chunk has no previous spec to refer to.
+                _ if is_before && records == 0 => {
+                    let source = DecodeError::Missing("spec");
+                    return Err(ChunkError::Record { table: number, source });
+                }
                 Some(last) if is_before || last.packed().is_same(spec.packed()) => {
                     *spec = last.clone();
                 }
@@ -260,11 +260,11 @@ fn append_all<K: Value, V: Value, S: HasSpec<V>>(
 }
 
 impl State {
-    /// The state in pieces, the first with all that is in no table. Reads as it is asked to: a
-    /// clone of the state may be walked on another thread for as long as it takes.
+    /// The state in chunks; the first has the fields outside all tables. The iterator is lazy, and
+    /// another thread may iterate over a clone of the state for any length of time.
     pub fn chunks(&self) -> impl Iterator<Item = Chunk> + '_ {
-        let first = || Chunk { table: REST, records: 1, bytes: rest(&self.agreed).encode() };
-        iter::once_with(first).chain(table_chunks(&self.agreed))
+        iter::once_with(|| Chunk { table: REST, records: 1, bytes: rest(&self.agreed).encode() })
+            .chain(table_chunks(&self.agreed))
     }
 }
 
@@ -274,10 +274,11 @@ impl StateBuilder {
         Self::default()
     }
 
-    /// Takes in the next chunk.
+    /// Adds the next chunk.
     ///
     /// # Errors
-    /// Bytes that are not that chunk, or a chunk out of its place. The builder is of no more use.
+    /// The bytes do not match the chunk, or the chunk is out of order. The builder is then
+    /// unusable.
     pub fn push(&mut self, table: u16, records: u32, bytes: &[u8]) -> Result<(), ChunkError> {
         let found = match &mut self.agreed {
             None if table == REST => {
@@ -303,7 +304,7 @@ impl StateBuilder {
     /// The state, with its indexes.
     ///
     /// # Errors
-    /// No chunk came.
+    /// No chunk was pushed.
     pub fn finish(self) -> Result<State, ChunkError> {
         self.agreed.map(State::index).ok_or(ChunkError::First)
     }

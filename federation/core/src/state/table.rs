@@ -14,12 +14,12 @@ use specs::codec::{DecodeError, Field, Reader, Value, Wire};
 
 use btree::Tree;
 
-/// An ordered map of records whose clone shares all of them with the original. A record is copied
-/// when it is written while a clone has it.
+/// An ordered map of records whose clone shares all of them with the original. A shared record is
+/// copied on write.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Table<K, V>(Tree<K, Arc<V>>);
 
-/// An ordered map of small values, kept beside their keys. Otherwise as [`Table`].
+/// An ordered map of small values, stored inline with their keys. Otherwise like [`Table`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Index<K, V>(Tree<K, V>);
 
@@ -47,7 +47,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.insert(key, Arc::new(value));
     }
 
-    /// Takes the record out.
+    /// Removes the record and returns it.
     pub fn take<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -55,13 +55,13 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.remove(key).map(Arc::unwrap_or_clone)
     }
 
-    /// True if nothing was written since both were one. Costs the same however large they are.
+    /// True if neither table was written since one was cloned from the other. Constant time.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.0.is_same(&other.0)
     }
 
-    /// Shows the keys of records that only one of two tables has, or that were written since both
-    /// were one. Costs about as much as was written.
+    /// Visits the keys of records that only one of the tables has, or that were written since one
+    /// was cloned from the other. The cost is proportional to the writes.
     pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K)) {
         btree::diff(&self.0, &other.0, Arc::ptr_eq, visit);
     }
@@ -72,12 +72,12 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Index<K, V> {
-    /// True if nothing was written since both were one. Costs the same however large they are.
+    /// True if neither index was written since one was cloned from the other. Constant time.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.0.is_same(&other.0)
     }
 
-    /// As [`Table::changed_since`], for entries with other values.
+    /// Like [`Table::changed_since`], but compares the values.
     pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K))
     where
         V: PartialEq,
@@ -94,10 +94,10 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
     }
 }
 
-/// What was written to a table while somebody followed it.
+/// The writes to a table since an earlier version of it.
 pub(crate) struct Changes<K, T> {
     pub keys: Vec<K>,
-    /// The table as it was.
+    /// The earlier version.
     pub before: T,
 }
 
@@ -105,8 +105,8 @@ pub(crate) struct Changes<K, T> {
 macro_rules! reads {
     ($($name:ident),*) => {$(
         impl<K: Ord + Clone, V: Clone> $name<K, V> {
-            /// What was written since the last time; `seen` is the table of that time, and
-            /// becomes this one. Costs about as much as was written.
+            /// Returns the writes since the version `seen`, and replaces `seen` with this table.
+            /// The cost is proportional to the writes.
             pub(crate) fn changes(&self, seen: &mut Self) -> Changes<K, Self>
             where
                 V: PartialEq,
@@ -169,14 +169,13 @@ macro_rules! reads {
                 self.0.range(range).map(|(key, value)| (key, Self::value(value)))
             }
 
-            /// Adds an entry behind all others; false, and nothing done, if its key does not
-            /// stand there.
+            /// Appends an entry. Returns false and does nothing unless its key is the greatest.
             pub fn append(&mut self, key: K, value: V) -> bool {
-                let stands_last = self.0.last().is_none_or(|(last, _)| *last < key);
-                if stands_last {
+                let is_last = self.0.last().is_none_or(|(last, _)| *last < key);
+                if is_last {
                     self.insert(key, value);
                 }
-                stands_last
+                is_last
             }
 
             pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> bool

@@ -1,8 +1,8 @@
-//! Each account's recent use, and how long its jobs ran. It is agreed state, so that a change of leaders
-//! forgets nothing.
+//! Each account's recent usage and the run times of its jobs. This is agreed state, so it survives
+//! a change of leader.
 //!
-//! Use fades: after [`HALF_LIFE`] it counts half. It fades in steps of whole numbers since 1970, so
-//! that it does not matter how often it is written.
+//! Usage decays with a half-life of [`HALF_LIFE`]. It decays in whole steps counted from 1970, so
+//! the result does not depend on how often it is written.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use specs::id::GpuClass;
 use specs::job::JobClass;
 use specs::unit::{GpuCount, Millis, Timestamp};
 
-/// After so long, use counts half.
+/// The half-life of usage.
 pub(crate) const HALF_LIFE: Millis = Millis(7 * 86_400_000);
 /// Steps of a half-life.
 const STEPS: u64 = 64;
@@ -18,40 +18,40 @@ pub(crate) const STEP: u64 = HALF_LIFE.0 / STEPS;
 /// The factor of one step: 2^(-1/64), in parts of 2^32.
 const FADE: u128 = 4_248_701_965;
 const ONE: u128 = 1 << 32;
-/// Use older than this many steps counts for nothing.
+/// Usage older than this many steps counts as zero.
 pub(crate) const STEPS_MAX: u64 = STEPS * 20;
 /// Fewer runs allow no forecast.
 const RUNS_MIN: u32 = 3;
-/// A new value counts one part in so many of a running mean.
+/// A new value has the weight `1 / MEAN_OF` in a running mean.
 const MEAN_OF: u32 = 8;
 
 specs::message! {
-    /// GPU time, faded.
+    /// GPU time, with decay applied.
     pub struct GpuTime {
         1 => class: GpuClass,
         2 => gpu_millis: u64,
-        /// The step that it has faded to.
+        /// The step up to which decay is applied.
         3 => step: u64,
     }
 
-    /// How long jobs of a kind ran that ended by themselves.
+    /// The run times of jobs of one class that exited by themselves.
     pub struct RunTimes {
         1 => class: JobClass,
         2 => count: u32,
-        /// The latest counting most.
+        /// A moving average that favours recent runs.
         3 => mean: Millis,
-        /// How far off it would have been to take the mean for a forecast.
+        /// The average error of the mean as a forecast.
         4 => error: Millis,
     }
 
-    /// An account, and all below it.
+    /// The usage of an account, including its subaccounts.
     pub struct RecentUsage {
         1 => spent: Vec<GpuTime>,
         2 => runs: Vec<RunTimes>,
     }
 }
 
-/// `value` after so many steps.
+/// `value` after that many steps of decay.
 pub(crate) fn faded(value: u64, steps: u64) -> u64 {
     if steps >= STEPS_MAX {
         return 0;
@@ -69,7 +69,7 @@ impl RecentUsage {
             self.spent.push(GpuTime { class: class.clone(), gpu_millis, step });
             return;
         };
-        // A clock that went back fades nothing.
+        // A clock that was set back causes no decay.
         let steps = step.saturating_sub(spent.step);
         spent.gpu_millis = faded(spent.gpu_millis, steps).saturating_add(gpu_millis);
         spent.step = spent.step.max(step);
@@ -81,21 +81,22 @@ impl RecentUsage {
             return;
         };
         let off = Millis(runs.mean.0.abs_diff(ran.0));
-        // The first forecast was the first that could be off.
+        // The first run had no forecast, so errors are counted from the second.
         runs.error = mean(runs.error, off, runs.count);
         runs.count = runs.count.saturating_add(1);
         runs.mean = mean(runs.mean, ran, runs.count);
     }
 
-    /// How long jobs of the kind run, not counting the longest; none if too few have ended.
+    /// The expected run time of jobs of the class, plus its average error; none if too few have
+    /// ended.
     pub(crate) fn usual(&self, class: JobClass) -> Option<Millis> {
         let runs = self.runs.iter().find(|it| it.class == class && it.count >= RUNS_MIN)?;
         Some(Millis(runs.mean.0.saturating_add(runs.error.0)))
     }
 
-    /// GPUs of each class that were held on average, the latest counting most.
+    /// The average number of GPUs held in each class, weighted towards recent usage.
     pub(crate) fn lately(&self, at: Timestamp) -> impl Iterator<Item = (&GpuClass, GpuCount)> {
-        // A GPU held for ever has spent this much.
+        // The usage of one GPU that has always been held.
         let full = u128::from(STEP) * ONE / (ONE - FADE);
         self.spent.iter().map(move |it| {
             let left = faded(it.gpu_millis, (at.0 / STEP).saturating_sub(it.step));
@@ -114,7 +115,7 @@ impl RecentUsage {
     }
 }
 
-/// A running mean with one more value; of the first few, each counts alike.
+/// Adds a value to a running mean. The first few values have equal weight.
 pub(crate) fn mean(before: Millis, value: Millis, count: u32) -> Millis {
     let of = u64::from(count.clamp(1, MEAN_OF));
     let sum = u128::from(before.0) * u128::from(of - 1) + u128::from(value.0);

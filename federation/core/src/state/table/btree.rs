@@ -2,7 +2,7 @@
 //! them writes. An unshared tree is written in place.
 //!
 //! ```text
-//!            inner [ k1 | k2 ]            keys[i] stands between children[i] and children[i + 1]
+//!            inner [ k1 | k2 ]            keys[i] separates children[i] and children[i + 1]
 //!           /        |        \           and is no greater than any key of the latter
 //!     leaf [..]   leaf [..]   leaf [..]
 //! ```
@@ -11,9 +11,9 @@
 //! * All leaves are equally deep, and no node but the root is ever empty.
 //! * A node that other trees share is never written.
 //!
-//! A node is not kept at least half full: entries that arrive in the order of their keys, as ids
-//! that are stamped with the time do, fill each leaf and then open the next. A node that removals
-//! have left small is merged when a neighbour has room for it.
+//! A node need not be half full: entries that arrive in key order, as time-stamped ids do, fill
+//! each leaf and then start the next. A node that removals have made small is merged when a
+//! neighbour has room for it.
 
 mod diff;
 
@@ -25,11 +25,11 @@ use core::{iter, mem, slice};
 
 pub(super) use diff::diff;
 
-/// Most entries of a leaf. A write to a shared tree copies one leaf and the nodes above it.
+/// Maximum number of entries in a leaf. A write to a shared tree copies one leaf and its ancestors.
 pub(crate) const LEAF_MAX: usize = 16;
-/// Most children of an inner node.
+/// Maximum number of children of an inner node.
 pub(crate) const INNER_MAX: usize = 32;
-/// A full vector grows by so many: doubling would leave a leaf half empty.
+/// A full vector grows by this many entries: doubling would leave a leaf half empty.
 const GROWTH: usize = 8;
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct Inner<K, V> {
 enum Inserted<K, V> {
     Replaced(V),
     Added,
-    /// The node was full: what stands behind the key is in a new one.
+    /// The node was full: the entries from this key on are in a new node.
     Split(K, TreeNode<K, V>),
 }
 
@@ -96,7 +96,7 @@ impl<K: PartialEq, V: PartialEq> PartialEq for Tree<K, V> {
 impl<K: Eq, V: Eq> Eq for Tree<K, V> {}
 
 impl<K, V> Tree<K, V> {
-    /// True if nothing was written since both were one, or both are empty.
+    /// True if both trees share their root, or both are empty.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         match (&self.root, &other.root) {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
@@ -171,7 +171,7 @@ impl<K, V> Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Tree<K, V> {
-    /// A missing key may cost a copy of the way to where it would be.
+    /// A missing key may still cause a copy of the path to its position.
     pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -191,7 +191,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         }
     }
 
-    /// The value that the key had.
+    /// Returns the previous value of the key.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
             self.root = Some(Arc::new(TreeNode::Leaf(Leaf::of(key, value))));
@@ -276,7 +276,7 @@ impl<K: Ord + Clone, V: Clone> TreeNode<K, V> {
         }
     }
 
-    /// Takes in what follows. The caller has seen that both are equally deep.
+    /// Merges the right neighbour into this node. Both must have the same depth.
     fn absorb(&mut self, key: K, right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(mut right)) => {
@@ -321,7 +321,7 @@ impl<K: Ord + Clone, V> Leaf<K, V> {
             self.put(at, key, value);
             return Inserted::Added;
         }
-        // Behind the last: more are likely to follow there, and none here.
+        // An append: more keys are likely to follow at the end, and none in this leaf.
         if at == LEAF_MAX {
             return Inserted::Split(key.clone(), TreeNode::Leaf(Self::of(key, value)));
         }
@@ -342,7 +342,7 @@ impl<K: Ord + Clone, V> Leaf<K, V> {
 }
 
 impl<K, V> Inner<K, V> {
-    /// Where the child is that has the key, if any has.
+    /// The position of the child whose range contains the key.
     fn child_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
     where
         K: Borrow<Q>,
@@ -382,7 +382,7 @@ impl<K: Ord + Clone, V: Clone> Inner<K, V> {
         Inserted::Split(between, TreeNode::Inner(other))
     }
 
-    /// Puts a node behind the child `at`.
+    /// Inserts a node after the child `at`.
     fn put(&mut self, at: usize, key: K, right: TreeNode<K, V>) {
         push_at(&mut self.keys, at, key, INNER_MAX);
         push_at(&mut self.children, at + 1, Arc::new(right), INNER_MAX);
@@ -402,15 +402,13 @@ impl<K: Ord + Clone, V: Clone> Inner<K, V> {
         if len > max / 4 {
             return;
         }
-        // Some room is left, so that the next insertion does not split it again.
-        let fits = |left: usize| {
+        // Leave some room, so that the next insertion does not split the node again.
+        let mut candidates = [at.checked_sub(1), Some(at)].into_iter().flatten();
+        let left = candidates.find(|&left| {
             let pair = self.children.get(left..left + 2);
             pair.is_some_and(|pair| pair[0].len() + pair[1].len() <= max * 3 / 4)
-        };
-        let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(|it| fits(*it))
-        else {
-            return;
-        };
+        });
+        let Some(left) = left else { return };
         let right = Arc::unwrap_or_clone(self.children.remove(left + 1));
         let key = self.keys.remove(left);
         Arc::make_mut(&mut self.children[left]).absorb(key, right);
@@ -418,7 +416,7 @@ impl<K: Ord + Clone, V: Clone> Inner<K, V> {
 }
 
 impl<K: Clone, V: Clone> Clone for TreeNode<K, V> {
-    /// A copy is made to be written: it has room for a few more.
+    /// A node is only copied to be written, so the copy has spare capacity.
     fn clone(&self) -> Self {
         match self {
             Self::Leaf(leaf) => Self::Leaf(Leaf {
@@ -457,7 +455,7 @@ impl<'a, K, V> Iter<'a, K, V> {
         Self { above: Vec::new(), keys: [].iter(), values: [].iter() }
     }
 
-    /// Goes down to a leaf, by the child and to the entry that the caller picks.
+    /// Descends to a leaf. The callbacks select the child at each level, and the first entry.
     fn descend(
         &mut self,
         root: Option<&'a TreeNode<K, V>>,
@@ -562,11 +560,11 @@ impl<K: Ord, V> TreeNode<K, V> {
             }
             Self::Inner(inner) => {
                 assert_eq!(inner.keys.len() + 1, inner.children.len());
-                let child = |(at, child): (usize, &Arc<Self>)| {
+                let counts = inner.children.iter().enumerate().map(|(at, child)| {
                     let from = at.checked_sub(1).map(|at| &inner.keys[at]).or(from);
                     child.assert_sound(depth + 1, depths, from, inner.keys.get(at).or(to))
-                };
-                inner.children.iter().enumerate().map(child).sum()
+                });
+                counts.sum()
             }
         }
     }

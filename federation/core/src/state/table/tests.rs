@@ -1,4 +1,4 @@
-//! The tree beside a `BTreeMap`, which says what is right.
+//! Compares the tree with a `BTreeMap` as the reference model.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use core::fmt::Debug;
@@ -17,13 +17,13 @@ enum Step {
     Insert(u16),
     Remove(u16),
     Change(u16),
-    /// Removes what the range holds.
+    /// Removes all keys in the range.
     Clear(u16, u16),
-    /// Inserts so many keys in order.
+    /// Inserts all keys in the range, in order.
     Run(u16, u16),
-    /// Keeps a clone to the end.
+    /// Retains a clone until the end.
     Keep,
-    /// Goes on with a clone that was kept.
+    /// Continues with a retained clone.
     Back(prop::sample::Index),
 }
 
@@ -48,7 +48,7 @@ fn bounds() -> impl Strategy<Value = Bound<u16>> {
     ]
 }
 
-/// The tree says the same as the model, read in every way, and is what it should be inside.
+/// Every read of the tree matches the model, and the tree's invariants hold.
 fn assert_same<K: Ord + Clone + Debug, V: Clone + Debug + PartialEq>(
     tree: &Tree<K, V>,
     model: &BTreeMap<K, V>,
@@ -124,7 +124,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn it_is_a_btree_map_whose_clones_never_change(
+    fn behaves_like_a_btree_map_with_immutable_clones(
         steps in prop::collection::vec(step(3_000), 0..300)
     ) {
         assert_as_a_btree_map(&steps);
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn a_range_holds_what_lies_within_its_bounds(
+    fn range_returns_the_keys_within_its_bounds(
         keys in prop::collection::btree_set(0..700u16, 0..500),
         from in bounds(),
         to in bounds(),
@@ -190,7 +190,7 @@ fn every_size_around_the_edges_of_nodes_grows_and_shrinks() {
 }
 
 #[test]
-fn keys_that_come_in_order_fill_the_leaves() {
+fn sorted_insertion_fills_the_leaves() {
     let size = 10_000;
     let mut table: Index<usize, ()> = Index::default();
     assert!((0..size).all(|key| table.append(key, ())));
@@ -201,7 +201,7 @@ fn keys_that_come_in_order_fill_the_leaves() {
 }
 
 #[test]
-fn a_table_that_was_emptied_piece_by_piece_keeps_few_leaves() {
+fn removals_merge_small_leaves() {
     let mut table: Index<usize, ()> = (0..10_000).map(|key| (key, ())).collect();
     for key in (0..10_000).filter(|key| key % 16 != 0) {
         table.remove(&key);
@@ -212,7 +212,7 @@ fn a_table_that_was_emptied_piece_by_piece_keeps_few_leaves() {
 }
 
 #[test]
-fn only_what_is_written_is_copied() {
+fn only_written_records_are_copied() {
     let mut table: Table<u32, u32> = (0..1_000).map(|key| (key, key)).collect();
     let clone = table.clone();
     let at = |table: &Table<u32, u32>, key: u32| core::ptr::from_ref(table.get(&key).unwrap());
@@ -229,7 +229,7 @@ fn only_what_is_written_is_copied() {
 }
 
 #[test]
-fn to_find_what_was_written_looks_at_little_else() {
+fn diff_skips_shared_nodes() {
     let before: Index<u32, u32> = (0..100_000).map(|key| (key, key)).collect();
     let mut after = before.clone();
     after.insert(77_777, 0);

@@ -1,5 +1,5 @@
-//! Where two versions of a tree differ. Shared nodes are passed over whole, so that it costs about
-//! as much as was written between the two.
+//! The difference between two versions of a tree. Shared nodes are skipped, so the cost is
+//! proportional to the writes between the versions.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -7,7 +7,7 @@ use core::cmp::Ordering;
 
 use super::{Tree, TreeNode};
 
-/// The rest of one version that is still to be compared, the first at the end.
+/// The part of one version that remains to be compared, as a stack.
 struct TreeRemainder<'a, K, V>(Vec<Piece<'a, K, V>>);
 
 enum Piece<'a, K, V> {
@@ -34,7 +34,7 @@ pub(in crate::state::table) fn diff<'a, K: Ord, V>(
                     other.0.pop();
                     continue;
                 }
-                // The higher is opened first, so that what is shared stands at one height.
+                // Open the higher node first, so that shared nodes meet at the same height.
                 let a = height(a);
                 let b = height(b);
                 if a >= b {
@@ -72,7 +72,8 @@ fn height<K, V>(node: &Arc<TreeNode<K, V>>) -> usize {
     let mut height = 0;
     while let TreeNode::Inner(inner) = &**node {
         let Some(first) = inner.children.first() else { break };
-        (node, height) = (first, height + 1);
+        node = first;
+        height += 1;
     }
     height
 }
@@ -82,7 +83,7 @@ impl<'a, K, V> TreeRemainder<'a, K, V> {
         Self(tree.root.iter().map(Piece::Node).collect())
     }
 
-    /// Puts in place of the first node what it holds.
+    /// Replaces the first node with its contents.
     fn open(&mut self) {
         let Some(Piece::Node(node)) = self.0.last() else { return };
         let node: &'a Arc<TreeNode<K, V>> = node;
@@ -93,11 +94,12 @@ impl<'a, K, V> TreeRemainder<'a, K, V> {
         }
     }
 
-    /// Goes behind the first entry; its key, if there was one.
+    /// Skips the first entry and returns its key, if there is one.
     fn step(&mut self) -> Option<&'a K> {
         let Some(Piece::Entries(keys, values)) = self.0.last_mut() else { return None };
         let first = keys.first();
-        (*keys, *values) = (keys.get(1..).unwrap_or_default(), values.get(1..).unwrap_or_default());
+        *keys = keys.get(1..).unwrap_or_default();
+        *values = values.get(1..).unwrap_or_default();
         if keys.is_empty() {
             self.0.pop();
         }

@@ -1,0 +1,108 @@
+//! The record of a lease: one attempt's allocations on the nodes of this site.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
+use specs::unit::{Millis, Timestamp};
+#[cfg(doc)]
+use specs::version::ClusterVersion;
+use specs::wire::agent::{AttemptPhase, Ending, Outcome};
+
+use super::lease_spec::LeaseSpec;
+
+/// Maximum number of lapsed leases retained for late results; the oldest are dropped first.
+pub(crate) const LAPSED_KEPT: usize = 65_536;
+
+specs::message! {
+    /// The right to run one attempt on named GPUs of nodes. It exists until all parts have ended.
+    pub struct Lease {
+        1 => id: LeaseId,
+        /// This site, or the peer whose guest it runs.
+        2 => home: SiteId,
+        3 => job: JobId,
+        4 => epoch: Epoch,
+        5 => spec: LeaseSpec,
+        6 => array_index: u32,
+        7 => parts: Vec<NodeAllocation>,
+        8 => stop: Option<StopReason>,
+        /// The first exit that was not a success.
+        9 => verdict: Option<Outcome>,
+        /// The first of the ports that no other lease on its nodes has. Zero below
+        /// [`ClusterVersion::FEATURES`].
+        10 => first_port: u32,
+        /// The addresses of its nodes by rank, as [`specs::host_list::fold`] writes them. Empty for
+        /// one node without `startsOn: first`, and below [`ClusterVersion::FEATURES`].
+        11 => hosts: Vec<String>,
+    }
+
+    /// The part of a lease that one node runs.
+    pub struct NodeAllocation {
+        1 => node: NodeId,
+        2 => incarnation: Incarnation,
+        3 => gpus: Vec<GpuIndex>,
+        4 => phase: AttemptPhase,
+        5 => outcome: Option<Outcome>,
+        6 => started_at: Timestamp,
+        7 => ended_at: Timestamp,
+        /// Thousandths of its GPU; zero for all of its GPUs.
+        8 => milli: u32,
+    }
+}
+
+specs::enumeration! {
+    /// Why an attempt is to be stopped.
+    pub enum StopReason {
+        /// The tenant cancelled the job.
+        1 => Cancel = "cancel",
+        /// Another part of the gang ended without success.
+        2 => Gang = "gang",
+        /// The job's home has revoked the loan.
+        3 => Revoked = "revoked",
+        /// An earlier attempt turned out to have finished.
+        4 => Superseded = "superseded",
+        /// One of its GPUs is faulty.
+        5 => Unsound = "unsound",
+        /// Another job has preempted it. Never below [`ClusterVersion::PREEMPTION`].
+        6 => Preempted = "preempted",
+        /// Its node is drained, and the drain deadline has passed. Never below
+        /// [`ClusterVersion::ENDINGS`], like the next variant.
+        7 => Drained = "drained",
+        /// A reservation of its node for another account has begun.
+        8 => Reserved = "reserved",
+        /// A node of the gang is leaving the site, and its agent ends the attempts there.
+        9 => Left = "left",
+        /// The tasks of its first node have ended, and the job ends with them. Never below
+        /// [`ClusterVersion::FEATURES`].
+        10 => FirstEnded = "first-ended",
+    }
+}
+
+impl Lease {
+    #[must_use]
+    pub fn part(&self, node: &NodeId) -> Option<&NodeAllocation> {
+        self.parts.iter().find(|part| &part.node == node)
+    }
+
+    /// True for the node with rank 0.
+    pub(crate) fn is_first(&self, node: &NodeId) -> bool {
+        self.parts.first().is_some_and(|part| &part.node == node)
+    }
+
+    pub(crate) fn part_mut(&mut self, node: &NodeId) -> Option<&mut NodeAllocation> {
+        self.parts.iter_mut().find(|part| &part.node == node)
+    }
+}
+
+impl NodeAllocation {
+    /// True if the part may have ended by that time on another node's clock.
+    pub(crate) fn had_ended_by(&self, at: Timestamp) -> bool {
+        const CLOCK_SKEW_MAX: Millis = Millis(2_000);
+        self.ended_at.0 <= at.0.saturating_add(CLOCK_SKEW_MAX.0)
+    }
+
+    /// True if the part ended with an unknown result.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.outcome.as_ref().is_some_and(|it| it.ending == Ending::Lost)
+    }
+}

@@ -1,0 +1,105 @@
+//! The records of peers: grants made to them, grants held at them, and their guests here.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::codec::Blob;
+use specs::gpu::BurnInTier;
+use specs::id::{
+    Country, Epoch, GpuClass, GpuIndex, GrantId, JobId, LeaseId, NodeId, Revision, SiteId,
+};
+use specs::unit::{GpuCount, Timestamp};
+#[cfg(doc)]
+use specs::version::ClusterVersion;
+use specs::wire::agent::Outcome;
+use specs::wire::peer::{GuestPhase, ProofKey, Slot};
+
+specs::message! {
+    /// Another site.
+    pub struct Peer {
+        1 => site: SiteId,
+        2 => country: Country,
+        /// Its certificate authority, DER.
+        3 => ca: Blob,
+        4 => addresses: Vec<String>,
+        /// At the home: the peer's revision in the last recorded report. Invariant: only grows.
+        5 => seen: Revision,
+        /// At the host: the peer's revision in the last applied orders. Invariant: only grows.
+        6 => obeyed: Revision,
+        7 => suspicion: Option<Revision>,
+        /// At the home: the peer has announced that it provides proofs of granted GPUs. Invariant:
+        /// never reset. Absent below [`ClusterVersion::PEER_PROOFS`].
+        10 => shows: bool,
+        /// The peer's revision at which it reported `addresses`. Invariant: only grows. Absent
+        /// below [`ClusterVersion::ENDINGS`].
+        20 => moved: Revision,
+    }
+
+    /// Capacity promised to a home.
+    pub struct Grant {
+        1 => id: GrantId,
+        2 => home: SiteId,
+        3 => slots: Vec<GrantSlot>,
+        4 => recalled: bool,
+    }
+
+    /// GPUs of one node within a grant.
+    pub struct GrantSlot {
+        1 => node: NodeId,
+        2 => class: GpuClass,
+        3 => gpus: Vec<GpuIndex>,
+    }
+
+    /// A job of another home. Invariant: a guest is removed only after its home has received its
+    /// end.
+    pub struct Guest {
+        1 => key: GuestKey,
+        2 => phase: GuestPhase,
+        /// Present until it ended.
+        3 => lease: Option<LeaseId>,
+        4 => outcome: Option<Outcome>,
+        5 => started_at: Timestamp,
+        6 => ended_at: Timestamp,
+        7 => nodes: Vec<NodeId>,
+        8 => name: String,
+        9 => gpus: GpuCount,
+        /// The revision at which its end was recorded; zero before.
+        11 => ended_in: Revision,
+    }
+
+    /// Identifies an attempt of a home's job.
+    #[derive(PartialOrd, Ord)]
+    pub struct GuestKey {
+        1 => home: SiteId,
+        2 => job: JobId,
+        3 => epoch: Epoch,
+    }
+
+    /// A grant that this site holds at a host.
+    pub struct BorrowedGrant {
+        1 => slots: Vec<Slot>,
+        2 => recalled: bool,
+        /// Returned to the host; no loan may be drawn on it.
+        3 => returned: bool,
+        /// The verified proofs of its GPUs, sorted by key. Invariant: each matches a GPU and a
+        /// proof number in its slots. Absent below [`ClusterVersion::PEER_PROOFS`].
+        10 => proofs: Vec<VerifiedProof>,
+    }
+
+    /// Identifies a grant of a host.
+    #[derive(PartialOrd, Ord)]
+    pub struct BorrowedGrantKey {
+        1 => host: SiteId,
+        2 => grant: GrantId,
+    }
+
+    /// A proof of a host's GPU that this site, as the home, has verified.
+    pub struct VerifiedProof {
+        1 => key: ProofKey,
+        2 => tier: BurnInTier,
+        /// By this site's clock, and never later than the true time.
+        3 => passed_at: Timestamp,
+        /// Likewise.
+        4 => expires_at: Timestamp,
+    }
+}
