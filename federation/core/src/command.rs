@@ -1,5 +1,5 @@
-//! Commands: the entries of the log. A variant is added, never altered; a member that meets one it
-//! does not know stops.
+//! Commands: the entries of the log. Variants are added, never altered. A member that reads an
+//! unknown variant stops.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -34,7 +34,7 @@ specs::message! {
         2 => address: String,
     }
 
-    /// Takes in a job, or an array of them.
+    /// Admits a job, or an array of jobs.
     pub struct AdmitJobs {
         1 => request: RequestId,
         2 => jobs: Vec<JobId>,
@@ -50,8 +50,8 @@ specs::message! {
         2 => after: Vec<ResolvedDependency>,
     }
 
-    /// The jobs that an entry of `spec.after` named when it was submitted. Jobs that have ended may be in the archive,
-    /// which `apply` cannot read, so the command carries their results.
+    /// The jobs that an entry of `spec.after` named when it was submitted. Jobs that have ended may
+    /// be in the archive, which `apply` cannot read, so the command carries their results.
     pub struct ResolvedDependency {
         1 => condition: Condition,
         /// The jobs that had not ended.
@@ -67,8 +67,7 @@ specs::message! {
         2 => at: Timestamp,
     }
 
-    /// Says how long the attempts of jobs may run, also of those that run. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Sets the time limit of jobs, including running ones. Since [`ClusterVersion::ENDINGS`].
     pub struct SetTimeLimit {
         1 => jobs: Vec<JobId>,
         /// Zero for no limit.
@@ -82,14 +81,14 @@ specs::message! {
         2 => at: Timestamp,
     }
 
-    /// Takes ended jobs out of the state, and forgets requests none of whose jobs is left in it.
-    /// Jobs that may not be archived yet are left in place.
+    /// Removes ended jobs from the state, and requests that have no job left in it. Jobs that may
+    /// not be archived yet are left in place.
     pub struct ArchiveJobs {
         1 => jobs: Vec<JobId>,
         2 => requests: Vec<RequestId>,
     }
 
-    /// Takes note of an agent's life and of what its node has.
+    /// Records a new incarnation of an agent, and its node's inventory.
     pub struct RegisterNode {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
@@ -97,7 +96,7 @@ specs::message! {
         4 => at: Timestamp,
     }
 
-    /// Doubts that the node is there. Frees nothing.
+    /// Marks a silent node as suspected. Frees nothing.
     pub struct SuspectNode {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
@@ -111,14 +110,14 @@ specs::message! {
         2 => suspicion: Revision,
     }
 
-    /// Gives up what a suspected node still had, if the suspicion is the one named.
+    /// Reclaims the allocations of a suspected node, if the named suspicion is the current one.
     pub struct ReclaimNode {
         1 => node: NodeId,
         2 => suspicion: Revision,
         3 => at: Timestamp,
     }
 
-    /// Gives up those jobs of a suspected node that asked to begin again after no more than that silence. Since
+    /// Reclaims the jobs of a suspected node whose `restart_after` is at most `silence`. Since
     /// [`ClusterVersion::ENDINGS`].
     pub struct ReclaimJobs {
         1 => node: NodeId,
@@ -134,44 +133,46 @@ specs::message! {
         3 => note: Option<DrainNote>,
     }
 
-    /// Stops what has to leave a node by an operator's word, if the time for it has come. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Stops the jobs whose eviction from a node is due. Since [`ClusterVersion::ENDINGS`].
     pub struct EvictJobs {
         1 => node: NodeId,
         2 => at: Timestamp,
     }
 
-    /// Takes a node out of the site: its machine is gone for good. Since [`ClusterVersion::ENDINGS`].
+    /// Removes a node from the site permanently. Since [`ClusterVersion::ENDINGS`].
     pub struct RemoveNode {
         1 => node: NodeId,
-        /// The suspicion under which what ran there has surely ended, and is given up. None removes only a
-        /// node on which nothing runs.
+        /// The suspicion under which the node's attempts have certainly ended; they are given up.
+        /// With none, only an idle node is removed.
         2 => suspicion: Option<Revision>,
         3 => at: Timestamp,
     }
 
-    /// Changes how the site was set up. Since [`ClusterVersion::ENDINGS`], as is the next.
+    /// Changes the site's terms and lend rules. Since [`ClusterVersion::ENDINGS`], like the next
+    /// command.
     pub struct SetSite {
         1 => terms: TermsChange,
         2 => lend: Option<LendRules>,
     }
 
-    /// Gives up all that a suspected node had, since its machine is off. Since [`ClusterVersion::ENDINGS`].
+    /// Reclaims all allocations of a suspected node whose machine is off. Since
+    /// [`ClusterVersion::ENDINGS`].
     pub struct FenceNode {
         1 => node: NodeId,
         2 => suspicion: Revision,
         3 => at: Timestamp,
     }
 
-    /// Leases that were given before the terms were shortened at that revision have run out.
+    /// Records that all leases have expired that were issued before the terms were shortened at
+    /// that revision.
     pub struct EndOldTerms {
         1 => changed: Revision,
     }
 
-    /// Says whether a node can take new attempts. Since [`ClusterVersion::ENDINGS`].
+    /// Records whether a node can accept new attempts. Since [`ClusterVersion::ENDINGS`].
     pub struct MarkNode {
         1 => node: NodeId,
-        /// The life of its agent that says so.
+        /// The incarnation of the agent that reported it.
         2 => incarnation: Incarnation,
         /// None: it can.
         3 => trouble: Option<NodeTrouble>,
@@ -188,14 +189,14 @@ specs::message! {
         3 => features: Vec<u32>,
     }
 
-    /// Queues nodes for a reboot. Since [`ClusterVersion::WORKFLOWS`], as are the next five.
+    /// Queues nodes for a reboot. Since [`ClusterVersion::WORKFLOWS`], like the next five commands.
     pub struct RequestReboots {
         1 => request: NodeReboot,
         2 => by: String,
         3 => at: Timestamp,
     }
 
-    /// Drains the queued nodes whose turn has come.
+    /// Drains the queued nodes that are due.
     pub struct AdvanceReboots {
         1 => at: Timestamp,
     }
@@ -234,7 +235,7 @@ specs::message! {
         1 => account: AccountId,
     }
 
-    /// Takes in what a node reported of its attempts.
+    /// Records a node's report of its attempts.
     pub struct RecordParts {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
@@ -272,16 +273,16 @@ specs::message! {
         3 => at: Timestamp,
     }
 
-    /// Stops running jobs so that one that waits has room: all of those named, or none if anything
-    /// is no longer as it was. Since [`ClusterVersion::PREEMPTION`].
+    /// Preempts running jobs for a queued one: all victims, or none if a precondition has changed.
+    /// Since [`ClusterVersion::PREEMPTION`].
     pub struct PreemptJobs {
-        /// The job that waits.
+        /// The queued job.
         1 => job: JobId,
         /// The epoch that it had when this was planned.
         2 => after: Epoch,
-        /// How often room had been made for it.
+        /// The number of preemptions that had been committed for it.
         3 => times: u32,
-        /// The class of the GPUs that it is to have.
+        /// The GPU class that it is to run on.
         4 => class: GpuClass,
         5 => victims: Vec<AttemptKey>,
         6 => at: Timestamp,
@@ -322,26 +323,28 @@ specs::message! {
         2 => node: NodeId,
         3 => digest: Blob,
         4 => at: Timestamp,
-        /// Lives up to this one are of machines that had the name before. Zero below
+        /// Incarnations up to this one belong to earlier machines of this name. Zero below
         /// [`ClusterVersion::ENDINGS`].
         5 => before: Incarnation,
     }
 
-    /// Opens a token that enrols many nodes. Since [`ClusterVersion::ENDINGS`], as are the next two.
+    /// Issues a token that enrols many nodes. Since [`ClusterVersion::ENDINGS`], like the next two
+    /// commands.
     pub struct IssueNodesToken {
         1 => token: TokenId,
         2 => key: Blob,
-        /// Which nodes, as [`specs::node_names::NodeNames`] are written.
+        /// The allowed names, in the syntax of [`specs::node_names::NodeNames`].
         3 => names: String,
-        /// How many at most.
+        /// The maximum number of nodes.
         4 => nodes_max: u32,
         5 => expires_at: Timestamp,
     }
 
-    /// Uses such a token, whose names have the node's. Repeated with the same key, it changes nothing.
+    /// Enrols a node with such a token, whose names must include the node's. Repeated with the same
+    /// key, it changes nothing.
     pub struct EnrolNode {
         1 => token: TokenId,
-        /// Under which this use is kept: always the same for a token and a node.
+        /// The id under which this use is recorded: always the same for a token and a node.
         2 => member: TokenId,
         3 => node: NodeId,
         4 => digest: Blob,
@@ -350,7 +353,7 @@ specs::message! {
         6 => before: Incarnation,
     }
 
-    /// Nobody may use the token any more. A node that has used it stays enrolled.
+    /// Revokes a token. A node that has used it stays enrolled.
     pub struct RemoveToken {
         1 => token: TokenId,
     }
@@ -367,22 +370,22 @@ specs::message! {
         1 => id: ControllerId,
     }
 
-    /// Says where a controller is reached from now on: `host:port`, several with commas between them.
-    /// Since [`ClusterVersion::ENDINGS`], as is the next.
+    /// Sets the addresses of a controller: `host:port`, separated by commas. Since
+    /// [`ClusterVersion::ENDINGS`], like the next command.
     pub struct MoveController {
         1 => id: ControllerId,
         2 => address: String,
     }
 
-    /// Takes in where the controllers of a peer are reached.
+    /// Records the addresses of a peer's controllers.
     pub struct MovePeer {
         1 => peer: SiteId,
-        /// The peer's. Addresses given at an earlier revision change nothing.
+        /// The peer's revision. Addresses from an earlier revision change nothing.
         2 => revision: Revision,
         3 => addresses: Vec<String>,
     }
 
-    /// Lets a restored site place jobs again, if it recovers from the restore named.
+    /// Resumes placement at a restored site, if it is recovering from the named restore.
     pub struct EndRecovery {
         1 => restored: Revision,
     }
@@ -404,19 +407,19 @@ specs::message! {
         3 => gpus: Vec<GpuIndex>,
     }
 
-    /// Takes back granted GPUs on which no guest is, whatever their home thinks. Since
+    /// Reclaims granted GPUs that have no guest, without the consent of their home. Since
     /// [`ClusterVersion::ENDINGS`].
     pub struct ReclaimGpus {
         1 => parts: Vec<GrantPart>,
     }
 
-    /// Takes back a grant without guests whose home has been silent for a grant term.
+    /// Removes a grant without guests whose home has been silent for a grant term.
     pub struct ExpireGrant {
         1 => grant: GrantId,
     }
 
-    /// At the home: takes back loans that no answer to the host has named since they were drawn, and
-    /// none can while it is suspected. Since [`ClusterVersion::ENDINGS`].
+    /// At the home: withdraws loans that were never sent to the host, and cannot be sent while it
+    /// is suspected. Since [`ClusterVersion::ENDINGS`].
     pub struct WithdrawLoans {
         1 => peer: SiteId,
         2 => suspicion: Revision,
@@ -424,26 +427,26 @@ specs::message! {
         4 => at: Timestamp,
     }
 
-    /// At the home: takes in what a host reported.
+    /// At the home: records a host's report.
     pub struct RecordPeer {
         1 => peer: SiteId,
-        /// The host's.
+        /// The host's revision.
         2 => revision: Revision,
         3 => grants: Vec<GrantReport>,
         4 => guests: Vec<GuestReport>,
         5 => at: Timestamp,
-        /// It shows the proofs of what it grants. Never below [`ClusterVersion::PEER_PROOFS`].
+        /// The host provides proofs of granted GPUs. Never below [`ClusterVersion::PEER_PROOFS`].
         10 => shows: bool,
     }
 
-    /// At the home: takes in proofs of a host's GPUs that were verified. Since
+    /// At the home: records verified proofs of a host's GPUs. Since
     /// [`ClusterVersion::PEER_PROOFS`].
     pub struct RecordProofs {
         1 => peer: SiteId,
         2 => proofs: Vec<VerifiedProof>,
     }
 
-    /// At the home: gives back a grant without loans.
+    /// At the home: returns a grant without loans.
     pub struct ReturnGrant {
         1 => peer: SiteId,
         2 => grant: GrantId,
@@ -458,7 +461,8 @@ specs::message! {
         2 => suspicion: Revision,
     }
 
-    /// At the home: gives up the loans of a suspected host, if the suspicion is the one named.
+    /// At the home: reclaims the loans of a suspected host, if the named suspicion is the current
+    /// one.
     pub struct ReclaimLoans {
         1 => peer: SiteId,
         2 => suspicion: Revision,
@@ -472,20 +476,21 @@ specs::message! {
         2 => epoch: Epoch,
     }
 
-    /// At the host: does what a home's orders say.
+    /// At the host: applies a home's orders.
     pub struct ApplyPeerOrders {
         1 => peer: SiteId,
-        /// The home's. Orders older than those last obeyed change nothing.
+        /// The home's revision. Orders older than the last applied ones change nothing.
         2 => revision: Revision,
         3 => admit: Loans,
         4 => stop: Vec<AttemptKey>,
-        /// Ended guests whose end the home has.
+        /// Ended guests whose end the home has received.
         5 => forget: Vec<AttemptKey>,
         6 => returned: Vec<GrantId>,
         7 => at: Timestamp,
-        /// The host's revision that the home was shown: an end recorded later stays.
+        /// The host's revision in the report that the home answered. An end recorded later is
+        /// retained.
         8 => shown: Revision,
-        /// Guests that may run for another time than was said when they were lent. Never below
+        /// Guests whose time limit has changed since they were lent. Never below
         /// [`ClusterVersion::ENDINGS`].
         20 => limits: Vec<AttemptLimit>,
     }
@@ -500,18 +505,18 @@ specs::message! {
     /// Sets the limit of one class for an account, and the account's weight.
     pub struct SetQuota {
         1 => account: AccountId,
-        /// Takes the place of the one of its class; one that limits nothing removes it.
+        /// Replaces the limit of its class. A limit that restricts nothing removes it.
         2 => limit: Option<Limit>,
         /// Zero leaves it as it is.
         3 => weight: u32,
     }
 
-    /// Takes all limits of an account away.
+    /// Removes all limits of an account.
     pub struct RemoveQuota {
         1 => account: AccountId,
     }
 
-    /// Says which priorities the jobs of an account may have. Since [`ClusterVersion::ENDINGS`].
+    /// Sets the priorities that the jobs of an account may have. Since [`ClusterVersion::ENDINGS`].
     pub struct SetPriorities {
         1 => account: AccountId,
         /// None leaves it as it is.
@@ -520,18 +525,19 @@ specs::message! {
         3 => default: Option<u32>,
     }
 
-    /// Says which GPUs jobs may run on. Since [`ClusterVersion::HEALTH`], as are the next two.
+    /// Sets the site's trust policy for GPUs. Since [`ClusterVersion::HEALTH`], like the next two
+    /// commands.
     pub struct SetTrust {
         1 => trust: Trust,
     }
 
-    /// Takes in what an agent's life reported of the health of its GPUs.
+    /// Records an agent's report of the health of its GPUs.
     pub struct RecordHealth {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
         3 => gpus: Vec<GpuHealth>,
-        /// Permits that the agent has answered. Absent below [`ClusterVersion::BURN_INS`], as is
-        /// the next.
+        /// Permits that the agent has answered. Absent below [`ClusterVersion::BURN_INS`], like the
+        /// next field.
         4 => ended: Vec<PermitEnd>,
         5 => at: Timestamp,
         /// Absent below [`ClusterVersion::DEMANDS`].
@@ -553,8 +559,8 @@ specs::message! {
         3 => judged: bool,
     }
 
-    /// Wants GPUs of a node to be burnt in before anything runs on them again. Since
-    /// [`ClusterVersion::BURN_INS`], as are the next three.
+    /// Requests burn-ins of a node's GPUs before anything runs on them again. Since
+    /// [`ClusterVersion::BURN_INS`], like the next three commands.
     pub struct RequestBurnIns {
         1 => node: NodeId,
         2 => gpus: Vec<GpuIndex>,
@@ -564,49 +570,50 @@ specs::message! {
     /// One GPU that may be burnt in.
     pub struct NewPermit {
         1 => node: NodeId,
-        /// The life of its agent that said that it heeds permits.
+        /// The agent incarnation that may run the burn-in.
         2 => incarnation: Incarnation,
         3 => index: GpuIndex,
         4 => tier: BurnInTier,
     }
 
-    /// Permits burn-ins, as many as the site's limits leave room for.
+    /// Permits as many of the burn-ins as the site's limits allow.
     pub struct PermitBurnIns {
         1 => permits: Vec<NewPermit>,
     }
 
-    /// Ends the permits of a node that was silent for so long since it was suspected that its agent
-    /// has ended them.
+    /// Ends the permits of a node that has been suspected for so long that its agent has ended the
+    /// burn-ins.
     pub struct EndPermits {
         1 => node: NodeId,
         2 => suspicion: Revision,
     }
 
-    /// Says how much is tested and taken out of service at once.
+    /// Limits how many GPUs are tested and taken out of service at once.
     pub struct SetHealthLimits {
         1 => limits: HealthLimits,
     }
 
-    /// Holds a GPU back for an operator, or no longer.
+    /// Cordons or uncordons a GPU.
     pub struct CordonGpu {
         1 => node: NodeId,
         2 => index: GpuIndex,
-        /// None: no longer.
+        /// The reason; none to uncordon.
         3 => why: Option<String>,
     }
 
-    /// Says what running here costs. Since [`ClusterVersion::SITES`], as are the next four.
+    /// Sets the costs of running here. Since [`ClusterVersion::SITES`], like the next four
+    /// commands.
     pub struct SetCosts {
         1 => said: SetCostsRequest,
         2 => at: Timestamp,
     }
 
-    /// Says how this site weighs what others cost.
+    /// Sets the weights for comparing the costs of sites.
     pub struct SetWeights {
         1 => weights: Weights,
     }
 
-    /// Says what is known of a data set.
+    /// Adds or replaces a data set.
     pub struct SetDataSet {
         1 => name: DataName,
         2 => set: DataSet,
@@ -616,49 +623,49 @@ specs::message! {
         1 => name: DataName,
     }
 
-    /// Says how fast the link to a peer is; none if nobody knows.
+    /// Sets the speed of the link to a peer; none if it is unknown.
     pub struct SetLink {
         1 => peer: SiteId,
         2 => link: Option<Link>,
     }
 
-    /// Reserves nodes for an account over a time. Repeated, it changes nothing. Since
-    /// [`ClusterVersion::DEMANDS`], as is the next.
+    /// Reserves nodes for an account for a period. Repeated, it changes nothing. Since
+    /// [`ClusterVersion::DEMANDS`], like the next command.
     pub struct CreateReservation {
         1 => name: ReservationName,
         2 => account: AccountId,
-        /// The class of the GPUs that are meant; none for any.
+        /// The requested GPU class; none for any.
         3 => class: Option<GpuClass>,
-        /// Its nodes have at least so many; zero if the nodes were named.
+        /// The minimum number of GPUs of its nodes; zero if the nodes were named.
         4 => gpus: GpuCount,
         5 => nodes: Vec<NodeId>,
         6 => start: Timestamp,
         7 => end: Timestamp,
-        /// Jobs that may run into it run on.
+        /// Running jobs that may overlap with it do not prevent it, and continue.
         8 => beside_jobs: bool,
-        /// The operator who asked for it.
+        /// The operator who requested it.
         9 => by: String,
         10 => at: Timestamp,
-        /// Jobs of others that still run there when it begins are stopped. Absent below
-        /// [`ClusterVersion::ENDINGS`], as is the next.
+        /// Jobs of other accounts that still run on its nodes are stopped when it begins. Absent
+        /// below [`ClusterVersion::ENDINGS`], like the next field.
         11 => evicts: bool,
-        /// Further times for which the same nodes are reserved, in order.
+        /// Further periods for which the same nodes are reserved, in order.
         12 => later: Vec<Period>,
     }
 
-    /// Ends the reservation of that name that was made at that revision.
+    /// Ends the reservation of that name that was created at that revision.
     pub struct DeleteReservation {
         1 => name: ReservationName,
         2 => number: Revision,
-        /// Only its present time is over, and the next one may begin. Zero ends all of it. Absent below
-        /// [`ClusterVersion::ENDINGS`].
+        /// Ends only the current period, which is over at this time, so that the next may begin.
+        /// Zero ends all periods. Absent below [`ClusterVersion::ENDINGS`].
         3 => over_at: Timestamp,
         /// When an operator deleted it; zero otherwise.
         4 => deleted_at: Timestamp,
     }
 
     /// Raises the site's version by one. The leader proposes it once every member of the group
-    /// knows the version; a member that does not stops here.
+    /// supports the version; a member that does not stops here.
     pub struct SetVersion {
         1 => version: ClusterVersion,
     }
@@ -754,20 +761,20 @@ specs::choice! {
 pub enum Reply {
     /// It took effect.
     Done,
-    /// It no longer made sense, and changed nothing but the revision.
+    /// It was obsolete, and changed only the revision.
     NoOp(&'static str),
     /// The jobs of an admission.
     Jobs { jobs: Vec<JobId>, repeated: bool },
     /// The controller that was added.
     Controller(ControllerId),
-    /// How many assignments of a plan were taken.
+    /// How many assignments of a plan were accepted and dropped.
     Placed { taken: u32, dropped: u32 },
     /// It was refused, and why.
     Refused(Fault),
 }
 
 specs::message! {
-    /// Is counted.
+    /// A command that only increments a counter.
     pub struct Note {
         1 => text: String,
     }

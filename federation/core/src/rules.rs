@@ -1,4 +1,4 @@
-//! Rules that the log and its leader both ask: the leader before it proposes, the log before it agrees.
+//! Rules that are checked twice: by the leader before it proposes a command, and by `apply`.
 
 pub(crate) mod capacity;
 pub(crate) mod fits;

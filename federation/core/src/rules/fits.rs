@@ -1,4 +1,4 @@
-//! Tests whether a job may run at a place. The planner and the recheck in the log both ask here.
+//! Tests whether a job fits a placement. Both the planner and the recheck in `apply` use this.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
 use super::{peer_proofs, proofs, residency, resources};
-use crate::command::{LeasePlan, LoanPlan, PartPlan};
+use crate::command::{LeasePlan, LoanPlan};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
 use crate::state::{BorrowedGrantKey, Node, State};
@@ -26,25 +26,26 @@ pub(crate) fn is_of_union(country: Country) -> bool {
     UNION.split(' ').any(|member| member == country.as_str())
 }
 
-/// True if the job may run at a site in that country: by its own policy, and by where its data may
-/// go as far as that is known here.
+/// True if the job's policy, and the known residency rules of its data, allow a site in that
+/// country.
 pub(crate) fn may_go(state: &State, spec: &JobSpec, site: &SiteId, country: Country) -> bool {
     may_run_at(spec, site, country) && residency::forbidden(state, spec, site, country).is_none()
 }
 
-/// True if the job may run at this very site.
+/// True if the job may run at this site.
 pub(crate) fn may_be_here(state: &State, spec: &JobSpec) -> bool {
     state.site.as_ref().is_some_and(|site| may_go(state, spec, &site.site, site.country))
 }
 
-/// True if the job's policy lets it run at a site in that country.
+/// True if the job's policy allows a site in that country.
 pub(crate) fn may_run_at(spec: &JobSpec, site: &SiteId, country: Country) -> bool {
     let placement = &spec.placement;
     let site_allowed = placement.sites.is_empty() || placement.sites.contains(site);
     site_allowed && residency::allows(&placement.residency, country)
 }
 
-/// True if a GPU of that class will do. For estimates and explanations: placement uses [`may_take`].
+/// True if the job accepts a GPU of that class. For estimates and explanations: placement uses
+/// [`may_take`].
 pub(crate) fn class_will_do(spec: &JobSpec, class: &GpuClass) -> bool {
     spec.gpu_classes.is_empty() || spec.gpu_classes.iter().any(|name| name.covers(class))
 }
@@ -55,7 +56,7 @@ pub(crate) fn may_take(state: &State, spec: &JobSpec, class: &GpuClass) -> bool 
     spec.gpu_classes.is_empty() || names.any(|name| name.covers_at(state.version, class))
 }
 
-/// True if the lease can be granted on the state as it is, at that time.
+/// True if the lease can be granted on the current state, at that time.
 pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Timestamp) -> bool {
     if plan.parts.len() as u64 != u64::from(spec.nodes) || !may_be_here(state, spec) {
         return false;
@@ -91,12 +92,12 @@ pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Ti
             }
         }
     }
-    let facts = |part: &PartPlan| state.nodes.get(&part.node).map(|node| &*node.facts);
-    stand_together(spec, plan.parts.iter().map(facts))
+    let facts = plan.parts.iter().map(|part| state.nodes.get(&part.node).map(|node| &*node.facts));
+    meets_topology(spec, facts)
 }
 
-/// CPU and memory of a node that own jobs ask for, or that granted GPUs carry: guests have theirs of
-/// those.
+/// The CPU and memory of a node that are allocated to local jobs or included in granted GPUs.
+/// Guests draw on the latter.
 pub(crate) fn promised(state: &State, node: &NodeId) -> CpuMemory {
     let granted = state.nodes.get(node).map(|node| resources::carried(node, |_| true));
     let own = state.leases_of(node).filter(|lease| state.is_own(&lease.home));
@@ -105,10 +106,12 @@ pub(crate) fn promised(state: &State, node: &NodeId) -> CpuMemory {
     })
 }
 
-/// True if the node has what the job asks for besides GPUs.
+/// True if the node meets the job's requirements other than GPUs.
 fn needs_fit(state: &State, needs: &NodeRequirements, node: &Node) -> bool {
-    let has_others = || node.gpus.iter().any(|gpu| gpu.is_leased() || gpu.grant.is_some());
-    if node.alone.is_some() || (needs.exclusive && has_others()) {
+    if node.alone.is_some() {
+        return false;
+    }
+    if needs.exclusive && node.gpus.iter().any(|gpu| gpu.is_leased() || gpu.grant.is_some()) {
         return false;
     }
     let facts = &node.facts;
@@ -127,7 +130,8 @@ pub(crate) fn has_attributes(needs: &NodeRequirements, facts: &NodeFacts) -> boo
     attributes.all(|(name, value)| facts.attributes.get(name) == Some(value))
 }
 
-/// True if loans to and from this site carry what is asked for, if the other side tells of its nodes.
+/// True if loans at this site's version support the requirements, provided that the other site
+/// describes its nodes.
 pub(crate) fn loans_carry(state: &State, needs: &NodeRequirements) -> bool {
     needs.fit_a_loan()
         || (state.version >= ClusterVersion::SITES && needs.fit_a_told_loan())
@@ -140,19 +144,19 @@ pub(crate) fn may_leave(state: &State, spec: &JobSpec) -> bool {
     spec.placement.spill && loans_carry(state, &spec.needs)
 }
 
-/// True if nodes of another site are what a loan's job asks for, in the order of its ranks. A node
-/// does not have what its host does not tell of it.
+/// True if another site's nodes, in rank order, have the attributes and the topology that the job
+/// requires. An attribute that the host does not report counts as missing.
 pub(crate) fn told_fit<'a>(
     spec: &JobSpec,
     nodes: impl Iterator<Item = Option<&'a NodeFacts>> + Clone,
 ) -> bool {
     let needs = &spec.needs;
-    let nothing = NodeFacts::default();
-    let mut all = nodes.clone();
-    all.all(|facts| has_attributes(needs, facts.unwrap_or(&nothing))) && stand_together(spec, nodes)
+    let unknown = NodeFacts::default();
+    nodes.clone().all(|facts| has_attributes(needs, facts.unwrap_or(&unknown)))
+        && meets_topology(spec, nodes)
 }
 
-/// The name of the hall, rack or domain that a node stands in; none if it stands in none.
+/// The name of the node's hall, rack or domain; none if it has none at that level.
 pub(crate) fn place_of(facts: &NodeFacts, level: TopologyLevel) -> Option<(&str, &str)> {
     let name = match level {
         TopologyLevel::Hall if facts.hall.is_empty() => return None,
@@ -163,8 +167,8 @@ pub(crate) fn place_of(facts: &NodeFacts, level: TopologyLevel) -> Option<(&str,
     (!name.is_empty()).then_some((&facts.hall, name))
 }
 
-/// True if the nodes stand together as the job requires it, in the order of its ranks.
-fn stand_together<'a>(spec: &JobSpec, nodes: impl Iterator<Item = Option<&'a NodeFacts>>) -> bool {
+/// True if the nodes, in rank order, meet the job's required topology.
+fn meets_topology<'a>(spec: &JobSpec, nodes: impl Iterator<Item = Option<&'a NodeFacts>>) -> bool {
     let Some(together) = spec.needs.together.as_ref().filter(|together| together.required) else {
         return true;
     };
@@ -181,7 +185,7 @@ fn stand_together<'a>(spec: &JobSpec, nodes: impl Iterator<Item = Option<&'a Nod
     })
 }
 
-/// True if the loan can be drawn on what is held, at that time.
+/// True if the loan can be drawn on the held grants, at that time.
 pub(crate) fn loan_fits(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Timestamp) -> bool {
     let Some(peer) = state.peers.get(&plan.peer) else { return false };
     let may_go = may_leave(state, spec) && may_go(state, spec, &peer.site, peer.country);
@@ -219,7 +223,7 @@ fn is_alone(state: &State, spec: &JobSpec, plan: &LoanPlan) -> bool {
     })
 }
 
-/// True if what is held carries the CPU and memory that the loan's job asks for.
+/// True if the held grants include the CPU and memory that the job requests.
 fn is_carried(state: &State, spec: &JobSpec, plan: &LoanPlan) -> bool {
     let asked = CpuMemory::asked(&spec.needs);
     !spec.needs.ask_beside_gpus()
@@ -244,7 +248,7 @@ fn slot_fits(state: &State, plan: &LoanPlan, slot: &LoanSlot) -> bool {
     }
     let there = held.slots.iter().filter(|it| it.node == slot.node && it.class == slot.class);
     if there.clone().any(|it| !it.which.is_empty()) {
-        return names_fit(state, (plan, slot), there.flat_map(|it| &it.which));
+        return named_gpus_fit(state, plan, slot, there.flat_map(|it| &it.which));
     }
     let granted = there.fold(GpuCount::ZERO, |sum, it| sum.plus(it.gpus));
     let drawn = state.drawn.get(&DrawKey::of(&plan.peer, slot)).copied().unwrap_or_default();
@@ -254,11 +258,12 @@ fn slot_fits(state: &State, plan: &LoanPlan, slot: &LoanSlot) -> bool {
     drawn.plus(asked) <= granted && slot.which.is_empty()
 }
 
-/// True if the slot of a loan names GPUs that there are, as many as it takes, and none that another
+/// True if the loan's slot names the right number of granted GPUs, and none that another slot
 /// names.
-fn names_fit<'a>(
+fn named_gpus_fit<'a>(
     state: &State,
-    (plan, slot): (&LoanPlan, &LoanSlot),
+    plan: &LoanPlan,
+    slot: &LoanSlot,
     there: impl Iterator<Item = &'a SlotGpu> + Clone,
 ) -> bool {
     let others = plan
@@ -274,8 +279,8 @@ fn names_fit<'a>(
         && !is_drawn
 }
 
-/// True if proofs were verified of all GPUs of the loan, and are what its job demands, where that is
-/// asked for.
+/// True if all GPUs of the loan have verified proofs that meet the job's demand, or if no proofs
+/// are required.
 fn are_proven(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Timestamp) -> bool {
     let need = spec.needs.proof.as_ref();
     if need.is_none() && !peer_proofs::are_required(state, &plan.peer) {
@@ -285,14 +290,12 @@ fn are_proven(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Timestamp) -> 
         let key = BorrowedGrantKey { host: plan.peer.clone(), grant: slot.grant };
         let Some(held) = state.held.get(&key) else { return false };
         let there = held.slots.iter().filter(|it| it.node == slot.node && it.class == slot.class);
-        let told = |index: &GpuIndex| {
-            let mut all = there.clone().flat_map(|it| it.which.iter().map(move |gpu| (it, gpu)));
-            all.find(|(_, gpu)| gpu.index == *index)
-        };
-        let is_proven = |index| {
-            let proof = told(index).and_then(|(it, gpu)| peer_proofs::of(held, it, gpu));
-            proof.is_some_and(|proof| proof.will_do(need, at))
-        };
-        !slot.which.is_empty() && slot.which.iter().all(is_proven)
+        let granted = there.flat_map(|held| held.which.iter().map(move |gpu| (held, gpu)));
+        !slot.which.is_empty()
+            && slot.which.iter().all(|index| {
+                let found = granted.clone().find(|(_, gpu)| gpu.index == *index);
+                let proof = found.and_then(|(slot, gpu)| peer_proofs::of(held, slot, gpu));
+                proof.is_some_and(|proof| proof.will_do(need, at))
+            })
     })
 }

@@ -1,24 +1,23 @@
-//! Tests whether a GPU may take new work, and whether the site asks for proofs.
+//! Tests whether a GPU may accept new work, and whether the site requires proofs.
 
 use specs::gpu::{GpuState, InventorySource};
 use specs::site::Trust;
 use specs::version::ClusterVersion;
 
-use crate::state::{Gpu, GpuCondition, Node, State};
+use crate::state::{Gpu, Node, State};
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::HEALTH;
 
-/// Whether a GPU may take new work, and what keeps it from that. If several things do, the last of
-/// them here counts.
+/// Whether a GPU may accept new work, or why not. If several variants apply, the last one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
     Ready,
-    /// Its agent does not vouch for it: it is new, or suspect.
+    /// Its agent does not report it as healthy: it is new, or suspect.
     Unproven,
     /// It is being burnt in, or will be.
     BurnIn,
-    /// Its agent resets it.
+    /// Its agent is resetting it.
     Resetting,
     /// Its agent has taken it out of service.
     Quarantined,
@@ -51,14 +50,12 @@ impl Gpu {
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {
-        let is_left = |condition: &GpuCondition| {
-            matches!(condition.state, GpuState::Quarantined | GpuState::Rma)
-        };
-        self.condition.as_ref().is_some_and(is_left)
+        let state = self.condition.as_ref().map(|condition| condition.state);
+        matches!(state, Some(GpuState::Quarantined | GpuState::Rma))
     }
 }
 
-/// True if the site asks for proofs.
+/// True if the site requires proofs.
 #[must_use]
 pub fn asks_for_proofs(state: &State) -> bool {
     trust(state).is_some()
@@ -68,7 +65,7 @@ pub(crate) fn trust(state: &State) -> Option<Trust> {
     state.site.as_ref().and_then(|spec| spec.trust).filter(|_| state.version >= SINCE)
 }
 
-/// True if the node's GPUs are taken for what was declared: nothing can burn them in.
+/// True if the node's GPUs are trusted as declared: nothing can burn them in.
 pub(crate) fn are_taken_as_declared(state: &State, node: &Node) -> bool {
     let declared = (Some(Trust::Declared), Some(InventorySource::Declared));
     (trust(state), node.source) == declared

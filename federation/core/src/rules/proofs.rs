@@ -1,4 +1,4 @@
-//! Tests whether a GPU's proof is the one that a job asks for.
+//! Tests whether a GPU's proof meets a job's demand.
 
 use specs::gpu::ProofSummary;
 use specs::job::NodeRequirements;
@@ -7,11 +7,11 @@ use specs::version::ClusterVersion;
 
 use crate::state::{Gpu, RecordedProof};
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::DEMANDS;
 
 impl RecordedProof {
-    /// How old the proof is then, by the site's clock.
+    /// The age of the proof at that time, by the site's clock.
     pub(crate) fn age(&self, at: Timestamp) -> Millis {
         Millis(at.0.saturating_sub(self.at.0))
     }
@@ -21,7 +21,7 @@ impl RecordedProof {
     }
 }
 
-/// True if the GPU's proof is what is asked for, at that time.
+/// True if the GPU's proof meets the job's demand at that time.
 pub(crate) fn will_do(needs: &NodeRequirements, gpu: &Gpu, at: Timestamp) -> bool {
     needs.proof.as_ref().is_none_or(|need| {
         gpu.proven.as_ref().is_some_and(|proven| need.is_met(proven.tier, proven.age(at)))

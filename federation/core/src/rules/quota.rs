@@ -1,5 +1,5 @@
-//! Quota: how many GPUs an account's jobs may hold, here and at peers together. Counted at the
-//! jobs' home, where leases and loans are agreed on, so that it holds while sites cannot talk.
+//! Quota: how many GPUs an account's jobs may hold, here and at peers together. It is counted at
+//! the jobs' home, where leases and loans are agreed on, so it holds during a partition.
 //!
 //! A plan may be stale, so [`check`] runs again when an assignment is committed.
 
@@ -11,16 +11,16 @@ use core::fmt;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, GpuClass, RequestId, Revision};
-use specs::job::{GPU_MILLI, JobSpec};
+use specs::job::JobSpec;
 use specs::quota::{Limit, Priorities};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use super::suggestions::meant_account;
-use crate::state::charge::{Charge, GpuUse, UseKey, account_of, is_own, keys};
+use crate::state::charge::{Charge, GpuUse, UseKey, account_of, is_own, keys, to_milli};
 use crate::state::{Job, State};
 
-/// Why an account may not take so much more.
+/// Why a charge exceeds the quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum QuotaExceeded {
     /// A limit of the account named. `used` is rounded up; `milli` has the same in thousandths.
@@ -31,9 +31,9 @@ pub(crate) enum QuotaExceeded {
         used: GpuCount,
         milli: u64,
     },
-    /// As many jobs of the array hold GPUs as may.
+    /// The array has reached its limit of running jobs.
     Array { max: u32 },
-    /// The account was removed, and there is none above it.
+    /// The account was removed, and has no parent account.
     Closed { account: AccountId },
 }
 
@@ -56,10 +56,10 @@ impl fmt::Display for QuotaExceeded {
     }
 }
 
-/// Whether the account, and every account above it, may hold so much more.
+/// Checks that the account and all its parents may hold the additional GPUs.
 ///
 /// # Errors
-/// The first bound that is in the way.
+/// The first limit that is exceeded.
 pub(crate) fn check(state: &State, charge: &Charge) -> Result<(), QuotaExceeded> {
     check_beside(state, charge, &PlannedUse::default())
 }
@@ -83,9 +83,9 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
             let Some(max) = limit.max else { continue };
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
             let used = use_beside(state, &key, &taken.gpus);
-            let whole = u64::from(max.0) * u64::from(GPU_MILLI);
-            if used.plus(charge.held).milli(state.version) > whole {
-                let (used, milli) = (used.gpus(state.version), used.milli(state.version));
+            if used.plus(charge.held).milli(state.version) > to_milli(max) {
+                let milli = used.milli(state.version);
+                let used = used.gpus(state.version);
                 return Err(QuotaExceeded::Account { account, class: key.class, max, used, milli });
             }
         }
@@ -93,30 +93,38 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
     if is_known { Ok(()) } else { Err(QuotaExceeded::Closed { account: charge.account.clone() }) }
 }
 
-/// True if the account is due more of a class: `is_under` tells whether the account holds less than
-/// a limit guarantees. None if the account has no guarantee.
+/// True if the account is entitled to more GPUs of a class; none if it has no guarantee. `is_under`
+/// returns whether the account holds less than a limit guarantees.
 ///
-/// An account is never due more than those above it, so their guarantees apply to it as well.
+/// An account is never entitled to more than its parents, so their guarantees apply to it as well.
 pub(crate) fn is_due(
     state: &State,
     account: &AccountId,
     class: Option<&GpuClass>,
     is_under: impl Fn(&Limit) -> bool,
 ) -> Option<bool> {
-    let is_under_that_of = |account: &AccountId| {
-        let limits = state.quotas.get(account)?.limits_of(state.version, class);
-        let mut guarantees = limits.filter(|it| it.guaranteed > GpuCount::ZERO).peekable();
-        guarantees.peek()?;
-        Some(guarantees.any(&is_under))
-    };
-    let is_under_own = is_under_that_of(account)?;
+    let is_under_own = is_under_guarantee(state, account, class, &is_under)?;
     if !is_under_own || state.version < ClusterVersion::ENDINGS {
         return Some(is_under_own);
     }
-    Some(account.line().all(|above| is_under_that_of(&above).unwrap_or(true)))
+    let mut line = account.line();
+    Some(line.all(|above| is_under_guarantee(state, &above, class, &is_under).unwrap_or(true)))
 }
 
-/// The classes of which the account, or one above it, may not hold as many as it likes.
+/// None if the account itself has no guarantee for the class.
+fn is_under_guarantee(
+    state: &State,
+    account: &AccountId,
+    class: Option<&GpuClass>,
+    is_under: impl Fn(&Limit) -> bool,
+) -> Option<bool> {
+    let limits = state.quotas.get(account)?.limits_of(state.version, class);
+    let mut guarantees = limits.filter(|limit| limit.guaranteed > GpuCount::ZERO).peekable();
+    guarantees.peek()?;
+    Some(guarantees.any(is_under))
+}
+
+/// The classes for which the account or one of its parents has a maximum.
 fn limited_classes(state: &State, account: &AccountId) -> Vec<GpuClass> {
     if state.quotas.is_empty() {
         return Vec::new();
@@ -130,17 +138,17 @@ fn limited_classes(state: &State, account: &AccountId) -> Vec<GpuClass> {
     classes
 }
 
-/// The classes of which the job asks for more than its account may ever hold.
+/// The classes in which the job requests more than its account may ever hold.
 pub(crate) fn never(state: &State, job: &Job, spec: &JobSpec) -> Vec<GpuClass> {
     let charge = Charge::new(job, spec, None);
-    let asked = charge.milli(state.version);
-    let is_less = |limit: &Limit| {
-        limit.max.is_some_and(|max| u64::from(max.0) * u64::from(GPU_MILLI) < asked)
-    };
+    let requested = charge.milli(state.version);
     let mut classes = limited_classes(state, &charge.account);
     classes.retain(|class| {
-        let quotas = charge.account.line().filter_map(|it| state.quotas.get(&it));
-        quotas.into_iter().any(|quota| quota.limits_of(state.version, Some(class)).any(is_less))
+        let mut quotas = charge.account.line().filter_map(|above| state.quotas.get(&above));
+        quotas.any(|quota| {
+            let mut limits = quota.limits_of(state.version, Some(class));
+            limits.any(|limit| limit.max.is_some_and(|max| to_milli(max) < requested))
+        })
     });
     classes
 }
@@ -149,7 +157,7 @@ pub(crate) fn held(state: &State, key: &UseKey) -> GpuCount {
     held_beside(state, key, &BTreeMap::new())
 }
 
-/// GPUs that are held, with those that a plan has given so far.
+/// The held GPUs, including those that a plan has assigned so far.
 pub(crate) fn held_beside(
     state: &State,
     key: &UseKey,
@@ -172,7 +180,7 @@ pub(crate) fn exact_use(state: &State, key: &UseKey, taken: &BTreeMap<UseKey, Gp
     used.plus(taken.get(key).copied().unwrap_or_default())
 }
 
-/// Counts what a plan gives a job.
+/// Counts the GPUs that a plan assigns to a job.
 pub(crate) fn take(taken: &mut BTreeMap<UseKey, GpuUse>, charge: &Charge) {
     for key in keys(charge) {
         let sum = taken.entry(key).or_default();
@@ -180,7 +188,7 @@ pub(crate) fn take(taken: &mut BTreeMap<UseKey, GpuUse>, charge: &Charge) {
     }
 }
 
-/// GPUs that a plan has given so far, beside those that are agreed.
+/// The GPUs that a plan has assigned so far, in addition to the agreed usage.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PlannedUse {
     gpus: BTreeMap<UseKey, GpuUse>,
@@ -188,10 +196,10 @@ pub(crate) struct PlannedUse {
 }
 
 impl PlannedUse {
-    /// The classes that the job may not take now, because of quota.
+    /// The classes that quota currently closes to the job.
     ///
     /// # Errors
-    /// The limit that binds, if no class is left that would do.
+    /// The binding limit, if no acceptable class is left.
     pub(crate) fn closed(
         &self,
         state: &State,
@@ -201,10 +209,10 @@ impl PlannedUse {
         self.closed_to(state, &Charge::new(job, spec, None), spec)
     }
 
-    /// The same for a job whose charge is known, of no class.
+    /// Like [`Self::closed`], for a job whose charge (without a class) is already computed.
     ///
     /// # Errors
-    /// The limit that binds, if no class is left that would do.
+    /// The binding limit, if no acceptable class is left.
     pub(crate) fn closed_to(
         &self,
         state: &State,
@@ -229,7 +237,7 @@ impl PlannedUse {
         }
     }
 
-    /// Notes what the plan gives a job.
+    /// Counts the GPUs that the plan assigns to a job.
     pub(crate) fn take(&mut self, charge: &Charge) {
         take(&mut self.gpus, charge);
         if let Some((array, _)) = charge.array {
@@ -238,25 +246,25 @@ impl PlannedUse {
     }
 }
 
-/// Why a job is not admitted for the account: nobody has set it up, so that one with a slip of the pen
-/// would have no limits; or its jobs may not have that priority.
+/// Why a job is not admitted for the account: the account does not exist (a misspelt one would have
+/// no limits), or does not allow the priority.
 pub(crate) fn refuses(
     state: &State,
     account: Option<&AccountId>,
     submitter: &str,
     priority: u32,
 ) -> Option<Fault> {
-    let unknown = account.and_then(|account| refuses_unknown(state, account, submitter));
-    let account = || account.cloned().unwrap_or_else(|| account_of(submitter));
-    unknown.or_else(|| refuses_priority(state, &account(), priority))
+    let Some(account) = account else {
+        return refuses_priority(state, &account_of(submitter), priority);
+    };
+    refuses_unknown(state, account, submitter)
+        .or_else(|| refuses_priority(state, account, priority))
 }
 
 fn refuses_priority(state: &State, account: &AccountId, priority: u32) -> Option<Fault> {
-    let bound = |above: &AccountId| {
-        let max = state.quotas.get(above)?.priority_max?;
-        (max < priority).then_some(max)
-    };
-    let (max, above) = account.line().filter_map(|above| Some((bound(&above)?, above))).min()?;
+    let maxima =
+        account.line().filter_map(|above| Some((state.quotas.get(&above)?.priority_max?, above)));
+    let (max, above) = maxima.filter(|(max, _)| *max < priority).min()?;
     let message = alloc::format!(
         "jobs of the account {above} may have priorities up to {max}, and this one asks for {priority}"
     );
@@ -266,8 +274,8 @@ fn refuses_priority(state: &State, account: &AccountId, priority: u32) -> Option
     Some(Fault::new(FaultCode::Forbidden, message).with_hint(hint))
 }
 
-/// The spec of a submission with the priority that the job gets: its account's default if the job file
-/// names none, and for a repeated request the one that it got before.
+/// The spec of a submission with its effective priority: the account's default if the job file sets
+/// none, and the earlier priority for a repeated request.
 #[must_use]
 pub fn with_priority(
     state: &State,
@@ -282,10 +290,12 @@ pub fn with_priority(
     let jobs = record.iter().flat_map(|record| record.jobs.as_slice());
     let known = jobs.filter_map(|id| state.jobs.get(id)).map(|job| job.spec.priority()).next();
     let account = spec.account.clone().unwrap_or_else(|| account_of(submitter));
-    let line = || account.line().filter_map(|above| state.quotas.get(&above));
-    let priority = known.unwrap_or_else(|| Priorities::of(line()).default);
-    let settled = Arc::make_mut(&mut spec);
-    (settled.priority, settled.is_priority_default) = (priority, false);
+    let priority = known.unwrap_or_else(|| {
+        Priorities::of(account.line().filter_map(|above| state.quotas.get(&above))).default
+    });
+    let resolved = Arc::make_mut(&mut spec);
+    resolved.priority = priority;
+    resolved.is_priority_default = false;
     spec
 }
 

@@ -1,4 +1,4 @@
-//! Which jobs a reservation keeps from its nodes, and which nodes can be reserved.
+//! Which jobs a reservation excludes from its nodes, and which nodes can be reserved.
 
 use core::fmt;
 
@@ -14,47 +14,51 @@ use super::fits;
 use crate::command::{CreateReservation, LeasePlan};
 use crate::state::charge::account_of;
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Job, Lease, Node, Reservation, State};
+use crate::state::{Gpu, Job, Lease, Node, Reservation, State};
 
 /// The request for a reservation.
 #[derive(Debug, Clone, Copy)]
 pub struct Window<'a> {
     pub account: &'a AccountId,
-    /// The class of the GPUs that are meant; none for any.
+    /// The requested GPU class; none for any.
     pub class: Option<&'a GpuClass>,
     pub start: Timestamp,
     pub end: Timestamp,
-    /// Further times, in order.
+    /// Further periods, in order.
     pub later: &'a [Period],
-    /// Jobs that may run into it are no hindrance.
+    /// Running jobs that may overlap with it are no conflict.
     pub beside_jobs: bool,
-    /// A reservation for work on the nodes stops their jobs, and needs no nodes that can run any
-    /// now.
+    /// A maintenance reservation stops the jobs on its nodes, and accepts nodes that are currently
+    /// unusable.
     pub evicts: bool,
     pub at: Timestamp,
 }
 
 impl<'a> Window<'a> {
-    /// The request, but for the nodes.
+    /// The request without its nodes.
     #[must_use]
-    pub fn of(it: &'a CreateReservation) -> Self {
+    pub fn of(command: &'a CreateReservation) -> Self {
         Self {
-            account: &it.account,
-            class: it.class.as_ref(),
-            start: it.start,
-            end: it.end,
-            later: &it.later,
-            beside_jobs: it.beside_jobs || it.evicts,
-            evicts: it.evicts,
-            at: it.at,
+            account: &command.account,
+            class: command.class.as_ref(),
+            start: command.start,
+            end: command.end,
+            later: &command.later,
+            beside_jobs: command.beside_jobs || command.evicts,
+            evicts: command.evicts,
+            at: command.at,
         }
     }
 }
 
 impl Window<'_> {
-    fn meets(&self, other: &Reservation) -> bool {
+    fn overlaps(&self, other: &Reservation) -> bool {
         let present = Period { start: self.start, end: self.end };
-        meet(core::iter::once(present).chain(self.later.iter().cloned()), other.periods())
+        overlap(core::iter::once(present).chain(self.later.iter().cloned()), other.periods())
+    }
+
+    fn accepts(&self, state: &State, gpu: &Gpu) -> bool {
+        self.class.is_none_or(|class| class.covers_at(state.version, &gpu.info.class))
     }
 }
 
@@ -82,18 +86,16 @@ impl fmt::Display for ReservationConflict {
     }
 }
 
-/// Sound GPUs of the node that can be reserved.
+/// The number of healthy GPUs of the node that can be reserved.
 ///
 /// # Errors
-/// The conflict that is in the way.
+/// The conflict that prevents the reservation.
 pub(crate) fn hindrance(
     state: &State,
     node: &Node,
     window: &Window<'_>,
 ) -> Result<GpuCount, ReservationConflict> {
-    let is_meant =
-        |class: &GpuClass| window.class.is_none_or(|it| it.covers_at(state.version, class));
-    if !node.gpus.iter().any(|gpu| is_meant(&gpu.info.class)) {
+    if !node.gpus.iter().any(|gpu| window.accepts(state, gpu)) {
         return Err(if node.gpus.is_empty() {
             ReservationConflict::Unusable
         } else {
@@ -107,21 +109,22 @@ pub(crate) fn hindrance(
     if granted > 0 {
         return Err(ReservationConflict::Granted(u32::try_from(granted).unwrap_or(u32::MAX)));
     }
-    if let Some((name, _)) = of_node(state, &node.id).find(|(_, it)| window.meets(it)) {
+    if let Some((name, _)) = of_node(state, &node.id).find(|(_, other)| window.overlaps(other)) {
         return Err(ReservationConflict::Reserved(name.clone()));
     }
-    let stays = |lease: &&Lease| !window.beside_jobs && may_stay(state, lease, window);
-    if let Some(lease) = state.leases_of(&node.id).find(stays) {
+    if !window.beside_jobs
+        && let Some(lease) = state.leases_of(&node.id).find(|lease| may_stay(state, lease, window))
+    {
         return Err(ReservationConflict::Busy(lease.job));
     }
-    let sound = node.gpus.iter().filter(|gpu| is_meant(&gpu.info.class) && gpu.is_fit()).count();
-    match u32::try_from(sound) {
+    let healthy = node.gpus.iter().filter(|gpu| window.accepts(state, gpu) && gpu.is_fit()).count();
+    match u32::try_from(healthy) {
         Ok(0) if !window.evicts => Err(ReservationConflict::Unsound),
         gpus => Ok(GpuCount(gpus.unwrap_or(u32::MAX))),
     }
 }
 
-/// True if another's job may still run when the reservation begins.
+/// True if the lease belongs to another account and may still run when the reservation begins.
 fn may_stay(state: &State, lease: &Lease, window: &Window<'_>) -> bool {
     let account = state.jobs.get(&lease.job).filter(|_| state.is_own(&lease.home));
     let is_own = account.map(Job::account).is_some_and(|account| {
@@ -138,18 +141,18 @@ fn may_stay(state: &State, lease: &Lease, window: &Window<'_>) -> bool {
     spec.time_limit == Millis::ZERO || ends_at > window.start.0
 }
 
-/// So long before a reservation that stops what it meets, only those start on its nodes that are over by
-/// then.
+/// Within this time before an evicting reservation, only jobs that end before it may start on its
+/// nodes.
 const NOTICE: Millis = Millis(3_600_000);
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::DEMANDS;
 
-/// Before every name of a reservation.
+/// A lower bound for the names of reservations.
 fn first_name() -> ReservationName {
-    ReservationName::new("0").expect("a constant that keeps the rules of names")
+    ReservationName::new("0").expect("the constant is a valid name")
 }
 
-/// The reservations of a node, over or not.
+/// The reservations of a node, including expired ones.
 pub(crate) fn of_node<'a>(
     state: &'a State,
     node: &'a NodeId,
@@ -183,13 +186,13 @@ impl Reservation {
         at < self.end && !is_far && !self.serves(account) && !ends_before(spec, at, self.start)
     }
 
-    /// Its present time and those to come.
+    /// Its current period and all later ones.
     pub(crate) fn periods(&self) -> impl Iterator<Item = Period> + '_ {
         let present = Period { start: self.start, end: self.end };
         core::iter::once(present).chain(self.later.iter().cloned())
     }
 
-    /// Goes on to the first time that is not over by then; false if there is none.
+    /// Advances to the first period that is not over at that time; false if there is none.
     pub(crate) fn advance(&mut self, at: Timestamp) -> bool {
         let over = self.later.iter().take_while(|it| it.end <= at).count();
         self.later.drain(..over);
@@ -197,16 +200,14 @@ impl Reservation {
             return false;
         }
         let next = self.later.remove(0);
-        (self.start, self.end) = (next.start, next.end);
+        self.start = next.start;
+        self.end = next.end;
         true
     }
 }
 
-/// True if two of the times meet, each of both being in order.
-pub(crate) fn meet(
-    ours: impl Iterator<Item = Period>,
-    theirs: impl Iterator<Item = Period>,
-) -> bool {
+/// True if any two periods overlap. Both sequences must be sorted.
+fn overlap(ours: impl Iterator<Item = Period>, theirs: impl Iterator<Item = Period>) -> bool {
     let mut ours = ours.peekable();
     let mut theirs = theirs.peekable();
     while let (Some(one), Some(other)) = (ours.peek(), theirs.peek()) {
@@ -221,7 +222,7 @@ pub(crate) fn meet(
     false
 }
 
-/// True if the job, started at that time, is surely over before another.
+/// True if the job, started at `at`, certainly ends by `before`.
 pub(crate) fn ends_before(spec: &JobSpec, at: Timestamp, before: Timestamp) -> bool {
     let ends_at = at.0.saturating_add(spec.time_limit.0).saturating_add(spec.grace.0);
     spec.time_limit > Millis::ZERO && ends_at <= before.0
@@ -268,7 +269,8 @@ fn could_hold_part(node: &Node, spec: &JobSpec) -> bool {
         && CpuMemory::of_node(&node.facts).covers(CpuMemory::asked(&spec.needs))
 }
 
-/// True if a reservation keeps the job from a node of the lease, or the lease is outside the reservation that the job names.
+/// True if a reservation excludes the job from a node of the lease, or the lease is outside the
+/// reservation that the job names.
 pub(crate) fn bars_lease(state: &State, job: &Job, plan: &LeasePlan, at: Timestamp) -> bool {
     if let Some(name) = job.spec.reservation() {
         let Some(named) = state.reservations.get(&name).filter(|it| it.is_on(at)) else {
@@ -283,11 +285,11 @@ pub(crate) fn bars_lease(state: &State, job: &Job, plan: &LeasePlan, at: Timesta
     }
     let account = job.account();
     let spec = job.spec();
-    let barred = |node| of_node(state, node).any(|(_, it)| it.bars(&account, &spec, at));
-    plan.parts.iter().any(|part| barred(&part.node))
+    let mut reservations = plan.parts.iter().flat_map(|part| of_node(state, &part.node));
+    reservations.any(|(_, reservation)| reservation.bars(&account, &spec, at))
 }
 
-/// GPUs of the node that a reservation is about.
+/// The number of the node's GPUs that match a reservation's class.
 pub(crate) fn gpus_of(state: &State, node: &Node, class: Option<&GpuClass>) -> GpuCount {
     let gpus = node
         .gpus

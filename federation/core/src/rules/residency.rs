@@ -1,6 +1,6 @@
-//! Where data sets are, how long they take to come, and where they may go.
+//! Where data sets are, how long their transfer takes, and where they may be used.
 //!
-//! Spillway moves no data: tasks read it, wherever they run. A job that runs far from its data
+//! Spillway moves no data: tasks read it from wherever they run. A job that runs far from its data
 //! waits for it, and only that wait counts here.
 
 use alloc::collections::BTreeSet;
@@ -18,40 +18,44 @@ use crate::state::State;
 
 const UNION: &str = "EU";
 
-/// True if a country is among those allowed; all are if none is named.
+/// True if the country is allowed. An empty list allows all countries.
 pub(crate) fn allows(allowed: &[Country], country: Country) -> bool {
-    let names = |it: &Country| *it == country || (it.as_str() == UNION && is_of_union(country));
-    allowed.is_empty() || allowed.iter().any(names)
+    allowed.is_empty()
+        || allowed.iter().any(|it| *it == country || (it.as_str() == UNION && is_of_union(country)))
 }
 
-/// The first data set of the job that may not be used at the site, by what is known here.
+/// The job's first known data set that may not be used at the site.
 pub(crate) fn forbidden<'a>(
     state: &'a State,
     spec: &'a JobSpec,
     site: &SiteId,
     country: Country,
 ) -> Option<(&'a DataName, &'a DataSet)> {
-    let may_be = |set: &DataSet| {
-        (set.sites.is_empty() || set.sites.contains(site)) && allows(&set.countries, country)
-    };
-    let known = spec
-        .data
-        .iter()
-        .filter_map(|need| state.data_sets.get(&need.name).map(|set| (&need.name, set)));
-    known.into_iter().find(|(_, set)| !may_be(set))
+    data_sets(state, spec).find(|(_, set)| !may_be_used(set, site, country))
 }
 
-/// The job as a host is to see it: it may go nowhere that its data may not. Hosts know nothing of
-/// this site's data sets, and check a job's own placement.
+/// The job's data sets that this site knows.
+fn data_sets<'a>(
+    state: &'a State,
+    spec: &'a JobSpec,
+) -> impl Iterator<Item = (&'a DataName, &'a DataSet)> {
+    spec.data.iter().filter_map(|need| Some((&need.name, state.data_sets.get(&need.name)?)))
+}
+
+fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
+    (set.sites.is_empty() || set.sites.contains(site)) && allows(&set.countries, country)
+}
+
+/// The spec to send to a host, with its placement restricted to where its data may be used. Hosts
+/// do not know this site's data sets, and check only the job's own placement.
 pub(crate) fn narrowed(state: &State, packed: &PackedSpec) -> PackedSpec {
     let spec = packed.outline();
-    let sets = || spec.data.iter().filter_map(|need| state.data_sets.get(&need.name));
-    if sets().all(|set| set.sites.is_empty() && set.countries.is_empty()) {
+    if data_sets(state, &spec).all(|(_, set)| set.sites.is_empty() && set.countries.is_empty()) {
         return packed.clone();
     }
     let mut placement = spec.placement.clone();
     let mut is_empty = false;
-    for set in sets() {
+    for (_, set) in data_sets(state, &spec) {
         is_empty |= !narrow_sites(&mut placement.sites, &set.sites);
         is_empty |= !narrow_countries(&mut placement.residency, &set.countries);
     }
@@ -85,33 +89,34 @@ fn narrow_countries(allowed: &mut Vec<Country>, also: &[Country]) -> bool {
         allowed.extend_from_slice(also);
         return true;
     }
-    let both = |one: &[Country], other: &[Country]| {
-        let within = |it: &Country| {
-            if it.as_str() == UNION { other.contains(it) } else { allows(other, *it) }
-        };
-        one.iter().copied().filter(within).collect::<Vec<_>>()
-    };
-    let mut left: BTreeSet<Country> = both(allowed, also).into_iter().collect();
-    left.extend(both(also, allowed));
+    let mut left: BTreeSet<Country> = allowed_by(allowed, also).collect();
+    left.extend(allowed_by(also, allowed));
     let has_union = left.iter().any(|it| it.as_str() == UNION);
     left.retain(|it| !has_union || it.as_str() == UNION || !is_of_union(*it));
     *allowed = left.into_iter().collect();
     !allowed.is_empty()
 }
 
-/// How large a data set is, as its home says it; else as the job does.
+/// The entries of `countries` that `other` allows as well.
+fn allowed_by(countries: &[Country], other: &[Country]) -> impl Iterator<Item = Country> {
+    countries.iter().copied().filter(|country| {
+        if country.as_str() == UNION { other.contains(country) } else { allows(other, *country) }
+    })
+}
+
+/// The size of a data set as its home records it, or else as the job states it.
 pub(crate) fn bytes_of(state: &State, need: &DataNeed) -> u64 {
     let known = state.data_sets.get(&need.name).map_or(0, |set| set.bytes);
     if known > 0 { known } else { need.bytes }
 }
 
-/// Bytes of the job's data that do not lie at a site that holds these.
+/// The bytes of the job's data that are missing at a site that holds the sets `held`.
 pub(crate) fn missing(state: &State, spec: &JobSpec, held: &BTreeSet<DataName>) -> u64 {
     let missing = spec.data.iter().filter(|need| !held.contains(&need.name));
     missing.fold(0, |sum, need| sum.saturating_add(bytes_of(state, need)))
 }
 
-/// How long so much takes over a link.
+/// The time to transfer that many bytes over a link.
 pub(crate) fn time_to_bring(bytes: u64, link: Option<&Link>) -> Millis {
     let mbit = link.map_or(LINK_MBIT_DEFAULT, |link| link.mbit_per_second.max(1));
     let millis = u128::from(bytes) * 8 / (u128::from(mbit) * 1_000);
@@ -132,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_both_allow_is_left() {
+    fn narrowing_intersects_countries() {
         let cases = [
             ("", "DE US", Some("DE US")),
             ("DE US", "", Some("DE US")),

@@ -1,15 +1,15 @@
-//! CPU and memory beside GPUs that change hands. A GPU that is granted carries its part of its node's;
-//! what the GPUs of one home carry on a node is one pool for all of its guests there.
+//! The CPU and memory of granted GPUs. A granted GPU carries its share of the node's CPU and
+//! memory. The shares of one home on a node form one pool for all of its guests there.
 //!
 //! ```text
 //!   node:  CPU ÷ GPUs = share          home's pool = shares of its granted GPUs there
-//!   ├── own jobs: what they ask        ≥ what its guests there ask
+//!   ├── local jobs: their requests     ≥ the requests of its guests there
 //!   └── pools of homes
 //! ```
 //!
 //! # Invariants
-//! * Own jobs' requests and the shares of granted GPUs are together no more than a node has.
-//! * The requests of a home's guests are no more than its pool.
+//! * The requests of local jobs plus the shares of granted GPUs do not exceed the node's capacity.
+//! * The requests of a home's guests do not exceed its pool.
 
 use specs::id::{NodeId, SiteId};
 use specs::wire::peer::Slot;
@@ -19,8 +19,8 @@ use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::BesideKey;
 use crate::state::{BorrowedGrantKey, Gpu, Grant, Node, State};
 
-/// CPU and memory that are left on a node beside own jobs and granted GPUs; nothing of a node that a job
-/// has for itself.
+/// The CPU and memory of a node that neither local jobs nor granted GPUs hold; zero while a job has
+/// exclusive use of the node.
 pub(crate) fn left(state: &State, node: &Node) -> CpuMemory {
     if node.alone.is_some() {
         return CpuMemory::default();
@@ -28,34 +28,37 @@ pub(crate) fn left(state: &State, node: &Node) -> CpuMemory {
     CpuMemory::of_node(&node.facts).minus(fits::promised(state, &node.id))
 }
 
-/// At the host: what one GPU of the node carries when it is granted.
+/// At the host: the share that one GPU of the node carries when it is granted.
 pub(crate) fn share(node: &Node) -> CpuMemory {
     let all = CpuMemory::of_node(&node.facts);
-    let part = |all: u64| all.checked_div(node.gpus.len() as u64).unwrap_or(0);
-    CpuMemory { cpu_milli: part(all.cpu_milli), memory_mib: part(all.memory_mib) }
+    let gpus = node.gpus.len() as u64;
+    CpuMemory {
+        cpu_milli: all.cpu_milli.checked_div(gpus).unwrap_or(0),
+        memory_mib: all.memory_mib.checked_div(gpus).unwrap_or(0),
+    }
 }
 
-/// At the host: what those of the node's GPUs carry that are granted and that `which` picks.
+/// At the host: the total share of the node's granted GPUs that `which` selects.
 pub(crate) fn carried(node: &Node, which: impl Fn(&Gpu) -> bool) -> CpuMemory {
     let carrying = node.gpus.iter().filter(|gpu| gpu.grant.is_some() && gpu.carries && which(gpu));
     share(node).times(carrying.count())
 }
 
-/// At the host: what the home's grants carry on the node.
+/// At the host: the home's pool on the node.
 pub(crate) fn granted(state: &State, home: &SiteId, node: &NodeId) -> CpuMemory {
-    let is_of_home = |gpu: &Gpu| {
+    let Some(node) = state.nodes.get(node) else { return CpuMemory::default() };
+    carried(node, |gpu| {
         gpu.grant.and_then(|id| state.grants.get(&id)).is_some_and(|grant| grant.home == *home)
-    };
-    state.nodes.get(node).map(|node| carried(node, is_of_home)).unwrap_or_default()
+    })
 }
 
-/// At the host: what the home's guests on the node ask for.
+/// At the host: the total request of the home's guests on the node.
 pub(crate) fn used(state: &State, home: &SiteId, node: &NodeId) -> CpuMemory {
     let guests = state.leases_of(node).filter(|lease| lease.home == *home);
     guests.fold(CpuMemory::default(), |sum, lease| sum.plus(CpuMemory::asked(&lease.spec.needs)))
 }
 
-/// At the host: whether guests use what the grant carries.
+/// At the host: true if guests need the CPU or memory that the grant carries.
 pub(crate) fn is_needed(state: &State, grant: &Grant) -> bool {
     grant.slots.iter().any(|slot| {
         let Some(node) = state.nodes.get(&slot.node) else { return false };
@@ -65,7 +68,7 @@ pub(crate) fn is_needed(state: &State, grant: &Grant) -> bool {
     })
 }
 
-/// At the home: what may be drawn on at the host carries so much on the node.
+/// At the home: the CPU and memory that its open grants carry on the host's node.
 pub(crate) fn held(state: &State, host: &SiteId, node: &NodeId) -> CpuMemory {
     let open = state.held_at(host).filter(|(_, held)| !held.recalled && !held.returned);
     sum(open.flat_map(|(_, held)| &held.slots).filter(|slot| slot.node == *node))
@@ -76,21 +79,19 @@ fn sum<'a>(slots: impl Iterator<Item = &'a Slot>) -> CpuMemory {
     slots.fold(CpuMemory::default(), |sum, slot| sum.plus(CpuMemory::told(slot)))
 }
 
-/// At the home: what its loans on the host's node ask for.
+/// At the home: the total request of its loans on the host's node.
 pub(crate) fn drawn(state: &State, host: &SiteId, node: &NodeId) -> CpuMemory {
     let key = BesideKey { host: host.clone(), node: node.clone() };
     state.beside.get(&key).copied().unwrap_or_default()
 }
 
-/// At the home: whether loans on the nodes of a grant ask for more than the others that are held there
-/// carry.
+/// At the home: true if loans on the grant's nodes request more than the other grants there carry.
 pub(crate) fn is_drawn(state: &State, key: &BorrowedGrantKey) -> bool {
     let Some(grant) = state.held.get(key) else { return false };
-    let is_short = |slot: &Slot| {
+    grant.slots.iter().any(|slot| {
         let used = drawn(state, &key.host, &slot.node);
         let others = state.held_at(&key.host).filter(|(id, it)| *id != key.grant && !it.returned);
         let slots = others.flat_map(|(_, held)| &held.slots).filter(|it| it.node == slot.node);
         used != CpuMemory::default() && !sum(slots).covers(used)
-    };
-    grant.slots.iter().any(is_short)
+    })
 }

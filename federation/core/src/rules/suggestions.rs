@@ -1,4 +1,4 @@
-//! Known names that are close to an unknown one.
+//! "Did you mean" suggestions for unknown names.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use specs::jobfile::closest;
 
 use crate::state::State;
 
-/// Most known names that an unknown one is compared with.
+/// Maximum number of known names that an unknown one is compared with.
 pub(crate) const COMPARED_MAX: usize = 1_024;
 
 /// The known name that was probably meant, as the beginning of a hint.
@@ -17,7 +17,7 @@ pub(crate) fn meant<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Str
     near.map_or_else(String::new, |near| alloc::format!("did you mean `{near}`? "))
 }
 
-/// The account that was probably meant: one that is known, or one below it.
+/// The account that was probably meant: a known account, or a subaccount of one.
 pub(crate) fn meant_account(state: &State, account: &AccountId) -> String {
     let line: Vec<AccountId> = account.line().collect();
     let near = line.iter().rev().find_map(|above| {
