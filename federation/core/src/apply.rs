@@ -1,4 +1,5 @@
-//! The one door to agreed state: one `match`, one line per arm, total and without a clock.
+//! The only function that changes agreed state: one `match`, one line per arm, total and without a
+//! clock.
 
 pub(crate) mod address;
 pub(crate) mod archive;
@@ -42,7 +43,7 @@ use crate::command::{Command, Reply};
 use crate::state::State;
 use effect::{Effect, Effects};
 
-/// Applies one command: the same state and command give the same result on every member.
+/// Applies one command. The same state and command produce the same result on every member.
 #[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
 pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
     state.agreed.revision = Revision(state.agreed.revision.0 + 1);
@@ -109,7 +110,7 @@ pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
         Command::SetTrust(it) => health::set_trust(state, fx, it),
         Command::RecordHealth(it) => health::record(state, fx, it),
         Command::CordonGpu(it) => health::cordon(state, fx, it),
-        Command::RequestBurnIns(it) => burn_in::want(state, fx, it),
+        Command::RequestBurnIns(it) => burn_in::request(state, fx, it),
         Command::PermitBurnIns(it) => burn_in::permit(state, fx, it),
         Command::EndPermits(it) => burn_in::end(state, fx, it),
         Command::SetHealthLimits(it) => breaker::set_limits(state, fx, it),

@@ -1,7 +1,7 @@
-//! Where controllers are reached: those of this site, and those of its peers.
+//! The addresses of controllers, both of this site and of its peers.
 //!
-//! A controller tells its site when it starts, and a site tells its peers with every report and with
-//! every answer. An address that a site has agreed on stays until it hears a newer one.
+//! A controller reports its address to its site when it starts. A site sends its addresses to its
+//! peers with every report and every answer. An agreed address stays until a newer one is received.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use crate::state::{Peer, State};
 /// Longest address: a name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 255 + 6;
 
-/// Every address of every controller of this site, as peers and agents are told.
+/// All addresses of this site's controllers, as they are sent to peers and agents.
 #[must_use]
 pub fn own_addresses(state: &State) -> Vec<String> {
     let mut addresses: Vec<String> = Vec::new();
@@ -31,61 +31,68 @@ pub fn own_addresses(state: &State) -> Vec<String> {
     addresses
 }
 
-fn is_sound(address: &str) -> bool {
-    let is_plain = |it: char| !it.is_whitespace() && !it.is_control() && it != ',';
-    address.len() <= ADDRESS_BYTES_MAX && address.contains(':') && address.chars().all(is_plain)
+fn is_valid(address: &str) -> bool {
+    address.len() <= ADDRESS_BYTES_MAX
+        && address.contains(':')
+        && address.chars().all(|c| !c.is_whitespace() && !c.is_control() && c != ',')
 }
 
-/// The command that records the addresses a peer gave at `revision`; none if they are known.
+/// The command that records the addresses that a peer reported at `revision`; none if they are
+/// known.
 pub(crate) fn news(
     state: &State,
     peer: &Peer,
     revision: Revision,
-    told: &[String],
+    reported: &[String],
 ) -> Option<Command> {
-    let is_new = !told.is_empty() && told != peer.addresses && revision >= peer.moved;
-    let is_fit = told.len() <= ADDRESSES_MAX && told.iter().all(|it| is_sound(it));
-    if !is_new || !is_fit || state.version < ClusterVersion::ENDINGS {
+    let is_new = !reported.is_empty() && reported != peer.addresses && revision >= peer.moved;
+    let are_valid = reported.len() <= ADDRESSES_MAX && reported.iter().all(|it| is_valid(it));
+    if !is_new || !are_valid || state.version < ClusterVersion::ENDINGS {
         return None;
     }
-    let peer = peer.site.clone();
-    let addresses = told.to_vec();
-    Some(Command::MovePeer(MovePeer { peer, revision, addresses }))
+    let addresses = reported.to_vec();
+    Some(Command::MovePeer(MovePeer { peer: peer.site.clone(), revision, addresses }))
 }
 
-pub(crate) fn move_peer(state: &mut State, it: &MovePeer) -> Reply {
-    let Some(peer) = state.agreed.peers.get_mut(&it.peer) else {
+pub(crate) fn move_peer(state: &mut State, command: &MovePeer) -> Reply {
+    let Some(peer) = state.agreed.peers.get_mut(&command.peer) else {
         return Reply::NoOp("the site is not joined");
     };
-    if it.revision < peer.moved {
+    if command.revision < peer.moved {
         return Reply::NoOp("the peer has said something newer");
     }
-    peer.moved = it.revision;
-    peer.addresses.clone_from(&it.addresses);
+    peer.moved = command.revision;
+    peer.addresses.clone_from(&command.addresses);
     Reply::Done
 }
 
-pub(crate) fn move_controller(state: &mut State, fx: &mut Effects, it: &MoveController) -> Reply {
-    let refused = |code, message: String| Reply::Refused(Fault::new(code, message));
-    let taken = |address: &str| {
-        let others = state.controllers.values().filter(|known| known.id != it.id);
-        others.flat_map(|known| each_address(&known.address)).any(|known| known == address)
-    };
-    if let Some(address) = each_address(&it.address).find(|address| taken(address)) {
+pub(crate) fn move_controller(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &MoveController,
+) -> Reply {
+    let taken = each_address(&command.address).find(|address| {
+        let others = state.controllers.values().filter(|known| known.id != command.id);
+        others.flat_map(|known| each_address(&known.address)).any(|known| known == *address)
+    });
+    if let Some(address) = taken {
         let message = alloc::format!("another controller is at `{address}`");
-        return refused(FaultCode::Conflict, message);
+        return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
-    if each_address(&it.address).next().is_none() || !each_address(&it.address).all(is_sound) {
-        let message = alloc::format!("`{}` is not HOST:PORT", it.address);
-        return refused(FaultCode::InvalidArgument, message);
+    if each_address(&command.address).next().is_none()
+        || !each_address(&command.address).all(is_valid)
+    {
+        let message = alloc::format!("`{}` is not HOST:PORT", command.address);
+        return Reply::Refused(Fault::new(FaultCode::InvalidArgument, message));
     }
-    let Some(controller) = state.agreed.controllers.get_mut(&it.id) else {
-        return refused(FaultCode::NotFound, alloc::format!("there is no controller {}", it.id));
+    let Some(controller) = state.agreed.controllers.get_mut(&command.id) else {
+        let message = alloc::format!("there is no controller {}", command.id);
+        return Reply::Refused(Fault::new(FaultCode::NotFound, message));
     };
-    if controller.address == it.address {
+    if controller.address == command.address {
         return Reply::NoOp("the controller is known to be there");
     }
-    controller.address.clone_from(&it.address);
+    controller.address.clone_from(&command.address);
     fx.insert(Effect::SyncMembers);
     Reply::Done
 }

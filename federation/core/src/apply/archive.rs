@@ -1,12 +1,11 @@
-//! Ended jobs leave the state, and requests whose jobs have all left are forgotten.
+//! Archives ended jobs, and removes the requests whose jobs are all archived.
 //!
 //! # Invariants
-//! * A job that leaves has ended, and nothing that may still come in is about it: no lease and no
-//!   lapsed lease of its attempts is known. Later reports of agents and hosts about it change as
-//!   little as before, when it had ended.
-//! * Jobs are numbered in the order in which they leave, from one on, on every member alike.
-//! * A request is remembered while one of its jobs is in the state: repeated until then, it is
-//!   answered with the same jobs. Once it is forgotten, it would be taken for another one.
+//! * An archived job has ended, and none of its attempts has a lease or a lapsed lease. Later
+//!   reports of agents and hosts about it change nothing, as for any ended job.
+//! * Jobs are numbered from one in the order of archiving, identically on every member.
+//! * A request is retained while one of its jobs is in the state, and a repetition returns the same
+//!   jobs. After its removal, a repetition would count as a new request.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,23 +16,23 @@ use crate::command::{ArchiveJobs, Reply};
 use crate::state::index::EndKey;
 use crate::state::{Job, State};
 
-/// A job on its way out of the state.
+/// A job that is being archived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchivedJob {
-    /// Its place in the archive.
+    /// Its position in the archive.
     pub number: u64,
     pub job: Job,
 }
 
-/// The jobs that the command takes out of this state: read them before the command is applied.
+/// The jobs that the command archives. Call this before the command is applied.
 #[must_use]
-pub fn leaving(state: &State, it: &ArchiveJobs) -> Vec<ArchivedJob> {
-    let jobs = who_leaves(state, it).into_iter().filter_map(|id| state.jobs.get(&id)).cloned();
+pub fn leaving(state: &State, command: &ArchiveJobs) -> Vec<ArchivedJob> {
+    let jobs = archivable(state, command).into_iter().filter_map(|id| state.jobs.get(&id)).cloned();
     (state.archived + 1..).zip(jobs).map(|(number, job)| ArchivedJob { number, job }).collect()
 }
 
-pub(crate) fn archive(state: &mut State, it: &ArchiveJobs) -> Reply {
-    let leaving = who_leaves(state, it);
+pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
+    let leaving = archivable(state, command);
     for id in &leaving {
         if let Some(key) = state.jobs.get(id).and_then(EndKey::of) {
             state.ended.remove(&key);
@@ -41,7 +40,7 @@ pub(crate) fn archive(state: &mut State, it: &ArchiveJobs) -> Reply {
         state.agreed.jobs.remove(id);
         state.agreed.archived += 1;
     }
-    let over: Vec<&RequestId> = it.requests.iter().filter(|id| is_over(state, id)).collect();
+    let over: Vec<&RequestId> = command.requests.iter().filter(|id| is_over(state, id)).collect();
     for request in &over {
         state.agreed.requests.remove(*request);
     }
@@ -51,20 +50,21 @@ pub(crate) fn archive(state: &mut State, it: &ArchiveJobs) -> Reply {
     Reply::Done
 }
 
-/// The jobs of the command that may leave, each once, in its order.
-fn who_leaves(state: &State, it: &ArchiveJobs) -> Vec<JobId> {
+/// The command's jobs that may be archived, in its order and without duplicates.
+fn archivable(state: &State, command: &ArchiveJobs) -> Vec<JobId> {
     let mut seen = BTreeSet::new();
-    let may_leave = |id: &&JobId| {
-        state.jobs.get(*id).is_some_and(|job| may_leave(state, job)) && seen.insert(**id)
-    };
-    it.jobs.iter().filter(may_leave).copied().collect()
+    let jobs = command.jobs.iter().copied();
+    jobs.filter(|id| {
+        state.jobs.get(id).is_some_and(|job| may_leave(state, job)) && seen.insert(*id)
+    })
+    .collect()
 }
 
 pub(crate) fn may_leave(state: &State, job: &Job) -> bool {
-    let is_known = |lease| state.leases.contains(lease) || state.lapsed.contains(lease);
+    let mut leases = job.attempts.iter().map(|attempt| &attempt.lease);
     job.has_ended()
         && job.kept.is_none()
-        && !job.attempts.iter().any(|attempt| is_known(&attempt.lease))
+        && !leases.any(|lease| state.leases.contains(lease) || state.lapsed.contains(lease))
 }
 
 /// True if none of the request's jobs is in the state.

@@ -1,24 +1,31 @@
-//! The circuit breaker: how many GPUs are taken from running jobs on the word of agents alone. A
-//! release of agents or kernels that is wrong about sound GPUs must not empty a site.
+//! The circuit breaker: limits how many GPUs are taken from running jobs on agents' reports alone.
+//! A release of agents or kernels that misjudges healthy GPUs must not empty a site.
 //!
-//! A GPU that is one too many is held to be as bad as any other: nothing new runs on it. But what
-//! runs on it is not stopped, and an alarm is raised, until an operator has decided: to quarantine
-//! it, which stops what runs there, or to let it go, which burns it in.
+//! A GPU beyond the limit still counts as faulty: nothing new runs on it. But its jobs continue,
+//! and an alarm is raised until an operator decides. Quarantining the GPU stops its jobs; releasing
+//! it starts a burn-in.
 //!
-//! Leaders stamp the times by which quarantines are counted. A wrong clock miscounts them for a while,
+//! Quarantines are counted by the timestamps of leaders. A wrong clock miscounts them for a while,
 //! which is safe.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use specs::gpu::{GpuHealth, HealthLimits, QUARANTINED_FEW, QUARANTINES_MAX, QUARANTINES_SPAN};
+use specs::gpu::{HealthLimits, QUARANTINED_FEW, QUARANTINES_MAX, QUARANTINES_SPAN};
 use specs::id::{GpuClass, GpuIndex};
-use specs::unit::Timestamp;
 
 use super::burn_in::{SINCE, TOO_EARLY};
 use super::effect::{Effect, Effects};
 use super::health::ends_attempts;
 use crate::command::{RecordHealth, Reply, SetHealthLimits};
-use crate::state::{GpuCondition, Node, State};
+use crate::state::{Node, State};
+
+/// The GPUs of one class.
+#[derive(Default)]
+struct ClassHealth {
+    total: u32,
+    /// Faulty GPUs that were not spared.
+    quarantined: u32,
+}
 
 /// The site's limits.
 #[must_use]
@@ -26,52 +33,49 @@ pub fn limits(state: &State) -> HealthLimits {
     state.health_limits.clone().unwrap_or_default()
 }
 
-/// GPUs of the node that are bad, and whose jobs run on.
+/// The number of the node's faulty GPUs whose jobs continue.
 pub(crate) fn spared(node: &Node) -> usize {
-    let is_spared = |condition: &GpuCondition| condition.spared;
-    node.gpus.iter().filter(|gpu| gpu.condition.as_ref().is_some_and(is_spared)).count()
+    let conditions = node.gpus.iter().filter_map(|gpu| gpu.condition.as_ref());
+    conditions.filter(|condition| condition.spared).count()
 }
 
-pub(crate) fn set_limits(state: &mut State, fx: &mut Effects, it: &SetHealthLimits) -> Reply {
+pub(crate) fn set_limits(state: &mut State, fx: &mut Effects, command: &SetHealthLimits) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    if limits(state) == it.limits {
+    if limits(state) == command.limits {
         return Reply::NoOp("the site has these limits already");
     }
-    state.agreed.health_limits = Some(it.limits.clone());
+    state.agreed.health_limits = Some(command.limits.clone());
     fx.insert(Effect::Plan);
     Reply::Done
 }
 
-/// For each class, the number of its GPUs and how many of them are quarantined for good.
-fn pools(state: &State) -> BTreeMap<GpuClass, (u32, u32)> {
-    let mut pools: BTreeMap<GpuClass, (u32, u32)> = BTreeMap::new();
+fn count_by_class(state: &State) -> BTreeMap<GpuClass, ClassHealth> {
+    let mut classes: BTreeMap<GpuClass, ClassHealth> = BTreeMap::new();
     for gpu in state.nodes.values().flat_map(|node| &node.gpus) {
-        let pool = pools.entry(gpu.info.class.clone()).or_default();
-        let is_out = |condition: &GpuCondition| ends_attempts(condition.state) && !condition.spared;
-        pool.0 += 1;
-        pool.1 += u32::from(gpu.condition.as_ref().is_some_and(is_out));
+        let class = classes.entry(gpu.info.class.clone()).or_default();
+        let is_out = gpu.condition.as_ref().is_some_and(|it| ends_attempts(it.state) && !it.spared);
+        class.total += 1;
+        class.quarantined += u32::from(is_out);
     }
-    pools
+    classes
 }
 
-/// Which GPUs of a node are spared of those that its agent says are bad: those that are already,
-/// and those that come on top of too many. Notes the others.
-pub(crate) fn trip(state: &mut State, it: &RecordHealth) -> BTreeSet<GpuIndex> {
+/// Returns which of the GPUs reported as faulty are spared: the ones that already are, and the ones
+/// beyond a limit. Records the quarantine of the others.
+pub(crate) fn trip(state: &mut State, command: &RecordHealth) -> BTreeSet<GpuIndex> {
     let mut spared = BTreeSet::new();
     if state.version < SINCE {
         return spared;
     }
     let limits = limits(state);
-    let span = |at: &Timestamp| at.0.abs_diff(it.at.0) < QUARANTINES_SPAN.0;
-    let mut lately = core::mem::take(&mut state.agreed.quarantined_at);
-    lately.retain(span);
-    let most = usize::try_from(limits.quarantines.min(QUARANTINES_MAX)).unwrap_or(0);
-    let mut counted: Option<BTreeMap<GpuClass, (u32, u32)>> = None;
-    let bad = |it: &&GpuHealth| ends_attempts(it.state);
-    for health in it.gpus.iter().filter(bad) {
-        let gpus = state.nodes.get(&it.node).map(|node| &node.gpus);
+    let mut recent = core::mem::take(&mut state.agreed.quarantined_at);
+    recent.retain(|at| at.0.abs_diff(command.at.0) < QUARANTINES_SPAN.0);
+    let recent_max = usize::try_from(limits.quarantines.min(QUARANTINES_MAX)).unwrap_or(0);
+    let mut classes = None;
+    for health in command.gpus.iter().filter(|health| ends_attempts(health.state)) {
+        let gpus = state.nodes.get(&command.node).map(|node| &node.gpus);
         let mut gpus = gpus.into_iter().flatten();
         let Some(gpu) = gpus.find(|gpu| gpu.info.index == health.index) else { continue };
         let before = gpu.condition.as_ref().filter(|condition| ends_attempts(condition.state));
@@ -81,23 +85,18 @@ pub(crate) fn trip(state: &mut State, it: &RecordHealth) -> BTreeSet<GpuIndex> {
             }
             continue;
         }
-        let is_often = lately.len() >= most;
-        // To look at all GPUs takes long, and is of no use when there were too many lately.
-        let pool = if is_often {
-            None
+        // Counting all GPUs is slow, and unnecessary once the rate limit is reached.
+        if recent.len() < recent_max
+            && let Some(class) =
+                classes.get_or_insert_with(|| count_by_class(state)).get_mut(&gpu.info.class)
+            && class.quarantined < limits.quarantined.of(class.total).max(QUARANTINED_FEW)
+        {
+            class.quarantined += 1;
+            recent.push(command.at);
         } else {
-            counted.get_or_insert_with(|| pools(state)).get_mut(&gpu.info.class)
-        };
-        match pool {
-            Some((all, out)) if *out < limits.quarantined.of(*all).max(QUARANTINED_FEW) => {
-                *out += 1;
-                lately.push(it.at);
-            }
-            Some(_) | None => {
-                spared.insert(health.index);
-            }
+            spared.insert(health.index);
         }
     }
-    state.agreed.quarantined_at = lately;
+    state.agreed.quarantined_at = recent;
     spared
 }

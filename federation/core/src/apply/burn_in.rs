@@ -1,26 +1,26 @@
-//! Burn-ins as a site agrees on them: of which GPUs it wants one, and how many go on at once.
+//! Burn-in requests and permits: which GPUs need a burn-in, and how many may run at once.
 //!
 //! ```text
-//!   operator, release ─▶ RequestBurnIns, CordonGpu ─▶ wish ─┐
-//!   agent: what is due ─▶ NodeReport ──────────────────────┴▶ PermitBurnIns ─▶ permit ─▶ NodeOrders
-//!   agent: what came of it ─▶ NodeReport ─▶ RecordHealth ─▶ the permit ends, and the wish if judged
+//!   operator, release ─▶ RequestBurnIns, CordonGpu ─▶ request ─┐
+//!   agent: burn-in is due ─▶ NodeReport ───────────────────────┴▶ PermitBurnIns ─▶ NodeOrders
+//!   agent: result ─▶ NodeReport ─▶ RecordHealth ─▶ the permit ends, and the request if judged
 //! ```
 //!
-//! A permit has the number of the revision at which it was given, and is good for one burn-in. The
-//! agent answers each by its number, so that what it proved before never stands for what was wished
-//! since.
+//! A permit is numbered by the revision at which it was issued, and is valid for one burn-in. The
+//! agent answers each permit by its number, so an earlier proof never satisfies a later request.
 //!
-//! An agent whose lease has run out has no permits, and ends its burn-in itself. An agent of a release
-//! before permits burns in as it sees fit and answers no wish: a GPU with a wish stays out of service until
-//! its agent is upgraded.
+//! An agent whose lease has expired has no permits, and ends its burn-in itself. An agent of a
+//! release without permits schedules its own burn-ins and answers no request: a GPU with a request
+//! stays out of service until its agent is upgraded.
 //!
 //! # Invariants
 //! * Below [`SINCE`] nothing here is ever set.
-//! * A GPU with a wish or a permit takes nothing new ([`Gpu::is_fit`]).
-//! * A wish ends by the result of a burn-in that was permitted after it, and by nothing else.
-//! * Permits of a kind are never more than the limits at the time they were given; a node has one.
-//! * A permit ends by its agent's answer, with the life of its agent, or when its node was silent
-//!   for as long as a lease takes to run out.
+//! * A GPU with a request or a permit accepts no new work ([`Gpu::is_fit`]).
+//! * A request ends only with the result of a burn-in that was permitted after it.
+//! * The permits of a kind never exceed the limit at the time they were issued. A node has at most
+//!   one.
+//! * A permit ends with its agent's answer, with the agent's incarnation, or when its node has been
+//!   silent until its lease expired.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -35,19 +35,22 @@ use crate::command::{EndPermits, NewPermit, PermitBurnIns, PermitEnd, Reply, Req
 use crate::rules::health::Availability;
 use crate::state::{BurnInRequest, Gpu, Node, Permit, PermitKind, State};
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::BURN_INS;
-/// Most GPUs that are remembered of a node that no longer finds them; the oldest go first.
+/// Maximum number of missing GPUs that are remembered for a node; the oldest are dropped first.
 pub(crate) const ABSENT_MAX: usize = 64;
 
 pub(crate) const TOO_EARLY: Reply = Reply::NoOp("the site's version knows nothing of burn-ins");
 
-/// How many burn-ins of each kind are permitted.
+/// The numbers of permitted retests and admissions.
 #[must_use]
 pub fn permitted(state: &State) -> (u32, u32) {
-    let count = |kind| state.permits.values().filter(|it| **it == kind).count();
-    let number = |kind| u32::try_from(count(kind)).unwrap_or(u32::MAX);
-    (number(PermitKind::Retest), number(PermitKind::Admission))
+    (count_permits(state, PermitKind::Retest), count_permits(state, PermitKind::Admission))
+}
+
+fn count_permits(state: &State, kind: PermitKind) -> u32 {
+    let count = state.permits.values().filter(|permit| **permit == kind).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// How many more burn-ins of each kind may be permitted.
@@ -65,33 +68,33 @@ pub(crate) fn kind_of(gpu: &Gpu) -> PermitKind {
     if gpu.is_fit() { PermitKind::Retest } else { PermitKind::Admission }
 }
 
-/// Wishes a burn-in of a GPU, of this tier or the more thorough one that is wished already.
+/// Requests a burn-in of a GPU. An existing request for a more thorough tier retains its tier.
 pub(crate) fn add_request(gpu: &mut Gpu, number: Revision, tier: BurnInTier) {
-    let before =
-        gpu.burn_in_request.as_ref().map(|it| it.tier).filter(|it| it.rank() > tier.rank());
+    let before = gpu.burn_in_request.as_ref().map(|request| request.tier);
+    let before = before.filter(|before| before.rank() > tier.rank());
     gpu.burn_in_request = Some(BurnInRequest { number, tier: before.unwrap_or(tier) });
 }
 
-pub(crate) fn want(state: &mut State, fx: &mut Effects, it: &RequestBurnIns) -> Reply {
+pub(crate) fn request(state: &mut State, fx: &mut Effects, command: &RequestBurnIns) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
     let number = state.revision;
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
-    let mut is_wished = false;
-    for gpu in node.gpus.iter_mut().filter(|gpu| it.gpus.contains(&gpu.info.index)) {
-        // From quarantine only an operator's word leads out.
+    let mut is_requested = false;
+    for gpu in node.gpus.iter_mut().filter(|gpu| command.gpus.contains(&gpu.info.index)) {
+        // Only an operator can release a GPU from quarantine.
         if !gpu.is_quarantined() {
-            add_request(gpu, number, it.tier);
-            is_wished = true;
+            add_request(gpu, number, command.tier);
+            is_requested = true;
         }
     }
-    if !is_wished {
+    if !is_requested {
         return Reply::NoOp("the node has no such GPU that is not quarantined");
     }
-    changed(state, fx, &it.node);
+    changed(state, fx, &command.node);
     Reply::Done
 }
 
@@ -101,41 +104,39 @@ fn changed(state: &State, fx: &mut Effects, node: &NodeId) {
     fx.insert(Effect::SyncNode(node.clone()));
 }
 
-/// Why a GPU may not be burnt in at present.
-pub(crate) fn bars(node: &Node, it: &NewPermit) -> bool {
-    let gpu = node.gpus.iter().find(|gpu| gpu.info.index == it.index);
-    let is_able = gpu.is_some_and(|gpu| {
-        let is_enough = gpu
-            .burn_in_request
-            .as_ref()
-            .is_none_or(|request| it.tier.rank() >= request.tier.rank());
-        let is_out =
-            matches!(gpu.availability(), Availability::Quarantined | Availability::Cordoned);
-        !gpu.is_leased() && !is_out && is_enough
-    });
-    let is_alone = node.gpus.iter().all(|gpu| gpu.permit.is_none());
-    let is_there = node.incarnation == it.incarnation && node.suspicion.is_none();
-    !(is_able && is_alone && is_there)
+/// True if the burn-in may not be permitted at present.
+pub(crate) fn bars(node: &Node, permit: &NewPermit) -> bool {
+    let Some(gpu) = node.gpus.iter().find(|gpu| gpu.info.index == permit.index) else {
+        return true;
+    };
+    let request = gpu.burn_in_request.as_ref();
+    gpu.is_leased()
+        || matches!(gpu.availability(), Availability::Quarantined | Availability::Cordoned)
+        || request.is_some_and(|request| permit.tier.rank() < request.tier.rank())
+        || node.gpus.iter().any(|gpu| gpu.permit.is_some())
+        || node.incarnation != permit.incarnation
+        || node.suspicion.is_some()
 }
 
-pub(crate) fn permit(state: &mut State, fx: &mut Effects, it: &PermitBurnIns) -> Reply {
+pub(crate) fn permit(state: &mut State, fx: &mut Effects, command: &PermitBurnIns) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let mut room = room(state);
+    let mut budget = room(state);
     let number = state.revision;
     let mut taken = 0;
     let mut dropped = 0;
-    for new in &it.permits {
+    for new in &command.permits {
         dropped += 1;
         let Some(node) = state.nodes.get(&new.node).filter(|node| !bars(node, new)) else {
             continue;
         };
         let gpu = node.gpus.iter().find(|gpu| gpu.info.index == new.index);
         let Some(kind) = gpu.map(kind_of) else { continue };
-        let Some(left) = room.get_mut(&kind).filter(|left| **left > 0) else { continue };
+        let Some(left) = budget.get_mut(&kind).filter(|left| **left > 0) else { continue };
         *left -= 1;
-        (taken, dropped) = (taken + 1, dropped - 1);
+        taken += 1;
+        dropped -= 1;
         let permit = Permit { number, tier: new.tier, kind };
         let gpus = state.agreed.nodes.get_mut(&new.node).map(|node| &mut node.gpus);
         for gpu in gpus.into_iter().flatten().filter(|gpu| gpu.info.index == new.index) {
@@ -147,24 +148,24 @@ pub(crate) fn permit(state: &mut State, fx: &mut Effects, it: &PermitBurnIns) ->
     Reply::Placed { taken, dropped }
 }
 
-pub(crate) fn end(state: &mut State, fx: &mut Effects, it: &EndPermits) -> Reply {
-    let suspicion = state.nodes.get(&it.node).and_then(|node| node.suspicion);
-    if suspicion != Some(it.suspicion) {
+pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndPermits) -> Reply {
+    let suspicion = state.nodes.get(&command.node).and_then(|node| node.suspicion);
+    if suspicion != Some(command.suspicion) {
         return Reply::NoOp("the suspicion named is not the present one");
     }
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
     for gpu in &mut node.gpus {
         if gpu.permit.take().is_some() {
-            state.permits.remove(&(it.node.clone(), gpu.info.index));
+            state.permits.remove(&(command.node.clone(), gpu.info.index));
         }
     }
-    changed(state, fx, &it.node);
+    changed(state, fx, &command.node);
     Reply::Done
 }
 
-/// An agent has answered permits: they end, and with them the wishes that they were for.
+/// Ends the permits that an agent has answered, and the requests that they satisfied.
 pub(crate) fn answered(state: &mut State, node: &NodeId, ended: &[PermitEnd]) {
     let Some(gpus) = state.agreed.nodes.get_mut(node).map(|node| &mut node.gpus) else { return };
     for end in ended {
@@ -179,18 +180,16 @@ pub(crate) fn answered(state: &mut State, node: &NodeId, ended: &[PermitEnd]) {
     }
 }
 
-/// The requests for a GPU that its agent has lost since.
-pub(crate) fn absent<'a>(absent: &'a [Gpu], info: &GpuInfo) -> Option<&'a Gpu> {
-    let is_same = |gpu: &&Gpu| {
-        let it = &gpu.info;
-        it.index == info.index && it.uuid == info.uuid && it.class == info.class
-    };
-    absent.iter().find(is_same)
+/// Finds the record of the same device in a list of GPUs.
+pub(crate) fn find_device<'a>(gpus: &'a [Gpu], info: &GpuInfo) -> Option<&'a Gpu> {
+    gpus.iter().find(|gpu| {
+        gpu.info.index == info.index && gpu.info.uuid == info.uuid && gpu.info.class == info.class
+    })
 }
 
-/// A new life of an agent found these GPUs: the permits of the last life are over, and what is
-/// wanted of those that are gone is remembered. Below [`SINCE`] nothing is.
-pub(crate) fn leave(
+/// Ends the permits of an agent's previous incarnation, given the GPUs that the new one `found`.
+/// Returns the missing GPUs whose requests and cordons must be remembered; none below [`SINCE`].
+pub(crate) fn end_incarnation(
     state: &mut State,
     node: &NodeId,
     old: Vec<Gpu>,
@@ -200,12 +199,14 @@ pub(crate) fn leave(
     if state.version < SINCE {
         return Vec::new();
     }
-    absent.retain(|gpu| self::absent(found, &gpu.info).is_none());
+    absent.retain(|gpu| find_device(found, &gpu.info).is_none());
     for mut gpu in old {
         state.permits.remove(&(node.clone(), gpu.info.index));
         let is_wanted = gpu.burn_in_request.is_some() || gpu.withheld.is_some();
-        if is_wanted && self::absent(found, &gpu.info).is_none() {
-            (gpu.lease, gpu.grant, gpu.permit) = (None, None, None);
+        if is_wanted && find_device(found, &gpu.info).is_none() {
+            gpu.lease = None;
+            gpu.grant = None;
+            gpu.permit = None;
             gpu.shares.clear();
             gpu.carries = false;
             absent.push(gpu);
@@ -229,8 +230,8 @@ mod tests {
     use specs::id::Incarnation;
 
     /// A command, and its bytes as hexadecimal digits.
-    fn kept() -> [(Command, &'static str); 6] {
-        let node: NodeId = "n1".parse().expect("a name that keeps the rules");
+    fn golden_commands() -> [(Command, &'static str); 6] {
+        let node: NodeId = "n1".parse().expect("the name is valid");
         let incarnation = Incarnation(2);
         let index = GpuIndex(3);
         let tier = BurnInTier::T2;
@@ -278,7 +279,7 @@ mod tests {
 
     #[test]
     fn commands_of_health_keep_their_bytes() {
-        for (command, golden) in kept() {
+        for (command, golden) in golden_commands() {
             let bytes = command.encode();
             let hex = bytes.iter().map(|byte| alloc::format!("{byte:02x}"));
             assert_eq!(hex.collect::<alloc::string::String>(), golden);
@@ -287,14 +288,14 @@ mod tests {
     }
 
     #[test]
-    fn what_came_with_burn_ins_enters_no_log_below_their_version() {
-        let since = kept().map(|(command, _)| command.since());
+    fn burn_in_commands_require_their_version() {
+        let since = golden_commands().map(|(command, _)| command.since());
         assert_eq!(since[2..], [SINCE; 4]);
         assert_eq!(since[..2], [ClusterVersion::HEALTH; 2]);
     }
 
     #[test]
-    fn a_share_is_rounded_up_and_none_is_none() {
+    fn percentage_bounds_round_up_except_zero() {
         let share = |value| GpuBound { unit: BoundUnit::Percent, value };
         assert_eq!([0, 1, 50, 51, 10_000].map(|all| share(2).of(all)), [1, 1, 1, 2, 200]);
         assert_eq!(share(0).of(10_000), 0);

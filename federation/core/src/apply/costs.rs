@@ -1,5 +1,5 @@
-//! An operator's figures for the site: prices, data sets, speed of links, and the weights by which
-//! other sites' costs count. Nothing safe rests on it but where data may go.
+//! An operator's figures for the site: prices, data sets, link speeds, and the weights for the
+//! costs of other sites. Only data residency is relevant to safety.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -9,7 +9,7 @@ use specs::signals::{
     CARBON_MAX, CostFigure, DATA_BYTES_MAX, DATA_RULES_MAX, DATA_SETS_MAX, LINK_MBIT_MAX,
     PRICE_MAX, PRICES_MAX, PUE_MAX, PUE_MIN, Price, SiteCosts, WATER_MAX, Weights,
 };
-use specs::unit::{MicroEuro, Millis};
+use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
@@ -22,29 +22,32 @@ const TOO_EARLY: Reply = Reply::NoOp("the site's version knows nothing of what s
 const WEIGHT_MAX: MicroEuro = MicroEuro(1_000_000_000_000);
 /// Largest weight in thousandths.
 const PERMILLE_MAX: u32 = 1_000_000;
-/// Most that a GPU and its share of a node may draw.
+/// Maximum power draw of a GPU and its share of a node.
 const WATTS_MAX: u32 = 100_000;
 
 fn refuse(message: String) -> Reply {
     Reply::Refused(Fault::new(FaultCode::InvalidArgument, message))
 }
 
-/// A value that is not between the two, in words.
+/// The refusal of a value that is out of range.
 fn outside(what: &str, value: u64, min: u64, max: u64) -> Option<Reply> {
-    let text = || alloc::format!("{what} of {value} is not between {min} and {max}");
-    (!(min..=max).contains(&value)).then(|| refuse(text()))
+    if (min..=max).contains(&value) {
+        return None;
+    }
+    Some(refuse(alloc::format!("{what} of {value} is not between {min} and {max}")))
 }
 
-pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetCosts) -> Reply {
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let prices = it.said.prices.iter().map(|price| ("a price", price.price.0, 0, PRICE_MAX.0));
-    let energy = it.said.energy.map(|price| ("a price of energy", price.0, 0, PRICE_MAX.0));
+    let request = &command.said;
+    let prices = request.prices.iter().map(|price| ("a price", price.price.0, 0, PRICE_MAX.0));
+    let energy = request.energy.map(|price| ("a price of energy", price.0, 0, PRICE_MAX.0));
     let others = [
-        ("a power usage effectiveness", it.said.pue, PUE_MIN, PUE_MAX),
-        ("a carbon intensity", it.said.carbon, 0, CARBON_MAX),
-        ("a water intensity", it.said.water, 0, WATER_MAX),
+        ("a power usage effectiveness", request.pue, PUE_MIN, PUE_MAX),
+        ("a carbon intensity", request.carbon, 0, CARBON_MAX),
+        ("a water intensity", request.water, 0, WATER_MAX),
     ];
     let others =
         others.into_iter().filter_map(|(what, value, min, max)| Some((what, value?, min, max)));
@@ -54,45 +57,47 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetCosts) -> Reply {
         return refusal;
     }
     let mut signals = match &state.signals {
-        Some(before) if !it.said.clear => (**before).clone(),
+        Some(before) if !request.clear => (**before).clone(),
         Some(_) | None => SiteCosts::default(),
     };
-    let signal = |value| CostFigure { value, said_at: it.at, age: Millis::ZERO };
-    for said in &it.said.prices {
-        signals.prices.retain(|price| price.class != said.class);
-        signals.prices.push(Price { class: said.class.clone(), signal: signal(said.price.0) });
+    for new in &request.prices {
+        signals.prices.retain(|price| price.class != new.class);
+        signals
+            .prices
+            .push(Price { class: new.class.clone(), signal: figure(new.price.0, command.at) });
     }
     signals.prices.sort_by(|one, other| one.class.cmp(&other.class));
     if signals.prices.len() > PRICES_MAX {
         return refuse(alloc::format!("a site has at most {PRICES_MAX} prices"));
     }
-    let put = |kept: &mut Option<CostFigure>, said: Option<u64>| {
-        *kept = said.map(signal).or(*kept);
-    };
-    put(&mut signals.energy, it.said.energy.map(|price| price.0));
-    put(&mut signals.pue, it.said.pue);
-    put(&mut signals.carbon, it.said.carbon);
-    put(&mut signals.water, it.said.water);
+    signals.energy = request.energy.map(|price| figure(price.0, command.at)).or(signals.energy);
+    signals.pue = request.pue.map(|value| figure(value, command.at)).or(signals.pue);
+    signals.carbon = request.carbon.map(|value| figure(value, command.at)).or(signals.carbon);
+    signals.water = request.water.map(|value| figure(value, command.at)).or(signals.water);
     signals.revision = state.revision;
     let is_empty = signals == SiteCosts { revision: state.revision, ..SiteCosts::default() };
     state.agreed.signals = (!is_empty).then(|| Arc::new(signals));
-    tell_peers(state, fx);
+    sync_peers(state, fx);
     Reply::Done
 }
 
-fn tell_peers(state: &State, fx: &mut Effects) {
+fn figure(value: u64, said_at: Timestamp) -> CostFigure {
+    CostFigure { value, said_at, age: Millis::ZERO }
+}
+
+fn sync_peers(state: &State, fx: &mut Effects) {
     for peer in state.peers.keys() {
         fx.insert(Effect::SyncPeer(peer.clone()));
     }
     fx.insert(Effect::Plan);
 }
 
-pub(crate) fn set_weights(state: &mut State, fx: &mut Effects, it: &SetWeights) -> Reply {
+pub(crate) fn set_weights(state: &mut State, fx: &mut Effects, command: &SetWeights) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
     let Weights { wait, carbon, water, price_permille, energy_permille, gpu_watts, .. } =
-        it.weights;
+        command.weights;
     let bounds = [
         ("a weight", wait.0, WEIGHT_MAX.0),
         ("a weight", carbon.0, WEIGHT_MAX.0),
@@ -105,59 +110,59 @@ pub(crate) fn set_weights(state: &mut State, fx: &mut Effects, it: &SetWeights) 
     if let Some(refusal) = refusal {
         return refusal;
     }
-    let is_usual = it.weights == Weights::default();
-    state.agreed.weights = (!is_usual).then(|| Arc::new(it.weights.clone()));
+    let is_usual = command.weights == Weights::default();
+    state.agreed.weights = (!is_usual).then(|| Arc::new(command.weights.clone()));
     fx.insert(Effect::Plan);
     Reply::Done
 }
 
-pub(crate) fn set_data(state: &mut State, fx: &mut Effects, it: &SetDataSet) -> Reply {
+pub(crate) fn set_data(state: &mut State, fx: &mut Effects, command: &SetDataSet) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    if let Some(refusal) = outside("a size in bytes", it.set.bytes, 0, DATA_BYTES_MAX) {
+    if let Some(refusal) = outside("a size in bytes", command.set.bytes, 0, DATA_BYTES_MAX) {
         return refusal;
     }
-    if it.set.countries.len() > DATA_RULES_MAX || it.set.sites.len() > DATA_RULES_MAX {
+    if command.set.countries.len() > DATA_RULES_MAX || command.set.sites.len() > DATA_RULES_MAX {
         return refuse(alloc::format!(
             "a data set is bound to at most {DATA_RULES_MAX} countries and as many sites"
         ));
     }
-    if state.data_sets.len() >= DATA_SETS_MAX && !state.data_sets.contains(&it.name) {
+    if state.data_sets.len() >= DATA_SETS_MAX && !state.data_sets.contains(&command.name) {
         return refuse(alloc::format!("a site knows of at most {DATA_SETS_MAX} data sets"));
     }
-    state.agreed.data_sets.insert(it.name.clone(), it.set.clone());
-    tell_peers(state, fx);
+    state.agreed.data_sets.insert(command.name.clone(), command.set.clone());
+    sync_peers(state, fx);
     Reply::Done
 }
 
-pub(crate) fn remove_data(state: &mut State, fx: &mut Effects, it: &RemoveDataSet) -> Reply {
-    if !state.agreed.data_sets.remove(&it.name) {
+pub(crate) fn remove_data(state: &mut State, fx: &mut Effects, command: &RemoveDataSet) -> Reply {
+    if !state.agreed.data_sets.remove(&command.name) {
         return Reply::NoOp("the data set is not known");
     }
-    tell_peers(state, fx);
+    sync_peers(state, fx);
     Reply::Done
 }
 
-pub(crate) fn set_link(state: &mut State, fx: &mut Effects, it: &SetLink) -> Reply {
+pub(crate) fn set_link(state: &mut State, fx: &mut Effects, command: &SetLink) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    if !state.peers.contains(&it.peer) {
-        let message = alloc::format!("site {} is not joined", it.peer);
+    if !state.peers.contains(&command.peer) {
+        let message = alloc::format!("site {} is not joined", command.peer);
         return Reply::Refused(Fault::new(FaultCode::NotFound, message));
     }
-    match &it.link {
+    match &command.link {
         Some(link) => {
             let speed = link.mbit_per_second;
             let what = "a speed in megabits a second";
             if let Some(refusal) = outside(what, speed.into(), 1, LINK_MBIT_MAX.into()) {
                 return refusal;
             }
-            state.agreed.links.insert(it.peer.clone(), link.clone());
+            state.agreed.links.insert(command.peer.clone(), link.clone());
         }
         None => {
-            state.agreed.links.remove(&it.peer);
+            state.agreed.links.remove(&command.peer);
         }
     }
     fx.insert(Effect::Plan);
@@ -171,7 +176,6 @@ mod tests {
 
     use specs::codec::Message;
     use specs::signals::{DataSet, Link};
-    use specs::unit::Timestamp;
     use specs::wire::client::{SetCostsRequest, SetPriceRequest};
 
     use super::*;
@@ -187,11 +191,14 @@ mod tests {
     }
 
     fn said() -> SetCostsRequest {
-        let energy = None;
-        let pue = None;
-        let carbon = None;
-        let water = None;
-        SetCostsRequest { prices: vec![], energy, pue, carbon, water, clear: false }
+        SetCostsRequest {
+            prices: vec![],
+            energy: None,
+            pue: None,
+            carbon: None,
+            water: None,
+            clear: false,
+        }
     }
 
     fn say(state: &mut State, said: SetCostsRequest, at: u64) -> Reply {
@@ -199,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_of_the_version_before_says_nothing() {
+    fn costs_are_ignored_below_their_version() {
         let mut state = State::default();
         assert!(matches!(say(&mut state, said(), 1), Reply::NoOp(_)));
         let set = SetWeights { weights: Weights::default() };
@@ -208,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_again_stays_and_keeps_its_age() {
+    fn omitted_costs_retain_their_value_and_age() {
         let mut state = site();
         let price = |class: Option<&str>, price| SetPriceRequest {
             class: class.map(|name| name.parse().unwrap()),
@@ -236,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_changes_nothing() {
+    fn invalid_commands_are_refused_and_change_nothing() {
         let mut state = site();
         for wrong in [
             SetCostsRequest { pue: Some(999), ..said() },
@@ -253,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_knows_of_no_more_data_sets_than_may_be() {
+    fn the_number_of_data_sets_is_limited() {
         let mut state = site();
         let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
         let command = |nth: usize| {

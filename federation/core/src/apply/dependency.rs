@@ -1,7 +1,8 @@
-//! Dependencies between jobs: a job enters the queue when its conditions hold, and ends when one can no longer hold.
+//! Dependencies between jobs: a job enters the queue when its conditions hold, and ends when one
+//! can no longer hold.
 //!
-//! Both happen in the command that ends the awaited job. The home records the end of each of its jobs, wherever the job
-//! ran, so no other site takes part. See decision 0049.
+//! Both happen in the command that ends the awaited job. The home records the end of each of its
+//! jobs, wherever the job ran, so no other site takes part. See decision 0049.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -45,25 +46,25 @@ impl ResolvedDependency {
     }
 }
 
-pub(crate) fn admit(state: &mut State, fx: &mut Effects, it: &AdmitDependentJobs) -> Reply {
+pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitDependentJobs) -> Reply {
     if state.version < ClusterVersion::WORKFLOWS {
         return Reply::NoOp("the site's version has no dependencies");
     }
-    let is_repeated = state.requests.contains(&it.admit.request);
-    let mut named = it.after.iter().flat_map(|dependency| &dependency.jobs);
+    let is_repeated = state.requests.contains(&command.admit.request);
+    let mut named = command.after.iter().flat_map(|dependency| &dependency.jobs);
     if !is_repeated && let Some(gone) = named.find(|id| !state.jobs.contains(*id)) {
         let message = alloc::format!("{gone} was archived during the submission");
         return Reply::Refused(Fault::new(FaultCode::Busy, message));
     }
-    let reply = job::admit(state, fx, &it.admit);
+    let reply = job::admit(state, fx, &command.admit);
     if !matches!(reply, Reply::Jobs { repeated: false, .. }) {
         return reply;
     }
     let admission = state.revision;
-    block(state, admission, &it.admit.jobs);
-    for (position, dependency) in (0..).zip(&it.after) {
+    block(state, admission, &command.admit.jobs);
+    for (position, dependency) in (0..).zip(&command.after) {
         if let Err(unsatisfiable) = await_jobs(state, admission, position, dependency) {
-            cancel(state, &unsatisfiable, it.admit.at);
+            cancel(state, &unsatisfiable, command.admit.at);
             return reply;
         }
     }
@@ -71,7 +72,8 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, it: &AdmitDependentJobs
     reply
 }
 
-/// Updates the jobs that depend on a job that has just ended. A long chain is followed in a loop, not by recursion.
+/// Updates the jobs that depend on a job that has just ended. A long chain is followed in a loop,
+/// not by recursion.
 pub(crate) fn handle_end(state: &mut State, fx: &mut Effects, id: JobId, at: Timestamp) {
     if state.blocked.is_empty() {
         return;
@@ -107,7 +109,7 @@ fn await_jobs(
     position: u32,
     dependency: &ResolvedDependency,
 ) -> Result<(), Unsatisfiable> {
-    // Some may have ended since the controller looked.
+    // Some may have ended since the controller resolved the dependency.
     let jobs = dependency.jobs.iter().filter_map(|id| state.jobs.get(id));
     let present = ResolvedDependency::of(dependency.condition, jobs);
     let failed = dependency.failed.or(present.failed);
@@ -163,21 +165,22 @@ fn release_if_satisfied(state: &mut State, fx: &mut Effects, admission: Revision
 }
 
 /// Ends the jobs of the admission, and returns them.
-fn cancel(state: &mut State, it: &Unsatisfiable, at: Timestamp) -> Vec<JobId> {
-    let outcome = Outcome::of(Ending::Stopped, describe(it)).by(Cause::Dependency);
-    let jobs = unblock(state, it.admission);
+fn cancel(state: &mut State, unmet: &Unsatisfiable, at: Timestamp) -> Vec<JobId> {
+    let outcome = Outcome::of(Ending::Stopped, describe(unmet)).by(Cause::Dependency);
+    let jobs = unblock(state, unmet.admission);
     for id in &jobs {
         job::mark_ended(state, *id, JobState::Cancelled, outcome.clone(), at);
     }
     jobs
 }
 
-fn describe(it: &Unsatisfiable) -> String {
-    let end = if it.condition == Condition::Ok { "did not exit with 0" } else { "exited with 0" };
-    alloc::format!("its condition `{}` cannot be met, because {} {end}", it.condition, it.job)
+fn describe(unmet: &Unsatisfiable) -> String {
+    let Unsatisfiable { condition, job, .. } = unmet;
+    let end = if *condition == Condition::Ok { "did not exit with 0" } else { "exited with 0" };
+    alloc::format!("its condition `{condition}` cannot be met, because {job} {end}")
 }
 
-/// A blocked job was ended for another reason than its dependencies.
+/// Accounts for a blocked job that ended for another reason than its dependencies.
 fn count_blocked_end(state: &mut State, id: JobId) {
     let Some(admission) = state.jobs.get(&id).map(|job| job.order) else { return };
     let Some(blocked) = state.agreed.blocked.get_mut(&admission) else { return };

@@ -1,4 +1,4 @@
-//! Effects of a change: keys, never payloads. The shell reads the state when it carries one out.
+//! Effects of a change: keys, never payloads. The shell reads the state when it executes one.
 
 use alloc::vec::Vec;
 
@@ -6,13 +6,13 @@ use specs::id::{NodeId, SiteId};
 
 use crate::state::State;
 
-/// Something to be done because the state changed. Losing one costs time only: agents, peers and
-/// the leader ask again by themselves.
+/// An action that a change of state requires. A lost effect only costs time: agents, peers and the
+/// leader poll anyway.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// The node's orders changed: tell its agent to ask.
+    /// The node's orders changed: prompt its agent to report.
     SyncNode(NodeId),
-    /// Something changed that a peer should see: ask it, and tell it to ask.
+    /// Something changed that concerns a peer: send it a report, and prompt it to report.
     SyncPeer(SiteId),
     /// Capacity or the queue changed: plan.
     Plan,
@@ -31,7 +31,7 @@ impl Effects {
         self.0.push(effect);
     }
 
-    /// In order, each once.
+    /// Sorted, without duplicates.
     pub(crate) fn into_sorted(mut self) -> Vec<Effect> {
         self.0.sort_unstable();
         self.0.dedup();
@@ -39,7 +39,7 @@ impl Effects {
     }
 }
 
-/// Homes that hold grants on the node must see that it came or went.
+/// Notifies the homes that hold grants on the node of a change of the node.
 pub(crate) fn sync_homes(state: &State, fx: &mut Effects, node: &NodeId) {
     let Some(node) = state.nodes.get(node) else { return };
     for grant in node.gpus.iter().filter_map(|gpu| gpu.grant) {

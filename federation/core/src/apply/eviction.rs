@@ -1,14 +1,17 @@
-//! Jobs that have to leave a node by an operator's word: the deadline of a drain is over, a
-//! reservation begins that stops others, or its agent was told to leave the site. That one ends by itself what it has; a gang
-//! is stopped on its other nodes at once, since its ranks save together.
+//! Evictions: jobs that must leave a node because of an operator's action. The deadline of a drain
+//! has passed, an evicting reservation has begun, or the node's agent is leaving the site. A
+//! leaving agent ends its own attempts; a gang is stopped on its other nodes at once, because its
+//! ranks checkpoint together.
 //!
 //! ```text
-//!   DrainNode (deadline), CreateReservation (evicts), MarkNode (leaves) ─▶ the state ─▶ due ─▶ EvictJobs ─▶ due, again ─▶ stops
+//!   DrainNode (deadline), CreateReservation (evicts), MarkNode (leaves)
+//!       ─▶ state ─▶ due ─▶ EvictJobs ─▶ due, rechecked ─▶ stops
 //! ```
 //!
 //! # Invariants
-//! * The state that the command meets decides which jobs are stopped, not the one it was proposed from.
-//! * A job that is stopped so loses no retry; one that allows none, and has run, ends.
+//! * The state at which the command is applied decides which jobs are stopped, not the state from
+//!   which it was proposed.
+//! * An evicted job loses no retry. A job that allows no retry, and has run, ends.
 
 use alloc::vec::Vec;
 
@@ -29,34 +32,39 @@ impl DrainNote {
     }
 }
 
-/// True if a node's agent ends what runs there.
+/// True if the node's agent is leaving the site, and ends its attempts.
 pub(crate) fn leaves(node: &Node) -> bool {
     node.trouble.as_ref().is_some_and(|trouble| trouble.leaves)
 }
 
-/// True if the reservation has begun, and is not for the job of that lease.
-pub(crate) fn is_in_the_way(state: &State, lease: &Lease, it: &Reservation, at: Timestamp) -> bool {
+/// True if the reservation evicts the lease at that time.
+pub(crate) fn is_in_the_way(
+    state: &State,
+    lease: &Lease,
+    reservation: &Reservation,
+    at: Timestamp,
+) -> bool {
     let account =
         state.jobs.get(&lease.job).filter(|_| state.is_own(&lease.home)).map(Job::account);
-    it.evicts && it.is_on(at) && !account.is_some_and(|account| it.serves(&account))
+    let is_served = account.is_some_and(|account| reservation.serves(&account));
+    reservation.evicts && reservation.is_on(at) && !is_served
 }
 
-/// Leases that have to leave the node at that time and have not been stopped yet.
+/// Leases that must leave the node at that time and have not been stopped yet.
 fn due(state: &State, node: &Node, at: Timestamp) -> Vec<(LeaseId, StopReason)> {
-    let is_drained = node.draining && node.drained.as_ref().is_some_and(|note| note.is_over(at));
-    let reason = |lease: &Lease| {
-        if is_drained {
-            return Some(StopReason::Drained);
-        }
-        if leaves(node) && lease.parts.len() > 1 {
-            return Some(StopReason::Left);
-        }
-        let mut reserved = rules::reservation::of_node(state, &node.id);
-        let is_reserved = reserved.any(|(_, it)| is_in_the_way(state, lease, it, at));
-        is_reserved.then_some(StopReason::Reserved)
-    };
     let running = state.leases_of(&node.id).filter(|lease| lease.stop.is_none());
-    running.filter_map(|lease| Some((lease.id, reason(lease)?))).collect()
+    running.filter_map(|lease| Some((lease.id, reason(state, node, lease, at)?))).collect()
+}
+
+fn reason(state: &State, node: &Node, lease: &Lease, at: Timestamp) -> Option<StopReason> {
+    if node.draining && node.drained.as_ref().is_some_and(|note| note.is_over(at)) {
+        return Some(StopReason::Drained);
+    }
+    if leaves(node) && lease.parts.len() > 1 {
+        return Some(StopReason::Left);
+    }
+    let mut reserved = rules::reservation::of_node(state, &node.id);
+    reserved.any(|(_, it)| is_in_the_way(state, lease, it, at)).then_some(StopReason::Reserved)
 }
 
 /// True if anything has to leave the node at that time.
@@ -64,14 +72,14 @@ pub(crate) fn is_due(state: &State, node: &NodeId, at: Timestamp) -> bool {
     state.nodes.get(node).is_some_and(|node| !due(state, node, at).is_empty())
 }
 
-pub(crate) fn evict(state: &mut State, fx: &mut Effects, it: &EvictJobs) -> Reply {
+pub(crate) fn evict(state: &mut State, fx: &mut Effects, command: &EvictJobs) -> Reply {
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version stops nothing for a drain");
     }
-    let Some(node) = state.nodes.get(&it.node) else {
+    let Some(node) = state.nodes.get(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
-    let due = due(state, node, it.at);
+    let due = due(state, node, command.at);
     if due.is_empty() {
         return Reply::NoOp("nothing has to leave the node");
     }
@@ -81,7 +89,8 @@ pub(crate) fn evict(state: &mut State, fx: &mut Effects, it: &EvictJobs) -> Repl
     Reply::Done
 }
 
-/// An attempt that was stopped so says why; one that ended by itself meanwhile keeps its end.
+/// Records the eviction as the cause of a stopped attempt. An attempt that ended by itself retains
+/// its outcome.
 pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
     let detail = match lease.stop {
         Some(StopReason::Drained) => "its node was drained, and the deadline was over",

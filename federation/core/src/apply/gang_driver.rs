@@ -1,5 +1,5 @@
-//! Gangs with a driver: the tasks of the first node decide how the job ends, and the other nodes are its workers.
-//! See decision 0048.
+//! Gangs with a driver: the tasks of the first node decide how the job ends, and the other nodes
+//! are its workers. See decision 0048.
 
 use specs::id::NodeId;
 use specs::wire::agent::{AttemptPhase, Cause, Ending, Outcome};
@@ -18,8 +18,8 @@ pub(crate) fn is_worker_exit(lease: &Lease, node: &NodeId, outcome: &Outcome) ->
     lease.spec.ends_with_first() && outcome.ending == Ending::Exited && !lease.is_first(node)
 }
 
-/// True if the job has a driver that completed its work. Exit code 0 does not prove that: ranks that are stopped on another
-/// node first save a checkpoint, and then all ranks exit with 0.
+/// True if the job has a driver that completed its work. Exit code 0 does not prove that: ranks
+/// that are stopped on another node first save a checkpoint, and then all ranks exit with 0.
 pub(crate) fn has_succeeded(lease: &Lease) -> bool {
     let Some(driver) = lease.parts.first().filter(|_| lease.spec.ends_with_first()) else {
         return false;

@@ -1,17 +1,17 @@
-//! The health of GPUs: what agents report of it, what an operator holds back, and so what may be
+//! The health of GPUs: agents' reports and operators' cordons, which together decide what may be
 //! leased or granted.
 //!
 //! ```text
-//!   agent: burn-in, counters, events ─▶ NodeReport ─▶ RecordHealth ─▶ doubt ─┐
-//!   operator: quarantine, release ──────────────────▶ CordonGpu ─▶ withheld ┴▶ is_fit
-//!   agent: what its proof is of ──────▶ NodeReport ─▶ RecordHealth ─▶ proven ─▶ what jobs demand
+//!   agent: burn-in, counters, events ─▶ NodeReport ─▶ RecordHealth ─▶ condition ─┐
+//!   operator: quarantine, release ──────────────────▶ CordonGpu ─────▶ withheld ─┴▶ is_fit
+//!   agent: summary of its proof ──────▶ NodeReport ─▶ RecordHealth ─▶ proven ─▶ jobs' demands
 //! ```
 //!
 //! # Invariants
 //! * Below [`SINCE`] nothing here is ever set, and every GPU is fit.
 //! * Nothing is leased, granted or admitted on a GPU that is not fit ([`Gpu::is_fit`]).
-//! * A cordoned GPU becomes fit again only by a report of a new proof: the agent is told of the
-//!   cordon, and says so until it has burnt the GPU in again.
+//! * A cordoned GPU becomes fit again only through a report of a new proof: the agent receives the
+//!   cordon, and reports it until it has burnt the GPU in again.
 
 pub(crate) mod proofs;
 
@@ -32,7 +32,7 @@ use crate::state::{Gpu, GpuCondition, Node, State, StopReason};
 pub(crate) const UNPROVEN: &str = "no proof of its health has come";
 const TOO_EARLY: Reply = Reply::NoOp("the site's version knows nothing of health");
 
-/// The condition of a GPU that nobody has reported on yet.
+/// The condition of a GPU before the first report on it.
 fn initial_condition(
     trust: Option<Trust>,
     source: Option<InventorySource>,
@@ -49,9 +49,9 @@ fn initial_condition(
 pub(crate) fn condition(
     trust: Option<Trust>,
     source: Option<InventorySource>,
-    it: &GpuHealth,
+    health: &GpuHealth,
 ) -> Option<GpuCondition> {
-    match it.state {
+    match health.state {
         GpuState::Healthy => None,
         GpuState::Discovered if initial_condition(trust, source).is_none() => None,
         GpuState::Discovered
@@ -60,12 +60,13 @@ pub(crate) fn condition(
         | GpuState::Quarantined
         | GpuState::Resetting
         | GpuState::Rma => {
-            Some(GpuCondition { state: it.state, why: it.why.clone(), spared: false })
+            Some(GpuCondition { state: health.state, why: health.why.clone(), spared: false })
         }
     }
 }
 
-/// A GPU that an agent found. Its condition, its cordon and its requests outlive the agent's life.
+/// The record of a GPU that an agent found. Its condition, cordon and burn-in request outlive the
+/// agent's incarnation.
 pub(crate) fn inherit(
     state: &State,
     source: InventorySource,
@@ -89,25 +90,25 @@ pub(crate) fn inherit(
     }
 }
 
-pub(crate) fn set_trust(state: &mut State, fx: &mut Effects, it: &SetTrust) -> Reply {
+pub(crate) fn set_trust(state: &mut State, fx: &mut Effects, command: &SetTrust) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
     let Some(spec) = &state.site else { return Reply::NoOp("the site is not founded") };
-    if spec.trust == Some(it.trust) {
+    if spec.trust == Some(command.trust) {
         return Reply::NoOp("the site trusts so already");
     }
     let mut spec = (**spec).clone();
-    spec.trust = Some(it.trust);
+    spec.trust = Some(command.trust);
     state.agreed.site = Some(spec.into());
     let nodes: Vec<NodeId> = state.nodes.keys().cloned().collect();
     for id in nodes {
         let Some(node) = state.agreed.nodes.get_mut(&id) else { continue };
-        let fresh = initial_condition(Some(it.trust), node.source);
+        let fresh = initial_condition(Some(command.trust), node.source);
         for gpu in &mut node.gpus {
-            let is_open = gpu.condition.as_ref().is_none_or(|it| it.state == GpuState::Discovered);
-            // An agent repeats with its next report whatever it has proven in the meantime.
-            if is_open {
+            let state = gpu.condition.as_ref().map(|condition| condition.state);
+            // The agent's next report repeats any proof that it already has.
+            if state.is_none_or(|state| state == GpuState::Discovered) {
                 gpu.condition.clone_from(&fresh);
             }
         }
@@ -117,32 +118,32 @@ pub(crate) fn set_trust(state: &mut State, fx: &mut Effects, it: &SetTrust) -> R
     Reply::Done
 }
 
-/// Jobs on a GPU that turns out to be unsound are stopped; jobs on a suspect one run on.
-pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordHealth) -> Reply {
+/// Jobs on a faulty GPU are stopped; jobs on a suspect GPU continue.
+pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordHealth) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
     let trust = trust(state);
     let version = state.version;
-    match state.nodes.get(&it.node) {
+    match state.nodes.get(&command.node) {
         None => return Reply::NoOp("there is no such node"),
-        Some(node) if node.incarnation != it.incarnation => {
+        Some(node) if node.incarnation != command.incarnation => {
             return Reply::NoOp("another life of the agent is known");
         }
         Some(_) => {}
     }
-    let spared = breaker::trip(state, it);
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let spared = breaker::trip(state, command);
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
     let source = node.source;
     let mut broken: Vec<LeaseId> = Vec::new();
-    for health in &it.gpus {
+    for health in &command.gpus {
         let found = node.gpus.iter_mut().find(|gpu| gpu.info.index == health.index);
         let Some(gpu) = found else { continue };
         let was_quarantined = gpu.is_quarantined();
         gpu.condition = condition(trust, source, health);
-        // Who let a suspect go did not know of a fault that came later.
+        // An operator's release of a suspect GPU does not cover a fault that was found later.
         gpu.released &= may_be_released(version, gpu) && was_quarantined == gpu.is_quarantined();
         let is_spared = spared.contains(&health.index);
         if let Some(condition) = &mut gpu.condition {
@@ -153,18 +154,18 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordHealth) -> 
             broken.extend(gpu.shares.iter().map(|share| share.lease));
         }
     }
-    burn_in::answered(state, &it.node, &it.ended);
-    proofs::record(state, it);
+    burn_in::answered(state, &command.node, &command.ended);
+    proofs::record(state, command);
     for lease in broken {
         job::stop_lease(state, fx, lease, StopReason::Unsound);
     }
-    sync_homes(state, fx, &it.node);
+    sync_homes(state, fx, &command.node);
     fx.insert(Effect::Plan);
-    fx.insert(Effect::SyncNode(it.node.clone()));
+    fx.insert(Effect::SyncNode(command.node.clone()));
     Reply::Done
 }
 
-/// True if what runs on a GPU in that state is stopped, but for the breaker.
+/// True if jobs on a GPU in that state are stopped, unless the circuit breaker spares them.
 pub(crate) fn ends_attempts(state: GpuState) -> bool {
     match state {
         GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => true,
@@ -172,35 +173,38 @@ pub(crate) fn ends_attempts(state: GpuState) -> bool {
     }
 }
 
-/// Holds a GPU back, or no longer. Its jobs run on: an operator can cancel them. But what runs on a
-/// GPU that its agent knows to be bad, and that was spared, is stopped: an operator agrees.
-pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Reply {
+/// Cordons or uncordons a GPU. Its jobs continue: an operator can cancel them. But cordoning a
+/// faulty GPU that the circuit breaker spared confirms the fault, and stops its jobs.
+pub(crate) fn cordon(state: &mut State, fx: &mut Effects, command: &CordonGpu) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
     let trust = trust(state);
     let version = state.version;
     let number = state.revision;
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
     let first = initial_condition(trust, node.source);
-    let Some(gpu) = node.gpus.iter_mut().find(|gpu| gpu.info.index == it.index) else {
+    let Some(gpu) = node.gpus.iter_mut().find(|gpu| gpu.info.index == command.index) else {
         return Reply::NoOp("the node has no such GPU");
     };
-    let is_released = it.why.is_none() && may_be_released(version, gpu);
-    let spared =
-        gpu.condition.as_mut().filter(|_| it.why.is_some()).map(|condition| &mut condition.spared);
+    let is_released = command.why.is_none() && may_be_released(version, gpu);
+    let spared = gpu
+        .condition
+        .as_mut()
+        .filter(|_| command.why.is_some())
+        .map(|condition| &mut condition.spared);
     let is_agreed = spared.is_some_and(core::mem::take);
-    if gpu.withheld == it.why && gpu.released == is_released && !is_agreed {
+    if gpu.withheld == command.why && gpu.released == is_released && !is_agreed {
         return Reply::NoOp("nothing changes");
     }
-    gpu.withheld.clone_from(&it.why);
+    gpu.withheld.clone_from(&command.why);
     gpu.released = is_released;
-    if it.why.is_none() && first.is_some() && version >= burn_in::SINCE {
+    if command.why.is_none() && first.is_some() && version >= burn_in::SINCE {
         burn_in::add_request(gpu, number, BurnInTier::T2);
     }
-    if it.why.is_none() && gpu.condition.is_none() {
+    if command.why.is_none() && gpu.condition.is_none() {
         gpu.condition = first;
     }
     let mut broken: Vec<LeaseId> = Vec::new();
@@ -211,29 +215,29 @@ pub(crate) fn cordon(state: &mut State, fx: &mut Effects, it: &CordonGpu) -> Rep
     for lease in broken {
         job::stop_lease(state, fx, lease, StopReason::Unsound);
     }
-    sync_homes(state, fx, &it.node);
+    sync_homes(state, fx, &command.node);
     fx.insert(Effect::Plan);
-    fx.insert(Effect::SyncNode(it.node.clone()));
+    fx.insert(Effect::SyncNode(command.node.clone()));
     Reply::Done
 }
 
-/// True if its agent must be told that an operator lets it go.
+/// True if an operator's release of the GPU must be sent to its agent.
 fn may_be_released(version: ClusterVersion, gpu: &Gpu) -> bool {
     let is_suspect = gpu.condition.as_ref().is_some_and(|it| it.state == GpuState::Suspect);
     gpu.is_quarantined() || (is_suspect && version >= ClusterVersion::ENDINGS)
 }
 
-/// GPUs of the node that an operator holds back.
+/// The cordoned GPUs of the node.
 pub(crate) fn withheld(node: &Node) -> Vec<GpuIndex> {
     let held = node.gpus.iter().filter(|gpu| gpu.withheld.is_some());
     held.map(|gpu| gpu.info.index).collect()
 }
 
-/// GPUs of the node that are to be burnt in although they are quarantined or suspect.
-/// Agents of earlier releases let suspects go only once they are quarantined, for whatever comes then: they are
-/// not told.
+/// The node's GPUs that are to be burnt in although they are quarantined or suspect. An agent of an
+/// earlier release would apply the release of a suspect GPU to its next quarantine, whatever the
+/// fault, so it is not sent such releases.
 pub(crate) fn released(node: &Node, lets_suspects_go: bool) -> Vec<GpuIndex> {
-    let is_told = |gpu: &&Gpu| gpu.released && (lets_suspects_go || gpu.is_quarantined());
-    let released = node.gpus.iter().filter(is_told);
+    let released =
+        node.gpus.iter().filter(|gpu| gpu.released && (lets_suspects_go || gpu.is_quarantined()));
     released.map(|gpu| gpu.info.index).collect()
 }

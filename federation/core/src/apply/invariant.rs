@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use specs::id::{GpuIndex, GrantId, LeaseId, NodeId, SiteId};
 use specs::job::GPU_MILLI;
-use specs::wire::peer::{GuestPhase, ProofKey, SlotGpu};
+use specs::wire::peer::{GuestPhase, ProofKey, Slot};
 
 use crate::rules::{fits, resources};
 use crate::state::cpu_memory::CpuMemory;
@@ -21,8 +21,7 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// Lists what is broken; nothing if the state is sound. Linear in the state: for simulation and
-/// for tests.
+/// Lists all violated invariants. Linear in the state: for simulation and for tests.
 #[must_use]
 pub fn check(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -32,7 +31,7 @@ pub fn check(state: &State) -> Vec<Violation> {
     pools_add_up(state, &mut found);
     jobs_match_leases(state, &mut found);
     guests_match_leases(state, &mut found);
-    proofs_are_told(state, &mut found);
+    proofs_match_slots(state, &mut found);
     blocked_jobs_await_active_jobs(state, &mut found);
     indexes_match(state, &mut found);
     found
@@ -78,8 +77,8 @@ fn gpus_match_leases(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-/// S4 for parts of GPUs and for whole nodes: no more is shared than there is, and whoever is to be
-/// alone is.
+/// S4 for shared GPUs and exclusive nodes: no GPU is oversubscribed, and an exclusive lease is
+/// alone on its node.
 fn shares_match_leases(state: &State, found: &mut Vec<Violation>) {
     let name = "a part of a GPU has one owner";
     let mut wanted: BTreeMap<GpuKey, BTreeMap<LeaseId, u32>> = BTreeMap::new();
@@ -106,14 +105,14 @@ fn shares_match_leases(state: &State, found: &mut Vec<Violation>) {
                 push(found, name, alloc::format!("{what}: {sum} thousandths beside a whole use"));
             }
         }
-        others_beside(state, node, found);
+        exclusive_lease_is_alone(state, node, found);
     }
     if let Some(((node, gpu), _)) = wanted.into_iter().next() {
         push(found, name, alloc::format!("{node} gpu {gpu} is shared and is not there"));
     }
 }
 
-fn others_beside(state: &State, node: &Node, found: &mut Vec<Violation>) {
+fn exclusive_lease_is_alone(state: &State, node: &Node, found: &mut Vec<Violation>) {
     let here: Vec<&Lease> = state.leases_of(&node.id).collect();
     let wanted = here.iter().find(|lease| lease.spec.needs.exclusive).map(|lease| lease.id);
     if node.alone != wanted || (wanted.is_some() && here.len() > 1) {
@@ -123,8 +122,8 @@ fn others_beside(state: &State, node: &Node, found: &mut Vec<Violation>) {
     }
 }
 
-/// Own jobs and grants have no more of a node's CPU and memory than there is, and guests no more than
-/// their home's grants carry.
+/// Local jobs and grants do not exceed a node's CPU and memory, and guests do not exceed their
+/// home's pool.
 fn pools_add_up(state: &State, found: &mut Vec<Violation>) {
     for node in state.nodes.values() {
         let promised = fits::promised(state, &node.id);
@@ -149,7 +148,7 @@ fn pools_add_up(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-/// S5: a GPU is granted once, a granted GPU is leased to no one but its home.
+/// S5: a GPU is granted at most once, and a granted GPU is leased only to its home.
 fn gpus_match_grants(state: &State, found: &mut Vec<Violation>) {
     let name = "escrow adds up";
     let mut owners: BTreeMap<GpuKey, GrantId> = BTreeMap::new();
@@ -178,7 +177,7 @@ fn gpus_match_grants(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-/// A job that runs here has its lease, and a lease of ours its job.
+/// A job that runs here has its lease, and a local lease has its job.
 fn jobs_match_leases(state: &State, found: &mut Vec<Violation>) {
     let name = "a job has the lease it names";
     let mut named = BTreeSet::new();
@@ -213,20 +212,20 @@ fn guests_match_leases(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-/// A verified proof is of a GPU that its host tells, with that number.
-fn proofs_are_told(state: &State, found: &mut Vec<Violation>) {
+/// Each verified proof matches a GPU and a proof number that its host reports.
+fn proofs_match_slots(state: &State, found: &mut Vec<Violation>) {
     for (key, held) in state.held.iter() {
-        let told = |it: &ProofKey| {
-            let mut slots = held.slots.iter().filter(|slot| slot.node == it.node);
-            let of_gpu = |gpu: &SlotGpu| (gpu.index, gpu.proof) == (it.index, it.number);
-            slots.any(|slot| slot.which.iter().any(of_gpu))
-        };
         let in_order = held.proofs.is_sorted_by(|one, other| one.key < other.key);
-        if !in_order || !held.proofs.iter().all(|it| told(&it.key)) {
+        if !in_order || !held.proofs.iter().all(|proof| is_announced(&held.slots, &proof.key)) {
             let detail = alloc::format!("{} of {}", key.grant, key.host);
             push(found, "a verified proof is of a GPU that is told", detail);
         }
     }
+}
+
+fn is_announced(slots: &[Slot], key: &ProofKey) -> bool {
+    let mut gpus = slots.iter().filter(|slot| slot.node == key.node).flat_map(|slot| &slot.which);
+    gpus.any(|gpu| gpu.index == key.index && gpu.proof == key.number)
 }
 
 fn blocked_jobs_await_active_jobs(state: &State, found: &mut Vec<Violation>) {
@@ -247,7 +246,7 @@ fn blocked_jobs_await_active_jobs(state: &State, found: &mut Vec<Violation>) {
     }
 }
 
-/// The indexes are what they would be if they were made anew.
+/// The indexes equal freshly derived ones.
 fn indexes_match(state: &State, found: &mut Vec<Violation>) {
     match State::decode(&state.encode()) {
         Ok(again) if again == *state => {}

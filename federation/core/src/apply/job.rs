@@ -1,4 +1,4 @@
-//! The life of a job at its home: admission, cancel, the end of an attempt.
+//! The lifecycle of a job at its home: admission, cancellation, and the end of an attempt.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -20,61 +20,63 @@ use crate::state::{
     ATTEMPTS_KEPT, Attempt, Ended, Job, JobPhase, Queued, RequestRecord, State, StopReason,
 };
 
-pub(crate) fn admit(state: &mut State, fx: &mut Effects, it: &AdmitJobs) -> Reply {
-    if let Some(record) = state.requests.get(&it.request) {
+pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) -> Reply {
+    if let Some(record) = state.requests.get(&command.request) {
         let same = record.jobs.as_slice().iter().find_map(|id| state.jobs.get(id));
-        if same.is_some_and(|job| asks_the_same(job, it)) {
+        if same.is_some_and(|job| is_same_request(job, command)) {
             return Reply::Jobs { jobs: record.jobs.as_slice().to_vec(), repeated: true };
         }
         let is_known = same.is_some();
         let what = if is_known { "another job" } else { "jobs that are in the archive" };
-        let message = alloc::format!("request `{}` was used for {what}", it.request);
+        let message = alloc::format!("request `{}` was used for {what}", command.request);
         let hint = "give each new job a request id of its own";
         return Reply::Refused(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
-    let account = it.spec.account();
-    let priority = it.spec.priority();
-    if let Some(fault) = rules::quota::refuses(state, account.as_ref(), &it.submitter, priority) {
+    let account = command.spec.account();
+    let priority = command.spec.priority();
+    if let Some(fault) =
+        rules::quota::refuses(state, account.as_ref(), &command.submitter, priority)
+    {
         return Reply::Refused(fault);
     }
-    if let Err(fault) = rules::reservation::check_named(state, &it.spec, &it.submitter) {
+    if let Err(fault) = rules::reservation::check_named(state, &command.spec, &command.submitter) {
         return Reply::Refused(fault);
     }
-    if it.jobs.iter().any(|id| state.jobs.contains(id)) {
+    if command.jobs.iter().any(|id| state.jobs.contains(id)) {
         return Reply::Refused(Fault::new(FaultCode::Internal, "the stamped job id is taken"));
     }
-    for (array_index, &id) in (0..).zip(&it.jobs) {
-        let new = Job::queued(id, it.spec.clone(), &it.submitter, it.at, state.revision);
+    for (array_index, &id) in (0..).zip(&command.jobs) {
+        let new =
+            Job::queued(id, command.spec.clone(), &command.submitter, command.at, state.revision);
         let job = Job { array_index, ..new };
         state.queue.insert(job.queue_key(), job.spec.time_limit());
         state.agreed.jobs.insert(id, job);
     }
-    state
-        .agreed
-        .requests
-        .insert(it.request.clone(), RequestRecord { jobs: it.jobs.as_slice().into() });
+    let record = RequestRecord { jobs: command.jobs.as_slice().into() };
+    state.agreed.requests.insert(command.request.clone(), record);
     fx.insert(Effect::Plan);
-    Reply::Jobs { jobs: it.jobs.clone(), repeated: false }
+    Reply::Jobs { jobs: command.jobs.clone(), repeated: false }
 }
 
-/// True if the job was admitted by such a request. A limit that was set since makes no difference.
-fn asks_the_same(job: &Job, it: &AdmitJobs) -> bool {
-    let is_same = job.spec == it.spec
-        || (job.is_limit_changed && job.spec == it.spec.with_time_limit(job.spec.time_limit()));
-    is_same && job.submitter == it.submitter
+/// True if the job was admitted by an equal request. A later change of its time limit is ignored.
+fn is_same_request(job: &Job, command: &AdmitJobs) -> bool {
+    let is_same = job.spec == command.spec
+        || (job.is_limit_changed
+            && job.spec == command.spec.with_time_limit(job.spec.time_limit()));
+    is_same && job.submitter == command.submitter
 }
 
-/// Cancels each that has not ended.
-pub(crate) fn cancel_all(state: &mut State, fx: &mut Effects, it: &CancelJobs) -> Reply {
+/// Cancels each job that has not ended.
+pub(crate) fn cancel_all(state: &mut State, fx: &mut Effects, command: &CancelJobs) -> Reply {
     let mut cancelled = 0;
-    for id in &it.jobs {
-        cancelled += u32::from(cancel(state, fx, *id, it.at) == Reply::Done);
+    for id in &command.jobs {
+        cancelled += u32::from(cancel(state, fx, *id, command.at) == Reply::Done);
     }
     if cancelled == 0 { Reply::NoOp("all of them have ended") } else { Reply::Done }
 }
 
 pub(crate) fn cancel(state: &mut State, fx: &mut Effects, id: JobId, at: Timestamp) -> Reply {
-    let tells_tries = state.version >= ClusterVersion::ENDINGS;
+    let reports_retries = state.version >= ClusterVersion::ENDINGS;
     let Some(job) = state.agreed.jobs.get_mut(&id) else {
         return Reply::NoOp("there is no such job");
     };
@@ -83,18 +85,18 @@ pub(crate) fn cancel(state: &mut State, fx: &mut Effects, id: JobId, at: Timesta
     }
     job.cancel = true;
     if let JobPhase::Queued(_) = job.phase {
-        let has_run = tells_tries && !job.attempts.is_empty();
+        let has_run = reports_retries && !job.attempts.is_empty();
         let when =
             if has_run { "cancelled between two tries" } else { "cancelled before it started" };
         let outcome = Outcome::of(Ending::Stopped, when);
-        end(state, fx, id, JobState::Cancelled, outcome, at);
+        end_job(state, fx, id, JobState::Cancelled, outcome, at);
     } else {
         stop_current(state, fx, id, StopReason::Cancel);
     }
     Reply::Done
 }
 
-/// Asks for the current attempt to be stopped, wherever it is.
+/// Requests a stop of the current attempt, here or at a peer.
 fn stop_current(state: &mut State, fx: &mut Effects, id: JobId, reason: StopReason) {
     let Some(job) = state.agreed.jobs.get_mut(&id) else { return };
     match &mut job.phase {
@@ -119,8 +121,8 @@ pub(crate) fn stop_lease(state: &mut State, fx: &mut Effects, id: LeaseId, reaso
     }
 }
 
-/// Ends the job for ever.
-fn end(
+/// Ends the job permanently.
+fn end_job(
     state: &mut State,
     fx: &mut Effects,
     id: JobId,
@@ -146,7 +148,7 @@ pub(crate) fn end_if_reservation_ended(
     }
     let detail = alloc::format!("its reservation {name} has ended");
     let outcome = Outcome::of(Ending::Stopped, detail).by(Cause::Reservation);
-    end(state, fx, id, JobState::Cancelled, outcome, at);
+    end_job(state, fx, id, JobState::Cancelled, outcome, at);
 }
 
 /// Records the end of the job. The caller updates the jobs that depend on it.
@@ -168,13 +170,13 @@ pub(super) fn mark_ended(
     }
 }
 
-/// A new attempt begins: one more epoch.
+/// Begins a new attempt with the next epoch.
 pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lease: LeaseId) {
     job.epoch = Epoch(job.epoch.0 + 1);
     if job.attempts.len() >= ATTEMPTS_KEPT {
         job.attempts.remove(0);
     }
-    // Most jobs have one attempt, and most of the known ones will never have another.
+    // Most jobs never have a second attempt.
     job.attempts.reserve_exact(1);
     job.attempts.push(Attempt {
         epoch: job.epoch,
@@ -193,85 +195,82 @@ pub(crate) struct AttemptEnd {
     pub(crate) job: JobId,
     pub(crate) epoch: Epoch,
     pub(crate) outcome: Outcome,
-    /// The node of this site whose part ended so; none for a loan.
+    /// The local node whose part decided the outcome; none for a loan.
     pub(crate) place: Option<NodeId>,
     pub(crate) started_at: Timestamp,
     pub(crate) ended_at: Timestamp,
 }
 
-/// The attempt's GPUs are free to its account again, and their use is remembered.
-fn count_end(state: &mut State, it: &AttemptEnd, at: Timestamp) {
-    let Some(charge) = quota::discharge(state, it.job) else { return };
+/// Releases the attempt's charge, and records its usage.
+fn count_end(state: &mut State, end: &AttemptEnd, at: Timestamp) {
+    let Some(charge) = quota::discharge(state, end.job) else { return };
     if state.version < ClusterVersion::QUEUEING {
         return;
     }
-    let Some(job) = state.jobs.get(&it.job) else { return };
+    let Some(job) = state.jobs.get(&end.job) else { return };
     let class = job.spec().class;
     let submitted_at = job.submitted_at;
-    let exited = it.outcome.ending == Ending::Exited;
-    usage::record(state, &charge, class, (it, exited), (submitted_at, at));
+    usage::record(state, &charge, class, end, submitted_at, at);
 }
 
-fn record_end(job: &mut Job, it: &AttemptEnd) {
-    if let Some(attempt) = job.attempt_mut(it.epoch) {
-        attempt.outcome = Some(it.outcome.clone());
-        attempt.ended_at = it.ended_at;
-        if it.started_at != Timestamp(0) {
-            attempt.started_at = it.started_at;
+fn record_end(job: &mut Job, end: &AttemptEnd) {
+    if let Some(attempt) = job.attempt_mut(end.epoch) {
+        attempt.outcome = Some(end.outcome.clone());
+        attempt.ended_at = end.ended_at;
+        if end.started_at != Timestamp(0) {
+            attempt.started_at = end.started_at;
         }
     }
 }
 
-/// The current attempt has ended: the job ends, or waits for its next try.
-/// The caller has taken the job out of the indexes of its phase.
-pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, it: &AttemptEnd, at: Timestamp) {
+/// Ends the current attempt: the job ends, or is queued for a retry. The caller has removed the job
+/// from the indexes of its phase.
+pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
     fx.insert(Effect::Plan);
-    count_end(state, it, at);
-    let Some(job) = state.agreed.jobs.get_mut(&it.job) else { return };
-    record_end(job, it);
+    count_end(state, end, at);
+    let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
+    record_end(job, end);
     if let Some(kept) = job.kept.take() {
-        end(state, fx, it.job, retry::last_state(&kept), *kept, at);
+        end_job(state, fx, end.job, retry::last_state(&kept), *kept, at);
         return;
     }
-    let preempted = job.attempt(it.epoch).is_some_and(|attempt| attempt.preempted.is_some());
-    let next = state.jobs.get(&it.job).map(|job| retry::next(state, job, it, preempted));
+    let preempted = job.attempt(end.epoch).is_some_and(|attempt| attempt.preempted.is_some());
+    let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {
-            return end(state, fx, it.job, last, it.outcome.clone(), at);
+            return end_job(state, fx, end.job, last, end.outcome.clone(), at);
         }
         Some(RetryDecision::Again { is_loss }) => is_loss,
         None => return,
     };
-    let is_told = state.version >= ClusterVersion::ENDINGS;
-    let Some(job) = state.agreed.jobs.get_mut(&it.job) else { return };
+    let records_retries = state.version >= ClusterVersion::ENDINGS;
+    let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     job.losses += u32::from(is_loss);
-    if is_told && !preempted {
-        retry::note(job, it, is_loss, at);
+    if records_retries && !preempted {
+        retry::note(job, end, is_loss, at);
     }
     job.phase = JobPhase::Queued(Queued {});
-    let key = job.queue_key();
-    let limit = job.spec.time_limit();
-    state.queue.insert(key, limit);
-    end_if_reservation_ended(state, fx, it.job, at);
+    state.queue.insert(job.queue_key(), job.spec.time_limit());
+    end_if_reservation_ended(state, fx, end.job, at);
 }
 
-/// A true result of an earlier attempt came in. It is kept: the job ends with it, as soon as the
-/// current attempt, if there is one, has been stopped.
-pub(crate) fn keep_result(state: &mut State, fx: &mut Effects, it: &AttemptEnd, at: Timestamp) {
-    let Some(job) = state.agreed.jobs.get_mut(&it.job) else { return };
-    if job.has_ended() || !it.outcome.is_own() {
+/// Records the late result of an earlier attempt. The job ends with it as soon as the current
+/// attempt, if there is one, has stopped.
+pub(crate) fn keep_result(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
+    let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
+    if job.has_ended() || !end.outcome.is_own() {
         return;
     }
-    // The try that follows is under way.
-    let is_retried = it.outcome.cause().is_some_and(|cause| job.spec().retries_on(cause));
+    // The job is retried after such a result, and the retry is already under way.
+    let is_retried = end.outcome.cause().is_some_and(|cause| job.spec().retries_on(cause));
     if is_retried {
         return;
     }
-    record_end(job, it);
+    record_end(job, end);
     if let JobPhase::Queued(_) = job.phase {
-        end(state, fx, it.job, retry::last_state(&it.outcome), it.outcome.clone(), at);
+        end_job(state, fx, end.job, retry::last_state(&end.outcome), end.outcome.clone(), at);
         return;
     }
-    job.kept.get_or_insert_with(|| Box::new(it.outcome.clone()));
-    stop_current(state, fx, it.job, StopReason::Superseded);
+    job.kept.get_or_insert_with(|| Box::new(end.outcome.clone()));
+    stop_current(state, fx, end.job, StopReason::Superseded);
 }

@@ -21,11 +21,11 @@ use crate::state::{
     StopReason,
 };
 
-pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, it: &CommitPlan) -> Reply {
+pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, command: &CommitPlan) -> Reply {
     let mut taken = 0;
     let mut dropped = 0;
-    for assignment in &it.assignments {
-        if assign(state, fx, assignment, it.at) {
+    for assignment in &command.assignments {
+        if assign(state, fx, assignment, command.at) {
             taken += 1;
         } else {
             dropped += 1;
@@ -35,20 +35,20 @@ pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, it: &CommitPlan) 
     Reply::Placed { taken, dropped }
 }
 
-/// Rechecks one assignment and takes it, or drops it.
-fn assign(state: &mut State, fx: &mut Effects, it: &Assignment, at: Timestamp) -> bool {
-    let Some(job) = state.jobs.get(&it.job) else { return false };
+/// Rechecks one assignment and applies it. Returns false if it is dropped.
+fn assign(state: &mut State, fx: &mut Effects, assignment: &Assignment, at: Timestamp) -> bool {
+    let Some(job) = state.jobs.get(&assignment.job) else { return false };
     let JobPhase::Queued(_) = job.phase else { return false };
-    if job.epoch != it.after || job.cancel || state.recovering.is_some() {
+    if job.epoch != assignment.after || job.cancel || state.recovering.is_some() {
         return false;
     }
     if state.is_blocked(job) {
         return false;
     }
     let job = job.clone();
-    match &it.place {
-        AssignmentPlace::Here(plan) => assign_here(state, fx, job, (plan, at)),
-        AssignmentPlace::There(plan) => peering::home::assign_there(state, fx, job, (plan, at)),
+    match &assignment.place {
+        AssignmentPlace::Here(plan) => assign_here(state, fx, job, plan, at),
+        AssignmentPlace::There(plan) => peering::home::assign_there(state, fx, job, plan, at),
     }
 }
 
@@ -56,7 +56,8 @@ fn assign_here(
     state: &mut State,
     fx: &mut Effects,
     mut job: Job,
-    (plan, at): (&LeasePlan, Timestamp),
+    plan: &LeasePlan,
+    at: Timestamp,
 ) -> bool {
     if !fits::lease_fits(state, &job.spec(), plan, at)
         || rules::reservation::bars_lease(state, &job, plan, at)
@@ -94,11 +95,11 @@ fn assign_here(
     true
 }
 
-/// Takes the GPUs and starts the lease. The caller has checked that they are free for it and has
-/// given it the next id.
+/// Allocates the GPUs and starts the lease. The caller has checked that they are available, and has
+/// assigned the next lease id.
 pub(crate) fn open(state: &mut State, fx: &mut Effects, mut lease: Lease, parts: &[PartPlan]) {
     state.agreed.last_lease = lease.id;
-    // A guest has the GPUs of its home's grants, and those are whole.
+    // A guest uses the GPUs of its home's grants, which are never shared.
     let milli = if state.is_own(&lease.home) { lease.spec.needs.gpu_milli } else { 0 };
     if state.version >= ClusterVersion::FEATURES {
         lease.first_port = ports::pick(state, lease.id, parts.iter().map(|part| &part.node));
@@ -145,7 +146,7 @@ fn take_gpus(state: &mut State, lease: &Lease, plan: &PartPlan, milli: u32) -> I
     node.incarnation
 }
 
-/// Takes in that a part has started.
+/// Records that a part has started.
 pub(crate) fn start_part(
     state: &mut State,
     fx: &mut Effects,
@@ -187,8 +188,8 @@ pub(crate) fn start_part(
     }
 }
 
-/// Takes in that a part has ended: frees its GPUs, stops the rest of the gang if it ended badly,
-/// and concludes the lease with its last part.
+/// Records that a part has ended: frees its GPUs, stops the rest of the gang if necessary, and
+/// concludes the lease with its last part.
 pub(crate) fn end_part(
     state: &mut State,
     fx: &mut Effects,
@@ -199,7 +200,7 @@ pub(crate) fn end_part(
     let Some(outcome) = &report.outcome else { return };
     let Some(lease) = state.agreed.leases.get_mut(&report.lease) else { return };
     let Some(part) = lease.part_mut(node) else { return };
-    // A part that was given up may turn out to have exited, and an exit is better than not knowing.
+    // A lost part may turn out to have exited. The real result then replaces the loss.
     let is_late = part.is_lost() && outcome.is_own();
     if part.outcome.is_some() && !is_late {
         return;
@@ -221,7 +222,7 @@ pub(crate) fn end_part(
     }
 }
 
-/// Why the other nodes of a gang stop when a part of it has ended so.
+/// Why the other nodes of a gang must stop after a part has ended with this outcome.
 fn reason_to_stop(lease: &Lease, node: &NodeId, outcome: &Outcome) -> Option<StopReason> {
     if lease.spec.ends_with_first() && outcome.ending == Ending::Exited {
         return lease.is_first(node).then_some(StopReason::FirstEnded);
@@ -252,25 +253,25 @@ fn free_gpus(state: &mut State, lease: LeaseId, node: &NodeId) {
     node.alone = node.alone.filter(|user| *user != lease);
 }
 
-/// How the whole ended, given how its parts did, and the node of the part that decided it.
+/// The outcome of the whole lease, and the node of the part that decided it.
 fn overall(lease: &Lease) -> (Outcome, Option<NodeId>) {
-    let all = || lease.parts.iter().filter_map(|part| Some((part.outcome.as_ref()?, &part.node)));
-    // Tasks that lose the others at the time limit may exit with a code of their own.
-    let limited = all().find(|(it, _)| it.cause() == Some(Cause::TimeLimit));
+    let all = lease.parts.iter().filter_map(|part| Some((part.outcome.as_ref()?, &part.node)));
+    // When some tasks are stopped at the time limit, the others may exit with an error.
+    let limited = all.clone().find(|(it, _)| it.cause() == Some(Cause::TimeLimit));
     if limited.is_none()
         && let Some(verdict) = &lease.verdict
     {
         return (verdict.clone(), None);
     }
-    let lacks_output = all().any(|(it, _)| it.lacks_output);
-    if gang_driver::has_succeeded(lease) || all().all(|(it, _)| it.is_success()) {
+    let lacks_output = all.clone().any(|(it, _)| it.lacks_output);
+    if gang_driver::has_succeeded(lease) || all.clone().all(|(it, _)| it.is_success()) {
         return (Outcome { lacks_output, ..Outcome::exited(0, 0) }, None);
     }
-    let mut deciding = all().filter(|(it, node)| !gang_driver::is_worker_exit(lease, node, it));
+    let mut deciding =
+        all.clone().filter(|(it, node)| !gang_driver::is_worker_exit(lease, node, it));
     let failed = deciding.find(|(it, _)| !it.is_success() && it.ending != Ending::Stopped);
-    let telling = limited.or(failed);
-    let telling = telling.or_else(|| all().find(|(it, _)| it.ending == Ending::Stopped));
-    match telling {
+    let decisive = limited.or(failed);
+    match decisive.or_else(|| all.clone().find(|(it, _)| it.ending == Ending::Stopped)) {
         Some((outcome, node)) => (outcome.clone(), Some(node.clone())),
         None => (Outcome::of(Ending::Lost, "no part said how it ended"), None),
     }
@@ -279,7 +280,7 @@ fn overall(lease: &Lease) -> (Outcome, Option<NodeId>) {
 fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     let started = lease.parts.iter().map(|part| part.started_at);
     let (outcome, place) = overall(lease);
-    let mut it = AttemptEnd {
+    let mut end = AttemptEnd {
         job: lease.job,
         epoch: lease.epoch,
         outcome,
@@ -288,40 +289,40 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
         ended_at: lease.parts.iter().map(|part| part.ended_at).max().unwrap_or_default(),
     };
     let saved = lease.parts.iter().filter_map(|part| part.outcome.as_ref());
-    it.outcome.saved_at = saved.map(|outcome| outcome.saved_at).max().unwrap_or_default();
-    eviction::name_cause(lease, &mut it.outcome);
-    // A gang is stopped when one of its parts has reached it.
+    end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).max().unwrap_or_default();
+    eviction::name_cause(lease, &mut end.outcome);
+    // A gang is also stopped when one of its parts reaches the time limit.
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {
-        retry::imply_limit(state.version, lease.spec.time_limit, &mut it);
+        retry::imply_limit(state.version, lease.spec.time_limit, &mut end);
     }
-    it
+    end
 }
 
 fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
     let Some(lease) = state.agreed.leases.take(&id) else { return };
-    let it = attempt_end(state, &lease);
+    let end = attempt_end(state, &lease);
     let is_own = state.is_own(&lease.home);
-    if !it.outcome.is_own() {
+    if !end.outcome.is_own() {
         lapse(state, lease.clone());
     }
     if is_own {
-        let current = state.jobs.get(&it.job).is_some_and(|job| job.epoch == it.epoch);
+        let current = state.jobs.get(&end.job).is_some_and(|job| job.epoch == end.epoch);
         if current {
-            job::end_attempt(state, fx, &it, at);
+            job::end_attempt(state, fx, &end, at);
         }
     } else {
-        end_guest(state, fx, &lease, &it);
+        end_guest(state, fx, &lease, &end);
     }
 }
 
-/// Remembers a lease that was given up, if a life of an agent that had a part of it may still tell
-/// how that part ended.
+/// Retains a lost lease if an agent incarnation that ran one of its parts may still report the end
+/// of that part.
 fn lapse(state: &mut State, lease: Lease) {
-    let may_tell = |part: &NodeAllocation| {
+    let may_be_reported = lease.parts.iter().any(|part| {
         let node = state.nodes.get(&part.node);
         part.is_lost() && node.is_some_and(|node| node.incarnation == part.incarnation)
-    };
-    if !lease.parts.iter().any(may_tell) {
+    });
+    if !may_be_reported {
         return;
     }
     for part in lease.parts.iter().filter(|part| part.is_lost()) {
@@ -336,7 +337,7 @@ fn lapse(state: &mut State, lease: Lease) {
     }
 }
 
-/// Nothing more will be heard of it, or nobody wants to know.
+/// Removes a lapsed lease whose result can no longer arrive, or is no longer needed.
 pub(crate) fn forget_lapsed(state: &mut State, id: LeaseId) {
     let Some(lease) = state.lapsed.get(&id).cloned() else { return };
     for part in &lease.parts {
@@ -345,8 +346,8 @@ pub(crate) fn forget_lapsed(state: &mut State, id: LeaseId) {
     state.agreed.lapsed.remove(&id);
 }
 
-/// A node tells how its part of a lapsed lease ended. If with that the attempt as a whole exited,
-/// the result is kept.
+/// Records the end of a node's part of a lapsed lease. If the whole attempt has thereby exited, its
+/// result is retained.
 pub(crate) fn end_lapsed(
     state: &mut State,
     fx: &mut Effects,
@@ -361,8 +362,8 @@ pub(crate) fn end_lapsed(
     }
     put_end(lease, node, report, outcome);
     let lease = lease.clone();
-    let it = attempt_end(state, &lease);
-    let exited = it.outcome.is_own();
+    let end = attempt_end(state, &lease);
+    let exited = end.outcome.is_own();
     if outcome.is_own() && !exited {
         state.node_lapsed.remove(&(node.clone(), report.lease));
         if lease.parts.iter().any(NodeAllocation::is_lost) {
@@ -374,22 +375,23 @@ pub(crate) fn end_lapsed(
         return;
     }
     if state.is_own(&lease.home) {
-        job::keep_result(state, fx, &it, at);
+        job::keep_result(state, fx, &end, at);
     } else {
-        end_guest(state, fx, &lease, &it);
+        end_guest(state, fx, &lease, &end);
     }
 }
 
-/// Records the end of a guest; of one that was forgotten as lost, so that its home hears of it.
-fn end_guest(state: &mut State, fx: &mut Effects, lease: &Lease, it: &AttemptEnd) {
-    let key = GuestKey { home: lease.home.clone(), job: it.job, epoch: it.epoch };
+/// Records the end of a guest. A guest that was removed as lost is inserted again, so that its home
+/// receives the result.
+fn end_guest(state: &mut State, fx: &mut Effects, lease: &Lease, end: &AttemptEnd) {
+    let key = GuestKey { home: lease.home.clone(), job: end.job, epoch: end.epoch };
     let guest = Guest {
         key: key.clone(),
         phase: GuestPhase::Ended,
         lease: None,
-        outcome: Some(it.outcome.clone()),
-        started_at: it.started_at,
-        ended_at: it.ended_at,
+        outcome: Some(end.outcome.clone()),
+        started_at: end.started_at,
+        ended_at: end.ended_at,
         nodes: lease.parts.iter().map(|part| part.node.clone()).collect(),
         name: lease.spec.name().into(),
         gpus: lease.spec.gpus(),
@@ -399,7 +401,7 @@ fn end_guest(state: &mut State, fx: &mut Effects, lease: &Lease, it: &AttemptEnd
     fx.insert(Effect::SyncPeer(lease.home.clone()));
 }
 
-/// Ends every part that the node still has and that `gone` picks, as nobody knows how.
+/// Ends the node's open parts that `gone` selects, as lost.
 pub(crate) fn lose_parts(
     state: &mut State,
     fx: &mut Effects,

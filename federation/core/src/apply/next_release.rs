@@ -1,12 +1,12 @@
-//! The next release, rehearsed: what it brings, so that a group of old and new members can be tried
-//! before there is anything to bring. No release has it.
+//! A mock of the next release, for testing groups of old and new members before a real change
+//! exists. No release includes it.
 
 use specs::version::ClusterVersion;
 
 use crate::command::Reply;
 use crate::state::State;
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion(12);
 
 pub(crate) fn note(state: &mut State) -> Reply {

@@ -1,4 +1,4 @@
-//! Nodes: register, suspect, restore, release, drain, and what they report.
+//! Nodes: registration, suspicion, reclaim, drain, and their reports of attempts.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,91 +18,91 @@ use crate::command::{
     RegisterNode, Reply, SuspectNode,
 };
 use crate::state::index::count_gpus;
-use crate::state::{Gpu, Lease, Node, NodeAllocation, State};
+use crate::state::{Gpu, Lease, Node, State};
 
-/// A new life of an agent: whatever an earlier life had is gone, because an agent ends orphans
-/// before its first report.
-pub(crate) fn register(state: &mut State, fx: &mut Effects, it: &RegisterNode) -> Reply {
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+/// Registers a new incarnation of an agent. The attempts of earlier incarnations are lost, because
+/// an agent ends orphans before its first report.
+pub(crate) fn register(state: &mut State, fx: &mut Effects, command: &RegisterNode) -> Reply {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("the node is not enrolled");
     };
-    if it.incarnation <= node.incarnation || it.incarnation <= node.before {
+    if command.incarnation <= node.incarnation || command.incarnation <= node.before {
         return Reply::NoOp("a later life of the agent is known");
     }
-    node.incarnation = it.incarnation;
+    node.incarnation = command.incarnation;
     node.suspicion = None;
-    node.address.clone_from(&it.inventory.address);
-    node.version.clone_from(&it.inventory.version);
-    node.source = Some(it.inventory.source);
-    node.facts.clone_from(&it.inventory.facts);
+    node.address.clone_from(&command.inventory.address);
+    node.version.clone_from(&command.inventory.version);
+    node.source = Some(command.inventory.source);
+    node.facts.clone_from(&command.inventory.facts);
     let detail = "its agent was restarted";
-    lease::lose_parts(state, fx, &it.node, detail, it.at, |_, part| {
-        part.incarnation < it.incarnation
+    lease::lose_parts(state, fx, &command.node, detail, command.at, |_, part| {
+        part.incarnation < command.incarnation
     });
-    forget_lapsed(state, it);
-    replace_gpus(state, fx, it);
-    rename_node::forget_old_name(state, &it.node);
+    forget_lapsed(state, command);
+    replace_gpus(state, fx, command);
+    rename_node::forget_old_name(state, &command.node);
     fx.insert(Effect::Plan);
-    fx.insert(Effect::SyncNode(it.node.clone()));
+    fx.insert(Effect::SyncNode(command.node.clone()));
     Reply::Done
 }
 
-/// An earlier life has nothing more to tell: the first report of a life names every end that an
-/// earlier one left, and is recorded before the life is.
-fn forget_lapsed(state: &mut State, it: &RegisterNode) {
-    let is_over = |part: &NodeAllocation| {
-        part.node == it.node && part.incarnation < it.incarnation && part.is_lost()
-    };
-    let lapsed = state.lapsed_of(&it.node);
-    let over: Vec<LeaseId> =
-        lapsed.filter(|lease| lease.parts.iter().any(is_over)).map(|lease| lease.id).collect();
+/// Removes the lapsed leases of earlier incarnations. The first report of an incarnation includes
+/// every end that earlier ones left, and is recorded before the registration.
+fn forget_lapsed(state: &mut State, command: &RegisterNode) {
+    let lapsed = state.lapsed_of(&command.node).filter(|lease| {
+        let mut lost = lease.parts.iter().filter(|part| part.is_lost());
+        lost.any(|part| part.node == command.node && part.incarnation < command.incarnation)
+    });
+    let over: Vec<LeaseId> = lapsed.map(|lease| lease.id).collect();
     for lease in over {
         lease::forget_lapsed(state, lease);
     }
 }
 
-/// Takes over the inventory; a granted GPU stays granted if it is there and of the same class.
-fn replace_gpus(state: &mut State, fx: &mut Effects, it: &RegisterNode) {
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else { return };
+/// Replaces the inventory. A granted GPU stays granted if it still exists and has the same class.
+fn replace_gpus(state: &mut State, fx: &mut Effects, command: &RegisterNode) {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else { return };
     let before = count_gpus(node);
     let old = core::mem::take(&mut node.gpus);
     let absent = core::mem::take(&mut node.absent);
     let mut gpus: Vec<Gpu> = Vec::new();
-    for info in &it.inventory.gpus {
+    for info in &command.inventory.gpus {
         if gpus.iter().any(|gpu| gpu.info.index == info.index) {
             continue;
         }
-        let info = &super::sized_classes::recorded(state.version, Some(it.inventory.source), info);
+        let info =
+            &super::sized_classes::recorded(state.version, Some(command.inventory.source), info);
         let before = old.iter().find(|gpu| gpu.info.index == info.index);
         let same = before.filter(|gpu| gpu.info.class == info.class);
         let grant = same.and_then(|gpu| gpu.grant);
         let same = same.filter(|gpu| gpu.info.uuid == info.uuid);
-        // A device keeps its health record when a later agent release gives it another class.
+        // A device retains its health record when a later agent release changes its class.
         let has_identity = state.version >= SIZED_SINCE && !info.uuid.is_empty();
         let same = same.or(before.filter(|gpu| has_identity && gpu.info.uuid == info.uuid));
-        let same = same.or_else(|| burn_in::absent(&absent, info));
+        let same = same.or_else(|| burn_in::find_device(&absent, info));
         // A lease that outlives a restart cannot exist: its part was lost above.
-        gpus.push(health::inherit(state, it.inventory.source, info, same, grant));
+        gpus.push(health::inherit(state, command.inventory.source, info, same, grant));
     }
-    let absent = burn_in::leave(state, &it.node, old, absent, &gpus);
+    let absent = burn_in::end_incarnation(state, &command.node, old, absent, &gpus);
     let carry = state.version >= ClusterVersion::DEMANDS;
-    if let Some(node) = state.agreed.nodes.get_mut(&it.node) {
+    if let Some(node) = state.agreed.nodes.get_mut(&command.node) {
         node.gpus = gpus;
         node.absent = absent;
-        // Nothing runs there, so what is granted can carry all that it should.
+        // Nothing runs on the node, so every granted GPU can carry its full share.
         node.gpus.iter_mut().for_each(|gpu| gpu.carries = carry && gpu.grant.is_some());
         state.gpus = state.gpus.saturating_sub(before).saturating_add(count_gpus(node));
     }
-    peering::host::shrink_grants(state, fx, &it.node);
+    peering::host::shrink_grants(state, fx, &command.node);
 }
 
-pub(crate) fn suspect(state: &mut State, it: &SuspectNode) -> Reply {
+pub(crate) fn suspect(state: &mut State, command: &SuspectNode) -> Reply {
     let revision = state.revision;
-    let since = recorded_time(state, it.at);
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let since = recorded_time(state, command.at);
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
-    if node.incarnation != it.incarnation
+    if node.incarnation != command.incarnation
         || node.incarnation == Incarnation(0)
         || node.suspicion.is_some()
     {
@@ -121,50 +121,51 @@ pub(super) fn recorded_time(state: &State, at: Option<Timestamp>) -> Timestamp {
 pub(crate) fn clear_suspicion(
     state: &mut State,
     fx: &mut Effects,
-    it: &ClearNodeSuspicion,
+    command: &ClearNodeSuspicion,
 ) -> Reply {
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
-    if node.suspicion != Some(it.suspicion) {
+    if node.suspicion != Some(command.suspicion) {
         return Reply::NoOp("the suspicion named is not the present one");
     }
     node.suspicion = None;
     fx.insert(Effect::Plan);
-    fx.insert(Effect::SyncNode(it.node.clone()));
-    sync_homes(state, fx, &it.node);
+    fx.insert(Effect::SyncNode(command.node.clone()));
+    sync_homes(state, fx, &command.node);
     Reply::Done
 }
 
-pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, it: &ReclaimNode) -> Reply {
+pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, command: &ReclaimNode) -> Reply {
     let detail = "its node was not heard for longer than a lease";
-    lose_parts(state, fx, (&it.node, it.suspicion, it.at), detail, |lease| {
+    lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |lease| {
         lease.spec.on_partition == OnPartition::Restart
     })
 }
 
-pub(crate) fn reclaim_jobs(state: &mut State, fx: &mut Effects, it: &ReclaimJobs) -> Reply {
+pub(crate) fn reclaim_jobs(state: &mut State, fx: &mut Effects, command: &ReclaimJobs) -> Reply {
     let detail = "its node was silent for as long as it allows";
     let own = state.own().cloned();
-    lose_parts(state, fx, (&it.node, it.suspicion, it.at), detail, |lease| {
-        let is_asked = lease.spec.restart_after.is_some_and(|span| span <= it.silence);
-        is_asked
+    lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |lease| {
+        lease.spec.restart_after.is_some_and(|span| span <= command.silence)
             && Some(&lease.home) == own.as_ref()
             && lease.spec.on_partition == OnPartition::Restart
     })
 }
 
-/// Also of jobs that wait out partitions: their node does not run on behind one.
-pub(crate) fn fence(state: &mut State, fx: &mut Effects, it: &FenceNode) -> Reply {
+/// Also reclaims jobs that wait out partitions: the machine is off, so they cannot be running.
+pub(crate) fn fence(state: &mut State, fx: &mut Effects, command: &FenceNode) -> Reply {
     let detail = "its machine was switched off";
-    lose_parts(state, fx, (&it.node, it.suspicion, it.at), detail, |_| true)
+    lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |_| true)
 }
 
-/// Ends the parts that a node had, unless it was heard since.
+/// Ends the node's selected parts as lost, if the named suspicion is the current one.
 fn lose_parts(
     state: &mut State,
     fx: &mut Effects,
-    (node, suspicion, at): (&NodeId, Revision, Timestamp),
+    node: &NodeId,
+    suspicion: Revision,
+    at: Timestamp,
     detail: &str,
     is_lost: impl Fn(&Lease) -> bool,
 ) -> Reply {
@@ -175,54 +176,58 @@ fn lose_parts(
     Reply::Done
 }
 
-pub(crate) fn drain(state: &mut State, fx: &mut Effects, it: &DrainNode) -> Reply {
-    let note = it.note.clone().filter(|_| it.drain && state.version >= ClusterVersion::ENDINGS);
-    reboot::follow_drain(state, it);
-    let Some(node) = state.agreed.nodes.get_mut(&it.node) else {
+pub(crate) fn drain(state: &mut State, fx: &mut Effects, command: &DrainNode) -> Reply {
+    let note =
+        command.note.clone().filter(|_| command.drain && state.version >= ClusterVersion::ENDINGS);
+    reboot::follow_drain(state, command);
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
-    node.draining = it.drain;
+    node.draining = command.drain;
     node.drained = note.map(Box::new);
     fx.insert(Effect::Plan);
-    sync_homes(state, fx, &it.node);
+    sync_homes(state, fx, &command.node);
     Reply::Done
 }
 
-pub(crate) fn mark(state: &mut State, fx: &mut Effects, it: &MarkNode) -> Reply {
+pub(crate) fn mark(state: &mut State, fx: &mut Effects, command: &MarkNode) -> Reply {
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version knows nothing of unsound nodes");
     }
-    let since = recorded_time(state, it.at);
-    let Some(node) =
-        state.agreed.nodes.get_mut(&it.node).filter(|node| node.incarnation <= it.incarnation)
+    let since = recorded_time(state, command.at);
+    let Some(node) = state
+        .agreed
+        .nodes
+        .get_mut(&command.node)
+        .filter(|node| node.incarnation <= command.incarnation)
     else {
         return Reply::NoOp("there is no such node, or a later life of its agent is known");
     };
-    node.trouble = it.trouble.clone().map(Box::new);
+    node.trouble = command.trouble.clone().map(Box::new);
     node.history.0.trouble_since = since;
     fx.insert(Effect::Plan);
-    sync_homes(state, fx, &it.node);
+    sync_homes(state, fx, &command.node);
     Reply::Done
 }
 
-/// An end is true whichever life reports it; anything else only from the life that has the part.
-pub(crate) fn record_parts(state: &mut State, fx: &mut Effects, it: &RecordParts) -> Reply {
-    for report in &it.attempts {
-        let lapsed = state.lapsed.get(&report.lease).and_then(|lease| lease.part(&it.node));
-        if lapsed.is_some_and(|part| it.incarnation >= part.incarnation)
+/// An end is accepted from the part's incarnation or a later one; a start only from the part's own.
+pub(crate) fn record_parts(state: &mut State, fx: &mut Effects, command: &RecordParts) -> Reply {
+    for report in &command.attempts {
+        let lapsed = state.lapsed.get(&report.lease).and_then(|lease| lease.part(&command.node));
+        if lapsed.is_some_and(|part| command.incarnation >= part.incarnation)
             && report.phase == AttemptPhase::Ended
         {
-            lease::end_lapsed(state, fx, &it.node, report, it.at);
+            lease::end_lapsed(state, fx, &command.node, report, command.at);
             continue;
         }
         let lease = state.leases.get(&report.lease);
-        let Some(part) = lease.and_then(|lease| lease.part(&it.node)) else { continue };
+        let Some(part) = lease.and_then(|lease| lease.part(&command.node)) else { continue };
         match report.phase {
-            AttemptPhase::Ended if it.incarnation >= part.incarnation => {
-                lease::end_part(state, fx, &it.node, report, it.at);
+            AttemptPhase::Ended if command.incarnation >= part.incarnation => {
+                lease::end_part(state, fx, &command.node, report, command.at);
             }
-            AttemptPhase::Running if it.incarnation == part.incarnation => {
-                lease::start_part(state, fx, &it.node, report);
+            AttemptPhase::Running if command.incarnation == part.incarnation => {
+                lease::start_part(state, fx, &command.node, report);
             }
             AttemptPhase::Starting
             | AttemptPhase::Running

@@ -1,7 +1,7 @@
 //! Ports: each lease has a block of consecutive ports that no other lease on its nodes has.
 //!
-//! The blocks end below 29500, the default port of PyTorch, and so below the ports that Linux gives to outgoing connections and
-//! Kubernetes to services. They begin above the ports of Ray's workers.
+//! The blocks end below 29500, the default port of PyTorch, and so below Linux's ephemeral ports
+//! and Kubernetes' node ports. They begin above the ports of Ray's workers.
 
 use alloc::collections::BTreeSet;
 
@@ -23,8 +23,9 @@ fn usual(lease: LeaseId) -> u32 {
     FIRST + block * BLOCK
 }
 
-/// The first port of a block that no other lease on these nodes has. Consecutive leases get different blocks, so that a port is
-/// not used again at once. With as many leases on a node as there are blocks, two leases share one.
+/// The first port of a block that no other lease on these nodes has. Consecutive leases get
+/// different blocks, so that a port is not used again at once. With as many leases on a node as
+/// there are blocks, two leases share one.
 pub(crate) fn pick<'a>(
     state: &State,
     lease: LeaseId,

@@ -1,19 +1,19 @@
-//! Which jobs may be stopped for which. The planner and the recheck in the log both ask here.
+//! Which jobs may preempt which. Both the planner and the recheck in `apply` use this.
 //!
-//! A job may have the GPUs of preemptible jobs of lower priority that run here. One whose account is
-//! still below what it is guaranteed may also have those of equal priority whose accounts hold more
-//! than that (what they have borrowed, decision 0017). Jobs of equal priority stop each other for
-//! nothing else, so two never take turns.
+//! A job may preempt local preemptible jobs of lower priority. If its account is below its
+//! guarantee, it may also preempt jobs of equal priority whose accounts hold more than their
+//! guarantee (borrowed GPUs, decision 0017). There is no other preemption within a priority, so two
+//! jobs never preempt each other in turn.
 //!
 //! # Invariants
-//! * A job is stopped for others [`PREEMPTIONS_MAX`] times, from then on only after it has run for
-//!   [`SPARED_FOR`] each time, and never loses a retry by it.
-//! * For a job of equal priority no account is taken below what it is guaranteed. An account is
-//!   guaranteed no more than those above it.
-//! * All that a command names is stopped, or nothing. If several are under way at once, the leader
-//!   sees that they go together, and from [`ClusterVersion::SITES`] on so does the log.
-//! * Nothing is free before an agent said that it has ended, or its lease ran out: this only asks for
-//!   the stop.
+//! * After [`PREEMPTIONS_MAX`] preemptions, a job is preempted only once its attempt has run for
+//!   [`SPARED_FOR`]. A preemption never costs a retry.
+//! * A job of equal priority never takes an account below its guarantee. An account is guaranteed
+//!   no more than its parents.
+//! * A command stops all of its victims, or none. The leader checks that concurrent preemptions are
+//!   compatible; from [`ClusterVersion::SITES`] on, so does `apply`.
+//! * A preemption only requests the stop. A GPU is free once its agent has reported the end, or its
+//!   lease has expired.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -32,24 +32,24 @@ use crate::rules::{self, fits};
 use crate::state::charge::{Charge, UseKey};
 use crate::state::{Job, JobPhase, Lease, Leased, PreemptedJobs, Preemption, State, StopReason};
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::PREEMPTION;
-/// After so many times a job is spared for a time. Sites have few priorities, and usually no more than
-/// three above one that is preemptible: a job may make way for each of them once.
+/// After this many preemptions a job is protected for a time. Sites have few priorities, usually at
+/// most three above a preemptible one, so a job may yield to each of them once.
 pub const PREEMPTIONS_MAX: u32 = 3;
-/// How long it then runs at least: before [`ClusterVersion::ENDINGS`] to its end.
+/// The minimum run time of a protected job. Below [`ClusterVersion::ENDINGS`] it runs to its end.
 pub const SPARED_FOR: Millis = Millis(3_600_000);
-/// Most jobs that are stopped for one: as many as a gang has nodes, in practice.
+/// Maximum number of victims of one preemption: in practice, the size of the largest gang.
 pub(crate) const VICTIMS_MAX: usize = 1_024;
-/// Most of them that the job remembers.
+/// Maximum number of victims in a job's record.
 const REMEMBERED_MAX: usize = 16;
 
-/// Stops that are decided and have not happened yet.
+/// Stops that are decided but not complete.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StopsUnderWay {
-    /// To those for whom others are stopped.
+    /// GPUs promised to the preempting jobs.
     promised: BTreeMap<UseKey, GpuCount>,
-    /// By those who are stopped.
+    /// GPUs that the victims lose.
     lost: BTreeMap<UseKey, GpuCount>,
 }
 
@@ -69,7 +69,7 @@ fn sum_under(state: &State, sums: &BTreeMap<UseKey, GpuCount>, key: &UseKey) -> 
 }
 
 impl StopsUnderWay {
-    /// Counts what whoever is being stopped still holds as lost.
+    /// Counts the GPUs of all stopping local jobs as lost.
     pub(crate) fn of(state: &State) -> Self {
         let mut pending = Self::default();
         let stopping = state.leases.values().filter(|lease| lease.stop.is_some());
@@ -91,22 +91,23 @@ impl StopsUnderWay {
     }
 }
 
-/// A job that waits for GPUs of a class, and what it may take.
+/// A queued job that needs GPUs of a class, and the rules for selecting its victims.
 #[derive(Debug, Clone)]
 pub(crate) struct PreemptionCase<'a> {
     state: &'a State,
     priority: u32,
     class: GpuClass,
-    /// Its account and those above it, the largest first.
+    /// Its account and the parent accounts, the topmost first.
     line: Vec<AccountId>,
-    /// The accounts among them that have a guarantee, and whether they are due the job's GPUs.
+    /// The accounts in `line` that have a guarantee, and whether each is entitled to the job's
+    /// GPUs.
     due: Vec<(AccountId, bool)>,
     pending: StopsUnderWay,
     at: Timestamp,
 }
 
 impl<'a> PreemptionCase<'a> {
-    /// None if the job would not run here on that class whoever made room.
+    /// None if the job could not run here on that class even after a preemption.
     pub(crate) fn new(
         state: &'a State,
         job: &Job,
@@ -127,30 +128,31 @@ impl<'a> PreemptionCase<'a> {
         }
         let line = job.account().line().collect::<Vec<_>>();
         let class = class.clone();
-        let due_of = |account: &AccountId| {
+        let due = line.iter().filter_map(|account| {
             let is_due = rules::quota::is_due(state, account, Some(&class), |limit| {
                 let key = UseKey { account: account.clone(), class: limit.class.clone() };
                 let promised = sum_under(state, &pending.promised, &key);
                 held(state, &key).plus(promised).plus(spec.gpus()) <= limit.guaranteed
             });
             Some((account.clone(), is_due?))
-        };
-        let due = line.iter().filter_map(due_of).collect();
+        });
+        let due = due.collect();
         Some(Self { state, priority: spec.priority, class, line, due, pending, at })
     }
 
-    /// True if the lease may be stopped, besides those that are stopped already.
+    /// True if the lease may be preempted, in addition to the victims so far.
     pub(crate) fn may_stop(&self, lease: &Lease) -> bool {
         let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
         lease.spec.priority < self.priority
             || (lease.spec.priority == self.priority && self.is_borrowed(victim, lease))
     }
 
-    /// True if all of it is more than its accounts are guaranteed, and is due to the job's.
+    /// True if the whole lease exceeds the guarantees of the victim's accounts, and the job's
+    /// account is entitled to it.
     fn is_borrowed(&self, victim: &Job, lease: &Lease) -> bool {
         let line: Vec<AccountId> = victim.account().line().collect();
         let mut due = self.due.iter().filter(|(account, _)| !line.contains(account));
-        // The largest of the accounts that the two do not share speaks for those below it.
+        // The topmost account that the two jobs do not share decides for its subaccounts.
         let is_due = if self.state.version < ClusterVersion::ENDINGS {
             due.any(|(_, is_due)| *is_due)
         } else {
@@ -160,7 +162,7 @@ impl<'a> PreemptionCase<'a> {
         is_due && !others.any(|account| self.would_lack(account, lease))
     }
 
-    /// True if the account would be due GPUs once it has lost the lease.
+    /// True if the account would be below its guarantee without the lease.
     fn would_lack(&self, account: &AccountId, lease: &Lease) -> bool {
         let is_due = rules::quota::is_due(self.state, account, Some(&self.class), |limit| {
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
@@ -194,14 +196,14 @@ fn victim<'a>(state: &'a State, lease: &Lease, class: &GpuClass, at: Timestamp) 
     }
 }
 
-/// True if the job was stopped so often that it is left alone for now.
+/// True if the job was preempted so often that it is currently protected.
 fn is_spared(state: &State, job: &Job, at: Timestamp) -> bool {
     let started = job.attempt(job.epoch).map(|it| it.started_at).filter(|it| *it != Timestamp(0));
     let has_run = started.is_some_and(|started| at.0.saturating_sub(started.0) >= SPARED_FOR.0);
     job.preemptions >= PREEMPTIONS_MAX && !(has_run && state.version >= ClusterVersion::ENDINGS)
 }
 
-/// The lease of that very attempt.
+/// The lease of exactly that attempt.
 fn lease_of<'a>(state: &'a State, key: &AttemptKey) -> Option<&'a Lease> {
     let job = state.jobs.get(&key.job).filter(|job| job.epoch == key.epoch)?;
     match &job.phase {
@@ -214,15 +216,16 @@ fn lease_of<'a>(state: &'a State, key: &AttemptKey) -> Option<&'a Lease> {
 ///
 /// # Errors
 /// The first condition of the plan that no longer holds.
-fn recheck(state: &State, it: &PreemptJobs) -> Result<Vec<LeaseId>, &'static str> {
-    let job = state.jobs.get(&it.job).ok_or("there is no such job")?;
-    if job.epoch != it.after || job.room_made() != it.times {
+fn recheck(state: &State, command: &PreemptJobs) -> Result<Vec<LeaseId>, &'static str> {
+    let job = state.jobs.get(&command.job).ok_or("there is no such job")?;
+    if job.epoch != command.after || job.room_made() != command.times {
         return Err("the job has had its turn since");
     }
-    let case = PreemptionCase::new(state, job, &job.spec(), &it.class, under_way(state), it.at);
+    let case =
+        PreemptionCase::new(state, job, &job.spec(), &command.class, under_way(state), command.at);
     let mut case = case.ok_or("the job does not wait for that")?;
     let mut leases = BTreeSet::new();
-    for key in &it.victims {
+    for key in &command.victims {
         let lease = lease_of(state, key).ok_or("a job that was to be stopped does not run")?;
         if !case.may_stop(lease) || !leases.insert(lease.id) {
             return Err("a job that was to be stopped may not be");
@@ -235,8 +238,9 @@ fn recheck(state: &State, it: &PreemptJobs) -> Result<Vec<LeaseId>, &'static str
     Ok(leases.into_iter().collect())
 }
 
-/// Stops that the log counts as decided already, also by a leader that this one's planner did not
-/// know of. Before, the log checked each command alone, and members that do so still must agree.
+/// The stops that `apply` counts as decided, including those of an earlier leader that the planner
+/// did not know of. Below [`ClusterVersion::SITES`] each command is checked alone, as members of
+/// that version do.
 fn under_way(state: &State) -> StopsUnderWay {
     if state.version < ClusterVersion::SITES {
         StopsUnderWay::default()
@@ -245,47 +249,47 @@ fn under_way(state: &State) -> StopsUnderWay {
     }
 }
 
-pub(crate) fn preempt(state: &mut State, fx: &mut Effects, it: &PreemptJobs) -> Reply {
+pub(crate) fn preempt(state: &mut State, fx: &mut Effects, command: &PreemptJobs) -> Reply {
     if state.version < SINCE {
         return Reply::NoOp("the site's version stops no job for another");
     }
-    let leases = match recheck(state, it) {
+    let leases = match recheck(state, command) {
         Ok(leases) => leases,
         Err(why) => {
             fx.insert(Effect::Plan);
             return Reply::NoOp(why);
         }
     };
-    for key in &it.victims {
+    for key in &command.victims {
         let Some(job) = state.agreed.jobs.get_mut(&key.job) else { continue };
         job.preemptions += 1;
         if let Some(attempt) = job.attempt_mut(key.epoch) {
-            attempt.preempted = Some(Box::new(Preemption { by: it.job, at: it.at }));
+            attempt.preempted = Some(Box::new(Preemption { by: command.job, at: command.at }));
         }
     }
     for lease in leases {
         job::stop_lease(state, fx, lease, StopReason::Preempted);
     }
-    if let Some(job) = state.agreed.jobs.get_mut(&it.job) {
-        remember(job, &it.victims);
+    if let Some(job) = state.agreed.jobs.get_mut(&command.job) {
+        remember(job, &command.victims);
     }
     Reply::Done
 }
 
 fn remember(job: &mut Job, victims: &[AttemptKey]) {
-    let none = || Box::new(PreemptedJobs { times: 0, jobs: Vec::new() });
-    let room = job.made_room.get_or_insert_with(none);
-    room.times = room.times.saturating_add(1);
-    room.jobs.retain(|id| victims.iter().all(|key| key.job != *id));
-    room.jobs.extend(victims.iter().map(|key| key.job));
-    let over = room.jobs.len().saturating_sub(REMEMBERED_MAX);
-    room.jobs.drain(..over);
+    let record =
+        job.made_room.get_or_insert_with(|| Box::new(PreemptedJobs { times: 0, jobs: Vec::new() }));
+    record.times = record.times.saturating_add(1);
+    record.jobs.retain(|id| victims.iter().all(|key| key.job != *id));
+    record.jobs.extend(victims.iter().map(|key| key.job));
+    let excess = record.jobs.len().saturating_sub(REMEMBERED_MAX);
+    record.jobs.drain(..excess);
 }
 
-/// Jobs stopped for it that have not ended yet.
+/// The job's victims that have not stopped yet.
 pub(crate) fn still_there<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = JobId> + 'a {
-    let made = job.made_room.iter().flat_map(|room| room.jobs.iter().copied());
-    made.filter(|id| {
+    let victims = job.made_room.iter().flat_map(|record| record.jobs.iter().copied());
+    victims.filter(|id| {
         let other = state.jobs.get(id).filter(|other| match other.phase {
             JobPhase::Leased(_) => true,
             JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => false,

@@ -1,4 +1,4 @@
-//! Commands that set quotas, and the counting of what jobs hold.
+//! Commands that set quotas, and the charging of running jobs.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use crate::command::{PartPlan, RemoveAccount, RemoveQuota, Reply, SetPriorities,
 use crate::state::charge::{Charge, GpuUse, add, charge_of, keys};
 use crate::state::{Job, JobPhase, State};
 
-/// Most accounts that a site keeps quotas of.
+/// Maximum number of accounts with a quota.
 pub(crate) const QUOTAS_MAX: usize = 65_536;
 
 /// The class of a lease's GPUs. The caller has checked that they are all of one.
@@ -26,14 +26,14 @@ pub(crate) fn class_of(state: &State, parts: &[PartPlan]) -> Option<GpuClass> {
     gpus.iter().find(|gpu| gpu.info.index == *first).map(|gpu| gpu.info.class.clone())
 }
 
-/// Counts what the job has begun to hold.
+/// Charges a job that has just been placed.
 pub(crate) fn charge(state: &mut State, job: &Job) {
     if let Some(charge) = charge_of(job) {
         add(&mut state.used, &mut state.running, &charge);
     }
 }
 
-/// Counts no longer what the job holds.
+/// Removes the job's charge, and returns it.
 pub(crate) fn discharge(state: &mut State, id: JobId) -> Option<Charge> {
     let charge = state.jobs.get(&id).and_then(charge_of)?;
     for key in keys(&charge) {
@@ -59,15 +59,15 @@ fn refuse(message: String) -> Reply {
     Reply::Refused(Fault::new(FaultCode::InvalidArgument, message))
 }
 
-pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetQuota) -> Reply {
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetQuota) -> Reply {
     if state.version < ClusterVersion::QUEUEING {
         return Reply::NoOp("the site's version has no quota");
     }
-    if it.weight > WEIGHT_MAX {
-        return refuse(alloc::format!("a weight of {} is more than {WEIGHT_MAX}", it.weight));
+    if command.weight > WEIGHT_MAX {
+        return refuse(alloc::format!("a weight of {} is more than {WEIGHT_MAX}", command.weight));
     }
-    let mut quota = state.quotas.get(&it.account).cloned().unwrap_or_else(none);
-    if let Some(limit) = &it.limit {
+    let mut quota = state.quotas.get(&command.account).cloned().unwrap_or_else(unlimited);
+    if let Some(limit) = &command.limit {
         if let Some(max) = limit.max.filter(|max| limit.guaranteed > *max) {
             let guaranteed = limit.guaranteed;
             return refuse(alloc::format!(
@@ -79,13 +79,13 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetQuota) -> Reply {
     if quota.limits.len() > LIMITS_MAX {
         return refuse(alloc::format!("an account has at most {LIMITS_MAX} limits"));
     }
-    if it.weight > 0 {
-        quota.weight = it.weight;
+    if command.weight > 0 {
+        quota.weight = command.weight;
     }
-    keep(state, fx, &it.account, quota)
+    store(state, fx, &command.account, quota)
 }
 
-fn keep(state: &mut State, fx: &mut Effects, account: &AccountId, quota: Quota) -> Reply {
+fn store(state: &mut State, fx: &mut Effects, account: &AccountId, quota: Quota) -> Reply {
     if state.quotas.len() >= QUOTAS_MAX && !state.quotas.contains(account) {
         return refuse(alloc::format!("a site has at most {QUOTAS_MAX} accounts"));
     }
@@ -94,21 +94,27 @@ fn keep(state: &mut State, fx: &mut Effects, account: &AccountId, quota: Quota) 
     Reply::Done
 }
 
-/// Counts for jobs that are admitted from then on.
-pub(crate) fn set_priorities(state: &mut State, fx: &mut Effects, it: &SetPriorities) -> Reply {
+/// Affects only jobs that are admitted later.
+pub(crate) fn set_priorities(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &SetPriorities,
+) -> Reply {
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version has no priorities of accounts");
     }
-    if let Some(high) = it.max.into_iter().chain(it.default).find(|it| *it > PRIORITY_MAX) {
+    if let Some(high) =
+        command.max.into_iter().chain(command.default).find(|value| *value > PRIORITY_MAX)
+    {
         return refuse(alloc::format!("a priority of {high} is more than {PRIORITY_MAX}"));
     }
-    let mut quota = state.quotas.get(&it.account).cloned().unwrap_or_else(none);
-    quota.priority_max = it.max.or(quota.priority_max).filter(|max| *max < PRIORITY_MAX);
-    quota.priority_default = it.default.or(quota.priority_default);
-    keep(state, fx, &it.account, quota)
+    let mut quota = state.quotas.get(&command.account).cloned().unwrap_or_else(unlimited);
+    quota.priority_max = command.max.or(quota.priority_max).filter(|max| *max < PRIORITY_MAX);
+    quota.priority_default = command.default.or(quota.priority_default);
+    store(state, fx, &command.account, quota)
 }
 
-fn none() -> Quota {
+fn unlimited() -> Quota {
     Quota { limits: Vec::new(), weight: 0, priority_max: None, priority_default: None }
 }
 
@@ -120,8 +126,8 @@ fn put(quota: &mut Quota, limit: Limit) {
     }
 }
 
-pub(crate) fn remove(state: &mut State, fx: &mut Effects, it: &RemoveQuota) -> Reply {
-    if !state.agreed.quotas.remove(&it.account) {
+pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveQuota) -> Reply {
+    if !state.agreed.quotas.remove(&command.account) {
         return Reply::NoOp("the account has no quota");
     }
     fx.insert(Effect::Plan);
@@ -129,16 +135,24 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, it: &RemoveQuota) -> R
 }
 
 /// All or nothing: an account that is still in use stays as it is.
-pub(crate) fn remove_account(state: &mut State, fx: &mut Effects, it: &RemoveAccount) -> Reply {
+pub(crate) fn remove_account(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &RemoveAccount,
+) -> Reply {
     if state.version < ClusterVersion::WORKFLOWS {
         return Reply::NoOp("the site's version removes no accounts");
     }
-    if let Err(fault) = check_unused(state, &it.account) {
+    if let Err(fault) = check_unused(state, &command.account) {
         return Reply::Refused(fault);
     }
-    let recorded: Vec<AccountId> =
-        state.recent.keys().filter(|account| is_within(account, &it.account)).cloned().collect();
-    let had_quota = state.agreed.quotas.remove(&it.account);
+    let recorded: Vec<AccountId> = state
+        .recent
+        .keys()
+        .filter(|account| is_within(account, &command.account))
+        .cloned()
+        .collect();
+    let had_quota = state.agreed.quotas.remove(&command.account);
     if !had_quota && recorded.is_empty() {
         return Reply::NoOp("there is no such account");
     }
@@ -176,7 +190,7 @@ fn is_within(account: &AccountId, top: &AccountId) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// From now on classes are counted: whatever runs gets the class of its GPUs.
+/// Recharges all running local jobs with the current class of their GPUs.
 pub(crate) fn charge_running(state: &mut State) {
     let leased: Vec<(JobId, Option<GpuClass>)> = state
         .leases

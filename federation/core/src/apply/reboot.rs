@@ -35,11 +35,11 @@ struct RebootGroup<'a> {
     queued: Vec<&'a NodeId>,
 }
 
-pub(crate) fn request(state: &mut State, fx: &mut Effects, it: &RequestReboots) -> Reply {
+pub(crate) fn request(state: &mut State, fx: &mut Effects, command: &RequestReboots) -> Reply {
     if state.version < ClusterVersion::WORKFLOWS {
         return Reply::NoOp("the site's version has no reboots");
     }
-    let nodes = &it.request.nodes;
+    let nodes = &command.request.nodes;
     if let Some(unknown) = nodes.iter().find(|node| !state.nodes.contains(*node)) {
         let fault = Fault::new(FaultCode::NotFound, format!("there is no node {unknown}"));
         return Reply::Refused(fault.with_hint("no node was changed; see `federation node ls`"));
@@ -50,17 +50,17 @@ pub(crate) fn request(state: &mut State, fx: &mut Effects, it: &RequestReboots) 
         return Reply::Refused(Fault::new(FaultCode::InvalidArgument, message));
     }
     for node in nodes {
-        enqueue(state, node, it);
+        enqueue(state, node, command);
     }
-    advance(state, fx, it.at);
+    advance(state, fx, command.at);
     Reply::Done
 }
 
 /// Replaces an earlier request for the node, unless its reboot is under way.
-fn enqueue(state: &mut State, id: &NodeId, it: &RequestReboots) {
+fn enqueue(state: &mut State, id: &NodeId, command: &RequestReboots) {
     let request = state.revision;
     let Some(node) = state.agreed.nodes.get_mut(id) else { return };
-    if node.history.reboot_request > it.request.seen {
+    if node.history.reboot_request > command.request.seen {
         return;
     }
     node.history.0.reboot_request = request;
@@ -70,12 +70,12 @@ fn enqueue(state: &mut State, id: &NodeId, it: &RequestReboots) {
     }
     let reboot = Reboot {
         request,
-        parallel: it.request.parallel,
+        parallel: command.request.parallel,
         phase: RebootPhase::Queued,
-        since: it.at,
-        by: it.by.clone(),
-        why: it.request.why.clone(),
-        deadline: it.request.deadline,
+        since: command.at,
+        by: command.by.clone(),
+        why: command.request.why.clone(),
+        deadline: command.request.deadline,
         boot_id: String::new(),
         incarnation: Incarnation(0),
         failure: String::new(),
@@ -84,8 +84,8 @@ fn enqueue(state: &mut State, id: &NodeId, it: &RequestReboots) {
     state.agreed.reboots.insert(id.clone(), reboot);
 }
 
-/// The queued nodes whose turn has come: drained ones first, then those with the fewest jobs. Under
-/// a limit, a silent node is skipped until it reports again, because it would block the others.
+/// The queued nodes that are due: drained ones first, then the ones with the fewest jobs. Under a
+/// limit, a silent node is skipped until it reports again, because it would block the others.
 pub(crate) fn due(state: &State) -> Vec<NodeId> {
     let mut groups: BTreeMap<Revision, RebootGroup<'_>> = BTreeMap::new();
     for (id, reboot) in state.reboots.iter() {
@@ -162,63 +162,63 @@ fn start_drain(state: &mut State, id: &NodeId, at: Timestamp) {
     node.drained = Some(Box::new(note));
 }
 
-pub(crate) fn order(state: &mut State, fx: &mut Effects, it: &OrderReboot) -> Reply {
-    if state.leases_of(&it.node).next().is_some() {
+pub(crate) fn order(state: &mut State, fx: &mut Effects, command: &OrderReboot) -> Reply {
+    if state.leases_of(&command.node).next().is_some() {
         return Reply::NoOp("the node has jobs");
     }
-    if state.nodes.get(&it.node).is_none_or(|node| node.incarnation != it.incarnation) {
+    if state.nodes.get(&command.node).is_none_or(|node| node.incarnation != command.incarnation) {
         return Reply::NoOp("the boot id is from another incarnation of the agent");
     }
-    let reboot = state.agreed.reboots.get_mut(&it.node).filter(|reboot| {
-        reboot.request == it.order.request && reboot.phase == RebootPhase::Draining
+    let reboot = state.agreed.reboots.get_mut(&command.node).filter(|reboot| {
+        reboot.request == command.order.request && reboot.phase == RebootPhase::Draining
     });
     let Some(reboot) = reboot else { return Reply::NoOp("the node does not wait for this order") };
     reboot.phase = RebootPhase::Rebooting;
-    reboot.since = it.at;
-    reboot.boot_id.clone_from(&it.order.boot_id);
-    reboot.incarnation = it.incarnation;
-    fx.insert(Effect::SyncNode(it.node.clone()));
+    reboot.since = command.at;
+    reboot.boot_id.clone_from(&command.order.boot_id);
+    reboot.incarnation = command.incarnation;
+    fx.insert(Effect::SyncNode(command.node.clone()));
     Reply::Done
 }
 
-pub(crate) fn end(state: &mut State, fx: &mut Effects, it: &EndReboot) -> Reply {
-    let reboot = state.agreed.reboots.get_mut(&it.node);
-    let reboot =
-        reboot.filter(|reboot| reboot.request == it.request && reboot.phase != RebootPhase::Queued);
+pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndReboot) -> Reply {
+    let reboot = state.agreed.reboots.get_mut(&command.node);
+    let reboot = reboot
+        .filter(|reboot| reboot.request == command.request && reboot.phase != RebootPhase::Queued);
     let Some(reboot) = reboot else { return Reply::NoOp("the node has no such reboot") };
-    if let Some(failure) = &it.failure {
+    if let Some(failure) = &command.failure {
         reboot.phase = RebootPhase::Failed;
-        reboot.since = it.at;
+        reboot.since = command.at;
         reboot.failure.clone_from(failure);
         return Reply::Done;
     }
     let stays_drained = reboot.stays_drained;
-    state.agreed.reboots.remove(&it.node);
-    if let Some(node) = state.agreed.nodes.get_mut(&it.node) {
-        node.history.0.rebooted_at = it.at;
+    state.agreed.reboots.remove(&command.node);
+    if let Some(node) = state.agreed.nodes.get_mut(&command.node) {
+        node.history.0.rebooted_at = command.at;
         if !stays_drained {
             node.draining = false;
             node.drained = None;
         }
     }
-    sync_homes(state, fx, &it.node);
+    sync_homes(state, fx, &command.node);
     fx.insert(Effect::Plan);
     Reply::Done
 }
 
 /// A resume cancels the node's reboot. A drain with a new reason keeps the node out of service
 /// after it. Call this before the drain is applied.
-pub(super) fn follow_drain(state: &mut State, it: &DrainNode) {
-    if !state.reboots.contains(&it.node) {
+pub(super) fn follow_drain(state: &mut State, command: &DrainNode) {
+    if !state.reboots.contains(&command.node) {
         return;
     }
-    if !it.drain {
-        state.agreed.reboots.remove(&it.node);
+    if !command.drain {
+        state.agreed.reboots.remove(&command.node);
         return;
     }
-    let earlier = state.nodes.get(&it.node).and_then(|node| node.drained.as_deref());
-    let is_new = earlier.map(|note| note.at) != it.note.as_ref().map(|note| note.at);
-    if let Some(reboot) = state.agreed.reboots.get_mut(&it.node) {
+    let earlier = state.nodes.get(&command.node).and_then(|node| node.drained.as_deref());
+    let is_new = earlier.map(|note| note.at) != command.note.as_ref().map(|note| note.at);
+    if let Some(reboot) = state.agreed.reboots.get_mut(&command.node) {
         reboot.stays_drained |= is_new;
     }
 }

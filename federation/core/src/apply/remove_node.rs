@@ -1,7 +1,7 @@
-//! Nodes that leave a site: what was promised of them ends with them, and they count for nothing.
+//! The removal of nodes. Their leases and grants end, and they no longer count as capacity.
 //!
-//! A node that comes back under its name is enrolled anew, and its first life has a higher number than
-//! any that was known. It is still reserved for whom it was: machines are installed anew in such windows.
+//! A node that returns under the same name is enrolled again, with a higher incarnation than any
+//! before. It stays in its reservations, because machines are reinstalled during such windows.
 
 use alloc::vec::Vec;
 
@@ -13,41 +13,46 @@ use specs::version::ClusterVersion;
 use super::effect::{Effect, Effects, sync_homes};
 use super::{burn_in, eviction, lease, peering, rename_node};
 use crate::command::{RemoveNode, Reply};
-use crate::state::{Lease, Node, State, index};
+use crate::state::{Node, State, index};
 
-/// True if a silent node says nothing about the way to it: it is drained or has left, and nothing is there any more.
+/// True if the node's silence says nothing about the network: it is drained or has left, and has no
+/// leases.
 pub(crate) fn is_retired(state: &State, id: &NodeId) -> bool {
-    let is_away = |node: &Node| node.draining || eviction::leaves(node);
-    state.nodes.get(id).is_some_and(is_away) && state.leases_of(id).next().is_none()
+    let is_away = state.nodes.get(id).is_some_and(|node| node.draining || eviction::leaves(node));
+    is_away && state.leases_of(id).next().is_none()
 }
 
-/// All or nothing: a node on which something runs stays, unless that is to be given up.
-pub(crate) fn remove(state: &mut State, fx: &mut Effects, it: &RemoveNode) -> Reply {
+/// All or nothing: a node with leases stays, unless the command names its current suspicion.
+pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveNode) -> Reply {
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version removes no nodes");
     }
-    if !state.nodes.contains(&it.node) {
+    if !state.nodes.contains(&command.node) {
         return Reply::NoOp("there is no such node");
     }
-    let leases = state.leases_of(&it.node).count();
-    // Heard again meanwhile, it runs on.
-    let suspicion = state.nodes.get(&it.node).and_then(|node| node.suspicion);
-    if leases > 0 && (suspicion.is_none() || it.suspicion != suspicion) {
-        let fault = in_use(&it.node, leases);
+    let leases = state.leases_of(&command.node).count();
+    // If the node has reported since, its attempts are still running.
+    let suspicion = state.nodes.get(&command.node).and_then(|node| node.suspicion);
+    if leases > 0 && (suspicion.is_none() || command.suspicion != suspicion) {
+        let fault = in_use(&command.node, leases);
         let hint = "it was heard again: `federation node drain` it first, and wait";
-        return Reply::Refused(if it.suspicion.is_some() { fault.with_hint(hint) } else { fault });
+        return Reply::Refused(if command.suspicion.is_some() {
+            fault.with_hint(hint)
+        } else {
+            fault
+        });
     }
     let detail = "its node was taken out of the site";
-    lease::lose_parts(state, fx, &it.node, detail, it.at, |_, _| true);
-    // Nobody will tell any more how it ended.
-    let lapsed: Vec<LeaseId> = state.lapsed_of(&it.node).map(|lease| lease.id).collect();
+    lease::lose_parts(state, fx, &command.node, detail, command.at, |_, _| true);
+    // The ends of its lapsed leases can no longer be reported.
+    let lapsed: Vec<LeaseId> = state.lapsed_of(&command.node).map(|lease| lease.id).collect();
     for lease in lapsed {
         lease::forget_lapsed(state, lease);
     }
-    give_up_gpus(state, fx, &it.node);
-    state.agreed.nodes.remove(&it.node);
-    state.agreed.reboots.remove(&it.node);
-    rename_node::forget_old_name(state, &it.node);
+    give_up_gpus(state, fx, &command.node);
+    state.agreed.nodes.remove(&command.node);
+    state.agreed.reboots.remove(&command.node);
+    rename_node::forget_old_name(state, &command.node);
     fx.insert(Effect::Plan);
     Reply::Done
 }
@@ -61,12 +66,13 @@ pub fn in_use(node: &NodeId, leases: usize) -> Fault {
     Fault::new(FaultCode::Conflict, message).with_hint(hint)
 }
 
-/// Why what a node has cannot be given up by time: some of its jobs run on for as long as their machine does.
+/// Refuses to reclaim a node after a timeout if some of its jobs run for as long as the machine
+/// does.
 #[must_use]
 pub fn waits_there(state: &State, id: &NodeId) -> Option<Fault> {
-    let runs = |lease: &&Lease| lease.part(id).is_some_and(|part| part.outcome.is_none());
-    let waits = |lease: &&Lease| lease.spec.on_partition == OnPartition::Wait && runs(lease);
-    let count = state.leases_of(id).filter(waits).count();
+    let waiting = state.leases_of(id).filter(|lease| lease.spec.on_partition == OnPartition::Wait);
+    let count =
+        waiting.filter(|lease| lease.part(id).is_some_and(|part| part.outcome.is_none())).count();
     let message = alloc::format!(
         "{id} has {count} jobs that run on until they end, as their spec.onPartition says"
     );
@@ -81,7 +87,7 @@ fn give_up_gpus(state: &mut State, fx: &mut Effects, id: &NodeId) {
     let count = index::count_gpus(node);
     let gpus = core::mem::take(&mut node.gpus);
     let absent = core::mem::take(&mut node.absent);
-    burn_in::leave(state, id, gpus, absent, &[]);
+    burn_in::end_incarnation(state, id, gpus, absent, &[]);
     state.gpus = state.gpus.saturating_sub(count);
     leave_grants(state, fx, id);
 }
@@ -99,7 +105,7 @@ pub(super) fn leave_grants(state: &mut State, fx: &mut Effects, id: &NodeId) {
 }
 
 impl Node {
-    /// The operator who drains it, since when and why; nothing of a node that is in use.
+    /// The operator who drained it, and why; empty for a node in service.
     #[must_use]
     pub fn drain_words(&self) -> alloc::string::String {
         match &self.drained {

@@ -1,7 +1,8 @@
 //! Renames of nodes.
 //!
 //! The record moves to the new name at once, with its GPUs' health, its drain and its reservations.
-//! The site then refuses the agent's reports, and the agent asks for a certificate with the new name.
+//! The site then refuses the agent's reports, and the agent asks for a certificate with the new
+//! name.
 //!
 //! # Invariants
 //! * A renamed node has no lease, and takes none until its agent has registered under the new name.
@@ -25,34 +26,39 @@ use crate::command::{RenameNode, Reply};
 use crate::rules::reservation::of_node;
 use crate::state::{State, Token, TokenKind};
 
-pub(crate) fn rename(state: &mut State, fx: &mut Effects, it: &RenameNode) -> Reply {
+pub(crate) fn rename(state: &mut State, fx: &mut Effects, command: &RenameNode) -> Reply {
     if state.version < ClusterVersion::WORKFLOWS {
         return Reply::NoOp("the site's version renames no nodes");
     }
-    if let Err(fault) = check_idle(state, &it.node).and_then(|()| check_free(state, &it.name)) {
+    if let Err(fault) =
+        check_idle(state, &command.node).and_then(|()| check_free(state, &command.name))
+    {
         return Reply::Refused(fault);
     }
-    release_gpus(state, fx, &it.node);
-    move_reservations(state, it);
-    let Some(mut node) = state.nodes.get(&it.node).cloned() else {
+    release_gpus(state, fx, &command.node);
+    move_reservations(state, command);
+    let Some(mut node) = state.nodes.get(&command.node).cloned() else {
         return Reply::NoOp("there is no such node");
     };
-    node.id = it.name.clone();
-    node.before = it.before.max(node.incarnation);
+    node.id = command.name.clone();
+    node.before = command.before.max(node.incarnation);
     // No agent reports this cause, so its first report replaces the trouble.
     node.trouble = Some(Box::new(NodeTrouble {
         cause_number: 0,
-        why: format!("renamed from {}; its agent has not reported under the new name", it.node),
+        why: format!(
+            "renamed from {}; its agent has not reported under the new name",
+            command.node
+        ),
         restarts: false,
         leaves: false,
     }));
-    node.history.0.trouble_since = it.at;
+    node.history.0.trouble_since = command.at;
     node.history.0.renamed_in = state.revision;
-    state.agreed.nodes.remove(&it.node);
-    state.agreed.nodes.insert(it.name.clone(), node);
-    state.agreed.renames.insert(it.node.clone(), it.name.clone());
-    state.agreed.tokens.insert(it.enrolment, enrolment_record(it));
-    fx.insert(Effect::SyncNode(it.node.clone()));
+    state.agreed.nodes.remove(&command.node);
+    state.agreed.nodes.insert(command.name.clone(), node);
+    state.agreed.renames.insert(command.node.clone(), command.name.clone());
+    state.agreed.tokens.insert(command.enrolment, enrolment_record(command));
+    fx.insert(Effect::SyncNode(command.node.clone()));
     fx.insert(Effect::Plan);
     Reply::Done
 }
@@ -125,28 +131,28 @@ fn release_gpus(state: &mut State, fx: &mut Effects, id: &NodeId) {
     remove_node::leave_grants(state, fx, id);
 }
 
-fn move_reservations(state: &mut State, it: &RenameNode) {
+fn move_reservations(state: &mut State, command: &RenameNode) {
     let names: Vec<ReservationName> =
-        of_node(state, &it.node).map(|(name, _)| name.clone()).collect();
+        of_node(state, &command.node).map(|(name, _)| name.clone()).collect();
     for name in names {
         let Some(reservation) = state.agreed.reservations.get_mut(&name) else { continue };
-        reservation.nodes.retain(|node| *node != it.node);
-        reservation.nodes.push(it.name.clone());
+        reservation.nodes.retain(|node| *node != command.node);
+        reservation.nodes.push(command.name.clone());
         reservation.nodes.sort();
-        state.reserved.remove(&(it.node.clone(), name.clone()));
-        state.reserved.insert((it.name.clone(), name), ());
+        state.reserved.remove(&(command.node.clone(), name.clone()));
+        state.reserved.insert((command.name.clone(), name), ());
     }
 }
 
 /// A used token for the new name. A later enrolment under that name then starts at a higher
 /// incarnation than this machine has.
-fn enrolment_record(it: &RenameNode) -> Token {
+fn enrolment_record(command: &RenameNode) -> Token {
     Token {
         kind: TokenKind::Enrol,
         key: Blob::default(),
-        bound: it.name.as_str().into(),
+        bound: command.name.as_str().into(),
         expires_at: Timestamp(0),
-        used_by: Blob(it.node.as_str().into()),
+        used_by: Blob(command.node.as_str().into()),
         nodes_max: 0,
         nodes: 0,
     }

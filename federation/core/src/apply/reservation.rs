@@ -1,22 +1,23 @@
-//! Reservations: nodes that are an account's alone for a time.
+//! Reservations: nodes that only one account may use for a period.
 //!
 //! ```text
-//!   operator ─▶ choose (which nodes) ─▶ CreateReservation ─▶ rechecked ─▶ on the state
-//!   plan, CommitPlan ─▶ bars: may this job start here now?      leader, at its end ─▶ DeleteReservation
+//!   operator ─▶ choose (which nodes) ─▶ CreateReservation ─▶ recheck ─▶ state
+//!   plan, CommitPlan ─▶ bars: may this job start here now?
+//!   leader, at the reservation's end ─▶ DeleteReservation
 //! ```
 //!
-//! Time is what proposers stamp on commands, as everywhere in the log. A wrong clock begins or ends
-//! a reservation at a wrong time, and does nothing unsafe.
+//! As everywhere in the log, time is the timestamp that the proposer puts on a command. A wrong
+//! clock begins or ends a reservation at the wrong time, but does nothing unsafe.
 //!
 //! # Invariants
 //! * Below [`SINCE`] nothing here is ever set.
-//! * From its start to its end no job of another account starts on a reserved node. Before its
-//!   start only those start there that their time limit ends before it; so none without a limit.
+//! * During a reservation, no job of another account starts on its nodes. Before it, such a job
+//!   starts there only if its time limit ends it in time, so never without a limit.
 //! * No two reservations have a node at the same time.
-//! * A reserved node is never granted, from the moment on at which it is reserved: a grant has no
+//! * A reserved node is never granted, even before the reservation begins, because a grant has no
 //!   end.
-//! * Nothing is stopped for a reservation but for one that was made to ([`crate::apply::eviction`]). Until an hour
-//!   before it begins, all may start on its nodes.
+//! * Only an evicting reservation stops jobs ([`crate::apply::eviction`]). Until an hour before it
+//!   begins, any job may start on its nodes.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -32,74 +33,66 @@ use crate::command::{CreateReservation, DeleteReservation, Reply};
 use crate::rules::reservation::{ReservationConflict, SINCE, Window, hindrance};
 use crate::state::{Reservation, State};
 
-/// Most times of one reservation.
+/// Maximum number of periods of one reservation.
 pub(crate) const TIMES_MAX: usize = 400;
-/// Most reservations of a site.
+/// Maximum number of reservations of a site.
 pub(crate) const RESERVATIONS_MAX: usize = 1_024;
-/// Most nodes of one.
+/// Maximum number of nodes of one reservation.
 pub(crate) const NODES_MAX: usize = 16_384;
-/// A reservation ends no later than this after it was made: what is further off is a slip of the pen.
+/// A reservation ends within this time of its creation. A later end is probably a typo.
 pub(crate) const AHEAD_MAX: Millis = Millis(366 * 86_400_000);
 
 fn refuse(code: FaultCode, message: String, hint: &'static str) -> Reply {
     Reply::Refused(Fault::new(code, message).with_hint(hint))
 }
 
-/// Why the window cannot be, whatever is free.
-fn check_window(it: &CreateReservation) -> Option<Reply> {
-    let wrong = |message: String| {
-        let hint = "give a start and an end, or a start and a duration";
-        Some(refuse(FaultCode::InvalidArgument, message, hint))
-    };
-    if it.start >= it.end {
-        return wrong("a reservation ends after it starts".into());
+/// Refuses invalid times or node counts, regardless of the state.
+fn check_window(command: &CreateReservation) -> Option<Reply> {
+    let hint = "give a start and an end, or a start and a duration";
+    if command.start >= command.end {
+        return invalid("a reservation ends after it starts".into(), hint);
     }
-    if it.end <= it.at {
-        return wrong("the reservation would be over already".into());
+    if command.end <= command.at {
+        return invalid("the reservation would be over already".into(), hint);
     }
-    if let Some(refusal) = check_later(it) {
+    if let Some(refusal) = check_later(command) {
         return Some(refusal);
     }
-    let end = it.later.last().map_or(it.end, |last| last.end);
-    if end.0.saturating_sub(it.at.0) > AHEAD_MAX.0 {
+    let end = command.later.last().map_or(command.end, |last| last.end);
+    if end.0.saturating_sub(command.at.0) > AHEAD_MAX.0 {
         let days = AHEAD_MAX.0 / 86_400_000;
         let message = alloc::format!("a reservation ends within {days} days from now");
-        return Some(refuse(
-            FaultCode::InvalidArgument,
-            message,
-            "end it sooner, with all its times",
-        ));
+        return invalid(message, "end it sooner, with all its times");
     }
-    if it.nodes.is_empty() || it.nodes.len() > NODES_MAX {
+    if command.nodes.is_empty() || command.nodes.len() > NODES_MAX {
         let message = alloc::format!("a reservation has 1 to {NODES_MAX} nodes");
-        return Some(refuse(FaultCode::InvalidArgument, message, "name fewer nodes, or some"));
+        return invalid(message, "name fewer nodes, or some");
     }
     None
 }
 
-/// Why the further times cannot be.
-fn check_later(it: &CreateReservation) -> Option<Reply> {
-    let wrong = |message: String| {
-        let hint = "make it shorter, or repeat it less often";
-        Some(refuse(FaultCode::InvalidArgument, message, hint))
-    };
-    if it.later.len() >= TIMES_MAX {
-        return wrong(alloc::format!("a reservation repeats at most {TIMES_MAX} times"));
+/// Refuses invalid further periods.
+fn check_later(command: &CreateReservation) -> Option<Reply> {
+    let hint = "make it shorter, or repeat it less often";
+    if command.later.len() >= TIMES_MAX {
+        return invalid(alloc::format!("a reservation repeats at most {TIMES_MAX} times"), hint);
     }
-    let mut last = it.end;
-    for period in &it.later {
+    let mut last = command.end;
+    for period in &command.later {
         if period.start < last || period.end <= period.start {
-            return wrong(
-                "one time of the reservation begins before the last one has ended".into(),
-            );
+            let message = "one time of the reservation begins before the last one has ended";
+            return invalid(message.into(), hint);
         }
         last = period.end;
     }
     None
 }
 
-/// True if the account is one that somebody has set up, or that uses GPUs: with a slip of the pen
-/// nobody could use what is reserved.
+fn invalid(message: String, hint: &'static str) -> Option<Reply> {
+    Some(refuse(FaultCode::InvalidArgument, message, hint))
+}
+
+/// True if the account can exist: no job could use a reservation for a misspelt account.
 fn is_known(state: &State, account: &AccountId) -> bool {
     state.quotas.is_empty()
         || !account.as_str().contains('/')
@@ -107,71 +100,67 @@ fn is_known(state: &State, account: &AccountId) -> bool {
         || state.recent.contains(account)
 }
 
-pub(crate) fn create(state: &mut State, fx: &mut Effects, it: &CreateReservation) -> Reply {
+pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReservation) -> Reply {
     if state.version < SINCE {
         return Reply::NoOp("the site's version has no reservations");
     }
-    if let Some(known) = state.reservations.get(&it.name) {
-        // Which nodes it got was decided when it was first asked for.
+    if let Some(known) = state.reservations.get(&command.name) {
+        // Its nodes were chosen on the first request.
         let is_same = (&known.account, &known.class, known.gpus, known.start, known.end)
-            == (&it.account, &it.class, it.gpus, it.start, it.end)
-            && (known.evicts, &known.later) == (it.evicts, &it.later);
-        if is_same && (it.gpus > GpuCount::ZERO || known.nodes == it.nodes) {
+            == (&command.account, &command.class, command.gpus, command.start, command.end)
+            && (known.evicts, &known.later) == (command.evicts, &command.later);
+        if is_same && (command.gpus > GpuCount::ZERO || known.nodes == command.nodes) {
             return Reply::NoOp("there is this reservation already");
         }
-        let message = alloc::format!("there is another reservation {}", it.name);
+        let message = alloc::format!("there is another reservation {}", command.name);
         return refuse(FaultCode::Conflict, message, "see `federation reservation ls`");
     }
-    if let Some(refusal) = check_window(it) {
+    if let Some(refusal) = check_window(command) {
         return refusal;
     }
-    if state.version < ClusterVersion::ENDINGS && (it.evicts || !it.later.is_empty()) {
+    if state.version < ClusterVersion::ENDINGS && (command.evicts || !command.later.is_empty()) {
         return Reply::NoOp("the site's version has no reservations that repeat or stop jobs");
     }
-    if !is_known(state, &it.account) {
-        let message = alloc::format!("the account {} is not known here", it.account);
+    if !is_known(state, &command.account) {
+        let message = alloc::format!("the account {} is not known here", command.account);
         return refuse(FaultCode::NotFound, message, "see `federation quota ls`");
     }
     if state.reservations.len() >= RESERVATIONS_MAX {
         let message = alloc::format!("a site has at most {RESERVATIONS_MAX} reservations");
         return refuse(FaultCode::Conflict, message, "delete one that is not needed");
     }
-    if let Err(fault) = recheck(state, it) {
+    if let Err(fault) = recheck(state, command) {
         return Reply::Refused(fault);
     }
-    let mut nodes = it.nodes.clone();
+    let mut nodes = command.nodes.clone();
     nodes.sort();
     for node in &nodes {
-        state.reserved.insert((node.clone(), it.name.clone()), ());
+        state.reserved.insert((node.clone(), command.name.clone()), ());
     }
     let reservation = Reservation {
         number: state.revision,
-        account: it.account.clone(),
-        class: it.class.clone(),
-        gpus: it.gpus,
+        account: command.account.clone(),
+        class: command.class.clone(),
+        gpus: command.gpus,
         nodes,
-        start: it.start,
-        end: it.end,
-        by: it.by.clone(),
-        made_at: it.at,
-        evicts: it.evicts,
-        later: it.later.clone(),
+        start: command.start,
+        end: command.end,
+        by: command.by.clone(),
+        made_at: command.at,
+        evicts: command.evicts,
+        later: command.later.clone(),
     };
-    state.agreed.reservations.insert(it.name.clone(), reservation);
+    state.agreed.reservations.insert(command.name.clone(), reservation);
     fx.insert(Effect::Plan);
     Reply::Done
 }
 
 /// The nodes may have changed since they were chosen.
-fn recheck(state: &State, it: &CreateReservation) -> Result<(), Fault> {
-    let window = Window::of(it);
-    let conflict = |message: String| {
-        let hint = "try again, or at another time; see `federation reservation ls`";
-        Fault::new(FaultCode::Conflict, message).with_hint(hint)
-    };
+fn recheck(state: &State, command: &CreateReservation) -> Result<(), Fault> {
+    let window = Window::of(command);
     let mut gpus = GpuCount::ZERO;
     let mut seen = BTreeSet::new();
-    for id in &it.nodes {
+    for id in &command.nodes {
         let Some(node) = state.nodes.get(id) else {
             return Err(Fault::new(FaultCode::NotFound, alloc::format!("there is no node {id}")));
         };
@@ -198,32 +187,39 @@ fn recheck(state: &State, it: &CreateReservation) -> Result<(), Fault> {
             }
         }
     }
-    if gpus < it.gpus {
-        let message = alloc::format!("the nodes have {gpus} GPUs, and {} are asked for", it.gpus);
+    if gpus < command.gpus {
+        let message =
+            alloc::format!("the nodes have {gpus} GPUs, and {} are asked for", command.gpus);
         return Err(conflict(message));
     }
     Ok(())
 }
 
-pub(crate) fn end(state: &mut State, fx: &mut Effects, it: &DeleteReservation) -> Reply {
-    let known = state.reservations.get(&it.name).filter(|known| known.number == it.number);
+fn conflict(message: String) -> Fault {
+    let hint = "try again, or at another time; see `federation reservation ls`";
+    Fault::new(FaultCode::Conflict, message).with_hint(hint)
+}
+
+pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &DeleteReservation) -> Reply {
+    let known =
+        state.reservations.get(&command.name).filter(|known| known.number == command.number);
     let Some(mut known) = known.cloned() else {
         return Reply::NoOp("there is no such reservation any more");
     };
-    // Said twice, it must not end the time after.
-    if it.over_at != Timestamp(0) && known.end > it.over_at {
+    // A repeated command must not end the next period.
+    if command.over_at != Timestamp(0) && known.end > command.over_at {
         return Reply::NoOp("its present time is not over");
     }
-    if it.over_at != Timestamp(0) && known.advance(it.over_at) {
-        state.agreed.reservations.insert(it.name.clone(), known);
+    if command.over_at != Timestamp(0) && known.advance(command.over_at) {
+        state.agreed.reservations.insert(command.name.clone(), known);
         fx.insert(Effect::Plan);
         return Reply::Done;
     }
     for node in &known.nodes {
-        state.reserved.remove(&(node.clone(), it.name.clone()));
+        state.reserved.remove(&(node.clone(), command.name.clone()));
     }
-    state.agreed.reservations.remove(&it.name);
-    end_jobs_without_reservation(state, fx, it.over_at.max(it.deleted_at));
+    state.agreed.reservations.remove(&command.name);
+    end_jobs_without_reservation(state, fx, command.over_at.max(command.deleted_at));
     fx.insert(Effect::Plan);
     Reply::Done
 }

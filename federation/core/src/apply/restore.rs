@@ -1,28 +1,28 @@
-//! A site's state after its group was lost and founded again from a backup. The world has gone on
-//! since the backup: agents and peers know ids, epochs and revisions that this state has not given
-//! out yet, and run attempts that it does not know.
+//! Restores a site's state from a backup after its Raft group was lost. Agents and peers have
+//! advanced since the backup: they know ids, epochs and revisions that this state has not issued
+//! yet, and run attempts that it does not know.
 //!
 //! ```text
 //!   backup ─▶ restore ─▶ State { recovering } ─▶ a node lease and a loan term pass ─▶ EndRecovery
-//!                         nothing is placed, no home is asked                       as ever
+//!                         nothing is placed, no home is contacted                   normal
 //! ```
 //!
 //! # Invariants
-//! * No id, epoch or revision that the site gave out after the backup is given out again.
-//! * Nothing that the state names may run: whatever agents and hosts have is unknown to it, and so
-//!   they stop it, or fence it when its lease or loan runs out.
+//! * No id, epoch or revision that the site issued after the backup is issued again.
+//! * The restored state names no running attempt. Agents and hosts therefore stop their attempts,
+//!   or fence them when their lease or loan expires.
 //! * A job whose attempt is not bound by time is never placed again.
 //!
 //! | others may know, from after the backup | the restore |
 //! | --- | --- |
-//! | revisions, ids of leases and grants | goes on in a new *era*: minutes since 1970, times 2^36 |
-//! | epochs of open jobs | takes the next thousand beyond all that their retries allow |
-//! | ids of controllers | takes the next thousand |
+//! | revisions, ids of leases and grants | starts a new *era*: minutes since 1970, times 2^36 |
+//! | epochs of open jobs | skips to the next thousand beyond all that their retries allow |
+//! | ids of controllers | skips to the next thousand |
 //! | a leader of a higher Raft term | numbers leaders by era and term |
 //! | attempts of `restart` jobs | names no lease, and places nothing until they have ended |
 //! | results of leases in the backup | keeps these leases as lapsed, so that a true result counts |
 //! | attempts of `wait` jobs | ends these jobs as lost, since nothing bounds their attempts |
-//! | loans on this site's grants | drops the grants; homes hear after the hold that they are lost |
+//! | loans on this site's grants | drops the grants; reports the loans as lost after the hold |
 //! | such loans of `wait` jobs | leaves them open until their home cancels them |
 //! | reboots that were completed | cancels all reboots |
 //! | tokens that were used | drops all tokens |
@@ -41,19 +41,19 @@ use crate::command::{EndRecovery, Reply};
 use crate::state::table::Table;
 use crate::state::{Controller, Ended, JobPhase, LAPSED_KEPT, Queued, State};
 
-/// An era is a range of ids and revisions; each restore begins one. It has room for 2^36 of a kind:
-/// a hundred thousand a second for a week for each minute that passes between two restores.
+/// An era is a range of ids and revisions; each restore begins one. It has room for 2^36 of each
+/// kind: 100,000 per second for a week, for each minute between two restores.
 const ERA_BITS: u32 = 36;
-/// Eras are counted in minutes since 1970, so that a second restore from one backup begins another
-/// than the first did.
+/// Eras are counted in minutes since 1970, so that two restores from one backup begin different
+/// eras.
 const ERA_MILLIS: u64 = 60_000;
-/// Epochs and controllers are for people to read: they go on at the next multiple of this.
+/// People read epochs and controller ids, so these only skip to the next multiple of this.
 const ROUND: u64 = 1_000;
 
-/// The random and the operator's part of a restore.
+/// The inputs of a restore besides the backup.
 #[derive(Debug, Clone)]
 pub struct RestorePlan {
-    /// Wall-clock time. It must not lie before that of an earlier restore of the same site.
+    /// Wall-clock time. It must not precede an earlier restore of the same site.
     pub at: Timestamp,
     /// The address of the only controller.
     pub address: String,
@@ -68,13 +68,13 @@ pub struct RestoreSummary {
     pub revision: Revision,
     /// Jobs that are placed again; some may have run, or even finished, since the backup.
     pub again: u32,
-    /// Jobs given up as lost, since an attempt of theirs may run on for ever unseen.
+    /// Jobs that end as lost, because one of their attempts may run indefinitely.
     pub lost: u32,
-    /// Guests of other sites that their homes will be told were lost.
+    /// Guests that will be reported to their homes as lost.
     pub guests: u32,
 }
 
-/// Tests break one rule at a time, to show that something notices.
+/// The rules of a restore. Tests disable one at a time to show that each is necessary.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RestoreRules {
     pub(crate) epochs_jump: bool,
@@ -96,7 +96,7 @@ impl RestoreRules {
     };
 }
 
-/// Makes a state of a backup fit to be the first of a group.
+/// Turns the state of a backup into the initial state of a new group.
 #[must_use]
 pub fn restore(state: &State, plan: &RestorePlan) -> (State, RestoreSummary) {
     restore_with(state, plan, RestoreRules::ALL)
@@ -133,7 +133,7 @@ pub(crate) fn restore_with(
     agreed.grants = Table::default();
     // Hosts report what this site holds; a grant that is gone must not be drawn on meanwhile.
     agreed.held = Table::default();
-    // A token that was used since would be good for another.
+    // A token that was used since the backup could be used again.
     agreed.tokens = Table::default();
     // The nodes may have rebooted since the backup. Drained ones stay drained.
     agreed.reboots = Table::default();
@@ -166,31 +166,31 @@ fn round_up(number: u64) -> u64 {
     (number / ROUND + 1) * ROUND
 }
 
-/// The number of a leader's term towards agents and peers: Raft's terms begin again with each
+/// The number of a leader's term as agents and peers see it. Raft's terms restart with each
 /// restored group.
 #[must_use]
 pub fn reign(state: &State, term: u64) -> u64 {
-    // Days since 1970, or restores that came faster than that; both fit beside a term.
+    // Days since 1970, or more after frequent restores; either fits beside a term.
     let era = era(state.revision.0) / (24 * 60);
     (era << 16).saturating_add(term)
 }
 
-/// True if the grant was made before the site was last restored: the site does not know it, and
-/// whatever was drawn on it may run unseen.
+/// True if the grant predates the site's last restore. The site does not know it, and loans drawn
+/// on it may still be running.
 pub(crate) fn is_forgotten(state: &State, grant: GrantId) -> bool {
     !state.grants.contains(&grant) && era(grant.0) < era(state.last_grant.0)
 }
 
-/// How long nothing may be placed: until every attempt that is bound by a lease or a loan, and that
-/// the state does not know, has surely been ended. A leader counts it from its own beginning.
+/// How long placement is held: until every unknown attempt that a lease or a loan bounds has
+/// certainly ended. A leader counts this from the start of its term.
 pub(crate) fn hold(state: &State) -> Millis {
     let terms = state.longest_terms();
     terms.release_node_after().plus(terms.release_peer_after())
 }
 
-/// The hold that began with the revision named is over.
-pub(crate) fn end_recovery(state: &mut State, fx: &mut Effects, it: &EndRecovery) -> Reply {
-    if state.recovering != Some(it.restored) {
+/// Ends the hold that began at the named revision.
+pub(crate) fn end_recovery(state: &mut State, fx: &mut Effects, command: &EndRecovery) -> Reply {
+    if state.recovering != Some(command.restored) {
         return Reply::NoOp("the site does not recover from that");
     }
     state.agreed.recovering = None;
@@ -198,8 +198,8 @@ pub(crate) fn end_recovery(state: &mut State, fx: &mut Effects, it: &EndRecovery
     Reply::Done
 }
 
-/// Guests that ran: bound by time, they are over after the hold, and their homes are told so. The
-/// others are forgotten, and their homes wait: see [`is_forgotten`].
+/// Ends the running guests that a term bounds: they are over after the hold, and are reported as
+/// lost. The others are removed, and their homes wait: see [`is_forgotten`].
 fn end_guests(state: &mut State, done: &mut RestoreSummary, at: Timestamp) {
     let open: Vec<_> = state
         .guests
@@ -224,13 +224,13 @@ fn end_guests(state: &mut State, done: &mut RestoreSummary, at: Timestamp) {
     }
 }
 
-/// How an attempt ended that the state does not know to have ended.
+/// The outcome of an attempt that was still open in the backup.
 pub(crate) fn unknown() -> Outcome {
     Outcome::of(Ending::Lost, "its site was restored from a backup")
 }
 
-/// Jobs that had not ended wait for a place again, with an epoch that none of their attempts had. Returns the jobs that end
-/// instead.
+/// Queues the open jobs again, with an epoch that none of their attempts had. Returns the jobs that
+/// end instead.
 fn reset_jobs(
     state: &mut State,
     done: &mut RestoreSummary,
@@ -270,8 +270,8 @@ fn reset_jobs(
     ended
 }
 
-/// Leases that may still be told of: a node that finished an attempt says so, and a true result is
-/// kept. None is named to any node, so whatever runs is stopped.
+/// Turns local leases into lapsed ones, so that a node can still report a result. No lease is sent
+/// to any node, so all running attempts are stopped.
 fn dissolve_leases(state: &mut State) {
     let leases: Vec<LeaseId> = state.leases.keys().copied().collect();
     for id in leases {

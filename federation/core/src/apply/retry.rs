@@ -1,18 +1,19 @@
-//! The next step after an attempt has ended: its cause decides.
+//! Decides whether a job is retried, by the cause of its attempt's end.
 //!
 //! ```text
-//!   exit, time limit       the job's own        the job ends, unless `spec.retry.on` names the cause
-//!   disk, start, site      a node's or a site's it goes elsewhere, and loses no retry
-//!   recalled               nobody's             it waits again, as if it had not left
-//!   evicted                an operator's        likewise, unless it ran and allows no retry
-//!   directory              cannot be told       likewise, but after some places the job is refused
-//!   node, lease            a loss               it costs a retry, unless `spec.retry.on` leaves it out
+//!   cause               attributed to    consequence
+//!   exit, time limit    the job          the job ends, unless `spec.retry.on` names the cause
+//!   disk, start, site   a node or site   it is placed elsewhere, and loses no retry
+//!   recalled            no one           it is queued again, as if it had not been placed
+//!   evicted             an operator      likewise, unless it ran and allows no retry
+//!   directory           unknown          likewise, but after several places the job is refused
+//!   node, lease         a loss           it costs a retry, unless `spec.retry.on` omits the cause
 //! ```
 //!
 //! # Invariants
-//! * Below [`ClusterVersion::ENDINGS`] no cause is told, every end but an exit is a loss, and
-//!   [`RetryState`] are never written.
-//! * Every job ends: each kind of try has a limit, but for those that never began.
+//! * Below [`ClusterVersion::ENDINGS`] causes are ignored, every end but an exit is a loss, and
+//!   [`RetryState`] is never written.
+//! * Every job ends: each kind of retry has a limit, except for attempts that never started.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -27,62 +28,69 @@ use super::job::AttemptEnd;
 use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 
-/// In so many places the working directory of a job is looked for.
+/// Maximum number of places in which a job's working directory is tried.
 pub(crate) const PLACES_MAX: u32 = 4;
-/// So many tries in a row may end by the fault of a node or a site before they cost retries.
+/// Maximum number of consecutive attempts that end through the fault of a node or a site without
+/// costing a retry.
 pub(crate) const SPARED_MAX: u32 = 16;
-/// Pause before the third try in a row; the second follows at once, since it is elsewhere. Also how long
-/// a site is avoided that refused the job. Each further time it is twice as long.
+/// The backoff before the third consecutive attempt; the second follows at once, because it runs
+/// elsewhere. Also the time for which a refusing site is avoided. Both double with each repetition.
 const PAUSE_MIN: Millis = Millis(1_000);
-/// An attempt that ran for so long begins a new row.
+/// An attempt that ran this long resets the backoff.
 const RAN_WELL: Millis = Millis(600_000);
-/// Most nodes that a job avoids.
+/// Maximum number of nodes that a job avoids.
 const AVOIDED_MAX: usize = 16;
 
-/// Most sites that a job avoids.
+/// Maximum number of sites that a job avoids.
 const SITES_AVOIDED_MAX: usize = 8;
 
 /// The decision about a job whose attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryDecision {
     End(JobState),
-    /// It waits for another try, which costs a retry or not.
+    /// The job is queued again. A loss costs a retry.
     Again {
         is_loss: bool,
     },
 }
 
-pub(crate) fn next(state: &State, job: &Job, it: &AttemptEnd, is_preempted: bool) -> RetryDecision {
-    let is_told = state.version >= ClusterVersion::ENDINGS;
-    let cause = cause_of(job, it).filter(|_| is_told && !job.cancel);
-    let Some(cause) = cause.filter(|_| !is_preempted || it.outcome.is_own()) else {
-        return by_losses(job, it.outcome.ending, is_preempted);
+pub(crate) fn next(
+    state: &State,
+    job: &Job,
+    end: &AttemptEnd,
+    is_preempted: bool,
+) -> RetryDecision {
+    let uses_causes = state.version >= ClusterVersion::ENDINGS;
+    let cause = cause_of(job, end).filter(|_| uses_causes && !job.cancel);
+    let Some(cause) = cause.filter(|_| !is_preempted || end.outcome.is_own()) else {
+        return by_losses(job, end.outcome.ending, is_preempted);
     };
     let spec = job.spec();
     let tries = job.tries.as_deref().cloned().unwrap_or_default();
     let is_spent = job.losses >= spec.retries;
-    let by_retry = if is_spent { RetryDecision::End(last_state(&it.outcome)) } else { AGAIN };
+    let by_retry = if is_spent { RetryDecision::End(last_state(&end.outcome)) } else { AGAIN };
     match cause {
         Cause::Exit | Cause::TimeLimit | Cause::Node | Cause::Lease => {
             if spec.retries_on(cause) {
                 by_retry
             } else {
-                RetryDecision::End(last_state(&it.outcome))
+                RetryDecision::End(last_state(&end.outcome))
             }
         }
-        // Only the home gives these, and not to an attempt. From a node or a host they count as a loss.
+        // Only the home assigns these causes, and not to an attempt. From a node or a host they
+        // count as a loss.
         Cause::Dependency | Cause::Reservation => by_retry,
-        // It was never there.
+        // The attempt never started.
         Cause::Recalled => RetryDecision::Again { is_loss: false },
-        // A job that allows no retry wants no second run.
-        Cause::Evicted if spec.retries == 0 && it.started_at != Timestamp(0) && !is_preempted => {
-            RetryDecision::End(last_state(&it.outcome))
+        // A job that allows no retry must not run twice.
+        Cause::Evicted if spec.retries == 0 && end.started_at != Timestamp(0) && !is_preempted => {
+            RetryDecision::End(last_state(&end.outcome))
         }
         Cause::Evicted => RetryDecision::Again { is_loss: false },
         Cause::Directory if tries.astray + 1 >= PLACES_MAX => RetryDecision::End(JobState::Refused),
-        // Other parts of a gang may have run; a job that allows no retry wants no second run.
+        // Other parts of a gang may have run, and a job without retries left must not run again.
         Cause::Directory | Cause::Disk | Cause::Start | Cause::Site => {
-            let has_run = it.started_at != Timestamp(0);
+            let has_run = end.started_at != Timestamp(0);
             let is_spared = tries.spared < SPARED_MAX && !(has_run && is_spent);
             if is_spared { RetryDecision::Again { is_loss: false } } else { by_retry }
         }
@@ -91,7 +99,7 @@ pub(crate) fn next(state: &State, job: &Job, it: &AttemptEnd, is_preempted: bool
 
 const AGAIN: RetryDecision = RetryDecision::Again { is_loss: true };
 
-/// The rule where no cause is told.
+/// The decision for an end without a cause.
 fn by_losses(job: &Job, ending: Ending, is_preempted: bool) -> RetryDecision {
     let is_spent = job.losses >= job.spec().retries;
     match ending {
@@ -99,7 +107,7 @@ fn by_losses(job: &Job, ending: Ending, is_preempted: bool) -> RetryDecision {
         Ending::Stopped | Ending::Fenced | Ending::Refused | Ending::Lost if job.cancel => {
             RetryDecision::End(JobState::Cancelled)
         }
-        // A job that was stopped for another has lost nothing by itself.
+        // A preemption costs no retry.
         Ending::Stopped | Ending::Fenced | Ending::Refused | Ending::Lost if is_preempted => {
             RetryDecision::Again { is_loss: false }
         }
@@ -111,30 +119,31 @@ fn by_losses(job: &Job, ending: Ending, is_preempted: bool) -> RetryDecision {
     }
 }
 
-/// The cause as it was told. A refusal without one is by the site, or by a node of this one.
-fn cause_of(job: &Job, it: &AttemptEnd) -> Option<Cause> {
-    let is_loan = || job.attempt(it.epoch).is_some_and(|attempt| attempt.lease == LeaseId(0));
-    let implied = || match it.outcome.ending {
-        Ending::Refused if is_loan() => Some(Cause::Site),
-        Ending::Refused => Some(Cause::Start),
-        Ending::Exited | Ending::Stopped | Ending::Fenced | Ending::Lost => None,
-    };
-    it.outcome.cause().or_else(implied)
+/// The reported cause. A refusal without one is attributed to the host site, or to a local node.
+fn cause_of(job: &Job, end: &AttemptEnd) -> Option<Cause> {
+    if let Some(cause) = end.outcome.cause() {
+        return Some(cause);
+    }
+    if end.outcome.ending != Ending::Refused {
+        return None;
+    }
+    let is_loan = job.attempt(end.epoch).is_some_and(|attempt| attempt.lease == LeaseId(0));
+    Some(if is_loan { Cause::Site } else { Cause::Start })
 }
 
-/// Agents and hosts of earlier releases tell no cause. An attempt that one of them stopped unasked, after
-/// its time limit, has reached that.
-pub(crate) fn imply_limit(version: ClusterVersion, time_limit: Millis, it: &mut AttemptEnd) {
-    let ran = Millis(it.ended_at.0.saturating_sub(it.started_at.0));
-    let is_over = time_limit > Millis::ZERO && it.started_at != Timestamp(0) && ran >= time_limit;
-    let is_untold = it.outcome.ending == Ending::Stopped && it.outcome.cause_number == 0;
-    if is_over && is_untold && version >= ClusterVersion::ENDINGS {
-        it.outcome.cause_number = Cause::TimeLimit.number();
+/// Agents and hosts of earlier releases report no cause. If one of them stopped an attempt without
+/// an order, after its time limit, the limit is the cause.
+pub(crate) fn imply_limit(version: ClusterVersion, time_limit: Millis, end: &mut AttemptEnd) {
+    let ran = Millis(end.ended_at.0.saturating_sub(end.started_at.0));
+    let is_over = time_limit > Millis::ZERO && end.started_at != Timestamp(0) && ran >= time_limit;
+    let lacks_cause = end.outcome.ending == Ending::Stopped && end.outcome.cause_number == 0;
+    if is_over && lacks_cause && version >= ClusterVersion::ENDINGS {
+        end.outcome.cause_number = Cause::TimeLimit.number();
     }
 }
 
-/// The state of a job that ends with this. One that reached its time limit was stopped for good, and
-/// releases that do not know the cause say so.
+/// The final state of a job with this outcome. A job that reached its time limit counts as
+/// cancelled, which is what releases that do not know the cause display.
 pub(crate) fn last_state(outcome: &Outcome) -> JobState {
     match outcome.ending {
         Ending::Exited => JobState::Finished,
@@ -144,18 +153,18 @@ pub(crate) fn last_state(outcome: &Outcome) -> JobState {
     }
 }
 
-/// Takes note of a try that another one follows.
-pub(crate) fn note(job: &mut Job, it: &AttemptEnd, is_loss: bool, at: Timestamp) {
-    // The host has use for its GPUs or its node, and nothing against the job.
-    if matches!(it.outcome.cause(), Some(Cause::Recalled | Cause::Evicted)) {
+/// Updates the backoff and the exclusions after an attempt that will be retried.
+pub(crate) fn note(job: &mut Job, end: &AttemptEnd, is_loss: bool, at: Timestamp) {
+    // The host needs its GPUs or its node; the job is not at fault.
+    if matches!(end.outcome.cause(), Some(Cause::Recalled | Cause::Evicted)) {
         return;
     }
     let mut tries = job.tries.take().map(|tries| *tries).unwrap_or_default();
-    let ran = Millis(it.ended_at.0.saturating_sub(it.started_at.0));
-    if it.started_at != Timestamp(0) && ran >= RAN_WELL {
+    let ran = Millis(end.ended_at.0.saturating_sub(end.started_at.0));
+    if end.started_at != Timestamp(0) && ran >= RAN_WELL {
         tries = RetryState::default();
     }
-    let refuser = job.attempt(it.epoch).filter(|_| it.outcome.ending == Ending::Refused);
+    let refuser = job.attempt(end.epoch).filter(|_| end.outcome.ending == Ending::Refused);
     if let Some(attempt) = refuser.filter(|attempt| attempt.lease == LeaseId(0)) {
         // Its home, or another host, may have room for it at once.
         tries.avoid_site(&attempt.host, at);
@@ -164,9 +173,9 @@ pub(crate) fn note(job: &mut Job, it: &AttemptEnd, is_loss: bool, at: Timestamp)
     }
     tries.in_a_row = tries.in_a_row.saturating_add(1);
     tries.spared = tries.spared.saturating_add(u32::from(!is_loss));
-    if it.outcome.cause() == Some(Cause::Directory) {
+    if end.outcome.cause() == Some(Cause::Directory) {
         tries.astray = tries.astray.saturating_add(1);
-        let place = it.place.iter().filter(|node| !tries.avoided.contains(node));
+        let place = end.place.iter().filter(|node| !tries.avoided.contains(node));
         let place: Vec<NodeId> = place.cloned().collect();
         tries.avoided.extend(place);
         if tries.avoided.len() > AVOIDED_MAX {
@@ -194,7 +203,7 @@ fn doubled(span: Millis, times: u32) -> Millis {
     Millis(span.0.saturating_mul(1u64.checked_shl(times).unwrap_or(u64::MAX)))
 }
 
-/// The pause after a try, given how many came before it in a row.
+/// The backoff after an attempt, given the number of consecutive attempts before it.
 fn pause(before: u32) -> Millis {
     before.checked_sub(1).map_or(Millis::ZERO, |times| doubled(PAUSE_MIN, times).min(PAUSE_MAX))
 }

@@ -15,17 +15,17 @@ use crate::command::{
 };
 use crate::state::{Controller, Node, Peer, State, Token, TokenKind};
 
-pub(crate) fn found(state: &mut State, fx: &mut Effects, it: &FoundSite) -> Reply {
+pub(crate) fn found(state: &mut State, fx: &mut Effects, command: &FoundSite) -> Reply {
     if state.site.is_some() {
         return Reply::NoOp("the site is founded");
     }
-    state.agreed.site = Some(it.spec.clone());
+    state.agreed.site = Some(command.spec.clone());
     let request = match "founding".parse() {
         Ok(request) => request,
         Err(_) => return Reply::NoOp("unreachable: the request id is a constant"),
     };
     let id = ControllerId(1);
-    let first = Controller { id, address: it.address.clone(), request, replaces: None };
+    let first = Controller { id, address: command.address.clone(), request, replaces: None };
     state.agreed.last_controller = id;
     state.agreed.controllers.insert(id, first);
     fx.insert(Effect::SyncTrust);
@@ -44,21 +44,25 @@ fn enrolment(key: &Blob, bound: &str, expires_at: Timestamp) -> Token {
     }
 }
 
-pub(crate) fn open_token(state: &mut State, it: &IssueToken) -> Reply {
-    if is_issued(state, it.token) {
+pub(crate) fn open_token(state: &mut State, command: &IssueToken) -> Reply {
+    if is_issued(state, command.token) {
         return Reply::NoOp("the token exists");
     }
-    let token = Token { kind: it.kind, ..enrolment(&it.key, &it.bound, it.expires_at) };
-    state.agreed.tokens.insert(it.token, token);
+    let token =
+        Token { kind: command.kind, ..enrolment(&command.key, &command.bound, command.expires_at) };
+    state.agreed.tokens.insert(command.token, token);
     Reply::Done
 }
 
-pub(crate) fn open_nodes_token(state: &mut State, it: &IssueNodesToken) -> Reply {
-    if is_issued(state, it.token) {
+pub(crate) fn open_nodes_token(state: &mut State, command: &IssueNodesToken) -> Reply {
+    if is_issued(state, command.token) {
         return Reply::NoOp("the token exists");
     }
-    let token = Token { nodes_max: it.nodes_max, ..enrolment(&it.key, &it.names, it.expires_at) };
-    state.agreed.tokens.insert(it.token, token);
+    let token = Token {
+        nodes_max: command.nodes_max,
+        ..enrolment(&command.key, &command.names, command.expires_at)
+    };
+    state.agreed.tokens.insert(command.token, token);
     Reply::Done
 }
 
@@ -67,16 +71,16 @@ fn is_issued(state: &State, token: specs::id::TokenId) -> bool {
     state.version >= ClusterVersion::WORKFLOWS && state.tokens.contains(&token)
 }
 
-pub(crate) fn remove_token(state: &mut State, it: &RemoveToken) -> Reply {
-    // The record of a use stays: the node's next enrolment goes by it.
-    if state.tokens.get(&it.token).is_none_or(|token| token.used_by != Blob::default()) {
+pub(crate) fn remove_token(state: &mut State, command: &RemoveToken) -> Reply {
+    // The record of a use is retained: the node's next enrolment depends on it.
+    if state.tokens.get(&command.token).is_none_or(|token| token.used_by != Blob::default()) {
         return Reply::NoOp("there is no such token");
     }
-    state.agreed.tokens.remove(&it.token);
+    state.agreed.tokens.remove(&command.token);
     Reply::Done
 }
 
-/// Whether the token may be used, by whoever `digest` stands for.
+/// Checks that the holder of `digest` may use the token.
 fn check_token(
     token: Option<&Token>,
     kind: TokenKind,
@@ -84,9 +88,8 @@ fn check_token(
     digest: &Blob,
     at: Timestamp,
 ) -> Result<(), Fault> {
-    let fault = |code, message: &str| Err(Fault::new(code, message));
     let Some(token) = token.filter(|token| token.kind == kind) else {
-        return fault(FaultCode::TokenInvalid, "the token is unknown here");
+        return Err(Fault::new(FaultCode::TokenInvalid, "the token is unknown here"));
     };
     if !token.bound.is_empty() && token.bound != user {
         let message = alloc::format!("the token was made for `{}`, not for `{user}`", token.bound);
@@ -96,53 +99,53 @@ fn check_token(
         return Ok(());
     }
     if token.used_by != Blob::default() {
-        return fault(FaultCode::TokenUsed, "the token has been used");
+        return Err(Fault::new(FaultCode::TokenUsed, "the token has been used"));
     }
     if at > token.expires_at {
-        return fault(FaultCode::TokenExpired, "the token has expired");
+        return Err(Fault::new(FaultCode::TokenExpired, "the token has expired"));
     }
     Ok(())
 }
 
-fn insert_peer(state: &mut State, fx: &mut Effects, it: &PeerRecord) -> Result<(), Fault> {
-    if state.is_own(&it.site) {
-        let message = alloc::format!("`{}` is this very site", it.site);
+fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Result<(), Fault> {
+    if state.is_own(&record.site) {
+        let message = alloc::format!("`{}` is this very site", record.site);
         return Err(Fault::new(FaultCode::Conflict, message));
     }
-    if let Some(peer) = state.agreed.peers.get_mut(&it.site) {
-        if peer.ca != it.ca {
-            let message = alloc::format!("another site is joined under the name `{}`", it.site);
+    if let Some(peer) = state.agreed.peers.get_mut(&record.site) {
+        if peer.ca != record.ca {
+            let message = alloc::format!("another site is joined under the name `{}`", record.site);
             return Err(Fault::new(FaultCode::Conflict, message));
         }
-        peer.addresses.clone_from(&it.addresses);
+        peer.addresses.clone_from(&record.addresses);
         return Ok(());
     }
     let peer = Peer {
-        site: it.site.clone(),
-        country: it.country,
-        ca: it.ca.clone(),
-        addresses: it.addresses.clone(),
+        site: record.site.clone(),
+        country: record.country,
+        ca: record.ca.clone(),
+        addresses: record.addresses.clone(),
         seen: Revision(0),
         obeyed: Revision(0),
         suspicion: None,
         shows: false,
         moved: Revision(0),
     };
-    state.agreed.peers.insert(it.site.clone(), peer);
+    state.agreed.peers.insert(record.site.clone(), peer);
     fx.insert(Effect::SyncTrust);
-    fx.insert(Effect::SyncPeer(it.site.clone()));
+    fx.insert(Effect::SyncPeer(record.site.clone()));
     fx.insert(Effect::Plan);
     Ok(())
 }
 
-pub(crate) fn accept_peer(state: &mut State, fx: &mut Effects, it: &AcceptPeer) -> Reply {
-    let token = state.tokens.get(&it.token);
-    let user = it.peer.site.as_str();
-    let checked = check_token(token, TokenKind::Invite, user, &it.digest, it.at);
-    if let Err(fault) = checked.and_then(|()| insert_peer(state, fx, &it.peer)) {
+pub(crate) fn accept_peer(state: &mut State, fx: &mut Effects, command: &AcceptPeer) -> Reply {
+    let token = state.tokens.get(&command.token);
+    let user = command.peer.site.as_str();
+    let checked = check_token(token, TokenKind::Invite, user, &command.digest, command.at);
+    if let Err(fault) = checked.and_then(|()| insert_peer(state, fx, &command.peer)) {
         return Reply::Refused(fault);
     }
-    use_token(state, it.token, &it.digest);
+    use_token(state, command.token, &command.digest);
     Reply::Done
 }
 
@@ -152,23 +155,25 @@ fn use_token(state: &mut State, id: specs::id::TokenId, digest: &Blob) {
     }
 }
 
-pub(crate) fn add_peer(state: &mut State, fx: &mut Effects, it: &AddPeer) -> Reply {
-    match insert_peer(state, fx, &it.peer) {
+pub(crate) fn add_peer(state: &mut State, fx: &mut Effects, command: &AddPeer) -> Reply {
+    match insert_peer(state, fx, &command.peer) {
         Ok(()) => Reply::Done,
         Err(fault) => Reply::Refused(fault),
     }
 }
 
-pub(crate) fn accept_node(state: &mut State, it: &AcceptNode) -> Reply {
-    if let Err(fault) = rename_node::check_released(state, &it.node) {
+pub(crate) fn accept_node(state: &mut State, command: &AcceptNode) -> Reply {
+    if let Err(fault) = rename_node::check_released(state, &command.node) {
         return Reply::Refused(fault);
     }
-    let token = state.tokens.get(&it.token);
-    if let Err(fault) = check_token(token, TokenKind::Enrol, it.node.as_str(), &it.digest, it.at) {
+    let token = state.tokens.get(&command.token);
+    if let Err(fault) =
+        check_token(token, TokenKind::Enrol, command.node.as_str(), &command.digest, command.at)
+    {
         return Reply::Refused(fault);
     }
-    use_token(state, it.token, &it.digest);
-    await_node(state, &it.node, it.before, it.at);
+    use_token(state, command.token, &command.digest);
+    await_node(state, &command.node, command.before, command.at);
     Reply::Done
 }
 
@@ -180,43 +185,42 @@ fn await_node(state: &mut State, node: &NodeId, before: Incarnation, at: Timesta
     }
 }
 
-pub(crate) fn enrol_node(state: &mut State, it: &EnrolNode) -> Reply {
-    if let Err(fault) = rename_node::check_released(state, &it.node) {
+pub(crate) fn enrol_node(state: &mut State, command: &EnrolNode) -> Reply {
+    if let Err(fault) = rename_node::check_released(state, &command.node) {
         return Reply::Refused(fault);
     }
-    let known = state.tokens.get(&it.member);
-    if known.is_some_and(|known| known.used_by == it.digest) {
-        // It may have been taken out of the site before its answer came.
-        await_node(state, &it.node, it.before, it.at);
+    let known = state.tokens.get(&command.member);
+    if known.is_some_and(|known| known.used_by == command.digest) {
+        // The node may have been removed before it received its answer.
+        await_node(state, &command.node, command.before, command.at);
         return Reply::Done;
     }
     let is_known = known.is_some();
-    if let Err(fault) = check_nodes_token(state, it, is_known) {
+    if let Err(fault) = check_nodes_token(state, command, is_known) {
         return Reply::Refused(fault);
     }
-    let Some(token) = state.agreed.tokens.get_mut(&it.token) else {
+    let Some(token) = state.agreed.tokens.get_mut(&command.token) else {
         return Reply::NoOp("there is no such token");
     };
     token.nodes += u32::from(!is_known);
-    let used = enrolment(&Blob::default(), it.node.as_str(), token.expires_at);
-    state.agreed.tokens.insert(it.member, Token { used_by: it.digest.clone(), ..used });
-    await_node(state, &it.node, it.before, it.at);
+    let used = enrolment(&Blob::default(), command.node.as_str(), token.expires_at);
+    state.agreed.tokens.insert(command.member, Token { used_by: command.digest.clone(), ..used });
+    await_node(state, &command.node, command.before, command.at);
     Reply::Done
 }
 
-/// True if another machine may become the node with a token for many.
-fn check_nodes_token(state: &State, it: &EnrolNode, is_known: bool) -> Result<(), Fault> {
-    let fault = |code, message: &str| Err(Fault::new(code, message));
-    let token = state.tokens.get(&it.token);
+/// Checks that a new machine may enrol under the node's name with a token for many nodes.
+fn check_nodes_token(state: &State, command: &EnrolNode, is_known: bool) -> Result<(), Fault> {
+    let token = state.tokens.get(&command.token);
     let Some(token) = token.filter(|token| token.nodes_max > 0) else {
-        return fault(FaultCode::TokenInvalid, "the token is unknown here");
+        return Err(Fault::new(FaultCode::TokenInvalid, "the token is unknown here"));
     };
-    if it.at > token.expires_at {
-        return fault(FaultCode::TokenExpired, "the token has expired");
+    if command.at > token.expires_at {
+        return Err(Fault::new(FaultCode::TokenExpired, "the token has expired"));
     }
-    let node = state.nodes.get(&it.node);
+    let node = state.nodes.get(&command.node);
     if node.is_some_and(|node| node.incarnation != Incarnation(0) && node.suspicion.is_none()) {
-        let message = alloc::format!("{} is another machine, which is there", it.node);
+        let message = alloc::format!("{} is another machine, which is there", command.node);
         let hint = "if that one was installed anew, this goes on once it has been silent for a while; \
                     otherwise give this one another name: --node NAME";
         return Err(Fault::new(FaultCode::Busy, message).with_hint(hint));
@@ -229,20 +233,24 @@ fn check_nodes_token(state: &State, it: &EnrolNode, is_known: bool) -> Result<()
     Ok(())
 }
 
-pub(crate) fn add_controller(state: &mut State, fx: &mut Effects, it: &AddController) -> Reply {
-    // The founding controller has the first id; nobody may take it before it is in the log.
+pub(crate) fn add_controller(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &AddController,
+) -> Reply {
+    // The first id is reserved for the founding controller.
     if state.site.is_none() {
         return Reply::Refused(Fault::new(FaultCode::Busy, "the site is being founded"));
     }
-    let known = state.controllers.values().find(|known| known.request == it.request);
+    let known = state.controllers.values().find(|known| known.request == command.request);
     if let Some(known) = known {
         return Reply::Controller(known.id);
     }
-    if state.controllers.values().any(|known| known.address == it.address) {
-        let message = alloc::format!("a controller at `{}` is a member", it.address);
+    if state.controllers.values().any(|known| known.address == command.address) {
+        let message = alloc::format!("a controller at `{}` is a member", command.address);
         return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
-    if let Some(old) = it.replaces {
+    if let Some(old) = command.replaces {
         if !state.controllers.contains(&old) {
             let message = alloc::format!("there is no controller {old} to replace");
             return Reply::Refused(Fault::new(FaultCode::NotFound, message));
@@ -255,9 +263,9 @@ pub(crate) fn add_controller(state: &mut State, fx: &mut Effects, it: &AddContro
     }
     let id = ControllerId(state.last_controller.0 + 1);
     state.agreed.last_controller = id;
-    let address = it.address.clone();
-    let request = it.request.clone();
-    let controller = Controller { id, address, request, replaces: it.replaces };
+    let address = command.address.clone();
+    let request = command.request.clone();
+    let controller = Controller { id, address, request, replaces: command.replaces };
     state.agreed.controllers.insert(id, controller);
     fx.insert(Effect::SyncMembers);
     Reply::Controller(id)
@@ -266,16 +274,16 @@ pub(crate) fn add_controller(state: &mut State, fx: &mut Effects, it: &AddContro
 pub(crate) fn remove_controller(
     state: &mut State,
     fx: &mut Effects,
-    it: &RemoveController,
+    command: &RemoveController,
 ) -> Reply {
-    if !state.controllers.contains(&it.id) {
+    if !state.controllers.contains(&command.id) {
         return Reply::Refused(Fault::new(FaultCode::NotFound, "there is no such controller"));
     }
     if state.controllers.len() == 1 {
         let message = "the last controller of a site cannot be removed";
         return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
-    state.agreed.controllers.remove(&it.id);
+    state.agreed.controllers.remove(&command.id);
     fx.insert(Effect::SyncMembers);
     Reply::Done
 }

@@ -1,5 +1,6 @@
-//! Gives GPUs their sized classes (`a100-80gb`). The site derives them from the memory that every agent release reports, and changes
-//! all nodes in one step, so that equal GPUs never have different classes during an upgrade.
+//! Assigns sized classes (`a100-80gb`) to GPUs. The site derives them from the memory that every
+//! agent release reports, and changes all nodes in one step, so that equal GPUs never have
+//! different classes during an upgrade.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -23,7 +24,8 @@ pub(super) fn recorded(
     GpuInfo { class: info.class.with_memory(info.memory_mib), ..info.clone() }
 }
 
-/// Reclassifies the registered GPUs, with their grants and running jobs, when the site reaches [`SIZED_SINCE`].
+/// Reclassifies the registered GPUs, with their grants and running jobs, when the site reaches
+/// [`SIZED_SINCE`].
 pub(super) fn reclassify(state: &mut State) {
     let version = state.version;
     let changed = state.nodes.values().filter(|node| is_changed(version, node));

@@ -1,7 +1,8 @@
 //! Terms that change while leases run.
 //!
-//! An agent or a host counts the term that its last answer named. So a shorter one counts for releases only when the
-//! longer one has run out once: until then both are known, and the longer one decides.
+//! An agent or a host uses the term from the last answer that it received. A shorter term therefore
+//! applies to reclaims only after the longer one has expired once. Until then both are stored, and
+//! the longer one applies.
 
 use specs::site::Terms;
 
@@ -10,11 +11,11 @@ use crate::command::{EndOldTerms, Reply, SetSite};
 use crate::rules;
 use crate::state::{OldTerms, State};
 
-pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetSite) -> Reply {
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetSite) -> Reply {
     let Some(before) = state.site.clone() else { return Reply::NoOp("the site is not founded") };
     let mut spec = (*before).clone();
-    spec.terms = it.terms.onto(&before.terms);
-    if let Some(lend) = &it.lend {
+    spec.terms = command.terms.onto(&before.terms);
+    if let Some(lend) = &command.lend {
         spec.lend.clone_from(&lend.rules);
     }
     if spec == *before {
@@ -29,14 +30,15 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetSite) -> Reply {
         state.agreed.old_terms = Some(OldTerms { node_lease, loan_term, changed });
     }
     state.agreed.site = Some(spec.into());
-    if it.lend.is_some() {
+    if command.lend.is_some() {
         recall(state, fx);
     }
     fx.insert(Effect::Plan);
     Reply::Done
 }
 
-/// Takes back what is lent no more: nothing new starts there, and guests that run stay until they end.
+/// Recalls the grants that the lend rules no longer allow. Nothing new starts on them, and running
+/// guests continue until they end.
 fn recall(state: &mut State, fx: &mut Effects) {
     for id in rules::lend::closed(state) {
         let Some(grant) = state.agreed.grants.get_mut(&id) else { continue };
@@ -45,8 +47,8 @@ fn recall(state: &mut State, fx: &mut Effects) {
     }
 }
 
-pub(crate) fn end_old(state: &mut State, it: &EndOldTerms) -> Reply {
-    if state.old_terms.as_ref().map(|old| old.changed) != Some(it.changed) {
+pub(crate) fn end_old(state: &mut State, command: &EndOldTerms) -> Reply {
+    if state.old_terms.as_ref().map(|old| old.changed) != Some(command.changed) {
         return Reply::NoOp("the terms have changed again");
     }
     state.agreed.old_terms = None;

@@ -1,4 +1,4 @@
-//! How long attempts may run, changed while their jobs wait or run, here or at a host.
+//! Changes the time limits of queued and running jobs, here or at a host.
 //!
 //! ```text
 //!   SetTimeLimit ─▶ Job ─▶ Lease ─▶ NodeOrders ─▶ the supervisor of the attempt
@@ -14,21 +14,21 @@ use super::effect::{Effect, Effects};
 use crate::command::{ApplyPeerOrders, AttemptLimit, Reply, SetTimeLimit};
 use crate::state::{GuestKey, Job, JobPhase, State};
 
-pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetTimeLimit) -> Reply {
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetTimeLimit) -> Reply {
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version changes no time limits");
     }
-    // The elements of an array go on sharing one spec.
+    // The elements of an array continue to share one spec.
     let mut last: Option<(PackedSpec, PackedSpec)> = None;
     let mut is_any = false;
-    for id in &it.jobs {
+    for id in &command.jobs {
         let Some(job) = state.agreed.jobs.get_mut(id).filter(|job| !job.has_ended()) else {
             continue;
         };
         is_any = true;
         let same = last.take().filter(|(old, _)| old.is_same(&job.spec));
-        let (old, new) =
-            same.unwrap_or_else(|| (job.spec.clone(), job.spec.with_time_limit(it.time_limit)));
+        let (old, new) = same
+            .unwrap_or_else(|| (job.spec.clone(), job.spec.with_time_limit(command.time_limit)));
         let key = job.queue_key();
         job.spec = new.clone();
         job.is_limit_changed = true;
@@ -38,10 +38,10 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetTimeLimit) -> Rep
             JobPhase::Queued(_) => {
                 // A blocked job is not in the queue.
                 if state.queue.remove(&key) {
-                    state.queue.insert(next_key, it.time_limit);
+                    state.queue.insert(next_key, command.time_limit);
                 }
             }
-            JobPhase::Leased(leased) => limit_lease(state, fx, leased.lease, it.time_limit),
+            JobPhase::Leased(leased) => limit_lease(state, fx, leased.lease, command.time_limit),
             JobPhase::Loaned(loan) => {
                 fx.insert(Effect::SyncPeer(loan.peer));
             }
@@ -53,10 +53,10 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, it: &SetTimeLimit) -> Rep
     if is_any { Reply::Done } else { Reply::NoOp("the jobs have ended, or are unknown") }
 }
 
-/// At the host: does what a home's orders say.
-pub(crate) fn obey(state: &mut State, fx: &mut Effects, it: &ApplyPeerOrders) {
-    for AttemptLimit { job, epoch, time_limit } in &it.limits {
-        let key = GuestKey { home: it.peer.clone(), job: *job, epoch: *epoch };
+/// At the host: applies the time limits in a home's orders.
+pub(crate) fn obey(state: &mut State, fx: &mut Effects, command: &ApplyPeerOrders) {
+    for AttemptLimit { job, epoch, time_limit } in &command.limits {
+        let key = GuestKey { home: command.peer.clone(), job: *job, epoch: *epoch };
         if let Some(lease) = state.guests.get(&key).and_then(|guest| guest.lease) {
             limit_lease(state, fx, lease, *time_limit);
         }
@@ -74,7 +74,7 @@ fn limit_lease(state: &mut State, fx: &mut Effects, id: LeaseId, time_limit: Mil
 }
 
 impl Job {
-    /// The time limit that its host has to be told; none if it knows it from the loan.
+    /// The time limit to send to its host; none if it is unchanged since admission.
     pub(crate) fn changed_limit(&self) -> Option<Millis> {
         self.is_limit_changed.then(|| self.spec.time_limit())
     }

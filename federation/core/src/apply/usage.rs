@@ -1,20 +1,21 @@
-//! Records what an account used when an attempt ends.
+//! Records an account's usage when an attempt ends.
 
 use alloc::vec::Vec;
 
 use specs::id::AccountId;
 use specs::job::JobClass;
 use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Ending;
 
 use super::job::AttemptEnd;
 use crate::state::State;
 use crate::state::charge::Charge;
 use crate::state::usage::{RecentUsage, STEP, STEPS_MAX, faded};
 
-/// Most accounts whose use is kept; of further ones nothing is known.
+/// Maximum number of accounts whose usage is recorded; further ones are ignored.
 pub(crate) const ACCOUNTS_MAX: usize = 65_536;
 
-/// A span that ended at a time, faded to that time's step.
+/// The decayed length of a span that ended at `at`.
 fn span_until(at: Timestamp, span: Millis) -> u64 {
     let mut left = span.0;
     let first = left.min(at.0 % STEP);
@@ -30,24 +31,26 @@ fn span_until(at: Timestamp, span: Millis) -> u64 {
     sum
 }
 
-/// How long an attempt ran, as far as that can be believed: its own clocks are another machine's.
-pub(crate) fn ran(it: &AttemptEnd, submitted_at: Timestamp, at: Timestamp) -> Millis {
-    if it.started_at == Timestamp(0) {
+/// The run time of an attempt, capped at the job's age: its timestamps are from another machine's
+/// clock.
+pub(crate) fn ran(end: &AttemptEnd, submitted_at: Timestamp, at: Timestamp) -> Millis {
+    if end.started_at == Timestamp(0) {
         return Millis::ZERO;
     }
-    let said = it.ended_at.0.saturating_sub(it.started_at.0);
-    Millis(said.min(at.0.saturating_sub(submitted_at.0)))
+    let reported = end.ended_at.0.saturating_sub(end.started_at.0);
+    Millis(reported.min(at.0.saturating_sub(submitted_at.0)))
 }
 
-/// Takes in that an attempt has ended. `exited` tells that it did by itself.
+/// Records the usage of an ended attempt, and its run time if it exited by itself.
 pub(crate) fn record(
     state: &mut State,
     charge: &Charge,
     class: JobClass,
-    (it, exited): (&AttemptEnd, bool),
-    (submitted_at, at): (Timestamp, Timestamp),
+    end: &AttemptEnd,
+    submitted_at: Timestamp,
+    at: Timestamp,
 ) {
-    let ran = ran(it, submitted_at, at);
+    let ran = ran(end, submitted_at, at);
     if ran == Millis::ZERO {
         return;
     }
@@ -59,10 +62,10 @@ pub(crate) fn record(
             None => RecentUsage { spent: Vec::new(), runs: Vec::new() },
         };
         if let Some(gpus) = &charge.class {
-            let use_ = span_until(at, ran).saturating_mul(charge.milli(state.version)) / 1_000;
-            recent.spend(gpus, use_, at.0 / STEP);
+            let usage = span_until(at, ran).saturating_mul(charge.milli(state.version)) / 1_000;
+            recent.spend(gpus, usage, at.0 / STEP);
         }
-        if exited {
+        if end.outcome.ending == Ending::Exited {
             recent.learn(class, ran);
         }
         state.agreed.recent.insert(account, recent);
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn use_counts_half_after_a_half_life() {
+    fn usage_halves_after_a_half_life() {
         let recent = used(&[(100, 24)]);
         let now = recent.lately_milli(&class(), Timestamp(100 * DAY));
         let later = recent.lately_milli(&class(), Timestamp(107 * DAY));
@@ -100,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_not_matter_in_how_many_pieces_it_was_used() {
+    fn usage_does_not_depend_on_how_it_is_split() {
         let whole = used(&[(100, 24 * 8)]);
         let days: Vec<(u64, u64)> = (93..=100).map(|day| (day, 24)).collect();
         let pieces = used(&days);
@@ -110,21 +113,21 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_held_for_ever_was_held_lately() {
+    fn a_permanently_held_gpu_counts_as_one() {
         let recent = used(&[(1_000, 24 * 365)]);
         let milli = recent.lately_milli(&class(), Timestamp(1_000 * DAY));
         assert!((990..=1_010).contains(&milli), "{milli}");
     }
 
     #[test]
-    fn a_clock_that_goes_back_makes_nothing_of_nothing() {
+    fn a_clock_set_back_changes_no_usage() {
         let mut recent = used(&[(100, 24)]);
         recent.spend(&class(), 0, 3);
         assert_eq!(recent, used(&[(100, 24)]));
     }
 
     #[test]
-    fn a_forecast_says_how_far_off_it_was() {
+    fn a_forecast_tracks_its_error() {
         let mut recent = RecentUsage { spent: Vec::new(), runs: Vec::new() };
         for seconds in [100, 100, 160] {
             recent.learn(JobClass::Training, Millis(seconds * 1_000));

@@ -1,13 +1,14 @@
-//! The version of a site: what all members of its group know, and so what may enter its log.
+//! The version of a site: the features that all members of its group support, and that may
+//! therefore enter its log.
 //!
 //! ```text
-//!   every member tells what it knows ─▶ the leader ─▶ SetVersion ─▶ the log ─▶ version + 1
+//!   each member reports its versions ─▶ leader ─▶ SetVersion ─▶ log ─▶ version + 1
 //!                                         └─ proposes only what `since` allows at that version
 //! ```
 //!
-//! A release that brings a command, or a field of one or of the state, raises `KNOWN.newest`, says
-//! so in `since`, and writes the field only from that version on: a member that does not know it
-//! would drop it from its snapshots without a word.
+//! A release that adds a command, or a field of a command or of the state, raises `KNOWN.newest`,
+//! lists the command in `since`, and writes the field only from that version on. A member that does
+//! not know the field would silently drop it from its snapshots.
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SIZED_SINCE;
@@ -17,8 +18,9 @@ use super::{quota, sized_classes};
 use crate::command::{Command, Reply, SetVersion};
 use crate::state::State;
 
-/// The versions that this build knows. Every log begins at the first and rises within its first entries.
-/// They must give the same state when a later release reads them again, so the first stays known.
+/// The versions that this build supports. Every log begins at the first version and rises within
+/// its first entries. A later release must replay them to the same state, so the first stays
+/// supported.
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
@@ -27,7 +29,7 @@ const NEWEST: ClusterVersion = ClusterVersion::WORKFLOWS;
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
 impl Command {
-    /// The version from which on this may enter the log.
+    /// The first version at which this command may enter the log.
     #[must_use]
     #[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
     pub fn since(&self) -> ClusterVersion {
@@ -118,23 +120,23 @@ pub fn raised_by(state: &State, command: &Command) -> Option<ClusterVersion> {
     None
 }
 
-pub(crate) fn set(state: &mut State, it: &SetVersion) -> Reply {
-    if it.version == state.version {
+pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
+    if command.version == state.version {
         return Reply::NoOp("the site has this version already");
     }
-    if it.version != state.version.next() {
+    if command.version != state.version.next() {
         let message = alloc::format!(
             "the site has version {}, which cannot become {}: it only rises, by one",
             state.version,
-            it.version
+            command.version
         );
         return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
-    state.agreed.version = it.version;
-    if it.version == ClusterVersion::QUEUEING {
+    state.agreed.version = command.version;
+    if command.version == ClusterVersion::QUEUEING {
         quota::charge_running(state);
     }
-    if it.version == SIZED_SINCE {
+    if command.version == SIZED_SINCE {
         sized_classes::reclassify(state);
     }
     Reply::Done
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_rise_is_told_as_one() {
+    fn raised_by_reports_only_the_next_version() {
         let mut state = State::default();
         let told = |state: &State, version| {
             raised_by(state, &Command::SetVersion(SetVersion { version: ClusterVersion(version) }))
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_the_first_version_has_the_bytes_of_before_there_were_versions() {
+    fn the_first_version_encodes_no_later_field() {
         assert!(State::default().encode().is_empty(), "a field of a later version is written");
     }
 

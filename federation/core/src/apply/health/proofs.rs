@@ -1,17 +1,17 @@
-//! The part of proofs that jobs may ask for: the tier, and when it was passed.
+//! The part of a proof that jobs can demand: its tier, and when it was passed.
 //!
-//! An agent tells how long ago that was, counted by itself; the leader that takes it in says from it
-//! when that was by the site's clock. So clocks of two machines are never compared, and a proof that
-//! is told again changes nothing.
+//! An agent reports the age of the proof by its own clock. The leader converts the age into a time
+//! by the site's clock. The clocks of two machines are therefore never compared, and a repeated
+//! report changes nothing.
 //!
 //! # Invariants
 //! * Below [`SINCE`] nothing here is ever set.
-//! * A GPU's record is of the proof that its agent shows; without a proof it is empty.
-//! * Clocks of controllers are set, also by days. The age that the log tells then follows the agent's.
+//! * A GPU's record describes the proof that its agent reports; without a proof it is empty.
+//! * A controller's clock may be set, even by days. The age in the log is then corrected to the
+//!   agent's.
 
 use alloc::vec::Vec;
 
-use specs::gpu::GpuReport;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::NodeReport;
 
@@ -19,11 +19,11 @@ use crate::command::{GpuPassed, RecordHealth};
 use crate::rules::proofs::SINCE;
 use crate::state::{Node, RecordedProof, State};
 
-/// An age in the log that is further than this from what the agent counts is told anew. Homes refuse
-/// proofs that are a day off; clocks of one group differ by less than this.
+/// An age in the log that differs by more than this from the agent's is recorded again. Homes
+/// refuse proofs that are a day off; the clocks of one group differ by less than this.
 const AGES_APART_MAX: Millis = Millis(3_600_000);
 
-/// The news about proofs in a report that the log does not have yet.
+/// The proofs in a report that differ from the log.
 pub(crate) fn news(
     state: &State,
     node: &Node,
@@ -33,38 +33,37 @@ pub(crate) fn news(
     if state.version < SINCE {
         return Vec::new();
     }
-    let is_new_life = report.incarnation > node.incarnation;
-    let differs = |it: &&GpuReport| {
-        let gpu = node.gpus.iter().find(|gpu| gpu.info.index == it.health.index);
-        let known = gpu.and_then(|gpu| gpu.proven.as_ref()).filter(|_| !is_new_life);
-        match (known, &it.passed) {
+    let is_new_incarnation = report.incarnation > node.incarnation;
+    let changed = report.health.iter().filter(|reported| {
+        let gpu = node.gpus.iter().find(|gpu| gpu.info.index == reported.health.index);
+        let known = gpu.and_then(|gpu| gpu.proven.as_ref()).filter(|_| !is_new_incarnation);
+        match (known, &reported.passed) {
             (Some(known), Some(passed)) => {
                 let apart = known.at.0.abs_diff(at.0.saturating_sub(passed.ago.0));
                 !known.is_of(passed) || apart > AGES_APART_MAX.0
             }
             (None, None) => false,
-            (None, Some(_)) => is_new_life || gpu.is_some(),
+            (None, Some(_)) => is_new_incarnation || gpu.is_some(),
             (Some(_), None) => true,
         }
-    };
-    let told = report.health.iter().filter(differs);
-    told.map(|it| GpuPassed { index: it.health.index, passed: it.passed }).collect()
+    });
+    changed.map(|gpu| GpuPassed { index: gpu.health.index, passed: gpu.passed }).collect()
 }
 
-/// Takes it in.
-pub(crate) fn record(state: &mut State, it: &RecordHealth) {
+/// Records the reported proofs.
+pub(crate) fn record(state: &mut State, command: &RecordHealth) {
     let version = state.version;
     let number = state.revision;
-    let Some(node) = state.agreed.nodes.get_mut(&it.node).filter(|_| version >= SINCE) else {
+    let Some(node) = state.agreed.nodes.get_mut(&command.node).filter(|_| version >= SINCE) else {
         return;
     };
-    for told in &it.proven {
-        let found = node.gpus.iter_mut().find(|gpu| gpu.info.index == told.index);
+    for reported in &command.proven {
+        let found = node.gpus.iter_mut().find(|gpu| gpu.info.index == reported.index);
         let Some(gpu) = found else { continue };
-        gpu.proven = told.passed.map(|passed| RecordedProof {
+        gpu.proven = reported.passed.map(|passed| RecordedProof {
             tier: passed.tier,
             passed_at: passed.at,
-            at: Timestamp(it.at.0.saturating_sub(passed.ago.0)),
+            at: Timestamp(command.at.0.saturating_sub(passed.ago.0)),
             number,
         });
     }
@@ -81,11 +80,11 @@ mod tests {
     use specs::gpu::ProofSummary;
 
     #[test]
-    fn what_is_recorded_of_proofs_keeps_its_bytes() {
+    fn recorded_proofs_keep_their_bytes() {
         let passed = ProofSummary { tier: BurnInTier::T3, at: Timestamp(7), ago: Millis(5) };
         let told = |index, passed| GpuPassed { index: GpuIndex(index), passed };
         let command = Command::RecordHealth(RecordHealth {
-            node: "n1".parse().expect("a name that keeps the rules"),
+            node: "n1".parse().expect("the name is valid"),
             incarnation: Incarnation(1),
             gpus: Vec::new(),
             ended: Vec::new(),

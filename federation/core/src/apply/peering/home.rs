@@ -1,4 +1,4 @@
-//! At the home: grants held, loans drawn, what hosts report, hosts given up.
+//! At the home: held grants, drawn loans, hosts' reports, and the reclaim of loans.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -23,15 +23,16 @@ use crate::state::charge::Charge;
 use crate::state::index::{DrawKey, NamedKey};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Job, JobPhase, Loan, State, cpu_memory};
 
-/// The version that takes back loans of which no host has heard.
+/// The site version that introduces the withdrawal of unsent loans.
 const WITHDRAWN_SINCE: ClusterVersion = ClusterVersion::ENDINGS;
 
-/// Rechecks a loan against what is held, and draws it.
+/// Rechecks a loan against the held grants, and draws it.
 pub(crate) fn assign_there(
     state: &mut State,
     fx: &mut Effects,
     mut job: Job,
-    (plan, at): (&LoanPlan, Timestamp),
+    plan: &LoanPlan,
+    at: Timestamp,
 ) -> bool {
     let spec = job.spec();
     let class = plan.slots.first().map(|slot| slot.class.clone());
@@ -87,33 +88,33 @@ fn undraw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequ
     }
 }
 
-/// The current attempt, a loan, has ended.
-fn end_loan(state: &mut State, fx: &mut Effects, it: &AttemptEnd, at: Timestamp) {
-    let Some(job) = state.jobs.get(&it.job) else { return };
+/// Ends the current attempt, which is a loan.
+fn end_loan(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
+    let Some(job) = state.jobs.get(&end.job) else { return };
     if let JobPhase::Loaned(loan) = &job.phase {
         let peer = loan.peer.clone();
         let slots = loan.slots.clone();
         let spec = job.spec();
-        state.peer_loans.remove(&(peer.clone(), it.job));
+        state.peer_loans.remove(&(peer.clone(), end.job));
         undraw(state, &peer, &slots, &spec.needs);
         fx.insert(Effect::SyncPeer(peer));
     }
-    job::end_attempt(state, fx, it, at);
+    job::end_attempt(state, fx, end, at);
 }
 
-/// A report older than one taken in before changes nothing.
-pub(crate) fn record_peer(state: &mut State, fx: &mut Effects, it: &RecordPeer) -> Reply {
-    let Some(peer) = state.agreed.peers.get_mut(&it.peer) else {
+/// A report older than the last recorded one changes nothing.
+pub(crate) fn record_peer(state: &mut State, fx: &mut Effects, command: &RecordPeer) -> Reply {
+    let Some(peer) = state.agreed.peers.get_mut(&command.peer) else {
         return Reply::NoOp("there is no such peer");
     };
-    if it.revision < peer.seen {
+    if command.revision < peer.seen {
         return Reply::NoOp("a later report was taken in");
     }
-    peer.seen = it.revision;
-    peer.shows |= it.shows;
-    record_grants(state, fx, &it.peer, &it.grants);
-    for guest in &it.guests {
-        record_guest(state, fx, &it.peer, guest, it.at);
+    peer.seen = command.revision;
+    peer.shows |= command.shows;
+    record_grants(state, fx, &command.peer, &command.grants);
+    for guest in &command.guests {
+        record_guest(state, fx, &command.peer, guest, command.at);
     }
     Reply::Done
 }
@@ -153,7 +154,7 @@ fn record_guest(
 ) {
     let Some(job) = state.agreed.jobs.get_mut(&report.job) else { return };
     let Some(attempt) = job.attempts.iter_mut().find(|it| it.epoch == report.epoch) else { return };
-    // A host speaks only for what it was lent.
+    // A host may report only on attempts that were lent to it.
     if attempt.host != *host {
         return;
     }
@@ -162,12 +163,12 @@ fn record_guest(
     }
     let current = job.epoch == report.epoch;
     let keeps_endpoint = state.agreed.version >= ClusterVersion::FEATURES;
-    let mut is_asked = false;
+    let mut is_stopping = false;
     let on_loan = match &mut job.phase {
         JobPhase::Loaned(loan) if current && loan.peer == *host => {
             loan.phase = report.phase;
             loan.endpoint = report.endpoint.clone().filter(|_| keeps_endpoint);
-            is_asked = loan.stop.is_some();
+            is_stopping = loan.stop.is_some();
             true
         }
         JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {
@@ -176,7 +177,7 @@ fn record_guest(
     };
     let Some(outcome) = &report.outcome else { return };
     let time_limit = job.spec.time_limit();
-    let mut it = AttemptEnd {
+    let mut end = AttemptEnd {
         job: report.job,
         epoch: report.epoch,
         outcome: outcome.clone(),
@@ -184,18 +185,18 @@ fn record_guest(
         started_at: report.started_at,
         ended_at: report.ended_at,
     };
-    if !is_asked {
-        retry::imply_limit(state.version, time_limit, &mut it);
+    if !is_stopping {
+        retry::imply_limit(state.version, time_limit, &mut end);
     }
     if on_loan {
-        end_loan(state, fx, &it, at);
+        end_loan(state, fx, &end, at);
     } else {
-        job::keep_result(state, fx, &it, at);
+        job::keep_result(state, fx, &end, at);
     }
 }
 
-pub(crate) fn return_grant(state: &mut State, fx: &mut Effects, it: &ReturnGrant) -> Reply {
-    let key = BorrowedGrantKey { host: it.peer.clone(), grant: it.grant };
+pub(crate) fn return_grant(state: &mut State, fx: &mut Effects, command: &ReturnGrant) -> Reply {
+    let key = BorrowedGrantKey { host: command.peer.clone(), grant: command.grant };
     if state.is_drawn(&key) {
         return Reply::NoOp("loans are drawn on the grant");
     }
@@ -206,13 +207,13 @@ pub(crate) fn return_grant(state: &mut State, fx: &mut Effects, it: &ReturnGrant
         return Reply::NoOp("no such grant is held");
     };
     held.returned = true;
-    fx.insert(Effect::SyncPeer(it.peer.clone()));
+    fx.insert(Effect::SyncPeer(command.peer.clone()));
     Reply::Done
 }
 
-pub(crate) fn suspect_peer(state: &mut State, it: &SuspectPeer) -> Reply {
+pub(crate) fn suspect_peer(state: &mut State, command: &SuspectPeer) -> Reply {
     let revision = state.revision;
-    match state.agreed.peers.get_mut(&it.peer) {
+    match state.agreed.peers.get_mut(&command.peer) {
         Some(peer) if peer.suspicion.is_none() => {
             peer.suspicion = Some(revision);
             Reply::Done
@@ -224,29 +225,33 @@ pub(crate) fn suspect_peer(state: &mut State, it: &SuspectPeer) -> Reply {
 pub(crate) fn clear_suspicion(
     state: &mut State,
     fx: &mut Effects,
-    it: &ClearPeerSuspicion,
+    command: &ClearPeerSuspicion,
 ) -> Reply {
-    match state.agreed.peers.get_mut(&it.peer) {
-        Some(peer) if peer.suspicion == Some(it.suspicion) => {
+    match state.agreed.peers.get_mut(&command.peer) {
+        Some(peer) if peer.suspicion == Some(command.suspicion) => {
             peer.suspicion = None;
             fx.insert(Effect::Plan);
-            fx.insert(Effect::SyncPeer(it.peer.clone()));
+            fx.insert(Effect::SyncPeer(command.peer.clone()));
             Reply::Done
         }
         _ => Reply::NoOp("the suspicion named is not the present one"),
     }
 }
 
-/// Loans that the host never heard of: their jobs are placed again, and have lost nothing.
-pub(crate) fn withdraw_loans(state: &mut State, fx: &mut Effects, it: &WithdrawLoans) -> Reply {
-    let suspicion = state.peers.get(&it.peer).and_then(|peer| peer.suspicion);
-    if state.version < WITHDRAWN_SINCE || suspicion != Some(it.suspicion) {
+/// Withdraws loans that the host never received. Their jobs are queued again, and lose no retry.
+pub(crate) fn withdraw_loans(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &WithdrawLoans,
+) -> Reply {
+    let suspicion = state.peers.get(&command.peer).and_then(|peer| peer.suspicion);
+    if state.version < WITHDRAWN_SINCE || suspicion != Some(command.suspicion) {
         return Reply::NoOp("the suspicion named is not the present one");
     }
-    for key in &it.loans {
+    for key in &command.loans {
         let job = state.jobs.get(&key.job).filter(|job| job.epoch == key.epoch);
         let is_there = job.is_some_and(|job| match &job.phase {
-            JobPhase::Loaned(loan) => loan.peer == it.peer,
+            JobPhase::Loaned(loan) => loan.peer == command.peer,
             JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Ended(_) => false,
         });
         if is_there {
@@ -258,22 +263,23 @@ pub(crate) fn withdraw_loans(state: &mut State, fx: &mut Effects, it: &WithdrawL
                 outcome: outcome.by(Cause::Recalled),
                 place: None,
                 started_at: Timestamp(0),
-                ended_at: it.at,
+                ended_at: command.at,
             };
-            end_loan(state, fx, &end, it.at);
+            end_loan(state, fx, &end, command.at);
         }
     }
     Reply::Done
 }
 
-/// Every loan that may run out has: its jobs are placed again. Loans of jobs that wait stay.
-pub(crate) fn reclaim_loans(state: &mut State, fx: &mut Effects, it: &ReclaimLoans) -> Reply {
-    let suspicion = state.peers.get(&it.peer).and_then(|peer| peer.suspicion);
-    if suspicion != Some(it.suspicion) {
+/// Ends the host's expired loans, so that their jobs are placed again. Loans of jobs that wait out
+/// partitions remain.
+pub(crate) fn reclaim_loans(state: &mut State, fx: &mut Effects, command: &ReclaimLoans) -> Reply {
+    let suspicion = state.peers.get(&command.peer).and_then(|peer| peer.suspicion);
+    if suspicion != Some(command.suspicion) {
         return Reply::NoOp("the suspicion named is not the present one");
     }
     let over: Vec<JobId> = state
-        .loans_to(&it.peer)
+        .loans_to(&command.peer)
         .filter(|(job, _)| job.spec().on_partition == OnPartition::Restart)
         .map(|(job, _)| job.id)
         .collect();
@@ -285,9 +291,9 @@ pub(crate) fn reclaim_loans(state: &mut State, fx: &mut Effects, it: &ReclaimLoa
             outcome: Outcome::of(Ending::Lost, "its host was not heard for longer than a loan"),
             place: None,
             started_at: Timestamp(0),
-            ended_at: it.at,
+            ended_at: command.at,
         };
-        end_loan(state, fx, &end, it.at);
+        end_loan(state, fx, &end, command.at);
     }
     Reply::Done
 }

@@ -1,4 +1,4 @@
-//! At the host: grants made, guests admitted, stopped and forgotten as their homes' orders say.
+//! At the host: grants, and the admission, stop and removal of guests on their homes' orders.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -16,18 +16,20 @@ use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 use super::reclaim::recalled;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::{job, lease, restore, time_limit};
-use crate::command::{ApplyPeerOrders, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply};
+use crate::command::{
+    ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply,
+};
 use crate::rules::{self, fits, residency, resources};
 use crate::state::cpu_memory::{self, CpuMemory};
 use crate::state::index::count_gpus;
-use crate::state::{Gpu, Grant, GrantSlot, Guest, GuestKey, Lease, State, StopReason};
+use crate::state::{Grant, GrantSlot, Guest, GuestKey, Lease, Node, State, StopReason};
 
-pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, it: &CreateGrant) -> Reply {
-    let known = state.peers.get(&it.home).is_some_and(|peer| peer.suspicion.is_none());
-    if !known || it.slots.is_empty() {
+pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, command: &CreateGrant) -> Reply {
+    let known = state.peers.get(&command.home).is_some_and(|peer| peer.suspicion.is_none());
+    if !known || command.slots.is_empty() {
         return Reply::NoOp("the home is suspected, or unknown");
     }
-    for slot in &it.slots {
+    for slot in &command.slots {
         if !is_free(state, slot) {
             return Reply::NoOp("the GPUs are no longer free");
         }
@@ -35,18 +37,19 @@ pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, it: &CreateGrant
             return Reply::NoOp("the GPUs are reserved");
         }
     }
-    if !rules::lend::allows(state, &it.home, &it.slots) {
+    if !rules::lend::allows(state, &command.home, &command.slots) {
         return Reply::NoOp("the lend rules do not allow it");
     }
     let id = GrantId(state.last_grant.0 + 1);
     state.agreed.last_grant = id;
-    for slot in &it.slots {
+    for slot in &command.slots {
         mark(state, &slot.node, &slot.gpus, Some(id));
         carry(state, slot);
     }
-    let grant = Grant { id, home: it.home.clone(), slots: it.slots.clone(), recalled: false };
+    let grant =
+        Grant { id, home: command.home.clone(), slots: command.slots.clone(), recalled: false };
     state.agreed.grants.insert(id, grant);
-    fx.insert(Effect::SyncPeer(it.home.clone()));
+    fx.insert(Effect::SyncPeer(command.home.clone()));
     Reply::Done
 }
 
@@ -68,7 +71,8 @@ fn mark(state: &mut State, node: &NodeId, gpus: &[GpuIndex], grant: Option<Grant
     }
 }
 
-/// As many of the GPUs carry their part of the node's CPU and memory as leave own jobs what they have.
+/// Marks as many of the GPUs as carrying their share of CPU and memory as the requests of local
+/// jobs allow.
 fn carry(state: &mut State, slot: &GrantSlot) {
     let Some(node) = state.nodes.get(&slot.node) else { return };
     if state.version < ClusterVersion::DEMANDS {
@@ -86,8 +90,8 @@ fn carry(state: &mut State, slot: &GrantSlot) {
     }
 }
 
-pub(crate) fn recall_grant(state: &mut State, fx: &mut Effects, it: &RecallGrant) -> Reply {
-    let Some(grant) = state.agreed.grants.get_mut(&it.grant) else {
+pub(crate) fn recall_grant(state: &mut State, fx: &mut Effects, command: &RecallGrant) -> Reply {
+    let Some(grant) = state.agreed.grants.get_mut(&command.grant) else {
         return Reply::NoOp("there is no such grant");
     };
     grant.recalled = true;
@@ -95,11 +99,11 @@ pub(crate) fn recall_grant(state: &mut State, fx: &mut Effects, it: &RecallGrant
     Reply::Done
 }
 
-pub(crate) fn expire_grant(state: &mut State, fx: &mut Effects, it: &ExpireGrant) -> Reply {
-    remove_grant(state, fx, it.grant)
+pub(crate) fn expire_grant(state: &mut State, fx: &mut Effects, command: &ExpireGrant) -> Reply {
+    remove_grant(state, fx, command.grant)
 }
 
-/// Takes a grant back; only when no guest uses it.
+/// Removes a grant, unless a guest uses it.
 fn remove_grant(state: &mut State, fx: &mut Effects, id: GrantId) -> Reply {
     let Some(grant) = state.grants.get(&id).cloned() else {
         return Reply::NoOp("there is no such grant");
@@ -116,8 +120,8 @@ fn remove_grant(state: &mut State, fx: &mut Effects, id: GrantId) -> Reply {
     Reply::Done
 }
 
-/// True if a guest has a GPU of the grant, or guests ask for more beside theirs than other grants
-/// carry.
+/// True if a guest has a GPU of the grant, or guests request more CPU or memory than the other
+/// grants carry.
 pub(crate) fn in_use(state: &State, grant: &Grant) -> bool {
     let is_leased = grant.slots.iter().any(|slot| {
         state.nodes.get(&slot.node).is_some_and(|node| {
@@ -127,7 +131,8 @@ pub(crate) fn in_use(state: &State, grant: &Grant) -> bool {
     is_leased || resources::is_needed(state, grant)
 }
 
-/// After a node's inventory changed: a grant keeps only the GPUs that are still its own.
+/// Removes from all grants the node's GPUs that are no longer marked as theirs, after a change of
+/// its inventory.
 pub(crate) fn shrink_grants(state: &mut State, fx: &mut Effects, node: &NodeId) {
     let Some(record) = state.nodes.get(node).cloned() else { return };
     let touched: Vec<Grant> = state
@@ -150,44 +155,53 @@ pub(crate) fn shrink_grants(state: &mut State, fx: &mut Effects, node: &NodeId) 
     }
 }
 
-/// Orders older than those last obeyed change nothing.
-pub(crate) fn apply_orders(state: &mut State, fx: &mut Effects, it: &ApplyPeerOrders) -> Reply {
-    let Some(peer) = state.agreed.peers.get_mut(&it.peer) else {
+/// Orders older than the last applied ones change nothing.
+pub(crate) fn apply_orders(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &ApplyPeerOrders,
+) -> Reply {
+    let Some(peer) = state.agreed.peers.get_mut(&command.peer) else {
         return Reply::NoOp("there is no such peer");
     };
-    if it.revision < peer.obeyed {
+    if command.revision < peer.obeyed {
         return Reply::NoOp("later orders were obeyed");
     }
-    peer.obeyed = it.revision;
-    let key = |it: &ApplyPeerOrders, job, epoch| GuestKey { home: it.peer.clone(), job, epoch };
-    for attempt in &it.stop {
-        let guest = state.guests.get(&key(it, attempt.job, attempt.epoch));
+    peer.obeyed = command.revision;
+    for attempt in &command.stop {
+        let guest = state.guests.get(&guest_key(&command.peer, attempt));
         if let Some(lease) = guest.and_then(|guest| guest.lease) {
             job::stop_lease(state, fx, lease, StopReason::Revoked);
         }
     }
-    for attempt in &it.forget {
-        let key = key(it, attempt.job, attempt.epoch);
-        let has_it = |guest: &Guest| guest.phase == GuestPhase::Ended && guest.ended_in <= it.shown;
-        if state.guests.get(&key).is_some_and(has_it) {
+    for attempt in &command.forget {
+        let key = guest_key(&command.peer, attempt);
+        if let Some(guest) = state.guests.get(&key)
+            && guest.phase == GuestPhase::Ended
+            && guest.ended_in <= command.shown
+        {
             state.agreed.guests.remove(&key);
         }
     }
-    time_limit::obey(state, fx, it);
+    time_limit::obey(state, fx, command);
     let mut specs = Specs::default();
-    for order in it.admit.iter() {
-        admit(state, fx, &it.peer, (order, &mut specs), it.at);
+    for order in command.admit.iter() {
+        admit(state, fx, &command.peer, order, &mut specs, command.at);
     }
-    for &grant in &it.returned {
-        if state.grants.get(&grant).is_some_and(|grant| grant.home == it.peer) {
+    for &grant in &command.returned {
+        if state.grants.get(&grant).is_some_and(|grant| grant.home == command.peer) {
             remove_grant(state, fx, grant);
         }
     }
-    fx.insert(Effect::SyncPeer(it.peer.clone()));
+    fx.insert(Effect::SyncPeer(command.peer.clone()));
     Reply::Done
 }
 
-/// The host's decision on a loan that it does not know.
+fn guest_key(home: &SiteId, attempt: &AttemptKey) -> GuestKey {
+    GuestKey { home: home.clone(), job: attempt.job, epoch: attempt.epoch }
+}
+
+/// The host's decision on a loan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// Known, or older than one that is known: nothing to do.
@@ -196,11 +210,11 @@ pub(crate) enum Admission {
     Later,
     /// It was never started and never will be.
     Refuse(Outcome),
-    /// These are its GPUs.
+    /// It is admitted on these GPUs.
     Admit(Vec<PartPlan>),
 }
 
-/// Reads what homes ask for: once for all loans of an array.
+/// Decodes the specs of loans, once for all loans of an array.
 #[derive(Default)]
 pub(crate) struct Specs {
     last: Option<(PackedSpec, Option<Arc<JobSpec>>)>,
@@ -233,7 +247,6 @@ pub(crate) fn judge(
         return Admission::Refuse(outcome);
     }
     let Some(body) = &order.body else { return Admission::Known };
-    let refuse = |why: String| Admission::Refuse(Outcome::of(Ending::Refused, why));
     let Some(spec) = specs.read(&body.spec) else {
         return refuse("what the job asks for cannot be read".into());
     };
@@ -256,30 +269,35 @@ pub(crate) fn judge(
         return refuse("its slots do not make up its gang".into());
     }
     if !spec.needs.fit_a_loan() {
-        let facts = |(node, _): &(&NodeId, GpuCount)| state.nodes.get(*node).map(|it| &*it.facts);
-        let facts: Vec<_> = nodes.iter().map(facts).collect();
+        let facts: Vec<_> =
+            nodes.iter().map(|(id, _)| state.nodes.get(*id).map(|node| &*node.facts)).collect();
         if !fits::told_fit(&spec, facts.into_iter()) {
             return refuse("its nodes are not, or do not stand, as it asks for".into());
         }
     }
-    let has_more = |(node, gpus): &&(&NodeId, GpuCount)| {
-        state.nodes.get(*node).is_some_and(|node| GpuCount(count_gpus(node)) != *gpus)
-    };
-    if let Some((node, _)) = nodes.iter().find(has_more).filter(|_| spec.needs.exclusive) {
+    if spec.needs.exclusive
+        && let Some((node, _)) = nodes.iter().find(|(id, gpus)| {
+            state.nodes.get(*id).is_some_and(|node| GpuCount(count_gpus(node)) != *gpus)
+        })
+    {
         return refuse(alloc::format!(
             "it is to be alone on {node} and does not take all its GPUs"
         ));
     }
-    pick_all(state, home, (body, &spec), at)
+    pick_all(state, home, body, &spec, at)
+}
+
+fn refuse(why: String) -> Admission {
+    Admission::Refuse(Outcome::of(Ending::Refused, why))
 }
 
 fn pick_all(
     state: &State,
     home: &SiteId,
-    (body, spec): (&LoanBody, &JobSpec),
+    body: &LoanBody,
+    spec: &JobSpec,
     at: Timestamp,
 ) -> Admission {
-    let refuse = |why: String| Admission::Refuse(Outcome::of(Ending::Refused, why));
     let mut parts: BTreeMap<NodeId, Vec<GpuIndex>> = BTreeMap::new();
     for slot in &body.slots {
         let granted = state.grants.get(&slot.grant).is_some_and(|grant| grant.home == *home);
@@ -290,11 +308,10 @@ fn pick_all(
             let detail = alloc::format!("{} is not granted", slot.grant);
             return Admission::Refuse(recalled(state, slot.grant, &detail));
         }
-        let usable = state.nodes.get(&slot.node).is_some_and(crate::state::Node::is_usable);
-        if !usable {
+        if !state.nodes.get(&slot.node).is_some_and(Node::is_usable) {
             return refuse(alloc::format!("node {} takes nothing new", slot.node));
         }
-        match pick(state, slot, (&spec.needs, at)) {
+        match pick(state, slot, &spec.needs, at) {
             Pick::Some(gpus) => parts.entry(slot.node.clone()).or_default().extend(gpus),
             Pick::Busy => return Admission::Later,
             Pick::None => {
@@ -328,8 +345,9 @@ fn pick_all(
     Admission::Admit(ordered.collect())
 }
 
-/// The loan is older than the restore of this site. Bound by time, it is over: a restored site asks
-/// no home before that. Otherwise it may run for ever, and nobody may take it for ended.
+/// The decision on a loan from before this site's restore. If a term bounds it, it has expired,
+/// because a restored site contacts no home before then. Otherwise it may run indefinitely, and
+/// must not be reported as ended.
 fn forgotten(spec: &JobSpec) -> Admission {
     match spec.on_partition {
         OnPartition::Wait => Admission::Later,
@@ -341,20 +359,21 @@ enum Pick {
     Some(Vec<GpuIndex>),
     Busy,
     None,
-    /// The proof of that GPU is not what is demanded.
+    /// The proof of that GPU does not meet the job's demand.
     Unproven(GpuIndex),
 }
 
-/// The GPUs that the slot names, or as many as it takes if it names none.
-fn pick(state: &State, slot: &LoanSlot, (needs, at): (&NodeRequirements, Timestamp)) -> Pick {
+/// Selects the GPUs that the slot names, or the requested number if it names none.
+fn pick(state: &State, slot: &LoanSlot, needs: &NodeRequirements, at: Timestamp) -> Pick {
     let Some(node) = state.nodes.get(&slot.node) else { return Pick::None };
     let granted = node.gpus.iter().filter(|gpu| gpu.grant == Some(slot.grant));
     let of_class =
         granted.filter(|gpu| slot.class.covers_at(state.version, &gpu.info.class) && gpu.is_fit());
-    let is_named = |gpu: &&Gpu| slot.which.is_empty() || slot.which.contains(&gpu.info.index);
+    let named =
+        of_class.filter(|gpu| slot.which.is_empty() || slot.which.contains(&gpu.info.index));
     let mut idle = Vec::new();
     let mut all = GpuCount::ZERO;
-    for gpu in of_class.filter(is_named) {
+    for gpu in named {
         if !rules::proofs::will_do(needs, gpu, at) {
             return Pick::Unproven(gpu.info.index);
         }
@@ -379,7 +398,8 @@ fn admit(
     state: &mut State,
     fx: &mut Effects,
     home: &SiteId,
-    (order, specs): (&LoanOrder, &mut Specs),
+    order: &LoanOrder,
+    specs: &mut Specs,
     at: Timestamp,
 ) {
     let key = GuestKey { home: home.clone(), job: order.job, epoch: order.epoch };

@@ -1,4 +1,4 @@
-//! Between sites: what a home does with its hosts, and a host with its homes.
+//! Commands between sites: a home's side and a host's side of grants and loans.
 
 pub(crate) mod home;
 pub(crate) mod host;

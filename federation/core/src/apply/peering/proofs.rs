@@ -1,15 +1,15 @@
-//! Proofs of GPUs that a host shows to a home, which verifies them before it uses what is granted.
+//! Proofs of GPUs that a host sends to a home, which verifies them before it uses the grant.
 //!
 //! ```text
-//!   host: which GPUs, by number of their proofs ─▶ PeerReport ─▶ Held::slots
-//!   home: those whose proofs it lacks           ─▶ PeerOrders ─▶ host
-//!   host: signed proof and its age              ─▶ PeerReport ─▶ signature (shell) ─▶ judge
-//!                                                  ─▶ RecordProofs ─▶ Held::proofs ─▶ loans
+//!   host: GPUs and their proof numbers ─▶ PeerReport ─▶ BorrowedGrant::slots
+//!   home: the proofs that it lacks     ─▶ PeerOrders ─▶ host
+//!   host: signed proof and its age     ─▶ PeerReport ─▶ signature (shell) ─▶ judge
+//!                                         ─▶ RecordProofs ─▶ BorrowedGrant::proofs ─▶ loans
 //! ```
 //!
 //! # Invariants
-//! * Below [`SINCE`] nothing here is ever set, and a home believes its hosts.
-//! * A proof that is kept is of a GPU that a held slot tells, with the number that it tells.
+//! * Below [`SINCE`] nothing here is ever set, and a home trusts its hosts.
+//! * A stored proof matches a GPU and a proof number in a held slot.
 //! * The record of a proof never makes it younger than it is.
 
 use alloc::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::command::{RecordProofs, Reply};
 use crate::rules::peer_proofs::{SINCE, find, keys};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, State, VerifiedProof};
 
-/// At the home: what stays verified when a grant's slots are told anew.
+/// At the home: the verified proofs that remain valid when a grant's slots are reported again.
 pub(crate) fn kept(before: Option<&BorrowedGrant>, slots: &[Slot]) -> Vec<VerifiedProof> {
     let Some(before) = before.filter(|held| !held.proofs.is_empty()) else { return Vec::new() };
     let mut kept: Vec<VerifiedProof> =
@@ -37,18 +37,18 @@ fn sort(proofs: &mut Vec<VerifiedProof>) {
     proofs.dedup_by(|one, other| one.key == other.key);
 }
 
-/// Takes in what was verified, of GPUs that are still told with that number.
-pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordProofs) -> Reply {
+/// Records the verified proofs whose GPUs are still reported with the same proof number.
+pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordProofs) -> Reply {
     if state.version < SINCE {
         return Reply::NoOp("the site's version takes in no proofs of peers");
     }
-    let mut told: BTreeMap<ProofKey, GrantId> = BTreeMap::new();
-    for (grant, held) in state.held_at(&it.peer) {
-        told.extend(held.slots.iter().flat_map(keys).map(|key| (key, grant)));
+    let mut announced: BTreeMap<ProofKey, GrantId> = BTreeMap::new();
+    for (grant, held) in state.held_at(&command.peer) {
+        announced.extend(held.slots.iter().flat_map(keys).map(|key| (key, grant)));
     }
     let mut by_grant: BTreeMap<GrantId, Vec<VerifiedProof>> = BTreeMap::new();
-    for proof in &it.proofs {
-        if let Some(grant) = told.get(&proof.key) {
+    for proof in &command.proofs {
+        if let Some(grant) = announced.get(&proof.key) {
             by_grant.entry(*grant).or_default().push(proof.clone());
         }
     }
@@ -56,7 +56,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, it: &RecordProofs) -> 
         return Reply::NoOp("none of the GPUs is told with that proof");
     }
     for (grant, proofs) in by_grant {
-        let key = BorrowedGrantKey { host: it.peer.clone(), grant };
+        let key = BorrowedGrantKey { host: command.peer.clone(), grant };
         let Some(held) = state.agreed.held.get_mut(&key) else { continue };
         held.proofs.extend(proofs);
         sort(&mut held.proofs);
@@ -78,8 +78,8 @@ mod tests {
     use specs::unit::Timestamp;
 
     #[test]
-    fn what_is_recorded_of_a_peer_s_proofs_keeps_its_bytes() {
-        let name = |name: &str| name.parse().expect("a name that keeps the rules");
+    fn recorded_peer_proofs_keep_their_bytes() {
+        let name = |name: &str| name.parse().expect("the name is valid");
         let key = ProofKey { node: name("n1"), index: GpuIndex(3), number: Revision(300) };
         let proof = VerifiedProof {
             key,
@@ -87,7 +87,7 @@ mod tests {
             passed_at: Timestamp(7),
             expires_at: Timestamp(9),
         };
-        let peer: SiteId = "giga".parse().expect("a name that keeps the rules");
+        let peer: SiteId = "giga".parse().expect("the name is valid");
         let record = RecordProofs { peer: peer.clone(), proofs: [proof].into() };
         let peer_bytes = [0x0a, 4, b'g', b'i', b'g', b'a'];
         let key = [0x0a, 9, 0x0a, 2, b'n', b'1', 0x10, 3, 0x18, 0xac, 2];

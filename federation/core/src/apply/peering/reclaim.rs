@@ -1,9 +1,9 @@
-//! At the host: GPUs that are granted and idle go back to their owner, one by one, without asking the
-//! home. A loan that was on its way to one is refused as *recalled*; its home hears that from the log,
-//! and places the job again only then.
+//! At the host: reclaims idle granted GPUs individually, without the home's consent. A loan that
+//! was in flight to such a GPU is refused as *recalled*. Its home receives the refusal from the
+//! host's log, and only then places the job again.
 //!
 //! # Invariants
-//! * Only a GPU without a lease is taken back.
+//! * Only a GPU without a lease is reclaimed.
 //! * CPU and memory that guests use stay with their home's grants until they end.
 
 use alloc::vec::Vec;
@@ -15,14 +15,14 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{GrantPart, ReclaimGpus, Reply};
 use crate::rules::resources;
-use crate::state::{Gpu, Grant, State};
+use crate::state::{Gpu, Grant, Node, State};
 
-/// The version that brings it.
+/// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::ENDINGS;
 
-pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, it: &ReclaimGpus) -> Reply {
+pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, command: &ReclaimGpus) -> Reply {
     let mut taken = false;
-    for part in &it.parts {
+    for part in &command.parts {
         let gpus = reclaimable(state, part);
         let Some(grant) = state.agreed.grants.get_mut(&part.grant).filter(|_| !gpus.is_empty())
         else {
@@ -39,7 +39,8 @@ pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, it: &ReclaimGpus) -> 
         }
         let Some(node) = state.agreed.nodes.get_mut(&part.node) else { continue };
         for gpu in node.gpus.iter_mut().filter(|gpu| gpus.contains(&gpu.info.index)) {
-            (gpu.grant, gpu.carries) = (None, false);
+            gpu.grant = None;
+            gpu.carries = false;
         }
     }
     if !taken {
@@ -49,26 +50,37 @@ pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, it: &ReclaimGpus) -> 
     Reply::Done
 }
 
-/// GPUs of the part without a guest, and whose CPU and memory no guest uses.
+/// The part's GPUs that have no guest, and whose CPU and memory no guest uses.
 fn reclaimable(state: &State, part: &GrantPart) -> Vec<GpuIndex> {
     let (Some(grant), Some(node)) = (state.grants.get(&part.grant), state.nodes.get(&part.node))
     else {
         return Vec::new();
     };
-    let is_idle = |gpu: &&Gpu| gpu.grant == Some(part.grant) && !gpu.is_leased();
-    let idle = node.gpus.iter().filter(|gpu| part.gpus.contains(&gpu.info.index)).filter(is_idle);
     let share = resources::share(node);
     let used = resources::used(state, &grant.home, &node.id);
     let mut carried = resources::granted(state, &grant.home, &node.id);
-    let is_spare = |gpu: &&Gpu| {
-        let rest = carried.minus(share);
-        let spare = !gpu.carries || rest.covers(used);
-        if gpu.carries && spare {
+    let mut gpus = Vec::new();
+    for gpu in idle_gpus(node, part.grant, &part.gpus) {
+        if gpu.carries {
+            let rest = carried.minus(share);
+            if !rest.covers(used) {
+                continue;
+            }
             carried = rest;
         }
-        spare
-    };
-    idle.filter(is_spare).map(|gpu| gpu.info.index).collect()
+        gpus.push(gpu.info.index);
+    }
+    gpus
+}
+
+/// The listed GPUs of the node that belong to the grant and have no lease.
+fn idle_gpus<'a>(
+    node: &'a Node,
+    grant: GrantId,
+    listed: &'a [GpuIndex],
+) -> impl Iterator<Item = &'a Gpu> {
+    let idle = node.gpus.iter().filter(move |gpu| gpu.grant == Some(grant) && !gpu.is_leased());
+    idle.filter(|gpu| listed.contains(&gpu.info.index))
 }
 
 /// The outcome of a loan on GPUs that are no longer granted, if they ever were.
@@ -78,14 +90,14 @@ pub(crate) fn recalled(state: &State, grant: GrantId, detail: &str) -> Outcome {
     if was_granted && state.version >= SINCE { outcome.by(Cause::Recalled) } else { outcome }
 }
 
-/// The state as if nothing were granted on which no guest is.
+/// A copy of the state in which all idle granted GPUs are reclaimed.
 pub(crate) fn without_idle(state: &State) -> State {
     let mut view = state.clone();
     reclaim(&mut view, &mut Effects::default(), &idle(state, |_, _, _| true));
     view
 }
 
-/// The granted GPUs without a lease, as far as they pass.
+/// The command that reclaims the idle granted GPUs that `is_wanted` selects.
 pub(crate) fn idle(
     state: &State,
     is_wanted: impl Fn(&Grant, &NodeId, &Gpu) -> bool,
@@ -94,10 +106,8 @@ pub(crate) fn idle(
     for grant in state.grants.values() {
         for slot in &grant.slots {
             let Some(node) = state.nodes.get(&slot.node) else { continue };
-            let is_idle = |gpu: &&Gpu| gpu.grant == Some(grant.id) && !gpu.is_leased();
-            let chosen = node.gpus.iter().filter(is_idle);
-            let chosen = chosen.filter(|gpu| slot.gpus.contains(&gpu.info.index));
-            let chosen = chosen.filter(|gpu| is_wanted(grant, &slot.node, gpu));
+            let idle = idle_gpus(node, grant.id, &slot.gpus);
+            let chosen = idle.filter(|gpu| is_wanted(grant, &slot.node, gpu));
             let gpus: Vec<GpuIndex> = chosen.map(|gpu| gpu.info.index).collect();
             if !gpus.is_empty() {
                 parts.push(GrantPart { grant: grant.id, node: slot.node.clone(), gpus });

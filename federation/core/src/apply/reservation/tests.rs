@@ -47,7 +47,7 @@ fn the_commands_keep_their_bytes() {
 }
 
 #[test]
-fn a_site_of_the_version_before_reserves_nothing() {
+fn reservations_are_ignored_below_their_version() {
     let mut state = State::default();
     let reply = apply(&mut state, &Command::CreateReservation(make(1))).0;
     assert!(matches!(reply, Reply::NoOp(_)), "{reply:?}");
@@ -55,7 +55,7 @@ fn a_site_of_the_version_before_reserves_nothing() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
+fn invalid_commands_are_refused_and_change_nothing() {
     let mut state = State::default();
     for version in (2..=SINCE.0).map(ClusterVersion) {
         apply(&mut state, &Command::SetVersion(SetVersion { version }));
@@ -80,7 +80,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn an_account_is_served_with_all_below_it_and_no_other() {
+fn a_reservation_serves_only_its_account_and_subaccounts() {
     let it = Reservation {
         number: Revision(1),
         account: "acme/vision".parse().unwrap(),

@@ -1,5 +1,5 @@
-//! A site that is lost after its backup: what agents and peers know by then must not come to harm.
-//! Each rule of the restore is left out once, and then something here must notice.
+//! A site that is lost after its backup must not conflict with the later knowledge of agents and
+//! peers. Each rule of the restore is disabled once, and a check here must then fail.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use alloc::collections::BTreeSet;
@@ -9,7 +9,7 @@ use alloc::vec;
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{GpuIndex, HeartbeatSeq, Incarnation, NodeId, TokenId};
-use specs::job::{JobClass, JobSpec, PlacementSpec};
+use specs::job::{JobSpec, PlacementSpec};
 use specs::site::{LendRule, SiteSpec, Terms};
 use specs::unit::{GpuCount, Instant};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Inventory, NodeOrders, NodeReport};
@@ -23,7 +23,7 @@ use crate::state::{GrantSlot, TokenKind};
 use crate::{Leader, apply, check};
 
 const AT: Timestamp = Timestamp(1_000);
-/// The job that may be placed again, and the one that may run on for ever.
+/// A job that may be placed again, and one that may run indefinitely.
 const RESTARTS: JobId = JobId(1);
 const WAITS: JobId = JobId(2);
 
@@ -133,18 +133,12 @@ impl World {
 
     fn submit(&mut self, id: JobId, on_partition: OnPartition) {
         let spec = JobSpec {
-            class: JobClass::Training,
             gpus_per_node: GpuCount(8),
-            command: vec!["true".into()],
-            env: Default::default(),
             grace: Millis(1_000),
             retries: 3,
             on_partition,
             placement: PlacementSpec { sites: vec![], residency: vec![], spill: false },
-            time_limit: Millis(0),
-            labels: Default::default(),
-            needs: OrDefault::default(),
-            ..JobSpec::named(&"train".parse().unwrap())
+            ..JobSpec::sample()
         };
         let request = alloc::format!("request-{}", id.0).parse().unwrap();
         let jobs = vec![id];
@@ -189,9 +183,8 @@ fn running(lease: LeaseId) -> AttemptReport {
     }
 }
 
-/// A backup is made while both jobs run on `n1` and `n2`. Then both agents begin new lives, the
-/// jobs go to other nodes, a grant is made, and the site is lost. Lists what goes wrong after the
-/// restore.
+/// A backup is made while both jobs run on `n1` and `n2`. Then both agents restart, the jobs move
+/// to other nodes, a grant is made, and the site is lost. Returns the problems after the restore.
 fn harm(rules: RestoreRules) -> BTreeSet<&'static str> {
     let mut old = World::found();
     old.submit(RESTARTS, OnPartition::Restart);
@@ -215,8 +208,8 @@ fn harm(rules: RestoreRules) -> BTreeSet<&'static str> {
     }
     let mut new = World::of(state);
     let hold = Terms::default().release_node_after().plus(Terms::default().release_peer_after());
-    // The nodes that had the jobs at the backup are there, and have forgotten them; the one that
-    // runs them is not heard.
+    // The nodes that had the jobs at the backup report, and no longer have them. The node that runs
+    // them is silent.
     for step in 0..150u64 {
         new.now = Instant(step * 2_000);
         new.poll();
@@ -253,12 +246,12 @@ fn harm(rules: RestoreRules) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn a_restored_site_harms_nothing_that_it_does_not_know() {
+fn a_restore_does_not_conflict_with_later_history() {
     assert_eq!(harm(RestoreRules::ALL), BTreeSet::new());
 }
 
 #[test]
-fn each_rule_that_is_left_out_is_noticed() {
+fn each_restore_rule_is_necessary() {
     let all = RestoreRules::ALL;
     let noticed = |rules, what| {
         let harm = harm(rules);
@@ -273,7 +266,7 @@ fn each_rule_that_is_left_out_is_noticed() {
 }
 
 #[test]
-fn ids_and_revisions_go_on_where_no_one_has_been() {
+fn ids_and_revisions_continue_in_an_unused_range() {
     let mut old = World::found();
     old.submit(RESTARTS, OnPartition::Restart);
     let backup = old.state.clone();
@@ -285,7 +278,8 @@ fn ids_and_revisions_go_on_where_no_one_has_been() {
     let later = RestorePlan { at: Timestamp(plan().at.0 + 120_000), ..plan() };
     let (second, _) = restore(&backup, &later);
     assert!(second.revision.0 - first.revision.0 > 1 << 36);
-    // One from a backup of the restored site goes on from there, even if the clock was set back.
+    // A restore from a backup of the restored site continues from there, even if the clock was set
+    // back.
     let early = RestorePlan { at: Timestamp(0), ..plan() };
     let (third, done) = restore(&first, &early);
     assert!(third.revision > first.revision && third.last_grant > first.last_grant);
@@ -295,7 +289,7 @@ fn ids_and_revisions_go_on_where_no_one_has_been() {
 }
 
 #[test]
-fn a_result_that_comes_late_is_kept() {
+fn a_late_result_is_recorded_after_a_restore() {
     let mut old = World::found();
     old.submit(RESTARTS, OnPartition::Restart);
     old.poll();
@@ -320,7 +314,7 @@ fn a_result_that_comes_late_is_kept() {
 }
 
 #[test]
-fn a_loan_from_before_is_lost_or_waited_for_but_never_run_again() {
+fn a_loan_from_before_the_restore_never_runs_again() {
     use crate::apply::peering::host::{Admission, Specs, judge};
     use specs::wire::agent::DesiredState;
     use specs::wire::peer::{LoanBody, LoanOrder, LoanSlot};
@@ -351,7 +345,7 @@ fn a_loan_from_before_is_lost_or_waited_for_but_never_run_again() {
 }
 
 #[test]
-fn a_recovering_host_asks_no_home() {
+fn a_recovering_host_contacts_no_home() {
     let old = World::found();
     let (state, done) = restore(&old.state, &plan());
     let mut new = World::of(state);
