@@ -1,4 +1,4 @@
-//! State as people see it, and why it is so.
+//! Views of the state for users, and explanations of why jobs wait.
 
 pub(crate) mod client;
 mod deadline;

@@ -1,8 +1,9 @@
-//! State as people see it.
+//! The views of jobs, nodes, GPUs, sites, grants and loans that clients receive.
 
 mod job_query;
 mod listing;
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -10,7 +11,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Message;
 use specs::gpu::{GpuState, HealthProof, SignedProof};
-use specs::id::{DataName, GrantId, Incarnation, SiteId};
+use specs::id::{DataName, GrantId, Incarnation, ReservationName, SiteId};
 use specs::job::JobSpec;
 use specs::signals::DataSet;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -34,18 +35,20 @@ use crate::rules::health::asks_for_proofs;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, peer_proofs, resources};
 use crate::state::index::DrawKey;
-use crate::state::{Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, Job, JobPhase, Node, State};
+use crate::state::{
+    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Node, State,
+};
 
 pub use job_query::{ArrayElements, JobQuery, ids_from, resolve_jobs};
 pub use listing::{
     GrantPlace, LoanPlace, Outlines, check_filter, count_states, if_submitted, matches,
 };
 
-/// Most names of nodes that the earlier attempts of a job are told with: sixteen attempts of the
+/// Maximum number of node names in the views of a job's earlier attempts: sixteen attempts of the
 /// largest gang would not fit into an answer.
 const EARLIER_NODES_MAX: usize = 16_384;
 
-/// The state of a job as people see it.
+/// The state of a job as users see it.
 #[must_use]
 pub fn job_state(state: &State, job: &Job) -> JobState {
     match &job.phase {
@@ -67,21 +70,20 @@ pub fn job_state(state: &State, job: &Job) -> JobState {
 }
 
 fn in_words(outcome: &Outcome) -> String {
-    let detail = |what: &str| {
-        [what, outcome.detail.as_str()].join(if outcome.detail.is_empty() { "" } else { ": " })
-    };
-    match outcome.ending {
+    let ending: Cow<'_, str> = match outcome.ending {
         Ending::Exited if outcome.signal != 0 => {
-            detail(&alloc::format!("ended by signal {}", outcome.signal))
+            alloc::format!("ended by signal {}", outcome.signal).into()
         }
-        Ending::Exited => detail(&alloc::format!("exited with {}", outcome.exit_code)),
-        Ending::Stopped if outcome.is_own() => detail("timeout"),
-        Ending::Stopped if is_unstartable(outcome) => outcome.detail.clone(),
-        Ending::Stopped => detail("stopped"),
-        Ending::Fenced => detail("fenced"),
-        Ending::Refused => detail("refused"),
-        Ending::Lost => detail("lost"),
-    }
+        Ending::Exited => alloc::format!("exited with {}", outcome.exit_code).into(),
+        Ending::Stopped if outcome.is_own() => "timeout".into(),
+        Ending::Stopped if is_unstartable(outcome) => return outcome.detail.clone(),
+        Ending::Stopped => "stopped".into(),
+        Ending::Fenced => "fenced".into(),
+        Ending::Refused => "refused".into(),
+        Ending::Lost => "lost".into(),
+    };
+    let separator = if outcome.detail.is_empty() { "" } else { ": " };
+    [&*ending, &outcome.detail].join(separator)
 }
 
 /// True if the home ended a queued job that could never have started.
@@ -107,13 +109,13 @@ fn attempt_view(attempt: &Attempt) -> AttemptView {
     }
 }
 
-/// The attempts of a job; of the earlier ones, no longer all with their nodes if there are many.
+/// The attempts of a job. Earlier attempts omit their nodes if there are too many.
 fn attempt_views(job: &Job) -> Vec<AttemptView> {
     let mut views: Vec<AttemptView> = job.attempts.iter().map(attempt_view).collect();
-    let mut room = EARLIER_NODES_MAX;
+    let mut budget = EARLIER_NODES_MAX;
     for earlier in views.iter_mut().rev().skip(1) {
-        match room.checked_sub(earlier.nodes.len()) {
-            Some(left) => room = left,
+        match budget.checked_sub(earlier.nodes.len()) {
+            Some(left) => budget = left,
             None => earlier.nodes.clear(),
         }
     }
@@ -136,7 +138,7 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
     }
 }
 
-/// `at` is zero if nobody knows the time.
+/// `at` is zero if the time is unknown.
 fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let last = job.attempts.last();
     let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
@@ -159,9 +161,11 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         JobPhase::Ended(ended) if ended.state == JobState::Finished => String::new(),
         JobPhase::Ended(ended) => in_words(&ended.outcome),
         JobPhase::Leased(leased) => {
-            let stopped = preempted.map(|by| alloc::format!("is stopped for {by}"));
-            let lease = || state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
-            stopped.or_else(|| next_step::notice(state, lease()?, at)).unwrap_or_default()
+            if let Some(by) = preempted {
+                return alloc::format!("is stopped for {by}");
+            }
+            let lease = state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
+            lease.and_then(|lease| next_step::notice(state, lease, at)).unwrap_or_default()
         }
     }
 }
@@ -176,7 +180,7 @@ fn last_outcome(job: &Job) -> Option<&Outcome> {
     }
 }
 
-/// When an earlier attempt last said that it had saved its work.
+/// The time of the last checkpoint that an earlier attempt reported.
 fn saved_before(job: &Job) -> Option<Timestamp> {
     let ended = job.attempts.iter().filter_map(|attempt| attempt.outcome.as_ref());
     ended.map(|outcome| outcome.saved_at).max().filter(|at| *at > Timestamp(0))
@@ -196,13 +200,13 @@ pub fn job_status(state: &State, job: &Job) -> JobStatus {
     }
 }
 
-/// Everything a person may want to know of a job, but for what only its tasks read.
+/// The view of a job, without the parts of its spec that only its tasks read.
 #[must_use]
 pub fn job_view(state: &State, job: &Job, leader: Option<(&Leader, Instant)>) -> JobView {
     job_view_of(state, job, job.spec(), leader)
 }
 
-/// As [`job_view`], of a job whose spec has been read.
+/// Like [`job_view`], for a job whose spec is already decoded.
 #[must_use]
 pub fn job_view_of(
     state: &State,
@@ -252,7 +256,7 @@ pub fn job_view_of(
         remote_age,
         archived: false,
         preemptions: job.preemptions,
-        preempted: job.made_room.iter().flat_map(|room| room.jobs.iter().copied()).collect(),
+        preempted: job.made_room.iter().flat_map(|record| record.jobs.iter().copied()).collect(),
         due: spec.due(job.submitted_at),
         further: 0,
         endpoint: endpoint(state, job),
@@ -260,10 +264,7 @@ pub fn job_view_of(
             .and_then(|(leader, _)| leader.saved_at(state, job))
             .or_else(|| saved_before(job)),
         cause_number: last_outcome(job).map_or(0, cause_number),
-        next: next_step::next_in_words(
-            job,
-            leader.map(|(leader, _)| leader.wall()).unwrap_or_default(),
-        ),
+        next: next_step::next_in_words(job, at),
         spec,
     }
 }
@@ -276,9 +277,9 @@ fn endpoint(state: &State, job: &Job) -> Option<JobEndpoint> {
     }
 }
 
-/// A name for a site that is not founded; no job exists there, so no one sees it.
+/// The name of a site that is not founded. It has no jobs, so the name is never displayed.
 fn unnamed() -> SiteId {
-    SiteId::new("unnamed").expect("a constant that keeps the rules of names")
+    SiteId::new("unnamed").expect("the constant is a valid name")
 }
 
 fn node_state(node: &Node) -> NodeState {
@@ -294,10 +295,14 @@ fn node_state(node: &Node) -> NodeState {
 }
 
 fn count(gpus: usize) -> GpuCount {
-    GpuCount(u32::try_from(gpus).unwrap_or(u32::MAX))
+    GpuCount(saturating_u32(gpus))
 }
 
-/// A node, with what the leader remembers of it.
+fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// The view of a node, including the leader's in-memory data.
 #[must_use]
 pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>) -> NodeView {
     let (cpu_milli_free, memory_mib_free) = resources::left(state, node).numbers();
@@ -348,57 +353,62 @@ pub fn gpu_views(state: &State, leader: Option<&Leader>) -> Vec<GpuView> {
     state.nodes.values().flat_map(|node| gpu_views_of(state, node, leader)).collect()
 }
 
-/// The GPUs of a node, with what the leader remembers of their proofs.
+/// The views of a node's GPUs, including the proofs in the leader's memory.
 #[must_use]
 pub fn gpu_views_of(state: &State, node: &Node, leader: Option<&Leader>) -> Vec<GpuView> {
-    let asks = asks_for_proofs(state);
     let reserved = rules::reservation::of_node(state, &node.id);
     let reservations: Vec<_> = reserved.map(|(name, _)| name.clone()).collect();
-    let view = |gpu: &Gpu| {
-        let (state_of, why) = match &gpu.condition {
-            Some(condition) => (condition.state, condition.why.clone()),
-            None => (GpuState::Healthy, out_of_service(node)),
-        };
-        let lease = gpu.lease.and_then(|id| state.leases.get(&id));
-        let grant = gpu.grant.and_then(|id| state.grants.get(&id));
-        let proof = leader.and_then(|it| it.proof(&node.id, gpu.info.index));
-        // The leader sees a proof a moment before the log has what follows from it.
-        let is_agreed = gpu.condition.as_ref().is_none_or(|it| it.state == GpuState::Suspect);
-        let proof = proof.filter(|_| is_agreed);
-        let is_told = asks && (gpu.condition.is_some() || proof.is_some());
-        GpuView {
-            node: node.id.clone(),
-            index: gpu.info.index,
-            class: gpu.info.class.clone(),
-            uuid: gpu.info.uuid.clone(),
-            memory_mib: gpu.info.memory_mib,
-            state: is_told.then_some(state_of),
-            why,
-            fit: gpu.is_fit() && node.is_usable(),
-            withheld: gpu.withheld.clone(),
-            job: lease.map(|lease| lease.job),
-            granted_to: grant.map(|grant| grant.home.clone()),
-            proof: proof.and_then(proof_view),
-            wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),
-            permitted: gpu.permit.as_ref().map(|permit| permit.tier),
-            last: leader.and_then(|it| it.last_burn_in(&node.id, gpu.info.index)).cloned(),
-            spared: gpu.condition.as_ref().is_some_and(|condition| condition.spared),
-            reservations: reservations.clone(),
-            behind: leader.map_or(&[][..], |it| it.behind(&node.id, gpu.info.index)).to_vec(),
-            differs: leader.map_or(&[][..], |it| it.differs(&node.id, gpu.info.index)).to_vec(),
-        }
-    };
-    node.gpus.iter().map(view).collect()
+    node.gpus.iter().map(|gpu| gpu_view(state, node, gpu, &reservations, leader)).collect()
 }
 
-fn proof_view(it: &SignedProof) -> Option<ProofView> {
-    let proof = HealthProof::decode(&it.body.0).ok()?;
-    let hex = |text: String, byte: &u8| text + &alloc::format!("{byte:02x}");
+fn gpu_view(
+    state: &State,
+    node: &Node,
+    gpu: &Gpu,
+    reservations: &[ReservationName],
+    leader: Option<&Leader>,
+) -> GpuView {
+    let (gpu_state, why) = match &gpu.condition {
+        Some(condition) => (condition.state, condition.why.clone()),
+        None => (GpuState::Healthy, out_of_service(node)),
+    };
+    let lease = gpu.lease.and_then(|id| state.leases.get(&id));
+    let grant = gpu.grant.and_then(|id| state.grants.get(&id));
+    let proof = leader.and_then(|it| it.proof(&node.id, gpu.info.index));
+    // The leader receives a proof shortly before the log records the GPU as healthy.
+    let is_agreed = gpu.condition.as_ref().is_none_or(|it| it.state == GpuState::Suspect);
+    let proof = proof.filter(|_| is_agreed);
+    let has_state = asks_for_proofs(state) && (gpu.condition.is_some() || proof.is_some());
+    GpuView {
+        node: node.id.clone(),
+        index: gpu.info.index,
+        class: gpu.info.class.clone(),
+        uuid: gpu.info.uuid.clone(),
+        memory_mib: gpu.info.memory_mib,
+        state: has_state.then_some(gpu_state),
+        why,
+        fit: gpu.is_fit() && node.is_usable(),
+        withheld: gpu.withheld.clone(),
+        job: lease.map(|lease| lease.job),
+        granted_to: grant.map(|grant| grant.home.clone()),
+        proof: proof.and_then(proof_view),
+        wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),
+        permitted: gpu.permit.as_ref().map(|permit| permit.tier),
+        last: leader.and_then(|it| it.last_burn_in(&node.id, gpu.info.index)).cloned(),
+        spared: gpu.condition.as_ref().is_some_and(|condition| condition.spared),
+        reservations: reservations.to_vec(),
+        behind: leader.map_or(&[][..], |it| it.behind(&node.id, gpu.info.index)).to_vec(),
+        differs: leader.map_or(&[][..], |it| it.differs(&node.id, gpu.info.index)).to_vec(),
+    }
+}
+
+fn proof_view(signed: &SignedProof) -> Option<ProofView> {
+    let proof = HealthProof::decode(&signed.body.0).ok()?;
     Some(ProofView {
         tier: proof.tier,
         passed_at: proof.passed_at,
         valid_for: proof.valid_for,
-        kernels: proof.kernels.0.iter().fold(String::new(), hex),
+        kernels: proof.kernels.0.iter().map(|byte| alloc::format!("{byte:02x}")).collect(),
         agent: proof.agent,
         baseline: proof.baseline,
     })
@@ -412,7 +422,6 @@ fn data_view(name: &DataName, set: Option<&DataSet>) -> DataView {
 #[must_use]
 pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<SiteView> {
     let mut views = Vec::new();
-    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     if let Some(site) = &state.site {
         views.push(SiteView {
             site: site.site.clone(),
@@ -423,8 +432,8 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             heard: None,
             addresses: own_addresses(state),
             capacity: capacity(state),
-            loans_out: count(state.peer_loans.len()),
-            guests_in: count(state.guests.len()),
+            loans_out: saturating_u32(state.peer_loans.len()),
+            guests_in: saturating_u32(state.guests.len()),
             signals: leader.and_then(|(leader, _)| leader.own_signals(state)),
             data: state.data_sets.iter().map(|(name, set)| data_view(name, Some(set))).collect(),
             link: None,
@@ -449,8 +458,8 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             heard,
             addresses: peer.addresses.clone(),
             capacity,
-            loans_out: count(state.loans_to(&peer.site).count()),
-            guests_in: count(state.guests_of(&peer.site).count()),
+            loans_out: saturating_u32(state.loans_to(&peer.site).count()),
+            guests_in: saturating_u32(state.guests_of(&peer.site).count()),
             signals: leader.and_then(|(leader, now)| leader.peer_signals(now, &peer.site)),
             data: told.iter().flat_map(|it| &it.data).map(|name| data_view(name, None)).collect(),
             link: state.links.get(&peer.site).cloned(),
@@ -467,7 +476,8 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
 fn held_view(
     state: &State,
     own: &SiteId,
-    (key, held): (&BorrowedGrantKey, &BorrowedGrant),
+    key: &BorrowedGrantKey,
+    held: &BorrowedGrant,
     at: Timestamp,
 ) -> GrantView {
     let proven = held.proofs.iter().filter(|proof| proof.will_do(None, at)).count();
@@ -491,7 +501,7 @@ fn held_view(
     }
 }
 
-/// Grants made to peers and grants held at peers, with what of them is proven at that time.
+/// Grants made to peers and grants held at peers, with the number of GPUs verified at that time.
 #[must_use]
 pub fn grant_views(state: &State, at: Timestamp) -> Vec<GrantView> {
     let Some(own) = state.own() else { return Vec::new() };
@@ -513,25 +523,24 @@ pub fn grant_views(state: &State, at: Timestamp) -> Vec<GrantView> {
         state: if grant.recalled { "recalled".into() } else { "made".into() },
         gpus_verified: None,
     });
-    let held = state.held.iter().map(|it| held_view(state, own, it, at));
+    let held = state.held.iter().map(|(key, held)| held_view(state, own, key, held, at));
     made.chain(held).collect()
 }
 
-/// Loans given to peers and guests taken from them, each made when it is asked for; those that
-/// stand behind `after`.
+/// The loans to peers and the guests from peers that follow `after`. The views are built lazily.
 pub fn loan_views<'a>(
     state: &'a State,
     after: Option<&'a LoanPlace>,
 ) -> impl Iterator<Item = LoanView> + use<'a> {
-    let is_next = move |is_taken, peer: &SiteId, job, epoch| {
-        let place = LoanPlace { is_taken, peer: peer.clone(), job, epoch };
-        after.is_none_or(|after| place > *after)
-    };
     let own = state.own().cloned().unwrap_or_else(unnamed);
     let home = own.clone();
     let mut outlines = Outlines::default();
     let given = state.peers.keys().flat_map(|peer| state.loans_to(peer));
-    let given = given.filter(move |(job, loan)| is_next(false, &loan.peer, job.id, job.epoch));
+    let given = given.filter(move |(job, loan)| {
+        let place =
+            LoanPlace { is_taken: false, peer: loan.peer.clone(), job: job.id, epoch: job.epoch };
+        after.is_none_or(|after| place > *after)
+    });
     let given = given.map(move |(job, loan)| {
         let spec = outlines.of(job);
         LoanView {
@@ -545,8 +554,10 @@ pub fn loan_views<'a>(
             name: spec.name().into(),
         }
     });
-    let taken = state.guests.values();
-    let taken = taken.filter(move |it| is_next(true, &it.key.home, it.key.job, it.key.epoch));
+    let taken = state.guests.values().filter(move |guest| {
+        let GuestKey { home, job, epoch } = guest.key.clone();
+        after.is_none_or(|after| LoanPlace { is_taken: true, peer: home, job, epoch } > *after)
+    });
     let taken = taken.map(move |guest| LoanView {
         job: guest.key.job,
         epoch: guest.key.epoch,
@@ -560,11 +571,10 @@ pub fn loan_views<'a>(
     given.chain(taken)
 }
 
-/// The limits, and what of them is used.
+/// The health limits, and their current usage.
 #[must_use]
 pub fn limits_view(state: &State) -> HealthLimitsView {
     let (retests, admissions) = permitted(state);
-    let count = |gpus: usize| u32::try_from(gpus).unwrap_or(u32::MAX);
     let spared = state.nodes.values().map(spared).sum();
     HealthLimitsView {
         revision: state.revision,
@@ -572,6 +582,6 @@ pub fn limits_view(state: &State) -> HealthLimitsView {
         retests,
         admissions,
         gpus: GpuCount(state.gpus),
-        spared: count(spared),
+        spared: saturating_u32(spared),
     }
 }

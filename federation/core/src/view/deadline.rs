@@ -1,5 +1,5 @@
-//! Tells whether a job can still end in time. A late job runs on: nobody is better off if it is
-//! stopped.
+//! Explains whether a job can still meet its deadline. A late job is not stopped, because that
+//! would help no one.
 
 use alloc::string::String;
 
@@ -15,14 +15,14 @@ use crate::state::{Job, State};
 /// The advice that follows from a waiting job's deadline; nothing without one.
 pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Option<QueueWhy> {
     let due = job.due()?;
-    let between = |one: Timestamp, other: Timestamp| span(Millis(other.0.saturating_sub(one.0)));
-    let say = |constraint: String, change: String| Some(QueueWhy { constraint, change });
     if at > due {
         let passed = between(due, at);
-        return say(
-            alloc::format!("its deadline passed {passed} ago; it still runs when it can"),
-            String::new(),
-        );
+        return Some(QueueWhy {
+            constraint: alloc::format!(
+                "its deadline passed {passed} ago; it still runs when it can"
+            ),
+            change: String::new(),
+        });
     }
     let run = run_of(state, job, &job.spec());
     let latest = Timestamp(due.0.saturating_sub(run.0));
@@ -30,10 +30,12 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
     let left = between(at, due);
     if at > latest {
         let late = between(latest, at);
-        return say(
-            alloc::format!("cannot be expected to end by its deadline in {left}: it takes {takes}"),
-            alloc::format!("a deadline {late} later, or a shorter spec.time.limit"),
-        );
+        return Some(QueueWhy {
+            constraint: alloc::format!(
+                "cannot be expected to end by its deadline in {left}: it takes {takes}"
+            ),
+            change: alloc::format!("a deadline {late} later, or a shorter spec.time.limit"),
+        });
     }
     let kept = leader.backfill().kept().filter(|kept| kept.job == job.id);
     if let Some(starts_at) =
@@ -41,14 +43,23 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
     {
         let starts = between(at, starts_at);
         let late = between(latest, starts_at);
-        return say(
-            alloc::format!("may have to wait {starts}, too long for its deadline in {left}"),
-            alloc::format!("a start {late} sooner"),
-        );
+        return Some(QueueWhy {
+            constraint: alloc::format!(
+                "may have to wait {starts}, too long for its deadline in {left}"
+            ),
+            change: alloc::format!("a start {late} sooner"),
+        });
     }
     let within = between(at, latest);
-    say(
-        alloc::format!("has to start within {within} for its deadline in {left}: it takes {takes}"),
-        String::new(),
-    )
+    Some(QueueWhy {
+        constraint: alloc::format!(
+            "has to start within {within} for its deadline in {left}: it takes {takes}"
+        ),
+        change: String::new(),
+    })
+}
+
+/// The time from `start` to `end` in words; zero if `end` is earlier.
+pub(super) fn between(start: Timestamp, end: Timestamp) -> String {
+    span(Millis(end.0.saturating_sub(start.0)))
 }

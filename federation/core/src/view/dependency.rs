@@ -1,4 +1,4 @@
-//! What a blocked job waits for, in words.
+//! Describes the dependencies that a blocked job waits for.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use specs::wire::client::QueueWhy;
 use crate::state::dependencies::{Awaited, AwaitedKey};
 use crate::state::{Job, State};
 
-/// Most awaited jobs that `job why` lists.
+/// Maximum number of awaited jobs that `job why` lists.
 const LISTED_MAX: usize = 10;
 
 /// The reason in listings. Its cost does not depend on the number of dependencies.

@@ -1,4 +1,4 @@
-//! Notices of a job's next step: a stop that is near, or another try.
+//! Notices of a job's next step: an upcoming eviction, or a retry.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,28 +9,18 @@ use specs::unit::{Millis, Timestamp};
 use super::why::messages::span;
 use crate::apply::eviction::is_in_the_way;
 use crate::rules;
-use crate::state::{Job, Lease, Reservation, State};
+use crate::state::{Job, Lease, State};
 
-/// So long before a reservation that stops them, jobs are told.
-const TOLD_BEFORE: Millis = Millis(86_400_000);
+/// An evicting reservation is announced this long before it begins.
+const NOTICE_PERIOD: Millis = Millis(86_400_000);
 
-/// When a job that runs here will have to leave its node, and why; nothing if it need not.
+/// When and why a local job will be evicted; none if no eviction is scheduled.
 pub(crate) fn notice(state: &State, lease: &Lease, at: Timestamp) -> Option<String> {
     if at == Timestamp(0) {
         return None;
     }
-    let of_node = |id: &NodeId| {
-        let node = state.nodes.get(id)?;
-        let drained = node.drained.as_ref().filter(|note| node.draining && note.evicts_at.0 > 0);
-        let drained = drained.map(|note| (note.evicts_at, "is drained"));
-        let begins = |it: &Reservation| it.start > at && it.start.0 - at.0 < TOLD_BEFORE.0;
-        let reserved = rules::reservation::of_node(state, id).filter(|(_, it)| begins(it));
-        let reserved = reserved.filter(|(_, it)| is_in_the_way(state, lease, it, it.start));
-        let reserved = reserved.map(|(_, it)| (it.start, "is reserved for others then"));
-        let (when, why) = drained.into_iter().chain(reserved).min()?;
-        Some((when, why, id.clone()))
-    };
-    let (when, why, node) = lease.parts.iter().filter_map(|part| of_node(&part.node)).min()?;
+    let evictions = lease.parts.iter().filter_map(|part| eviction(state, lease, &part.node, at));
+    let Eviction { when, why, node } = evictions.min()?;
     let left = span(Millis(when.0.saturating_sub(at.0)));
     let then = if lease.spec.retries == 0 {
         "ends, since it allows no retry"
@@ -40,8 +30,31 @@ pub(crate) fn notice(state: &State, lease: &Lease, at: Timestamp) -> Option<Stri
     Some(alloc::format!("is stopped in {left}, for {node} {why}; it {then}"))
 }
 
-/// The conditions of a waiting job's next try; empty before the first and for one that does not
-/// wait.
+/// A scheduled eviction from one node. The earliest sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Eviction<'a> {
+    when: Timestamp,
+    why: &'static str,
+    node: &'a NodeId,
+}
+
+fn eviction<'a>(
+    state: &State,
+    lease: &Lease,
+    id: &'a NodeId,
+    at: Timestamp,
+) -> Option<Eviction<'a>> {
+    let node = state.nodes.get(id)?;
+    let drain = node.drained.as_ref().filter(|note| node.draining && note.evicts_at.0 > 0);
+    let drain = drain.map(|note| Eviction { when: note.evicts_at, why: "is drained", node: id });
+    let reservations = rules::reservation::of_node(state, id)
+        .filter(|(_, it)| it.start > at && it.start.0 - at.0 < NOTICE_PERIOD.0)
+        .filter(|(_, it)| is_in_the_way(state, lease, it, it.start))
+        .map(|(_, it)| Eviction { when: it.start, why: "is reserved for others then", node: id });
+    drain.into_iter().chain(reservations).min()
+}
+
+/// The conditions of a queued job's retry; empty before its first attempt, and if it is not queued.
 pub(crate) fn next_in_words(job: &Job, at: Timestamp) -> String {
     let Some(tries) = job.tries.as_ref().filter(|_| job.is_queued()) else { return String::new() };
     let when = match job.rests(at).0.div_ceil(1_000) {

@@ -15,7 +15,8 @@ pub(crate) fn reboot_view(state: &State, node: &NodeId) -> Option<RebootView> {
     Some(RebootView { phase: reboot.phase, since: reboot.since, failure: reboot.failure.clone() })
 }
 
-/// All reasons of the node's outage, with the author and the time of the first. A drain comes first.
+/// All reasons of the node's outage, with the author and the time of the first. A drain comes
+/// first.
 pub(crate) fn outage(state: &State, node: &Node) -> Option<NodeOutage> {
     let causes = [drain(state, node), trouble(node), silence(node)];
     let mut causes = causes.into_iter().flatten();

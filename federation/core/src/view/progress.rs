@@ -1,5 +1,5 @@
-//! How far jobs came between two looks at the state, and how long that took them. A leader's own memory,
-//! which nothing is decided by; its shell counts what is told.
+//! The progress of jobs between two versions of the state, with its latencies. This is in the
+//! leader's memory only and decides nothing; the shell turns the events into metrics.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,17 +13,17 @@ use specs::wire::peer::GuestPhase;
 use crate::state::table::Table;
 use crate::state::{Job, JobPhase, Lease, State};
 
-/// A step in a job's life.
+/// A step in a job's lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobEvent {
-    /// It has a place for the first time; since its submission. No class for a job without GPUs, and for one
-    /// that ended at a peer before this was looked at.
+    /// It was placed for the first time, `after` its submission. There is no class for a job
+    /// without GPUs, or for one that had already ended at a peer.
     Placed { class: Option<GpuClass>, after: Millis },
-    /// It runs for the first time; since its submission.
+    /// It started for the first time, `after` its submission.
     Started { host: SiteId, after: Millis },
-    /// A peer runs it; since it was to go there.
+    /// It started at a peer, `after` it was lent.
     HandedOver { peer: SiteId, after: Millis },
-    /// It ended, for ever. Succeeded, if its command ended by itself and with zero.
+    /// It ended. It has succeeded if its command exited with zero.
     Ended { state: JobState, succeeded: bool },
 }
 
@@ -32,12 +32,12 @@ pub enum JobEvent {
 pub struct JobProgress {
     jobs: Table<JobId, Job>,
     leases: Table<LeaseId, Lease>,
-    /// Since when jobs are to go to a peer where they do not run yet.
+    /// The epoch and the time of each loan that has not started yet.
     lent: BTreeMap<JobId, (Epoch, Timestamp)>,
 }
 
 impl JobProgress {
-    /// Tells what comes after this state.
+    /// Reports the events after this state.
     #[must_use]
     pub fn new(state: &State) -> Self {
         let jobs = state.jobs.clone();
@@ -45,7 +45,7 @@ impl JobProgress {
         Self { jobs, leases, lent: BTreeMap::new() }
     }
 
-    /// The events since the last look. Costs about as much as was written.
+    /// The events since the last call. The cost is proportional to the writes.
     pub fn follow(&mut self, state: &State, at: Timestamp) -> Vec<JobEvent> {
         let mut changed = BTreeSet::new();
         state.jobs.changed_since(&self.jobs, |id| {
@@ -80,11 +80,12 @@ impl JobProgress {
                 events.push(JobEvent::Ended { state: ended.state, succeeded });
             }
         }
-        (self.jobs, self.leases) = (state.jobs.clone(), state.leases.clone());
+        self.jobs = state.jobs.clone();
+        self.leases = state.leases.clone();
         events
     }
 
-    /// Notes when a job is lent, and tells how long it took until it ran.
+    /// Records when a job is lent, and returns the event once it has started.
     fn hand_over(&mut self, job: &Job, at: Timestamp) -> Option<JobEvent> {
         if let JobPhase::Loaned(loan) = &job.phase
             && loan.phase == GuestPhase::Admitted
@@ -118,7 +119,7 @@ fn has_run(leases: &Table<LeaseId, Lease>, job: &Job) -> bool {
     is_running || job.attempts.iter().any(|it| it.started_at != Timestamp(0))
 }
 
-/// Which GPUs a job has, or had last.
+/// The class of the GPUs that a job has, or had last.
 fn class_of(state: &State, job: &Job) -> Option<GpuClass> {
     if job.spec().gpus_per_node.0 == 0 {
         return None;

@@ -1,4 +1,4 @@
-//! Quotas and what is used of them, as people see them.
+//! The views of quotas and their usage.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -36,26 +36,34 @@ pub fn no_quota(state: &State, account: &AccountId, class: Option<&GpuClass>) ->
 #[must_use]
 pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
     let mut views: BTreeMap<AccountId, QuotaView> = BTreeMap::new();
-    let view = |account: &AccountId| QuotaView {
-        account: account.clone(),
-        quota: state.quotas.get(account).cloned(),
-        used: Vec::new(),
-        lately: Vec::new(),
-    };
     for account in state.quotas.keys() {
-        views.insert(account.clone(), view(account));
+        view_of(&mut views, state, account);
     }
     for (UseKey { account, class }, used) in state.used.iter() {
-        let entry = views.entry(account.clone()).or_insert_with(|| view(account));
+        let entry = view_of(&mut views, state, account);
         if let Some(class) = class {
             let gpus = used.gpus(state.version);
             entry.used.push(ClassCount { class: class.clone(), gpus });
         }
     }
     for (account, recent) in state.recent.iter() {
-        let entry = views.entry(account.clone()).or_insert_with(|| view(account));
+        let entry = view_of(&mut views, state, account);
         let some = recent.lately(at).filter(|(_, gpus)| *gpus > GpuCount::ZERO);
         entry.lately.extend(some.map(|(class, gpus)| ClassCount { class: class.clone(), gpus }));
     }
     views.into_values().collect()
+}
+
+/// The account's view, which is inserted without usage if it is missing.
+fn view_of<'a>(
+    views: &'a mut BTreeMap<AccountId, QuotaView>,
+    state: &State,
+    account: &AccountId,
+) -> &'a mut QuotaView {
+    views.entry(account.clone()).or_insert_with(|| QuotaView {
+        account: account.clone(),
+        quota: state.quotas.get(account).cloned(),
+        used: Vec::new(),
+        lately: Vec::new(),
+    })
 }

@@ -1,15 +1,15 @@
-//! Names in jobs and commands that nobody knows. Every rule hangs on a name, so a slip of the pen
-//! would leave the rule out.
+//! Warnings and refusals for unknown names in jobs and commands. Rules are looked up by name, so a
+//! typo would bypass a rule.
 //!
-//! Names that peers know are the leader's memory. So these checks run before anything is proposed;
-//! the log checks only what is agreed.
+//! The names that peers report are only in the leader's memory. These checks therefore run before a
+//! command is proposed; `apply` checks only agreed state.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, DataName, GpuClass, JobId, NodeId};
+use specs::id::{AccountId, DataName, GpuClass, JobId};
 use specs::job::JobSpec;
 use specs::jobfile::closest;
 use specs::quota::Limit;
@@ -22,35 +22,34 @@ use crate::state::{JobPhase, State};
 /// Refuses a job that reads a data set of which neither this site nor a peer knows.
 ///
 /// # Errors
-/// The data set, with the nearest name that is known. [`FaultCode::Busy`] while a peer has not told
-/// this leader yet which data sets it holds.
+/// The unknown data set, with the closest known name. [`FaultCode::Busy`] while a peer has not yet
+/// reported its data sets to this leader.
 pub fn check_data(
     state: &State,
     leader: &Leader,
     now: Instant,
     spec: &JobSpec,
 ) -> Result<(), Fault> {
-    let own = |name: &DataName| state.data_sets.contains(name);
-    if spec.data.iter().all(|need| own(&need.name)) {
+    let foreign = spec.data.iter().map(|need| &need.name);
+    let mut foreign = foreign.filter(|name| !state.data_sets.contains(*name)).peekable();
+    if foreign.peek().is_none() {
         return Ok(());
     }
-    let told = state.peers.keys().filter_map(|peer| leader.told(peer)).map(|told| &told.data);
-    let told: Vec<&BTreeSet<DataName>> = told.collect();
-    let is_known = |name: &DataName| own(name) || told.iter().any(|names| names.contains(name));
-    let Some(unknown) = spec.data.iter().map(|need| &need.name).find(|name| !is_known(name)) else {
+    let reported = state.peers.keys().filter_map(|peer| leader.told(peer)).map(|told| &told.data);
+    let reported: Vec<&BTreeSet<DataName>> = reported.collect();
+    let Some(unknown) = foreign.find(|name| !reported.iter().any(|names| names.contains(*name)))
+    else {
         return Ok(());
     };
-    let is_awaited = |peer: &&crate::state::Peer| {
-        peer.suspicion.is_none() && leader.peer_silence(now, &peer.site).is_none()
-    };
-    if let Some(peer) = state.peers.values().find(is_awaited) {
+    let mut peers = state.peers.values().filter(|peer| peer.suspicion.is_none());
+    if let Some(peer) = peers.find(|peer| leader.peer_silence(now, &peer.site).is_none()) {
         let message = alloc::format!(
             "the data set {unknown} is not known here, and {} has not told yet which ones it has",
             peer.site
         );
         return Err(Fault::new(FaultCode::Busy, message).with_hint("try again in a moment"));
     }
-    let all = state.data_sets.keys().chain(told.into_iter().flatten()).map(DataName::as_str);
+    let all = state.data_sets.keys().chain(reported.into_iter().flatten()).map(DataName::as_str);
     let message = alloc::format!("no site knows the data set {unknown}, nor where it may be used");
     let hint = alloc::format!(
         "{}see `federation site data ls`; an operator adds data sets with `federation site data add`",
@@ -59,8 +58,8 @@ pub fn check_data(
     Err(Fault::new(FaultCode::NotFound, message).with_hint(hint))
 }
 
-/// A remark on an account that may be misspelt: no limit names it, and one beside it has a limit and a
-/// name that is almost the same.
+/// A warning about a possibly misspelt account: it has no quota, but a sibling with a similar name
+/// has one.
 #[must_use]
 pub fn account_remark(state: &State, spec: &JobSpec) -> String {
     fn above(account: &AccountId) -> &str {
@@ -76,7 +75,7 @@ pub fn account_remark(state: &State, spec: &JobSpec) -> String {
     })
 }
 
-/// Remarks for an operator on a limit that is being set for an account.
+/// Warnings for an operator about a limit that is being set for an account.
 #[must_use]
 pub fn quota_remarks(
     state: &State,
@@ -107,9 +106,10 @@ pub fn quota_remarks(
              (the classes are {existing})"
         ));
     }
-    let is_meant =
-        |class: &GpuClass| limit.class.as_ref().is_none_or(|it| it.covers_at(state.version, class));
-    let total = GpuCount(here.iter().filter(|(class, _)| is_meant(class)).map(|it| it.1).sum());
+    let covered = here.iter().filter(|(class, _)| {
+        limit.class.as_ref().is_none_or(|limited| limited.covers_at(state.version, class))
+    });
+    let total = GpuCount(covered.map(|(_, gpus)| gpus).sum());
     if limit.guaranteed > total {
         let of = limit.class.as_ref().map_or_else(|| "GPUs".into(), ToString::to_string);
         remarks.push(alloc::format!(
@@ -118,13 +118,11 @@ pub fn quota_remarks(
             limit.guaranteed
         ));
     }
-    let guaranteed = |account: &AccountId| {
-        let limits = &state.quotas.get(account)?.limits;
-        let same = limits.iter().find(|it| it.class == limit.class)?;
-        (same.guaranteed > GpuCount::ZERO).then_some(same.guaranteed)
-    };
-    let above = account.line().filter(|above| above != account);
-    let above = above.filter_map(|above| guaranteed(&above).map(|gpus| (gpus, above)));
+    let above = account.line().filter(|above| above != account).filter_map(|above| {
+        let limits = &state.quotas.get(&above)?.limits;
+        let same = limits.iter().find(|other| other.class == limit.class)?;
+        (same.guaranteed > GpuCount::ZERO).then_some((same.guaranteed, above))
+    });
     if let Some((gpus, above)) = above.min().filter(|(gpus, _)| limit.guaranteed > *gpus) {
         remarks.push(alloc::format!(
             "{above} is guaranteed {gpus} GPUs, and {account} is due no more than that"
@@ -133,29 +131,30 @@ pub fn quota_remarks(
     remarks
 }
 
-/// The agents and sites that run the jobs and are of a release that keeps the limit that an attempt
-/// began with.
+/// The agents and host sites of the jobs whose release cannot change the time limit of a running
+/// attempt.
 #[must_use]
 pub fn keep_old_limits(state: &State, leader: &Leader, jobs: &[JobId]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    let mut add = |who: String| {
-        if !found.contains(&who) {
-            found.push(who);
-        }
-    };
     for job in jobs.iter().filter_map(|id| state.jobs.get(id)) {
         match &job.phase {
             JobPhase::Leased(leased) => {
                 let parts = state.leases.get(&leased.lease).into_iter().flat_map(|it| &it.parts);
-                let old = |node: &&NodeId| !leader.heeds_limits(node);
-                let nodes = parts.map(|part| &part.node).filter(old);
-                nodes.for_each(|node| add(alloc::format!("the agent of {node}")));
+                for part in parts.filter(|part| !leader.heeds_limits(&part.node)) {
+                    push_unique(&mut found, alloc::format!("the agent of {}", part.node));
+                }
             }
             JobPhase::Loaned(loan) if !leader.host_heeds_limits(&loan.peer) => {
-                add(alloc::format!("site {}", loan.peer));
+                push_unique(&mut found, alloc::format!("site {}", loan.peer));
             }
             JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {}
         }
     }
     found
+}
+
+fn push_unique(list: &mut Vec<String>, item: String) {
+    if !list.contains(&item) {
+        list.push(item);
+    }
 }

@@ -13,7 +13,7 @@ use super::job_state;
 use crate::state::{Job, State};
 use crate::view::why::messages::span;
 
-/// Most candidates that an error lists.
+/// Maximum number of candidates that an error lists.
 const CANDIDATES_SHOWN: usize = 5;
 
 /// A text that names jobs: a name, an id or the beginning of an id, and elements of an array.
@@ -52,7 +52,8 @@ impl ArrayElements {
         (0..length).filter(|index| self.contain(*index)).count()
     }
 
-    /// These elements of the array that `member` belongs to, by index, as far as the state has them.
+    /// These elements of the array that `member` belongs to, by index, as far as the state has
+    /// them.
     #[must_use]
     pub fn in_array_of(self, state: &State, member: &Job) -> Vec<JobId> {
         let array = state.jobs.values().filter(|job| job.order == member.order);
@@ -151,8 +152,8 @@ pub fn ids_from(text: &str) -> Option<(JobId, JobId)> {
 
 /// The jobs that a text names, by their array index: one, or those of one array. `at` is the time.
 ///
-/// A name means the job that is active. If none is, it means the latest that ended. An exact name takes
-/// precedence over the beginning of an id.
+/// A name means the job that is active. If none is, it means the latest that ended. An exact name
+/// takes precedence over the beginning of an id.
 ///
 /// # Errors
 /// There is no such job, several active ones have the name, or several ids begin so.
@@ -166,7 +167,7 @@ pub fn resolve_jobs(state: &State, text: &str, at: Timestamp) -> Result<Vec<JobI
     query.by_id(state)
 }
 
-/// A job of another site that runs here is known by that site.
+/// The error for an unknown job. For a guest, the hint points to its home.
 fn unknown(state: &State, text: &str, name: &str) -> Fault {
     let guest =
         ids_from(name).filter(|_| name.starts_with(JobId::PREFIX)).and_then(|(from, to)| {
@@ -189,12 +190,12 @@ fn none(text: &str) -> Fault {
 
 fn by_id<'a>(state: &'a State, text: &str) -> Result<Option<&'a Job>, Fault> {
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let found = || state.jobs.range(from..=to).map(|(_, job)| job);
-    let count = found().count();
+    let count = state.jobs.range(from..=to).count();
+    let mut found = state.jobs.range(from..=to).map(|(_, job)| job);
     if count < 2 {
-        return Ok(found().next());
+        return Ok(found.next());
     }
-    let shown = found().take(CANDIDATES_SHOWN);
+    let shown = found.take(CANDIDATES_SHOWN);
     let shown: Vec<String> = shown.map(|job| alloc::format!("{}", job.id)).collect();
     let message = alloc::format!("`{text}` is the beginning of {count} jobs");
     let hint = alloc::format!("give more of the id: {}", shown.join(", "));
@@ -203,7 +204,7 @@ fn by_id<'a>(state: &'a State, text: &str) -> Result<Option<&'a Job>, Fault> {
 
 /// Jobs of one name that were admitted together.
 struct Admitted<'a> {
-    /// One that is active, if any is.
+    /// An active job of the admission, if it has one.
     one: &'a Job,
     jobs: Vec<(u32, JobId)>,
 }
@@ -251,19 +252,21 @@ fn by_name(state: &State, query: JobQuery<'_>, at: Timestamp) -> Result<Option<V
 }
 
 fn ambiguous(state: &State, name: &str, several: &[&Admitted<'_>], at: Timestamp) -> Fault {
-    let describe = |it: &&Admitted<'_>| {
-        let job = it.one;
-        let age = span(Millis(at.0.saturating_sub(job.submitted_at.0)));
-        let (all, of) = match it.jobs.len() {
-            1 => ("", String::new()),
-            count => ("[*]", alloc::format!("array of {count}, ")),
-        };
-        alloc::format!("{}{all} ({of}{}, {age} old)", job.id, job_state(state, job))
-    };
-    let shown: Vec<String> = several.iter().take(CANDIDATES_SHOWN).map(describe).collect();
+    let shown = several.iter().take(CANDIDATES_SHOWN);
+    let shown: Vec<String> = shown.map(|admitted| describe(state, admitted, at)).collect();
     let more = several.len().saturating_sub(CANDIDATES_SHOWN);
     let more = if more > 0 { alloc::format!(" and {more} more") } else { String::new() };
     let message = alloc::format!("{} active jobs are called `{name}`", several.len());
     let hint = alloc::format!("name one by its id: {}{more}", shown.join(", "));
     Fault::new(FaultCode::Conflict, message).with_hint(hint)
+}
+
+fn describe(state: &State, admitted: &Admitted<'_>, at: Timestamp) -> String {
+    let job = admitted.one;
+    let age = span(Millis(at.0.saturating_sub(job.submitted_at.0)));
+    let (all, of) = match admitted.jobs.len() {
+        1 => ("", String::new()),
+        count => ("[*]", alloc::format!("array of {count}, ")),
+    };
+    alloc::format!("{}{all} ({of}{}, {age} old)", job.id, job_state(state, job))
 }

@@ -1,12 +1,11 @@
-//! Listings of many jobs and loans: which of them match, and where each stands.
+//! Listings of jobs and loans: filters, counts and positions for pagination.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, Epoch, GrantId, JobId, Revision, SiteId};
+use specs::id::{Epoch, GrantId, JobId, Revision, SiteId};
 use specs::job::JobSpec;
 use specs::packed::PackedSpec;
 use specs::unit::Timestamp;
@@ -19,8 +18,8 @@ use crate::rules::quota::refuses;
 use crate::state::charge::account_of;
 use crate::state::{Job, JobPhase, State};
 
-/// Reads what jobs ask for. Jobs of an array have one spec and stand together in a listing, so the
-/// one that was read last is kept.
+/// Decodes the specs of jobs, and caches the last one: the jobs of an array share a spec and are
+/// adjacent in a listing.
 #[derive(Debug, Default)]
 pub struct Outlines(Option<(PackedSpec, Arc<JobSpec>)>);
 
@@ -42,7 +41,7 @@ impl Outlines {
 /// earlier release.
 const TIMEOUT: &str = "timeout";
 
-/// What filters call a job that finished with another exit code than 0.
+/// The state name in filters for a job that finished with a non-zero exit code.
 const FAILED: &str = "failed";
 
 fn has_failed(job: &Job) -> bool {
@@ -52,7 +51,7 @@ fn has_failed(job: &Job) -> bool {
     }
 }
 
-/// The state of a job as people read it and filters name it.
+/// The state of a job as listings show it and filters name it.
 fn state_word(state: &State, job: &Job) -> &'static str {
     match &job.phase {
         JobPhase::Ended(ended)
@@ -75,26 +74,27 @@ fn state_word(state: &State, job: &Job) -> &'static str {
 pub fn check_filter(filter: &JobFilter) -> Result<(), Fault> {
     let known = JobState::ALL.iter().map(|state| state.as_str());
     let known: Vec<&str> = known.chain([TIMEOUT, FAILED]).collect();
-    let is_known = |word: &&String| known.contains(&word.as_str());
-    let Some(unknown) = filter.states.iter().find(|word| !is_known(word)) else { return Ok(()) };
+    let unknown = filter.states.iter().find(|word| !known.contains(&word.as_str()));
+    let Some(unknown) = unknown else { return Ok(()) };
     let message = alloc::format!("`{unknown}` is not a state of a job");
     let hint = alloc::format!("states are {}", known.join(", "));
     Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint))
 }
 
-/// True if a job matches all that a filter says.
+/// True if the job matches all conditions of the filter.
 #[must_use]
 pub fn matches(state: &State, job: &Job, spec: &JobSpec, filter: &JobFilter) -> bool {
-    let is_in = |account: &AccountId| {
-        let own = spec.account.clone().unwrap_or_else(|| account_of(&job.submitter));
-        own.line().any(|above| above == *account)
-    };
-    let is_so =
-        |word: &String| word == state_word(state, job) || (word == FAILED && has_failed(job));
-    (filter.states.is_empty() || filter.states.iter().any(is_so))
+    (filter.states.is_empty() || filter.states.iter().any(|word| has_state(state, job, word)))
         && (filter.submitter.is_empty() || filter.submitter == job.submitter)
         && filter.labels.iter().all(|(name, value)| spec.labels.get(name) == Some(value))
-        && filter.account.as_ref().is_none_or(is_in)
+        && filter.account.as_ref().is_none_or(|account| {
+            let own = spec.account.clone().unwrap_or_else(|| account_of(&job.submitter));
+            own.line().any(|above| above == *account)
+        })
+}
+
+fn has_state(state: &State, job: &Job, word: &str) -> bool {
+    word == state_word(state, job) || (word == FAILED && has_failed(job))
 }
 
 /// How many of the jobs are in which state.
@@ -104,13 +104,11 @@ pub fn count_states<'a>(state: &State, jobs: impl Iterator<Item = &'a Job>) -> V
     for job in jobs {
         *counts.entry((job_state(state, job), state_word(state, job))).or_default() += 1;
     }
-    let count =
-        |((_, word), jobs): ((JobState, &str), u32)| StateCount { state: word.into(), jobs };
-    counts.into_iter().map(count).collect()
+    counts.into_iter().map(|((_, word), jobs)| StateCount { state: word.into(), jobs }).collect()
 }
 
 specs::message! {
-    /// Where a grant stands in a listing: those made before those held.
+    /// The position of a grant in a listing: made grants precede held ones.
     #[derive(PartialOrd, Ord)]
     pub struct GrantPlace {
         1 => is_held: bool,
@@ -118,11 +116,11 @@ specs::message! {
         3 => grant: GrantId,
     }
 
-    /// Where a loan stands in a listing: those given before those taken.
+    /// The position of a loan in a listing: outgoing loans precede incoming ones.
     #[derive(PartialOrd, Ord)]
     pub struct LoanPlace {
         1 => is_taken: bool,
-        /// The host of one given, the home of one taken.
+        /// The host of an outgoing loan, or the home of an incoming one.
         2 => peer: SiteId,
         3 => job: JobId,
         4 => epoch: Epoch,
@@ -147,8 +145,8 @@ impl LoanPlace {
     }
 }
 
-/// The job that a submission would admit now, and why its account would not let it in. It is in no
-/// state.
+/// The job that a submission would create now, and the reason if its account would refuse it. The
+/// job is not added to the state.
 #[must_use]
 pub fn if_submitted(
     state: &State,
