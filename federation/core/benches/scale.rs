@@ -1,6 +1,6 @@
 //! Agreed state at the size that a site must hold: a million jobs, a tenth of them queued and the
 //! rest ended, on 110,000 GPUs. Measures `apply`, the memory of it all, how long a snapshot takes
-//! to make and to read, and whether `apply` notices it.
+//! to write and to read, and whether it slows down `apply`.
 //!
 //! `cargo bench -p federation-core --bench scale [-- JOBS [NODES]]`
 #![allow(
@@ -27,26 +27,26 @@ use federation_core::{
 use specs::codec::{Blob, Message, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, Revision, TokenId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::{JobClass, JobSpec};
 use specs::site::{SiteSpec, Terms};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Inventory, Outcome};
 
-/// Commands between two views that are given to readers.
+/// Commands between two views that are published to readers.
 const BATCH: u64 = 64;
 const GPUS: u16 = 8;
 const AT: Timestamp = Timestamp(1_700_000_000_000);
 /// Single calls that are timed, with and without a snapshot.
 const CALLS: u64 = 100_000;
 
-/// A number that looks like chance and is the same in each run.
+/// A pseudo-random number that is the same in each run.
 fn scatter(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     n ^ (n >> 31)
 }
 
-/// Stamped with the time, then chance, as a controller makes them.
+/// A timestamp followed by random bits, as a controller creates ids.
 fn job_id(n: u64) -> JobId {
     JobId(u128::from(n) << 64 | u128::from(scatter(n)))
 }
@@ -58,7 +58,6 @@ fn spec(n: u64) -> JobSpec {
     JobSpec {
         class: JobClass::Simulation,
         priority: u32::try_from(n % 5).unwrap() * 10,
-        gpus_per_node: GpuCount(1),
         gpu_classes: vec!["b200".parse().unwrap()],
         command: vec![
             "python3".into(),
@@ -71,11 +70,8 @@ fn spec(n: u64) -> JobSpec {
         workdir: "/home/ada/welding".into(),
         grace: Millis(30_000),
         retries: 3,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
         time_limit: Millis(3_600_000),
         labels: pairs(&[("project", "welding"), ("team", "robotics")]),
-        needs: OrDefault::default(),
         ..JobSpec::named(&format!("weld-cell-{n:07}").parse().unwrap())
     }
 }
@@ -91,7 +87,7 @@ fn admit(n: u64) -> Command {
         submitter: "ada@berlin".into(),
         at: AT,
     });
-    // As it comes off the log: nothing is shared with anything.
+    // As if read from the log: it shares no memory with other commands.
     Command::decode(&it.encode()).unwrap()
 }
 
@@ -165,7 +161,7 @@ fn report(n: u64, nodes: u64, phase: AttemptPhase) -> Command {
     Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT })
 }
 
-/// This thread's processor time: others on the machine do not count.
+/// This thread's processor time, which excludes other load on the machine.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = stat.split(' ').next().and_then(|nanos| nanos.parse().ok());
@@ -180,7 +176,7 @@ struct Spent {
 }
 
 impl Spent {
-    /// Applies a batch and gives the readers a new view in place of the last.
+    /// Applies a batch, and replaces the readers' view.
     fn apply(&mut self, state: &mut State, view: &mut State, commands: &[Command], items: u64) {
         let start = cpu();
         for command in commands {
@@ -285,10 +281,10 @@ fn stalls(state: &mut State, jobs: u64) {
     let alone = calls(state, jobs);
     let stop = Arc::new(AtomicBool::new(false));
     let clone = state.clone();
-    let told = stop.clone();
+    let stopped = stop.clone();
     let walker = thread::spawn(move || {
         let mut walks = 0;
-        while !told.load(Ordering::Relaxed) {
+        while !stopped.load(Ordering::Relaxed) {
             black_box(clone.chunks().map(|chunk| chunk.bytes.len()).sum::<usize>());
             walks += 1;
         }

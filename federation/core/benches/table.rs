@@ -1,5 +1,5 @@
-//! The tables of agreed state beside `rpds`, which they replaced, and beside `BTreeMap`, which
-//! cannot be shared. Every line ends with our cost as a share of theirs in the same run.
+//! Compares the tables of agreed state with `rpds`, a persistent map, and with `BTreeMap`, which
+//! cannot be shared. Every line ends with the ratios of our cost to theirs in the same run.
 //!
 //! `cargo bench -p federation-core --bench table [-- ENTRIES]`
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
@@ -14,7 +14,7 @@ use std::time::Instant;
 use federation_core::Table;
 use rpds::RedBlackTreeMapSync as Rpds;
 
-/// About a job, without what it points to.
+/// About the size of a job's record, without its heap allocations.
 type Record = [u64; 24];
 type Key = u128;
 
@@ -79,14 +79,14 @@ impl Map for BTreeMap<Key, Record> {
     }
 }
 
-/// A number that looks like chance and is the same in each run.
+/// A pseudo-random number that is the same in each run.
 fn scatter(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     n ^ (n >> 31)
 }
 
-/// Keys as they are stamped: later ones are greater, the rest is chance.
+/// Keys like job ids: a timestamp in the high half, random bits in the low half.
 fn stamped(entries: usize) -> Vec<Key> {
     (0..entries as u64).map(|n| u128::from(n) << 64 | u128::from(scatter(n))).collect()
 }

@@ -1,25 +1,21 @@
-//! Agreed state in chunks: what goes in comes out, and hostile bytes are refused.
+//! Snapshots in chunks: the state survives a round trip, and damaged bytes are refused.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod common;
 
 use federation_core::{
-    AcceptNode, AddController, AddPeer, AdmitJobs, AgreedState, Assignment, AssignmentPlace,
-    CHUNK_BYTES_MAX, CancelJob, Chunk, ChunkError, Command, CommitPlan, FoundSite, IssueToken,
-    LeasePlan, PackedSpec, PartPlan, PeerRecord, RecordParts, RegisterNode, State, StateBuilder,
-    TokenKind, apply, check,
+    AddController, AddPeer, AdmitJobs, AgreedState, Assignment, AssignmentPlace, CHUNK_BYTES_MAX,
+    CancelJob, Chunk, ChunkError, Command, CommitPlan, LeasePlan, PackedSpec, PartPlan, PeerRecord,
+    RecordParts, RegisterNode, State, StateBuilder, apply, check,
 };
 use proptest::prelude::*;
-use specs::codec::{Blob, Message, OrDefault, Value};
-use specs::gpu::{GpuInfo, InventorySource};
-use specs::id::{GpuIndex, Incarnation, JobId, LeaseId, NodeId, Revision, TokenId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
-use specs::site::{SiteSpec, Terms};
-use specs::unit::{GpuCount, Millis, Timestamp};
-use specs::wire::agent::{AttemptPhase, AttemptReport, Inventory, Outcome};
+use specs::codec::{Blob, Message, Value};
+use specs::id::{Incarnation, JobId, NodeId, Revision, TokenId};
+use specs::job::JobSpec;
+use specs::version::ClusterVersion;
+use specs::wire::agent::{NodeFacts, Outcome};
 
-const AT: Timestamp = Timestamp(1_000);
+use common::{AT, Site, ended, enrolment, inventory};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -49,19 +45,9 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn spec(workdir: u16, priority: u8) -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
         priority: u32::from(priority),
-        gpus_per_node: GpuCount(1),
-        command: vec!["true".into()],
-        env: BTreeMap::new(),
         workdir: "w".repeat(workdir.into()),
-        grace: Millis(1),
         retries: 1,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
-        labels: BTreeMap::new(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&"job".parse().unwrap())
     }
 }
@@ -82,44 +68,11 @@ fn submit(id: u64, jobs: u8, workdir: u16, priority: u8) -> Command {
 }
 
 fn enrol(name: u8) -> Vec<Command> {
-    let token = TokenId(name.into());
     let node = node_id(name);
-    let info = |index| GpuInfo {
-        index: GpuIndex(index),
-        class: "b200".parse().unwrap(),
-        uuid: String::new(),
-        memory_mib: 0,
-    };
-    let inventory = Inventory {
-        source: InventorySource::Declared,
-        gpus: (0..8).map(info).collect(),
-        address: "127.0.0.1".into(),
-        version: "test".into(),
-        facts: OrDefault::default(),
-    };
-    let open = IssueToken {
-        token,
-        kind: TokenKind::Enrol,
-        key: Blob(vec![1]),
-        bound: String::new(),
-        expires_at: AT,
-    };
-    vec![
-        Command::IssueToken(open),
-        Command::AcceptNode(AcceptNode {
-            token,
-            node: node.clone(),
-            digest: Blob(vec![1]),
-            at: AT,
-            before: Incarnation(0),
-        }),
-        Command::RegisterNode(RegisterNode {
-            node,
-            incarnation: Incarnation(1),
-            inventory,
-            at: AT,
-        }),
-    ]
+    let [issue, accept] = enrolment(TokenId(name.into()), node.as_str(), AT);
+    let inventory = inventory(["b200"; 8], NodeFacts::default());
+    let register = RegisterNode { node, incarnation: Incarnation(1), inventory, at: AT };
+    vec![issue, accept, Command::RegisterNode(register)]
 }
 
 fn commands(state: &State, step: &Step) -> Vec<Command> {
@@ -131,7 +84,7 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
             let free = state.nodes.get(&node).and_then(|node| node.free().next());
             let gpus = free.map(|gpu| gpu.info.index).into_iter().collect();
             let plan = LeasePlan { parts: vec![PartPlan { node, gpus }] };
-            // The next job that there is.
+            // The next existing job.
             let job = state.jobs.range(JobId(u128::from(job) * 10)..).next();
             let assignment = job.map(|(&job, record)| Assignment {
                 job,
@@ -142,13 +95,7 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
             vec![Command::CommitPlan(CommitPlan { base: Revision(0), assignments, at: AT })]
         }
         Step::End { lease, node } => {
-            let report = AttemptReport {
-                lease: LeaseId(lease.into()),
-                phase: AttemptPhase::Ended,
-                outcome: Some(Outcome::exited(i32::from(lease % 2), 0)),
-                started_at: AT,
-                ended_at: AT,
-            };
+            let report = ended(lease.into(), Outcome::exited(i32::from(lease % 2), 0));
             let node = node_id(node);
             let incarnation = Incarnation(1);
             let attempts = vec![report];
@@ -175,17 +122,7 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
 }
 
 fn founded() -> State {
-    let spec = SiteSpec {
-        site: "berlin".parse().unwrap(),
-        country: "DE".parse().unwrap(),
-        terms: Terms::default(),
-        lend: vec![],
-        trust: None,
-    };
-    let mut state = State::default();
-    let found = FoundSite { spec: Arc::new(spec), address: "berlin:1".into() };
-    apply(&mut state, &Command::FoundSite(found));
-    state
+    Site::builder("berlin").version(ClusterVersion::FIRST).build().state
 }
 
 fn run(steps: &[Step]) -> State {
@@ -238,7 +175,7 @@ proptest! {
             if cut { bytes.truncate(at) } else { bytes[at] ^= with }
             let mut builder = StateBuilder::new();
             builder.push(0, 1, &[]).unwrap();
-            // Most damage shows; some of it is another valid value.
+            // Most damage is detected; some produces another valid value.
             let _ = builder.push(chunk.table, chunk.records, &bytes);
             let _ = StateBuilder::new().push(0, 1, &bytes);
         }
@@ -251,7 +188,7 @@ fn chunks_are_bounded_and_named_by_the_field_numbers_of_the_message() {
     let chunks: Vec<Chunk> = state.chunks().collect();
     assert!(chunks.iter().filter(|chunk| chunk.table == 3).count() >= 3, "{}", chunks.len());
     assert!(chunks.iter().all(|chunk| chunk.bytes.len() <= CHUNK_BYTES_MAX));
-    // A record behind its field's number is what the message holds.
+    // Each record, prefixed with its field number, is a field of the message.
     let mut message = Vec::new();
     for chunk in &chunks {
         let mut bytes = chunk.bytes.as_slice();
@@ -327,7 +264,7 @@ fn chunks_out_of_their_place_are_refused() {
     let said = found + 1;
     let miscounted = Err(ChunkError::Count { table: 3, said, found });
     assert_eq!(with(&|it| it[jobs].records = said), miscounted);
-    // A table does not hide in the first chunk.
+    // The first chunk must not contain a table.
     let whole = large().encode();
     assert_eq!(with(&|it| it[0].bytes.clone_from(&whole)), Err(ChunkError::Order(0)));
 }

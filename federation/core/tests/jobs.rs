@@ -1,20 +1,23 @@
-//! Names of jobs, filters, cancels of many, and parts of large listings.
+//! Job queries: names, filters, bulk cancellation, and the size of views.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod common;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use federation_core::{
-    AdmitJobs, CancelJob, CancelJobs, Command, FoundSite, Job, PackedSpec, Reply, State, apply,
-    check, check_filter, count_states, job_view, matches, resolve_jobs,
+    CancelJob, CancelJobs, Command, Job, Reply, State, check_filter, count_states, job_view,
+    matches, resolve_jobs,
 };
-use specs::codec::{Message, OrDefault};
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
-use specs::site::{SiteSpec, Terms};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::job::JobSpec;
+use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::listing::JobFilter;
+
+use common::Site;
 
 fn at(seconds: u64) -> Timestamp {
     Timestamp(seconds * 1_000)
@@ -22,54 +25,23 @@ fn at(seconds: u64) -> Timestamp {
 
 fn spec(name: &str, array: u32) -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
-        gpus_per_node: GpuCount(1),
         array,
         command: vec!["true".into(), "x".repeat(60_000)],
         env: BTreeMap::from([("TOKEN".into(), "secret".into())]),
-        grace: Millis(1_000),
-        retries: 0,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: true },
-        time_limit: Millis::ZERO,
         labels: BTreeMap::from([("team".into(), "vision".into())]),
-        needs: OrDefault::default(),
         ..JobSpec::named(&name.parse().unwrap())
     }
 }
 
-struct Site(State);
+fn empty_site() -> Site {
+    Site::builder("berlin").version(ClusterVersion::FIRST).build()
+}
 
 impl Site {
-    fn found() -> Self {
-        let mut site = Self(State::default());
-        let spec = SiteSpec {
-            site: "berlin".parse().unwrap(),
-            country: "DE".parse().unwrap(),
-            terms: Terms::default(),
-            lend: Vec::new(),
-            trust: None,
-        };
-        let address = "berlin:1".into();
-        site.apply(Command::FoundSite(FoundSite { spec: Arc::new(spec), address }));
-        site
-    }
-
-    fn apply(&mut self, command: Command) -> Reply {
-        let (reply, _) = apply(&mut self.0, &command);
-        assert_eq!(check(&self.0), []);
-        reply
-    }
-
     /// Admits an array whose first element has that id.
     fn admit(&mut self, first: u128, name: &str, array: u32, seconds: u64) {
-        self.apply(Command::AdmitJobs(AdmitJobs {
-            request: format!("request-{first}").parse().unwrap(),
-            jobs: (first..first + u128::from(array)).map(JobId).collect(),
-            spec: PackedSpec::from(&spec(name, array)),
-            submitter: "ada".into(),
-            at: at(seconds),
-        }));
+        self.now = at(seconds).0;
+        self.submit(first, spec(name, array));
     }
 
     fn cancel(&mut self, id: u128) {
@@ -77,18 +49,18 @@ impl Site {
     }
 
     fn job(&self, id: u128) -> &Job {
-        self.0.jobs.get(&JobId(id)).unwrap()
+        self.state.jobs.get(&JobId(id)).unwrap()
     }
 
     fn named(&self, text: &str) -> Result<Vec<u128>, Fault> {
-        let found = resolve_jobs(&self.0, text, at(600))?;
+        let found = resolve_jobs(&self.state, text, at(600))?;
         Ok(found.into_iter().map(|id| id.0).collect())
     }
 }
 
 #[test]
 fn a_name_means_the_job_that_still_runs() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "train", 1, 1);
     site.admit(2, "train", 1, 2);
     site.cancel(2);
@@ -100,7 +72,7 @@ fn a_name_means_the_job_that_still_runs() {
 
 #[test]
 fn two_active_jobs_of_a_name_are_told_apart_by_their_ids_and_ages() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "train", 1, 300);
     site.admit(16, "train", 3, 540);
     let fault = site.named("train").unwrap_err();
@@ -117,7 +89,7 @@ fn two_active_jobs_of_a_name_are_told_apart_by_their_ids_and_ages() {
 
 #[test]
 fn an_element_is_named_as_it_is_listed() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "sweep", 3, 1);
     assert_eq!(site.named("sweep"), Ok(vec![1, 2, 3]));
     assert_eq!(site.named("sweep[*]"), Ok(vec![1, 2, 3]));
@@ -131,7 +103,7 @@ fn an_element_is_named_as_it_is_listed() {
     for wrong in ["sweep[+1]", "sweep[]", "sweep[", "[1]", "", "sweep[1]x"] {
         assert_eq!(site.named(wrong).unwrap_err().code, FaultCode::NotFound, "{wrong:?}");
     }
-    // The array whose element has not ended is meant.
+    // The name refers to the array whose element is still active.
     site.admit(20, "sweep", 3, 2);
     site.cancel(2);
     assert_eq!(site.named("sweep[1]"), Ok(vec![21]));
@@ -140,7 +112,7 @@ fn an_element_is_named_as_it_is_listed() {
 
 #[test]
 fn a_name_outweighs_the_beginning_of_an_id() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(0xabc << 116, "train", 1, 1);
     assert_eq!(site.named("ab"), Ok(vec![0xabc << 116]));
     site.admit(2, "ab", 1, 1);
@@ -152,9 +124,9 @@ fn a_name_outweighs_the_beginning_of_an_id() {
 
 #[test]
 fn a_filter_matches_what_a_listing_shows() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "train", 1, 1);
-    let is = |filter: &JobFilter| matches(&site.0, site.job(1), &site.job(1).spec(), filter);
+    let is = |filter: &JobFilter| matches(&site.state, site.job(1), &site.job(1).spec(), filter);
     let state = |word: &str| JobFilter { states: vec![word.into()], ..JobFilter::default() };
     let label = |value: &str| JobFilter {
         labels: BTreeMap::from([("team".into(), value.into())]),
@@ -173,18 +145,18 @@ fn a_filter_matches_what_a_listing_shows() {
 
 #[test]
 fn an_array_is_cancelled_by_one_command_which_passes_over_what_has_ended() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "sweep", 4, 1);
     site.cancel(2);
     let all = || Command::CancelJobs(CancelJobs { jobs: (0..9).map(JobId).collect(), at: at(7) });
-    let before = site.0.revision;
+    let before = site.state.revision;
     assert_eq!(site.apply(all()), Reply::Done);
-    assert_eq!(site.0.revision.0, before.0 + 1);
-    let states = count_states(&site.0, site.0.jobs.values());
+    assert_eq!(site.state.revision.0, before.0 + 1);
+    let states = count_states(&site.state, site.state.jobs.values());
     let states: Vec<_> = states.iter().map(|it| (it.state.as_str(), it.jobs)).collect();
     assert_eq!(states, [("cancelled", 4)]);
     assert!(matches!(site.apply(all()), Reply::NoOp(_)), "repeated");
-    assert_eq!(State::decode(&site.0.encode()).unwrap(), site.0);
+    assert_eq!(State::decode(&site.state.encode()).unwrap(), site.state);
     let command = Command::CancelJobs(CancelJobs { jobs: vec![JobId(1)], at: Timestamp(2) });
     let bytes = [&[0x2a, 20, 0x0a, 16][..], &1u128.to_be_bytes(), &[0x10, 2]].concat();
     assert_eq!(command.encode(), bytes);
@@ -192,9 +164,9 @@ fn an_array_is_cancelled_by_one_command_which_passes_over_what_has_ended() {
 
 #[test]
 fn a_view_has_neither_script_nor_environment() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     site.admit(1, "sweep", 1, 1);
-    let view = job_view(&site.0, site.job(1), None);
+    let view = job_view(&site.state, site.job(1), None);
     assert!(view.encode().len() < 500, "{}", view.encode().len());
     assert_eq!(site.job(1).whole_spec().env.len(), 1);
 }

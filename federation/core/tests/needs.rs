@@ -1,36 +1,22 @@
-//! Requirements of jobs beyond whole GPUs: places, attributes, CPU, memory, parts of GPUs and nodes
-//! for themselves, from the agent's report to the lease.
+//! Requirements of jobs beyond whole GPUs: topology, attributes, CPU, memory, shared GPUs and
+//! exclusive nodes, from the agent's report to the lease.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+mod common;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use federation_core::{
-    AcceptNode, AdmitJobs, Assignment, AssignmentPlace, Command, CommitPlan, FoundSite, IssueToken,
-    JobPhase, Leader, LeasePlan, PackedSpec, PartPlan, Reply, State, TokenKind, apply, check,
+    Assignment, AssignmentPlace, Command, CommitPlan, JobPhase, LeasePlan, PartPlan, Reply,
     could_ever_run, why,
 };
-use specs::codec::{Blob, OrDefault};
-use specs::gpu::{GpuInfo, InventorySource};
-use specs::id::{Epoch, GpuIndex, HeartbeatSeq, Incarnation, JobId, Revision, TokenId};
-use specs::job::{
-    Colocation, JobClass, JobSpec, NodeRequirements, OnPartition, PlacementSpec, TopologyLevel,
-};
-use specs::site::{SiteSpec, Terms};
-use specs::unit::{GpuCount, Instant, Millis, Timestamp};
-use specs::wire::agent::{AttemptPhase, AttemptReport, Inventory, NodeFacts, NodeReport, Outcome};
+use specs::codec::OrDefault;
+use specs::id::{Epoch, GpuIndex, JobId, NodeId};
+use specs::job::{Colocation, JobSpec, NodeRequirements, TopologyLevel};
+use specs::version::ClusterVersion;
+use specs::wire::agent::{AttemptReport, Inventory, NodeFacts, NodeReport, Outcome};
 
-const AT: Timestamp = Timestamp(1_000);
-const GPUS: u16 = 8;
-
-struct Site {
-    state: State,
-    leader: Leader,
-    question: u64,
-    jobs: u128,
-    /// Each node's GPUs and facts, as its agent reports them.
-    nodes: BTreeMap<String, (Vec<&'static str>, NodeFacts)>,
-}
+use common::{AT, Site, ended, inventory};
 
 fn rack(name: &str) -> NodeFacts {
     NodeFacts {
@@ -47,21 +33,7 @@ fn needs(needs: NodeRequirements) -> JobSpec {
 }
 
 fn gang(nodes: u32, gpus: u32, needs: NodeRequirements) -> JobSpec {
-    JobSpec {
-        class: JobClass::Training,
-        nodes,
-        gpus_per_node: GpuCount(gpus),
-        command: vec!["true".into()],
-        env: BTreeMap::new(),
-        grace: Millis(1_000),
-        retries: 3,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
-        labels: BTreeMap::new(),
-        needs: OrDefault(needs),
-        ..JobSpec::named(&"train".parse().unwrap())
-    }
+    JobSpec { needs: OrDefault(needs), ..common::gang(nodes, gpus) }
 }
 
 fn in_racks(group_nodes: u32) -> NodeRequirements {
@@ -69,129 +41,53 @@ fn in_racks(group_nodes: u32) -> NodeRequirements {
     NodeRequirements { together: Some(together), ..NodeRequirements::default() }
 }
 
+fn empty_site() -> Site {
+    let builder = Site::builder("berlin").version(ClusterVersion::FIRST);
+    builder.fixed_wall_clock().check_capacity().build()
+}
+
+/// Two racks of two nodes, and a node without facts.
+fn two_racks() -> Site {
+    let mut site = empty_site();
+    for (node, name) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("b2", "b")] {
+        site.eight_gpu_node(node, rack(name));
+    }
+    site.eight_gpu_node("plain", NodeFacts::default());
+    site
+}
+
 impl Site {
-    fn found() -> Self {
-        let spec = SiteSpec {
-            site: "berlin".parse().unwrap(),
-            country: "DE".parse().unwrap(),
-            terms: Terms::default(),
-            lend: vec![],
-            trust: None,
-        };
-        let mut site = Self {
-            state: State::default(),
-            leader: Leader::new(Instant(0), 1),
-            question: 0,
-            jobs: 0,
-            nodes: BTreeMap::new(),
-        };
-        let address = "berlin:1".into();
-        site.apply(Command::FoundSite(FoundSite { spec: Arc::new(spec), address }));
-        site
+    fn eight_gpu_node(&mut self, name: &str, facts: NodeFacts) {
+        self.node_of(name, vec!["b200"; 8], facts);
     }
 
-    /// Two racks of two nodes, and a node that says nothing of itself.
-    fn of_two_racks() -> Self {
-        let mut site = Self::found();
-        for (node, name) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("b2", "b")] {
-            site.node(node, rack(name));
-        }
-        site.node("plain", NodeFacts::default());
-        site
+    fn node_of(&mut self, name: &str, classes: Vec<&str>, facts: NodeFacts) {
+        self.enrol(name);
+        self.report_with(name, inventory(classes, facts), vec![]);
     }
 
-    fn apply(&mut self, command: Command) -> Reply {
-        let (reply, _) = apply(&mut self.state, &command);
-        assert_eq!(check(&self.state), [], "after {command:?}");
-        assert_eq!(self.leader.check_capacity(&self.state), [], "after {command:?}");
-        reply
+    fn report_with(&mut self, node: &str, inventory: Inventory, attempts: Vec<AttemptReport>) {
+        let report = NodeReport { inventory, ..self.next_report(node, 1, 0, attempts) };
+        self.deliver(&report);
     }
 
-    fn node(&mut self, name: &str, facts: NodeFacts) {
-        self.node_of(name, vec!["b200"; GPUS.into()], facts);
+    /// Submits the job under the next id, and returns that id.
+    fn submit_next(&mut self, spec: JobSpec) -> u128 {
+        let id = self.state.jobs.len() as u128 + 1;
+        self.submit(id, spec);
+        id
     }
 
-    fn node_of(&mut self, name: &str, gpus: Vec<&'static str>, facts: NodeFacts) {
-        self.nodes.insert(name.into(), (gpus, facts));
-        let token = TokenId(self.nodes.len() as u128);
-        self.apply(Command::IssueToken(IssueToken {
-            token,
-            kind: TokenKind::Enrol,
-            key: Blob(vec![1]),
-            bound: name.into(),
-            expires_at: AT,
-        }));
-        let node = name.parse().unwrap();
-        let digest = Blob(name.into());
-        let accept = AcceptNode { token, node, digest, at: AT, before: Incarnation(0) };
-        assert_eq!(self.apply(Command::AcceptNode(accept)), Reply::Done);
-        self.report(name, vec![]);
-    }
-
-    fn report(&mut self, node: &str, attempts: Vec<AttemptReport>) {
-        self.question += 1;
-        let (gpus, facts) = self.nodes[node].clone();
-        let info = |(index, class): (u16, &str)| GpuInfo {
-            index: GpuIndex(index),
-            class: class.parse().unwrap(),
-            uuid: String::new(),
-            memory_mib: 0,
-        };
-        let report = NodeReport {
-            node: node.parse().unwrap(),
-            incarnation: Incarnation(1),
-            question: HeartbeatSeq(self.question),
-            obeyed: Revision(0),
-            answered: HeartbeatSeq(self.question - 1),
-            inventory: Inventory {
-                source: InventorySource::Declared,
-                gpus: (0..).zip(gpus).map(info).collect(),
-                address: "127.0.0.1".into(),
-                version: "test".into(),
-                facts: OrDefault(facts),
-            },
-            attempts,
-            health: Vec::new(),
-            heeds_permits: true,
-            checkpoints: Vec::new(),
-            trouble: None,
-            heeds_limits: true,
-            process: 0,
-            machine: 0,
-            reboot: None,
-            follows_renames: false,
-            features: Vec::new(),
-        };
-        let commands = self.leader.handle_node_report(Instant(0), AT, &self.state, &report);
-        for command in commands.unwrap() {
-            self.apply(command);
-        }
-    }
-
-    /// Submits, and lets the leader plan.
+    /// Submits the job, and runs the planner.
     fn run(&mut self, spec: JobSpec) -> u128 {
         spec.check().unwrap();
-        self.jobs += 1;
-        self.apply(Command::AdmitJobs(AdmitJobs {
-            request: format!("request-{}", self.jobs).parse().unwrap(),
-            jobs: vec![JobId(self.jobs)],
-            spec: PackedSpec::from(&spec),
-            submitter: "ada".into(),
-            at: AT,
-        }));
+        let id = self.submit_next(spec);
         self.poll();
-        self.jobs
+        id
     }
 
-    fn poll(&mut self) {
-        let (commands, _) = self.leader.poll_commands(Instant(0), AT, &self.state);
-        for command in commands {
-            self.apply(command);
-        }
-    }
-
-    /// Its nodes and GPUs; empty while it waits.
-    fn stands(&self, job: u128) -> Vec<(String, Vec<u16>)> {
+    /// The job's nodes and GPUs; empty while it is queued.
+    fn allocation(&self, job: u128) -> Vec<(String, Vec<u16>)> {
         let JobPhase::Leased(leased) = &self.state.jobs.get(&JobId(job)).unwrap().phase else {
             return Vec::new();
         };
@@ -202,30 +98,27 @@ impl Site {
     }
 
     fn nodes_of(&self, job: u128) -> Vec<String> {
-        self.stands(job).into_iter().map(|(node, _)| node).collect()
+        self.allocation(job).into_iter().map(|(node, _)| node).collect()
     }
 
-    /// All its processes exit.
-    fn end(&mut self, job: u128) {
+    /// The agents report that all of the job's processes have exited.
+    fn exit(&mut self, job: u128) {
         let JobPhase::Leased(leased) = &self.state.jobs.get(&JobId(job)).unwrap().phase else {
             panic!("{job} does not run")
         };
         let lease = leased.lease;
-        for node in self.nodes_of(job) {
-            let report = AttemptReport {
-                lease,
-                phase: AttemptPhase::Ended,
-                outcome: Some(Outcome::exited(0, 0)),
-                started_at: AT,
-                ended_at: AT,
-            };
-            self.report(&node, vec![report]);
+        for name in self.nodes_of(job) {
+            let node = self.state.nodes.get(&name.parse::<NodeId>().unwrap()).unwrap();
+            let classes = node.gpus.iter().map(|gpu| gpu.info.class.as_str());
+            let inventory = inventory(classes, node.facts.0.clone());
+            self.report_with(&name, inventory, vec![ended(lease.0, Outcome::exited(0, 0))]);
         }
     }
 
     fn why(&mut self, job: u128) -> String {
         let job = self.state.jobs.get(&JobId(job)).unwrap().clone();
-        let reasons = why(&self.state, &mut self.leader, Instant(0), &job);
+        let now = self.instant();
+        let reasons = why(&self.state, &mut self.leader, now, &job);
         let reasons = reasons.iter().map(|it| format!("{}: {}", it.constraint, it.change));
         reasons.collect::<Vec<_>>().join("; ")
     }
@@ -233,27 +126,27 @@ impl Site {
 
 #[test]
 fn a_gang_that_requires_one_rack_lands_in_one() {
-    let mut site = Site::of_two_racks();
+    let mut site = two_racks();
     let small = site.run(needs(NodeRequirements::default()));
-    assert_eq!(site.stands(small), [("a1".into(), vec![0])]);
-    // The fullest nodes are those of rack a, and only rack b has two that are whole.
+    assert_eq!(site.allocation(small), [("a1".into(), vec![0])]);
+    // Rack a has the fullest nodes, but only rack b has two empty ones.
     let gang_in_rack = site.run(gang(2, 8, in_racks(0)));
     assert_eq!(site.nodes_of(gang_in_rack), ["b1", "b2"]);
     let second = site.run(gang(2, 8, in_racks(0)));
-    assert_eq!(site.stands(second), []);
+    assert_eq!(site.allocation(second), []);
     let said = site.why(second);
     let expected =
         "rack-local: the job asks 2 nodes with 8 GPUs free in one rack, and none has more than 1";
     assert!(said.starts_with(expected), "{said}");
     assert!(said.contains(&format!("the end of {}", JobId(small))), "{said}");
-    site.end(small);
+    site.exit(small);
     site.poll();
     assert_eq!(site.nodes_of(second), ["a1", "a2"]);
 }
 
 #[test]
 fn a_gang_in_groups_has_each_group_in_one_rack() {
-    let mut site = Site::of_two_racks();
+    let mut site = two_racks();
     let job = site.run(gang(4, 8, in_racks(2)));
     let nodes = site.nodes_of(job);
     for group in nodes.chunks(2) {
@@ -265,7 +158,7 @@ fn a_gang_in_groups_has_each_group_in_one_rack() {
 
 #[test]
 fn a_gang_that_no_rack_could_hold_is_never_taken_in() {
-    let mut site = Site::of_two_racks();
+    let mut site = two_racks();
     let Site { state, leader, .. } = &mut site;
     assert!(could_ever_run(state, leader, &gang(2, 8, in_racks(0))));
     assert!(!could_ever_run(state, leader, &gang(3, 8, in_racks(0))));
@@ -282,84 +175,84 @@ fn a_gang_that_no_rack_could_hold_is_never_taken_in() {
 
 #[test]
 fn parts_of_a_gpu_fill_one_before_another_is_begun() {
-    let mut site = Site::found();
-    site.node("n1", NodeFacts::default());
+    let mut site = empty_site();
+    site.eight_gpu_node("n1", NodeFacts::default());
     let quarter = || needs(NodeRequirements { gpu_milli: 250, ..NodeRequirements::default() });
     let jobs: Vec<u128> = (0..5).map(|_| site.run(quarter())).collect();
-    let gpus: Vec<u16> = jobs.iter().map(|job| site.stands(*job)[0].1[0]).collect();
+    let gpus: Vec<u16> = jobs.iter().map(|job| site.allocation(*job)[0].1[0]).collect();
     assert_eq!(gpus, [0, 0, 0, 0, 1]);
     let whole = site.run(gang(1, 6, NodeRequirements::default()));
-    assert_eq!(site.stands(whole)[0].1, [2, 3, 4, 5, 6, 7]);
+    assert_eq!(site.allocation(whole)[0].1, [2, 3, 4, 5, 6, 7]);
     let waits = site.run(gang(1, 1, NodeRequirements::default()));
-    assert_eq!(site.stands(waits), []);
-    site.end(jobs[4]);
+    assert_eq!(site.allocation(waits), []);
+    site.exit(jobs[4]);
     site.poll();
-    assert_eq!(site.stands(waits)[0].1, [1]);
-    site.end(jobs[1]);
+    assert_eq!(site.allocation(waits)[0].1, [1]);
+    site.exit(jobs[1]);
     let again = site.run(quarter());
-    assert_eq!(site.stands(again)[0].1, [0]);
+    assert_eq!(site.allocation(again)[0].1, [0]);
 }
 
-/// Jobs that ask for half a GPU fill eight, and one that asks for 400 has a ninth. The next half is on
-/// the rest of the ninth, or on one of its own.
+/// Places `halves` jobs of half a GPU, then one of 400 thousandths. Returns 1 if the next half
+/// shares the GPU of the latter, and 0 otherwise.
 fn next_half_beside(halves: u16) -> u16 {
-    let mut site = Site::found();
+    let mut site = empty_site();
     for name in ["n1", "n2"] {
-        site.node(name, NodeFacts::default());
+        site.eight_gpu_node(name, NodeFacts::default());
     }
     let part = |gpu_milli| needs(NodeRequirements { gpu_milli, ..NodeRequirements::default() });
     for _ in 0..halves {
         site.run(part(500));
     }
     let odd = site.run(part(400));
-    let (node, gpu) = site.stands(odd).remove(0);
+    let (node, gpu) = site.allocation(odd).remove(0);
     let next = site.run(part(500));
-    let stands = site.stands(next).remove(0);
+    let stands = site.allocation(next).remove(0);
     u16::from(stands == (node, gpu))
 }
 
 #[test]
 fn a_part_of_a_gpu_goes_where_the_rest_is_of_use_to_the_jobs_that_run_here() {
-    // Among too few jobs to tell what is usual the tightest GPU is taken.
+    // With too few jobs to know the usual sizes, the tightest fit is chosen.
     assert_eq!(next_half_beside(4), 1);
-    // Nobody here would use the hundred thousandths that are left of 600.
+    // No job here could use the 100 thousandths that would remain of 600.
     assert_eq!(next_half_beside(16), 0);
 }
 
 #[test]
 fn who_is_to_be_alone_waits_for_an_empty_node_and_keeps_others_off() {
-    let mut site = Site::found();
-    site.node("n1", NodeFacts::default());
+    let mut site = empty_site();
+    site.eight_gpu_node("n1", NodeFacts::default());
     let alone = || gang(1, 2, NodeRequirements { exclusive: true, ..NodeRequirements::default() });
     let first = site.run(needs(NodeRequirements::default()));
     let second = site.run(alone());
-    assert_eq!(site.stands(second), []);
-    site.end(first);
+    assert_eq!(site.allocation(second), []);
+    site.exit(first);
     site.poll();
-    assert_eq!(site.stands(second), [("n1".into(), vec![0, 1])]);
+    assert_eq!(site.allocation(second), [("n1".into(), vec![0, 1])]);
     let third = site.run(needs(NodeRequirements { gpu_milli: 100, ..NodeRequirements::default() }));
-    assert_eq!(site.stands(third), []);
-    site.end(second);
+    assert_eq!(site.allocation(third), []);
+    site.exit(second);
     site.poll();
     assert_eq!(site.nodes_of(third), ["n1"]);
-    // GPUs of two classes: what is free of one says nothing of the other.
+    // A node with GPUs of two classes: the free GPUs of one class say nothing about the other.
     site.node_of("mixed", vec!["b200", "h100"], NodeFacts::default());
     let fourth = site.run(alone());
-    assert_eq!(site.stands(fourth), []);
+    assert_eq!(site.allocation(fourth), []);
 }
 
 #[test]
 fn cpu_memory_and_attributes_are_counted_and_matched() {
-    let mut site = Site::found();
+    let mut site = empty_site();
     let facts = |value: &str| NodeFacts {
         cpu_milli: 16_000,
         memory_mib: 1_000,
         attributes: [("fabric".to_owned(), value.to_owned())].into(),
         ..NodeFacts::default()
     };
-    site.node("n1", facts("hdr"));
-    site.node("n2", facts("ndr"));
-    site.node("n3", NodeFacts::default());
+    site.eight_gpu_node("n1", facts("hdr"));
+    site.eight_gpu_node("n2", facts("ndr"));
+    site.eight_gpu_node("n3", NodeFacts::default());
     let half =
         NodeRequirements { cpu_milli: 8_000, memory_mib: 400, ..NodeRequirements::default() };
     let jobs: Vec<u128> = (0..5).map(|_| site.run(needs(half.clone()))).collect();
@@ -369,7 +262,7 @@ fn cpu_memory_and_attributes_are_counted_and_matched() {
     let expected =
         "too little CPU: of the nodes with 1 GPU free none has any left, the job asks 8 CPUs";
     assert!(said.starts_with(expected), "{said}");
-    site.end(jobs[0]);
+    site.exit(jobs[0]);
     site.poll();
     assert_eq!(site.nodes_of(jobs[4]), ["n1"]);
     let attributes: BTreeMap<_, _> = [("fabric".to_owned(), "ndr".to_owned())].into();
@@ -390,27 +283,19 @@ fn the_log_drops_a_plan_that_gives_a_job_less_than_it_asks_for() {
         (needs(NodeRequirements { gpu_milli: 501, ..NodeRequirements::default() }), &[("a2", 0)]),
     ];
     for (spec, places) in cases {
-        let mut site = Site::of_two_racks();
+        let mut site = two_racks();
         let user =
             site.run(needs(NodeRequirements { gpu_milli: 500, ..NodeRequirements::default() }));
         assert_eq!(site.nodes_of(user), ["a1"]);
-        site.end(user);
-        let token = |(node, gpu): &(&str, u16)| PartPlan {
+        site.exit(user);
+        let part = |(node, gpu): &(&str, u16)| PartPlan {
             node: node.parse().unwrap(),
             gpus: vec![GpuIndex(*gpu)],
         };
         let commit = |site: &mut Site, spec: &JobSpec, places: &[(&str, u16)]| {
-            site.jobs += 1;
-            let job = JobId(site.jobs);
-            site.apply(Command::AdmitJobs(AdmitJobs {
-                request: format!("request-{}", site.jobs).parse().unwrap(),
-                jobs: vec![job],
-                spec: PackedSpec::from(spec),
-                submitter: "ada".into(),
-                at: AT,
-            }));
+            let job = JobId(site.submit_next(spec.clone()));
             let place =
-                AssignmentPlace::Here(LeasePlan { parts: places.iter().map(token).collect() });
+                AssignmentPlace::Here(LeasePlan { parts: places.iter().map(part).collect() });
             let assignments = vec![Assignment { job, after: Epoch(0), place }];
             let base = site.state.revision;
             site.apply(Command::CommitPlan(CommitPlan { base, assignments, at: AT }))
@@ -442,7 +327,7 @@ fn a_job_that_a_loan_cannot_carry_does_not_leave() {
 #[test]
 fn whatever_comes_and_goes_no_more_is_promised_than_there_is() {
     for seed in 0..12u64 {
-        let mut site = Site::of_two_racks();
+        let mut site = two_racks();
         site.node_of("mixed", vec!["b200", "b200", "h100", "h100"], rack("b"));
         let mut dice = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut roll = move |sides: u32| {
@@ -455,17 +340,17 @@ fn whatever_comes_and_goes_no_more_is_promised_than_there_is() {
         let mut placed = 0;
         for _ in 0..40 {
             live.retain(|job| {
-                !site.stands(*job).is_empty() || {
+                !site.allocation(*job).is_empty() || {
                     let job = site.state.jobs.get(&JobId(*job)).unwrap();
                     matches!(job.phase, JobPhase::Queued(_))
                 }
             });
             if roll(3) == 0 {
                 let running: Vec<u128> =
-                    live.iter().copied().filter(|job| !site.stands(*job).is_empty()).collect();
+                    live.iter().copied().filter(|job| !site.allocation(*job).is_empty()).collect();
                 let nth = roll(u32::try_from(running.len().max(1)).unwrap());
                 if let Some(job) = running.iter().cycle().nth(usize::try_from(nth).unwrap()) {
-                    site.end(*job);
+                    site.exit(*job);
                     site.poll();
                 }
                 continue;
@@ -485,7 +370,7 @@ fn whatever_comes_and_goes_no_more_is_promised_than_there_is() {
                 _ => gang(1, 1 + roll(8), it),
             };
             let job = site.run(spec);
-            placed += usize::from(!site.stands(job).is_empty());
+            placed += usize::from(!site.allocation(job).is_empty());
             live.push(job);
         }
         assert!(placed > 5, "seed {seed}: {placed}");

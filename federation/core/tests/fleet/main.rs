@@ -1,4 +1,4 @@
-//! The index of capacity against a reference that looks at every node for every ask.
+//! Compares the capacity index with a reference that examines every node for every request.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod reference;
@@ -32,7 +32,7 @@ impl Rng {
     }
 }
 
-/// Few values of everything, so that nodes share shapes and asks meet them.
+/// A node with few distinct values, so that nodes share shapes and match requests.
 fn node(rng: &mut Rng) -> NodeShape {
     let gpus = rng.pick(&[1, 4, 4, 8]);
     let group = |rng: &mut Rng, groups| (!rng.one_in(4)).then(|| GroupIndex(rng.below(groups)));
@@ -87,14 +87,14 @@ fn busy(rng: &mut Rng) -> Busy {
     }
 }
 
-/// Likes tight GPUs and idle CPU; equal for many nodes, so that ties are met.
+/// Prefers tightly packed GPUs and idle CPU. Many nodes score equally, which exercises ties.
 fn score(before: &FreeShape<'_>, after: &FreeShape<'_>) -> i64 {
     let loss = before.shared.iter().map(|it| i64::from(*it)).sum::<i64>()
         - after.shared.iter().map(|it| i64::from(*it)).sum::<i64>();
     loss / 100 + i64::from(after.cpu_milli / 4_000) - i64::from(after.whole)
 }
 
-/// A fleet and the reference, changed alike.
+/// The index and the reference, which receive the same changes.
 #[derive(Default)]
 struct Both {
     fleet: CapacityIndex,
@@ -120,7 +120,7 @@ impl Both {
         self.forget(node);
     }
 
-    /// Jobs that were placed there are no longer given back.
+    /// Excludes the node from the placements that are freed later.
     fn forget(&mut self, node: NodeIndex) {
         for placement in &mut self.placed {
             let kept = placement.parts.iter().filter(|part| part.node != node).cloned();
@@ -191,7 +191,7 @@ impl Both {
         self.placed.push(placement);
     }
 
-    /// The index may say that an ask fits which only its groups' memory or CPU forbids.
+    /// The index may accept a request that only the CPU or memory of its groups rules out.
     fn could_hold(&self, ask: &Ask) -> bool {
         let mut ask = ask.clone();
         if ask.together.is_some_and(|together| together.required && together.group > 1) {
@@ -280,7 +280,7 @@ fn a_decision_looks_at_so_many_shapes_and_no_more() {
     assert_eq!(asked, LOOKED_AT_MAX);
 }
 
-/// Likes what leaves most CPU, and looks at three shapes of a class.
+/// Prefers the most remaining CPU, and examines three shapes of each class.
 struct Cheap(u32);
 
 impl Scorer for Cheap {
@@ -308,7 +308,7 @@ fn a_scorer_chooses_among_classes_of_which_none_is_preferred() {
     assert_eq!((first.parts[0].node, preferred.0), (NodeIndex(4), 1));
     let ask = Ask { unordered: true, ..ask };
     let best = fleet.clone().place_scored(&ask, &mut any).unwrap();
-    // Three of the one class and one of the other; the fourth is not looked at.
+    // Three shapes of one class and one of the other; the fourth is not examined.
     assert_eq!((best.parts[0].node, any.0), (NodeIndex(4), 4));
     let ask = Ask { classes: vec![], ..ask };
     assert_eq!(fleet.place_scored(&ask, &mut any).unwrap().parts[0].node, NodeIndex(5));

@@ -1,4 +1,4 @@
-//! The capacity index, done slowly and plainly: every node is looked at for every request.
+//! A slow and plain capacity index: it examines every node for every request.
 
 use federation_core::{
     Ask, Busy, ClassIndex, Fill, FreeShape, GPU_MILLI, GpuAsk, GroupIndex, Level, NodeIndex,
@@ -76,7 +76,8 @@ impl Node {
         }
     }
 
-    /// CPU and memory that the ask takes here; none if what is lent carries less than is asked for.
+    /// The CPU and memory that the request allocates here; none if lent GPUs carry less than it
+    /// needs.
     fn beside(&self, ask: &Ask) -> Option<(u32, u32)> {
         if !ask.lent {
             return Some((ask.cpu_milli, ask.memory_mib));
@@ -91,7 +92,7 @@ impl Node {
         (cpu >= ask.cpu_milli && memory >= ask.memory_mib).then_some((cpu, memory))
     }
 
-    /// All but the GPUs.
+    /// True if the node meets all requirements other than GPUs.
     fn has_rest(&self, ask: &Ask) -> bool {
         let has = |(cpu, memory)| self.cpu >= cpu && self.memory >= memory;
         self.exists
@@ -289,7 +290,7 @@ impl Reference {
         self.classes(ask).into_iter().find(|class| self.has_room(*class, ask))
     }
 
-    /// The very nodes that a gang gets which need not stand together.
+    /// The exact nodes for a gang without a topology requirement.
     pub(crate) fn place(&self, ask: &Ask) -> Option<Placement> {
         let class = self.class_for(ask)?;
         let mut ranked = Vec::new();
@@ -301,7 +302,7 @@ impl Reference {
                 Fill::Spread => -i64::from(node.whole()),
             };
             for source in node.sources(ask) {
-                // A whole GPU is opened last by those who pack, and first by those who spread.
+                // Packing opens a whole GPU last; spreading opens one first.
                 let opens = source == Some(GPU_MILLI);
                 let opens = if ask.fill == Fill::Pack { opens } else { !opens && source.is_some() };
                 let tight = source.filter(|left| *left < GPU_MILLI);
@@ -321,7 +322,7 @@ impl Reference {
         Some(Placement { parts: parts.into() })
     }
 
-    /// The node that a scorer likes best, for an ask of one node.
+    /// The node with the best score, for a request of one node.
     pub(crate) fn place_scored(
         &self,
         ask: &Ask,
@@ -345,7 +346,7 @@ impl Reference {
         best.map(|(_, part)| Placement { parts: vec![part].into() })
     }
 
-    /// True if the gang could stand here if nothing were taken.
+    /// True if the gang would fit if all nodes were empty.
     pub(crate) fn could_hold(&self, ask: &Ask) -> bool {
         let mut empty = self.clone();
         for node in &mut empty.nodes {

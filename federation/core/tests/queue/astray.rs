@@ -1,4 +1,4 @@
-//! A job whose directory a node lacks goes elsewhere, and nothing is freed, kept or proven for it there.
+//! A job avoids nodes that lack its working directory, also for preemption, backfill and burn-ins.
 
 use federation_core::{Command, CreateReservation, JobPhase, Reply};
 use specs::gpu::BurnInTier::{T2, T3};
@@ -9,18 +9,18 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
-use crate::proofs::{demands, proving, report, wishes};
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::proofs::{burn_in_requests, demands, proving, report};
 
 const HOUR: u64 = 3_600_000;
-const ASTRAY: u128 = 1;
+const JOB: u128 = 1;
 
-/// The job begins, finds no directory there, and may be tried again by now. Returns where that was.
-fn go_astray(site: &mut Site, spec: JobSpec) -> NodeId {
-    site.submit(ASTRAY, spec);
+/// Starts the job, fails it for a missing directory, and waits out its backoff. Returns the node.
+fn fail_for_directory(site: &mut Site, spec: JobSpec) -> NodeId {
+    site.submit(JOB, spec);
     site.poll();
-    let node = nodes_of(site, ASTRAY).remove(0);
-    site.end(ASTRAY, Millis(0), &Outcome::of(Ending::Refused, "not here").by(Cause::Directory));
+    let node = nodes_of(site, JOB).remove(0);
+    site.end(JOB, Millis(0), &Outcome::of(Ending::Refused, "not here").by(Cause::Directory));
     site.now += 1;
     node
 }
@@ -33,9 +33,8 @@ fn nodes_of(site: &Site, id: u128) -> Vec<NodeId> {
 
 /// Nodes of one GPU each.
 fn berlin(nodes: &[&str]) -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    nodes.iter().for_each(|node| site.node(node, "b200", 1));
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    nodes.iter().for_each(|node| site.add_node(node, "b200", 1));
     site
 }
 
@@ -47,11 +46,11 @@ fn plain(priority: u32) -> JobSpec {
 fn gpus_are_proven_where_its_directory_may_be() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     for (node, tier) in [("n1", T3), ("n2", T2)] {
-        site.node(node, "b200", 1);
+        site.add_node(node, "b200", 1);
         report(&mut site, node, &[(tier, 1)]);
     }
-    assert_eq!(go_astray(&mut site, demands(1, 1, T3, 24)).as_str(), "n1");
-    assert_eq!(wishes(&site.proposes()), [("n2".to_owned(), vec![0], T3)]);
+    assert_eq!(fail_for_directory(&mut site, demands(1, 1, T3, 24)).as_str(), "n1");
+    assert_eq!(burn_in_requests(&site.proposals()), [("n2".to_owned(), vec![0], T3)]);
 }
 
 #[test]
@@ -60,12 +59,12 @@ fn nodes_are_kept_for_it_where_its_directory_may_be() {
     site.submit(2, JobSpec { time_limit: Millis(HOUR), ..plain(50) });
     site.poll();
     site.start(2);
-    let lacking = go_astray(&mut site, plain(50));
+    let lacking = fail_for_directory(&mut site, plain(50));
     for _ in 0..5 {
         site.now += 1_000;
         site.poll();
     }
-    assert_eq!(nodes_of(&site, ASTRAY), []);
+    assert_eq!(nodes_of(&site, JOB), []);
     assert_eq!(site.leader.kept().map(|(_, nodes, ..)| nodes.to_vec()), Some(nodes_of(&site, 2)));
     site.submit(3, plain(50));
     site.poll();
@@ -79,8 +78,8 @@ fn jobs_make_way_for_it_where_its_directory_may_be() {
     site.poll();
     site.start(2);
     site.now += 500;
-    let lacking = go_astray(&mut site, plain(90));
-    // It would lose the least.
+    let lacking = fail_for_directory(&mut site, plain(90));
+    // This job would be the cheapest victim.
     site.submit(3, plain(50));
     site.poll();
     assert_eq!(nodes_of(&site, 3), [lacking]);
@@ -95,7 +94,7 @@ fn jobs_make_way_for_it_where_its_directory_may_be() {
 #[test]
 fn on_reserved_nodes_it_goes_where_its_directory_may_be() {
     let mut site = berlin(&["n1", "n2"]);
-    site.quota("acme", None, 0, 100);
+    site.set_quota("acme", None, 0, 100);
     let reservation = CreateReservation {
         name: "demo".parse().unwrap(),
         account: "acme".parse().unwrap(),
@@ -111,9 +110,9 @@ fn on_reserved_nodes_it_goes_where_its_directory_may_be() {
         later: vec![],
     };
     assert_eq!(site.apply(Command::CreateReservation(reservation)), Reply::Done);
-    let first = go_astray(&mut site, job("acme", 1, 1));
+    let first = fail_for_directory(&mut site, job("acme", 1, 1));
     site.poll();
-    let second = nodes_of(&site, ASTRAY);
+    let second = nodes_of(&site, JOB);
     assert!(!second.is_empty() && second != [first]);
 }
 
@@ -121,21 +120,21 @@ fn on_reserved_nodes_it_goes_where_its_directory_may_be() {
 fn gpus_are_proven_of_the_class_that_its_account_may_have() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     for (node, class, tier) in [("n1", "b200", T3), ("n2", "h200", T2)] {
-        site.node(node, class, 1);
+        site.add_node(node, class, 1);
         report(&mut site, node, &[(tier, 1)]);
     }
-    site.quota("acme", Some("b200"), 0, 0);
+    site.set_quota("acme", Some("b200"), 0, 0);
     site.submit(1, demands(1, 1, T3, 24));
-    assert_eq!(wishes(&site.proposes()), [("n2".to_owned(), vec![0], T3)]);
+    assert_eq!(burn_in_requests(&site.proposals()), [("n2".to_owned(), vec![0], T3)]);
 }
 
 #[test]
 fn it_goes_back_where_no_other_node_could_ever_hold_it() {
     let mut site = berlin(&["n1"]);
-    site.node("n2", "b200", 4);
+    site.add_node("n2", "b200", 4);
     let big = JobSpec { account: None, ..job("acme", 1, 4) };
-    let node = go_astray(&mut site, big);
+    let node = fail_for_directory(&mut site, big);
     site.now += 5_000;
     site.poll();
-    assert_eq!(nodes_of(&site, ASTRAY), [node]);
+    assert_eq!(nodes_of(&site, JOB), [node]);
 }

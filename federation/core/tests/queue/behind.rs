@@ -1,4 +1,4 @@
-//! GPUs whose burn-ins say less than those of others of their make.
+//! Outliers: GPUs whose burn-in results are worse than, or differ from, those of the same model.
 
 use federation_core::{Alarm, Command, CordonGpu, Leader, Reply, SetHealthLimits};
 use specs::codec::Blob;
@@ -12,12 +12,12 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeOrders;
 
-use crate::proofs::{proving, report_of, says};
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::proofs::{proving, report_health, report_of};
 
 const SOUND: u64 = 4_000_000;
 const SLOW: u64 = 3_500_000;
-/// So long nobody is held back in a reign.
+/// A new leader cordons no GPU for this long.
 const HOLD_AFTER: u64 = 30_000;
 
 fn result(number: u64, rate: u64) -> BurnInResult {
@@ -35,22 +35,22 @@ fn result(number: u64, rate: u64) -> BurnInResult {
     }
 }
 
-/// The node's agent says what its one GPU's last burn-in measured.
-fn tell(site: &mut Site, nth: usize, last: BurnInResult) {
+/// The node's agent reports the last burn-in result of its only GPU.
+fn report_result(site: &mut Site, nth: usize, last: BurnInResult) {
     let blob = Blob::default;
     let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
     let proof = Some(proof);
     let last = Some(last);
-    says(
+    report_health(
         site,
         &format!("n{nth}"),
         vec![GpuReport { health, proof, due: None, last, passed: None, earlier: None }],
     );
 }
 
-/// The node's agent is in another life, and tells what it knows of earlier ones if it is asked.
-fn tell_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
+/// The node's agent has restarted, and reports earlier results if the leader requests them.
+fn report_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
     let node = format!("n{nth}");
     let health = |earlier| {
         let blob = Blob::default;
@@ -58,10 +58,10 @@ fn tell_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
         let proof = Some(SignedProof { body: blob(), signature: blob(), certificate: blob() });
         vec![GpuReport { health, proof, due: None, last: None, passed: None, earlier }]
     };
-    says(site, &node, health(None));
+    report_health(site, &node, health(None));
     let orders = orders(site, &node);
     if orders.tell_earlier {
-        says(site, &node, health(Some(EarlierResults { results })));
+        report_health(site, &node, health(Some(EarlierResults { results })));
     }
 }
 
@@ -70,14 +70,18 @@ fn orders(site: &Site, node: &str) -> NodeOrders {
     site.leader.node_orders(Instant(site.now), &site.state, &report).unwrap()
 }
 
-/// A site of so many nodes with a GPU each, the first of which are slow.
+/// A site with one GPU per node; the first `slow` GPUs are slow.
 fn fleet(nodes: usize, slow: usize) -> Site {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     withhold(&mut site, true);
     site.now += HOLD_AFTER;
     for nth in 0..nodes {
-        site.node(&format!("n{nth}"), "b200", 1);
-        tell(&mut site, nth, result(1, if nth < slow { SLOW } else { SOUND + nth as u64 }));
+        site.add_node(&format!("n{nth}"), "b200", 1);
+        report_result(
+            &mut site,
+            nth,
+            result(1, if nth < slow { SLOW } else { SOUND + nth as u64 }),
+        );
     }
     site
 }
@@ -87,8 +91,8 @@ fn withhold(site: &mut Site, withholds_outliers: bool) {
     assert_eq!(site.apply(Command::SetHealthLimits(SetHealthLimits { limits })), Reply::Done);
 }
 
-/// The GPUs that are cordoned within some looks.
-fn look(site: &mut Site) -> (Vec<CordonGpu>, Vec<Alarm>) {
+/// Polls for 20 seconds. Returns the cordon commands, and the last alarms about outliers.
+fn poll_cordons(site: &mut Site) -> (Vec<CordonGpu>, Vec<Alarm>) {
     let mut held = Vec::new();
     let mut last = Vec::new();
     for _ in 0..20 {
@@ -109,7 +113,7 @@ fn look(site: &mut Site) -> (Vec<CordonGpu>, Vec<Alarm>) {
     (held, last)
 }
 
-/// How many are compared, and how many of them are behind: to be watched, and at fault.
+/// The numbers of compared GPUs, of slow GPUs with a warning, and of slow GPUs with a fault.
 fn behind(site: &Site) -> (usize, usize, usize) {
     let it = site.leader.compared();
     assert_eq!(it.differing, (0, 0));
@@ -123,46 +127,46 @@ fn release(site: &mut Site, nth: usize) {
     assert_eq!(site.apply(Command::CordonGpu(it)), Reply::Done);
 }
 
-/// Another leader, since a while ago.
-fn lead(site: &mut Site) {
+/// Replaces the leader with one that was elected `HOLD_AFTER` ago.
+fn new_leader(site: &mut Site) {
     site.leader = Leader::new(Instant(site.now - HOLD_AFTER), 2);
 }
 
-fn lead_anew(site: &mut Site, nodes: impl Iterator<Item = (usize, u64, u64)>) {
-    lead(site);
+fn new_leader_with(site: &mut Site, nodes: impl Iterator<Item = (usize, u64, u64)>) {
+    new_leader(site);
     for (nth, number, rate) in nodes {
-        tell(site, nth, result(number, rate));
+        report_result(site, nth, result(number, rate));
     }
 }
 
 #[test]
 fn without_an_operators_word_a_comparison_reports_and_lets_go_what_it_held() {
     let mut site = fleet(12, 1);
-    assert_eq!(look(&mut site).0.len(), 1);
+    assert_eq!(poll_cordons(&mut site).0.len(), 1);
     withhold(&mut site, false);
-    let (told, alarms) = look(&mut site);
+    let (told, alarms) = poll_cordons(&mut site);
     assert!(matches!(&told[..], [CordonGpu { why: None, .. }]), "{told:?}");
     assert_eq!((alarms, behind(&site)), (vec![], (12, 0, 1)));
-    // What an operator holds back, it does not touch.
+    // An operator's cordon is not lifted.
     let node = "n3".parse().unwrap();
     let index = GpuIndex(0);
     let it = CordonGpu { node, index, why: Some("a noisy fan".into()) };
     site.apply(Command::CordonGpu(it));
-    assert_eq!(look(&mut site).0, vec![]);
+    assert_eq!(poll_cordons(&mut site).0, vec![]);
 }
 
 #[test]
 fn who_is_far_behind_is_held_back_and_what_runs_there_runs_on() {
     let mut site = fleet(12, 1);
     site.submit(1, job("acme", 12, 1));
-    // The first proposal to hold it back is lost.
-    let proposed = site.proposes();
+    // The first cordon proposal is lost.
+    let proposed = site.proposals();
     proposed.into_iter().filter(|it| !matches!(it, Command::CordonGpu(_))).for_each(|it| {
         site.apply(it);
     });
     assert_eq!(site.holding([1]), [1]);
-    assert_eq!(look(&mut site).0, []);
-    let (held, alarms) = look(&mut site);
+    assert_eq!(poll_cordons(&mut site).0, []);
+    let (held, alarms) = poll_cordons(&mut site);
     let why = held[0].why.as_deref().unwrap();
     assert_eq!((held.len(), held[0].node.as_str(), &alarms[..]), (1, "n0", &[][..]));
     assert!(
@@ -179,55 +183,54 @@ fn who_is_far_behind_is_held_back_and_what_runs_there_runs_on() {
 #[test]
 fn no_more_are_held_back_than_the_site_allows_and_that_is_said() {
     let mut site = fleet(40, 9);
-    let (held, alarms) = look(&mut site);
+    let (held, alarms) = poll_cordons(&mut site);
     assert_eq!(held.len(), 4, "a tenth of the class");
     assert_eq!(alarms, [Alarm::GpusBehind { gpus: 5 }]);
-    // The next leader finds as many out of service, and takes no more.
+    // The next leader counts the existing cordons, and adds none.
     let told = (0..40).map(|nth| (nth, 1, if nth < 9 { SLOW } else { SOUND }));
-    lead_anew(&mut site, told);
-    let (held, alarms) = look(&mut site);
+    new_leader_with(&mut site, told);
+    let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), alarms), (0, vec![Alarm::GpusBehind { gpus: 5 }]));
 }
 
 #[test]
 fn who_is_let_go_is_judged_by_what_comes_after() {
     let mut site = fleet(12, 1);
-    assert_eq!(look(&mut site).0.len(), 1);
+    assert_eq!(poll_cordons(&mut site).0.len(), 1);
     release(&mut site, 0);
-    assert_eq!(look(&mut site).0.len(), 0, "it is to be burnt in first");
-    // The next leader hears the old result again.
+    assert_eq!(poll_cordons(&mut site).0.len(), 0, "it is to be burnt in first");
+    // The next leader receives the old result again.
     let told = (0..12).map(|nth| (nth, 1, if nth < 1 { SLOW } else { SOUND }));
-    lead_anew(&mut site, told);
-    assert_eq!(look(&mut site).0.len(), 0);
+    new_leader_with(&mut site, told);
+    assert_eq!(poll_cordons(&mut site).0.len(), 0);
     let node = "n0".parse().unwrap();
     let number = |site: &Site| {
         site.state.nodes.get(&node).unwrap().gpus[0].permit.as_ref().map(|it| it.number)
     };
     site.poll();
     let permit = number(&site).expect("the wish is permitted");
-    tell(&mut site, 0, result(permit.0, SLOW));
+    report_result(&mut site, 0, result(permit.0, SLOW));
     assert_eq!(number(&site), None);
-    assert_eq!(look(&mut site).0.len(), 1, "it is as slow as before");
+    assert_eq!(poll_cordons(&mut site).0.len(), 1, "it is as slow as before");
     release(&mut site, 0);
-    // Its agent is heard again.
-    tell(&mut site, 0, result(permit.0, SLOW));
+    // Its agent reports again.
+    report_result(&mut site, 0, result(permit.0, SLOW));
     site.now += 1_000;
     site.poll();
     let permit = number(&site).expect("the wish is permitted");
-    tell(&mut site, 0, result(permit.0, SOUND));
-    assert_eq!(look(&mut site).0.len(), 0, "it was repaired");
+    report_result(&mut site, 0, result(permit.0, SOUND));
+    assert_eq!(poll_cordons(&mut site).0.len(), 0, "it was repaired");
     assert_eq!(behind(&site), (12, 0, 0));
 }
 
 #[test]
 fn where_nobody_asks_for_proofs_nothing_is_held_back() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
     for nth in 0..12 {
-        site.node(&format!("n{nth}"), "b200", 1);
-        tell(&mut site, nth, result(1, if nth == 0 { SLOW } else { SOUND }));
+        site.add_node(&format!("n{nth}"), "b200", 1);
+        report_result(&mut site, nth, result(1, if nth == 0 { SLOW } else { SOUND }));
     }
-    assert_eq!(look(&mut site).0, []);
+    assert_eq!(poll_cordons(&mut site).0, []);
     assert_eq!(behind(&site), (12, 0, 1), "but it is said");
 }
 
@@ -236,12 +239,12 @@ fn what_agents_remember_of_earlier_burn_ins_outlives_them_and_the_leader() {
     let mut site = fleet(12, 0);
     // Two warnings about n0 came before.
     let low = |number| result(number, 3_850_000);
-    lead(&mut site);
+    new_leader(&mut site);
     for nth in 0..12 {
         let all = if nth == 0 { vec![low(1), low(2), low(3)] } else { vec![result(1, SOUND)] };
-        tell_earlier(&mut site, nth, all);
+        report_earlier(&mut site, nth, all);
     }
-    let (held, _) = look(&mut site);
+    let (held, _) = poll_cordons(&mut site);
     assert_eq!(held.len(), 1);
     assert!(held[0].why.as_deref().unwrap().ends_with("in 3 burn-ins in a row"), "{held:?}");
     let last = site.leader.last_burn_in(&held[0].node, GpuIndex(0)).unwrap();
@@ -254,46 +257,48 @@ fn what_agents_remember_of_earlier_burn_ins_outlives_them_and_the_leader() {
 #[test]
 fn not_all_are_asked_at_once_and_who_does_not_answer_makes_room() {
     let mut site = fleet(150, 0);
-    lead(&mut site);
+    new_leader(&mut site);
     let asked = |site: &Site| {
         (0..150).filter(|nth| orders(site, &format!("n{nth}")).tell_earlier).collect::<Vec<_>>()
     };
     let hear = |site: &mut Site, nodes: std::ops::Range<usize>| {
-        nodes.for_each(|nth| tell(site, nth, result(1, SOUND)));
+        nodes.for_each(|nth| report_result(site, nth, result(1, SOUND)));
     };
     hear(&mut site, 0..150);
     assert_eq!(asked(&site), (0..64).collect::<Vec<_>>());
     site.now += 10_000;
     hear(&mut site, 100..150);
     assert_eq!(asked(&site), (100..150).collect::<Vec<_>>());
-    // Nodes that reported, and of which nothing is taken in yet, count as well.
+    // Nodes whose results are received but not processed yet count as well.
     for nth in 100..150 {
-        tell_earlier(&mut site, nth, vec![]);
+        report_earlier(&mut site, nth, vec![]);
     }
     hear(&mut site, 0..150);
     assert_eq!(asked(&site).len(), 14);
-    look(&mut site);
+    poll_cordons(&mut site);
     hear(&mut site, 0..100);
     assert_eq!(asked(&site).len(), 64);
 }
 
-/// As fast as all others; this is what its training step gives.
-fn giving(number: u64, digest: u64) -> BurnInResult {
+/// A result with the usual speed, and this digest of the training step.
+fn with_digest(number: u64, digest: u64) -> BurnInResult {
     let by_kernel = [("golden_bf16".to_owned(), digest), ("unit_integer".to_owned(), 5)].into();
     BurnInResult { digests: Some(Digests { recipe: 1, by_kernel }), ..result(number, SOUND) }
 }
 
-/// A site of so many nodes with a GPU each, the first of which are wrong.
+/// A site with one GPU per node; the first `wrong` GPUs compute a different digest.
 fn wrong_fleet(nodes: usize, wrong: usize) -> Site {
     let mut site = fleet(nodes, 0);
-    (0..nodes).for_each(|nth| tell(&mut site, nth, giving(2, if nth < wrong { 6 } else { 7 })));
+    (0..nodes).for_each(|nth| {
+        report_result(&mut site, nth, with_digest(2, if nth < wrong { 6 } else { 7 }))
+    });
     site
 }
 
 #[test]
 fn who_computes_something_else_than_all_others_is_held_back_until_it_does_no_more() {
     let mut site = wrong_fleet(12, 1);
-    let (held, alarms) = look(&mut site);
+    let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), held[0].node.as_str(), &alarms[..]), (1, "n0", &[][..]));
     let said = "differs from its fleet: golden_bf16 gives 0000000000000006, and 11 of 11 peers \
                 0000000000000007";
@@ -307,23 +312,25 @@ fn who_computes_something_else_than_all_others_is_held_back_until_it_does_no_mor
     assert_eq!((counts.all, counts.behind, counts.differing), (12, (0, 0), (0, 1)));
 
     release(&mut site, 0);
-    assert_eq!(look(&mut site).0.len(), 0, "it is to be burnt in first");
-    // The next leader hears the old result again.
-    lead(&mut site);
-    (0..12).for_each(|nth| tell(&mut site, nth, giving(2, if nth == 0 { 6 } else { 7 })));
-    assert_eq!(look(&mut site).0.len(), 0);
+    assert_eq!(poll_cordons(&mut site).0.len(), 0, "it is to be burnt in first");
+    // The next leader receives the old result again.
+    new_leader(&mut site);
+    (0..12).for_each(|nth| {
+        report_result(&mut site, nth, with_digest(2, if nth == 0 { 6 } else { 7 }))
+    });
+    assert_eq!(poll_cordons(&mut site).0.len(), 0);
     site.poll();
     let node = "n0".parse().unwrap();
     let permit = site.state.nodes.get(&node).unwrap().gpus[0].permit.clone().unwrap();
-    tell(&mut site, 0, giving(permit.number.0, 7));
-    assert_eq!(look(&mut site).0.len(), 0, "it was repaired");
+    report_result(&mut site, 0, with_digest(permit.number.0, 7));
+    assert_eq!(poll_cordons(&mut site).0.len(), 0, "it was repaired");
     assert_eq!(site.leader.compared().differing, (0, 0));
 }
 
 #[test]
 fn of_many_that_are_wrong_no_more_are_held_back_than_the_site_allows() {
     let mut site = wrong_fleet(40, 9);
-    let (held, alarms) = look(&mut site);
+    let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), alarms), (4, vec![Alarm::GpusBehind { gpus: 5 }]));
     assert_eq!(site.leader.compared().differing, (0, 9));
 }
@@ -331,7 +338,7 @@ fn of_many_that_are_wrong_no_more_are_held_back_than_the_site_allows() {
 #[test]
 fn where_no_clear_majority_says_who_is_wrong_an_alarm_is_raised_and_all_run_on() {
     let mut site = wrong_fleet(12, 5);
-    let (held, alarms) = look(&mut site);
+    let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held, alarms), (vec![], vec![Alarm::DigestsDiffer { gpus: 5 }]));
     assert_eq!(site.leader.compared().differing, (5, 0));
 }
@@ -339,12 +346,12 @@ fn where_no_clear_majority_says_who_is_wrong_an_alarm_is_raised_and_all_run_on()
 #[test]
 fn who_is_heard_first_does_not_decide_who_is_wrong() {
     let mut site = wrong_fleet(60, 8);
-    let of = |nth: usize| giving(2, if nth < 8 { 6 } else { 7 });
+    let of = |nth: usize| with_digest(2, if nth < 8 { 6 } else { 7 });
     site.leader = Leader::new(Instant(site.now), 2);
-    (0..9).for_each(|nth| tell(&mut site, nth, of(nth)));
-    assert_eq!(look(&mut site).0, [], "so far most say what is wrong");
-    (9..60).for_each(|nth| tell(&mut site, nth, of(nth)));
-    let (mut held, _) = look(&mut site);
+    (0..9).for_each(|nth| report_result(&mut site, nth, of(nth)));
+    assert_eq!(poll_cordons(&mut site).0, [], "so far most say what is wrong");
+    (9..60).for_each(|nth| report_result(&mut site, nth, of(nth)));
+    let (mut held, _) = poll_cordons(&mut site);
     held.sort_by(|a, b| a.node.cmp(&b.node));
     let nodes: Vec<&str> = held.iter().map(|it| it.node.as_str()).collect();
     assert_eq!(nodes, ["n0", "n1", "n2", "n3", "n4", "n5"], "a tenth of the class");

@@ -1,4 +1,4 @@
-//! Jobs that cannot start hold back none that can, however many of them wait.
+//! No head-of-line blocking: jobs that cannot start do not delay jobs that can, however many wait.
 
 use federation_core::{
     AdmitJobs, Command, CreateReservation, PackedSpec, SetDataSet, SetTrust, apply,
@@ -12,21 +12,20 @@ use specs::site::Trust;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
+use crate::common::{Site, job};
 use crate::proofs::{demands, report};
-use crate::world::{Site, job};
 
-/// More than a plan looks at.
+/// More jobs than one plan examines.
 const MANY: u32 = 1_100;
 const SMALL: u128 = 1;
 
 /// Four GPUs of one class and one of another.
 fn site() -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 4);
-    site.node("n2", "h100", 1);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
+    site.add_node("n1", "b200", 4);
+    site.add_node("n2", "h100", 1);
     for account in ["acme", "beta"] {
-        site.quota(account, None, 0, 100);
+        site.set_quota(account, None, 0, 100);
     }
     site
 }
@@ -35,11 +34,11 @@ fn asks(needs: NodeRequirements) -> JobSpec {
     JobSpec { needs: OrDefault(needs), ..job("acme", 1, 1) }
 }
 
-/// Submits many of the one job and then one of the other, which has to start in the next plan.
+/// Submits an array of `many`, and then `small`, which must start with the next plan.
 fn starts_behind(site: &mut Site, many: JobSpec, small: JobSpec) {
     site.submit(10_000, JobSpec { array: MANY, ..many.clone() });
     site.poll();
-    // A plan that leaves some of them out is not made again at once.
+    // A plan that did not reach all jobs is not repeated at once.
     site.now += 200;
     site.submit(SMALL, small);
     site.poll();
@@ -62,7 +61,7 @@ fn an_array_that_may_not_go_on_holds_back_nobody() {
 #[test]
 fn jobs_over_their_quota_hold_back_nobody_of_a_lower_priority() {
     let mut site = site();
-    site.quota("acme", None, 0, 1);
+    site.set_quota("acme", None, 0, 1);
     let many = JobSpec { priority: 90, ..job("acme", 1, 1) };
     starts_behind(&mut site, many, job("beta", 1, 1));
 }
@@ -70,7 +69,7 @@ fn jobs_over_their_quota_hold_back_nobody_of_a_lower_priority() {
 #[test]
 fn jobs_over_the_quota_of_one_class_hold_back_none_of_another() {
     let mut site = site();
-    site.quota("acme", Some("b200"), 0, 1);
+    site.set_quota("acme", Some("b200"), 0, 1);
     let on =
         |class: &str| JobSpec { gpu_classes: vec![class.parse().unwrap()], ..job("acme", 1, 1) };
     starts_behind(&mut site, on("b200"), on("h100"));
@@ -79,7 +78,7 @@ fn jobs_over_the_quota_of_one_class_hold_back_none_of_another() {
 #[test]
 fn large_jobs_over_their_quota_hold_back_no_small_one() {
     let mut site = site();
-    site.quota("acme", None, 0, 1);
+    site.set_quota("acme", None, 0, 1);
     starts_behind(&mut site, job("acme", 1, 2), job("acme", 1, 1));
 }
 

@@ -1,15 +1,15 @@
-//! CPU and memory on loan: what granted GPUs carry, for whom, and for how long.
+//! The CPU and memory that granted GPUs carry for guests.
 
-use federation_core::{Command, JobPhase, RecordParts, Reply, ReturnGrant, SetVersion, why};
+use federation_core::{Command, JobPhase, Reply, ReturnGrant, SetVersion, why};
 use specs::codec::OrDefault;
-use specs::id::{GrantId, Incarnation, JobId};
+use specs::id::{GrantId, JobId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::Instant;
 use specs::version::ClusterVersion;
-use specs::wire::agent::{AttemptPhase, AttemptReport, NodeFacts, Outcome};
+use specs::wire::agent::NodeFacts;
 
-use crate::loans::{CPU, MEMORY, asks, facts, go_round, nodes_of, sites};
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::loans::{CPU, MEMORY, asks, exchange, facts, nodes_of, sites};
 
 const SHARE: u32 = CPU / 2;
 
@@ -17,7 +17,7 @@ fn beside(cpu_milli: u32, memory_mib: u32) -> NodeRequirements {
     NodeRequirements { cpu_milli, memory_mib, ..NodeRequirements::default() }
 }
 
-/// One GPU, and that much CPU.
+/// A job with one GPU and that much CPU.
 fn one(cpu_milli: u32) -> JobSpec {
     JobSpec { needs: OrDefault(beside(cpu_milli, 0)), ..job("acme", 1, 1) }
 }
@@ -26,27 +26,7 @@ fn both_new() -> (Site, Site) {
     sites(ClusterVersion::DEMANDS, ClusterVersion::DEMANDS)
 }
 
-/// All that the host still runs of a guest exits.
-fn finish_guest(giga: &mut Site, id: u128) {
-    let lease = giga.state.leases.values().find(|lease| lease.job == JobId(id)).unwrap().clone();
-    for part in &lease.parts {
-        let report = AttemptReport {
-            lease: lease.id,
-            phase: AttemptPhase::Ended,
-            outcome: Some(Outcome::exited(0, 0)),
-            started_at: specs::unit::Timestamp(giga.now),
-            ended_at: specs::unit::Timestamp(giga.now),
-        };
-        giga.apply(Command::RecordParts(RecordParts {
-            node: part.node.clone(),
-            incarnation: Incarnation(1),
-            attempts: vec![report],
-            at: specs::unit::Timestamp(giga.now),
-        }));
-    }
-}
-
-fn said_of(berlin: &mut Site, id: u128) -> String {
+fn why_at_giga(berlin: &mut Site, id: u128) -> String {
     let job = berlin.state.jobs.get(&JobId(id)).unwrap().clone();
     let reasons = why(&berlin.state, &mut berlin.leader, Instant(berlin.now), &job);
     let of_giga = reasons.into_iter().find(|it| it.site.as_str() == "giga").unwrap();
@@ -65,10 +45,10 @@ fn a_job_leaves_with_as_much_cpu_and_memory_as_its_gpus_carry_and_no_more() {
     berlin.submit(3, asks(1, beside(CPU + 1, 0)));
     berlin.submit(4, asks(1, beside(0, MEMORY + 1)));
     berlin.submit(5, one(SHARE));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3, 4, 5]), [2, 5]);
     assert_eq!(guests(&giga), [2, 5]);
-    let said = said_of(&mut berlin, 3);
+    let said = why_at_giga(&mut berlin, 3);
     assert!(said.contains("2 GPUs of a node carry 32000 milli-CPU and 200000 MiB there"), "{said}");
     assert!(said.ends_with("at most 32000 milli-CPU and 200000 MiB per node"), "{said}");
 }
@@ -81,7 +61,7 @@ fn a_job_leaves_for_nodes_of_which_it_has_all_gpus_for_itself() {
     giga.poll();
     berlin.submit(2, asks(2, NodeRequirements { cpu_milli: CPU, ..alone.clone() }));
     berlin.submit(3, JobSpec { needs: OrDefault(alone), ..job("acme", 1, 1) });
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3]), [2]);
     assert_eq!(guests(&giga), [2]);
     let nodes = nodes_of(&berlin, 2);
@@ -89,9 +69,9 @@ fn a_job_leaves_for_nodes_of_which_it_has_all_gpus_for_itself() {
         let node = giga.state.nodes.get(&node.parse().unwrap()).unwrap();
         assert!(node.alone.is_some());
     }
-    let said = said_of(&mut berlin, 3);
+    let said = why_at_giga(&mut berlin, 3);
     assert!(said.contains("they have 2, the job asks 1: 2 GPUs per node"), "{said}");
-    finish_guest(&mut giga, 2);
+    giga.finish_guest(2);
     assert!(giga.state.nodes.values().all(|node| node.alone.is_none()));
 }
 
@@ -99,11 +79,11 @@ fn a_job_leaves_for_nodes_of_which_it_has_all_gpus_for_itself() {
 fn guests_of_a_home_share_what_all_of_its_gpus_on_a_node_carry() {
     let (mut berlin, mut giga) = both_new();
     berlin.submit(2, asks(1, beside(CPU, 0)));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     let node = nodes_of(&berlin, 2);
-    finish_guest(&mut giga, 2);
-    giga.ask_home(&mut berlin);
-    // The grant stands; more than a GPU's part for one, the rest of it for another.
+    giga.finish_guest(2);
+    giga.report_to(&mut berlin);
+    // The grant remains. One job requests more than a GPU's share, another one the rest.
     berlin.submit(3, one(SHARE + 8_000));
     berlin.poll();
     berlin.submit(4, one(SHARE - 7_999));
@@ -112,7 +92,7 @@ fn guests_of_a_home_share_what_all_of_its_gpus_on_a_node_carry() {
     assert_eq!(nodes_of(&berlin, 3), node);
     assert_eq!(nodes_of(&berlin, 5), node);
     assert_eq!(berlin.holding([4]), [], "one thousandth too much");
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(guests(&giga), [3, 5]);
 }
 
@@ -125,7 +105,7 @@ fn a_host_keeps_for_guests_what_it_has_granted() {
         giga.apply(Command::DrainNode(federation_core::DrainNode { node, drain, note: None }));
     }
     berlin.submit(2, one(1_000));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(guests(&giga), [2]);
     giga.submit(7, one(SHARE + 1));
     giga.poll();
@@ -146,11 +126,11 @@ fn what_own_jobs_have_of_a_node_is_not_granted() {
     giga.submit(7, one(SHARE + 1));
     giga.poll();
     berlin.submit(2, one(SHARE));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2]), [], "what is left is less than its GPU should carry");
-    // A job that asks for GPUs alone gets one that carries nothing.
+    // A job that requests only GPUs gets one that carries nothing.
     berlin.submit(3, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3]), [3]);
 }
 
@@ -159,17 +139,17 @@ fn a_grant_stays_while_guests_use_what_it_carries() {
     let (mut berlin, mut giga) = both_new();
     // Two grants of one GPU each, on one node.
     berlin.submit(2, one(SHARE));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     berlin.submit(3, one(SHARE));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 2), nodes_of(&berlin, 3));
     for id in [2, 3] {
-        finish_guest(&mut giga, id);
+        giga.finish_guest(id);
     }
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     berlin.submit(4, one(CPU));
     berlin.poll();
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(guests(&giga), [4]);
     let grants: Vec<GrantId> = giga.state.grants.keys().copied().collect();
     assert_eq!(grants.len(), 2);
@@ -182,8 +162,8 @@ fn a_grant_stays_while_guests_use_what_it_carries() {
     assert_eq!(reply, Reply::NoOp("loans use what the grant carries"));
     let take = Command::ExpireGrant(federation_core::ExpireGrant { grant: idle });
     assert_eq!(giga.apply(take.clone()), Reply::NoOp("guests use the grant"));
-    finish_guest(&mut giga, 4);
-    giga.ask_home(&mut berlin);
+    giga.finish_guest(4);
+    giga.report_to(&mut berlin);
     assert_eq!(berlin.apply(give), Reply::Done);
     assert_eq!(giga.apply(take), Reply::Done);
 }
@@ -199,9 +179,9 @@ fn below_the_version_at_either_side_cpu_and_memory_stay_at_home() {
             4,
             asks(1, NodeRequirements { exclusive: true, ..NodeRequirements::default() }),
         );
-        go_round(&mut berlin, &mut giga);
+        exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3, 4]), [3], "of a home at {home:?} and a host at {host:?}");
-        let said = said_of(&mut berlin, 2);
+        let said = why_at_giga(&mut berlin, 2);
         let wanted = if home == old { "from version 7" } else { "its version is older" };
         assert!(said.contains(wanted), "{said}");
         let site = if home == old { &mut berlin } else { &mut giga };
@@ -216,18 +196,18 @@ fn below_the_version_at_either_side_cpu_and_memory_stay_at_home() {
 fn what_was_granted_below_the_version_carries_from_the_next_life_of_its_node_on() {
     let (mut berlin, mut giga) = sites(ClusterVersion::DEMANDS, ClusterVersion::SITES);
     berlin.submit(2, job("acme", 1, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     let node = nodes_of(&berlin, 2).remove(0);
-    finish_guest(&mut giga, 2);
+    giga.finish_guest(2);
     let version = ClusterVersion::DEMANDS;
     assert_eq!(giga.apply(Command::SetVersion(SetVersion { version })), Reply::Done);
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     berlin.submit(3, asks(1, beside(CPU, 0)));
     berlin.poll();
     assert_eq!(berlin.holding([3]), []);
     let facts = NodeFacts { cpu_milli: CPU, memory_mib: MEMORY, ..facts("r1", "old") };
-    giga.register(&node, 2, ("b200", 2), facts);
-    giga.ask_home(&mut berlin);
+    giga.register(&node, 2, "b200", 2, facts);
+    giga.report_to(&mut berlin);
     berlin.poll();
     assert_eq!(nodes_of(&berlin, 3), [node]);
 }
@@ -236,19 +216,19 @@ fn what_was_granted_below_the_version_carries_from_the_next_life_of_its_node_on(
 fn a_host_refuses_a_loan_that_asks_for_more_than_is_carried_and_puts_off_what_is_taken() {
     let (mut berlin, mut giga) = both_new();
     berlin.submit(2, asks(1, beside(CPU, 0)));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     let node = nodes_of(&berlin, 2).remove(0);
-    finish_guest(&mut giga, 2);
-    giga.ask_home(&mut berlin);
+    giga.finish_guest(2);
+    giga.report_to(&mut berlin);
     berlin.submit(3, asks(1, beside(CPU, 0)));
     berlin.poll();
     assert_eq!(berlin.holding([3]), [3]);
-    // The node comes back as a smaller one while the loan is on the way.
+    // The node restarts with less CPU while the loan is in flight.
     let smaller = NodeFacts { cpu_milli: CPU - 2, memory_mib: MEMORY, ..facts("r1", "old") };
-    giga.register(&node, 2, ("b200", 2), smaller);
-    giga.ask_home(&mut berlin);
+    giga.register(&node, 2, "b200", 2, smaller);
+    giga.report_to(&mut berlin);
     assert_eq!(guests(&giga), Vec::<u128>::new(), "it was not started");
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     let outcome = berlin.state.jobs.get(&JobId(3)).unwrap().attempts[0].outcome.clone();
     assert!(outcome.is_some_and(|it| it.detail.contains("carries but 31998 milli-CPU")));
 }

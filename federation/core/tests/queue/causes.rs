@@ -1,4 +1,4 @@
-//! Why an attempt ended decides what becomes of its job.
+//! Retries: the cause of an attempt's end decides what happens to its job.
 
 use federation_core::{
     Command, JobPhase, MarkNode, Reply, SetTimeLimit, check_filter, job_view, matches, node_views,
@@ -12,13 +12,12 @@ use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use specs::wire::client::{JobState, NodeState};
 use specs::wire::listing::JobFilter;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 /// Nodes of two GPUs each.
 fn berlin(nodes: &[&str]) -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    nodes.iter().for_each(|node| site.node(node, "b200", 2));
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    nodes.iter().for_each(|node| site.add_node(node, "b200", 2));
     site
 }
 
@@ -42,7 +41,8 @@ fn node_of(site: &Site, id: u128) -> Option<String> {
     job.attempts.last().map(|attempt| attempt.nodes[0].to_string())
 }
 
-/// The job's tries end so as soon as they begin, until none follows or so many were made.
+/// Ends each attempt with the outcome as soon as it begins, until the job ends or `most` attempts
+/// were made. Returns their nodes.
 fn end_all(site: &mut Site, id: u128, outcome: &Outcome, most: usize) -> Vec<String> {
     let mut nodes = Vec::new();
     while nodes.len() < most && !site.state.jobs.get(&JobId(id)).unwrap().has_ended() {
@@ -111,8 +111,8 @@ fn a_time_limit_ends_a_gang_whatever_its_other_tasks_exit_with() {
 
 #[test]
 fn a_site_that_knows_no_causes_counts_losses() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 2);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 2);
     run(&mut site, 1, job("acme", 1, 1));
     let mut outcome = limited();
     outcome.cut_to(site.state.version);
@@ -206,9 +206,8 @@ fn a_job_says_after_which_causes_it_is_tried_again() {
 #[test]
 fn a_time_limit_changes_while_the_job_runs_here_and_at_a_host() {
     let mut berlin = berlin(&["n1"]);
-    let mut giga = Site::found("giga");
-    giga.raise_to(ClusterVersion::ENDINGS);
-    giga.node("g1", "b200", 2);
+    let mut giga = Site::builder("giga").version(ClusterVersion::ENDINGS).build();
+    giga.add_node("g1", "b200", 2);
     berlin.join("giga");
     giga.join("berlin");
     for id in [1, 2] {
@@ -217,14 +216,14 @@ fn a_time_limit_changes_while_the_job_runs_here_and_at_a_host() {
     for _ in 0..40 {
         berlin.poll();
         giga.poll();
-        giga.ask_home(&mut berlin);
+        giga.report_to(&mut berlin);
         (berlin.now, giga.now) = (berlin.now + 500, giga.now + 500);
     }
     assert_eq!(giga.state.leases.len(), 1, "one of them runs there");
     let time_limit = Millis(90_000);
     let set = SetTimeLimit { jobs: vec![JobId(1), JobId(2), JobId(3)], time_limit };
     assert_eq!(berlin.apply(Command::SetTimeLimit(set)), Reply::Done);
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     for site in [&berlin, &giga] {
         let limits: Vec<Millis> = site.state.leases.values().map(|it| it.spec.time_limit).collect();
         assert_eq!(limits, [time_limit]);
@@ -238,9 +237,8 @@ fn a_time_limit_changes_while_the_job_runs_here_and_at_a_host() {
 #[test]
 fn a_job_whose_directory_a_host_lacks_waits_for_its_home() {
     let mut berlin = berlin(&["n1"]);
-    let mut giga = Site::found("giga");
-    giga.raise_to(ClusterVersion::ENDINGS);
-    giga.node("g1", "b200", 2);
+    let mut giga = Site::builder("giga").version(ClusterVersion::ENDINGS).build();
+    giga.add_node("g1", "b200", 2);
     berlin.join("giga");
     giga.join("berlin");
     run(&mut berlin, 1, job("acme", 1, 2));
@@ -248,7 +246,7 @@ fn a_job_whose_directory_a_host_lacks_waits_for_its_home() {
     let turn = |berlin: &mut Site, giga: &mut Site| {
         berlin.poll();
         giga.poll();
-        giga.ask_home(berlin);
+        giga.report_to(berlin);
         (berlin.now, giga.now) = (berlin.now + 500, giga.now + 500);
     };
     for _ in 0..40 {

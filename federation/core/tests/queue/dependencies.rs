@@ -14,15 +14,14 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::client::JobState;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 /// Two nodes with four GPUs each.
 fn site() -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::WORKFLOWS);
-    site.node("n1", "b200", 4);
-    site.node("n2", "b200", 4);
-    site.quota("acme", None, 0, 100);
+    let mut site = Site::builder("berlin").version(ClusterVersion::WORKFLOWS).build();
+    site.add_node("n1", "b200", 4);
+    site.add_node("n2", "b200", 4);
+    site.set_quota("acme", None, 0, 100);
     site
 }
 
@@ -220,7 +219,7 @@ fn a_restore_keeps_dependencies_and_settles_those_on_lost_jobs() {
     assert!(state.is_blocked(state.jobs.get(&JobId(4)).unwrap()));
 }
 
-/// Reserves `n2` for 100 s, from so many seconds on.
+/// Reserves `n2` for 100 s, beginning in `starts_in` seconds.
 fn reserve(site: &mut Site, starts_in: u64) {
     let start = Timestamp(site.now + starts_in * 1_000);
     let reply = site.apply(Command::CreateReservation(CreateReservation {
@@ -285,7 +284,7 @@ fn queued_jobs_end_with_their_reservation() {
 #[test]
 fn a_job_that_cannot_run_in_its_reservation_is_refused() {
     let mut site = site();
-    site.quota("beta", None, 0, 100);
+    site.set_quota("beta", None, 0, 100);
     assert_refused(&mut site, array(1), "there is no reservation demo");
     reserve(&mut site, 0);
     assert_refused(&mut site, job("beta", 1, 1), "is for account acme, not for beta");

@@ -1,5 +1,4 @@
-//! Jobs that have to leave a node: at the deadline of a drain, and when a reservation begins that stops
-//! others.
+//! Evictions: at the deadline of a drain, and when an evicting reservation begins.
 
 use federation_core::{
     Command, CreateReservation, DrainNode, DrainNote, MarkNode, Reply, job_view, node_views,
@@ -12,17 +11,16 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use specs::wire::client::{JobState, Period};
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 const HOUR: u64 = 3_600_000;
 
 fn site(nodes: usize) -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
     for account in ["acme", "ops"] {
-        site.quota(account, None, 0, 100);
+        site.set_quota(account, None, 0, 100);
     }
-    (1..=nodes).for_each(|nth| site.node(&format!("n{nth}"), "b200", 1));
+    (1..=nodes).for_each(|nth| site.add_node(&format!("n{nth}"), "b200", 1));
     site
 }
 
@@ -56,7 +54,7 @@ fn at_the_deadline_of_a_drain_jobs_go_elsewhere_and_lose_no_retry() {
     site.poll();
     assert!(is_stopped(&site, 1));
     site.end(1, Millis(3_000), &stopped());
-    site.node("n2", "b200", 1);
+    site.add_node("n2", "b200", 1);
     site.poll();
     let job = site.state.jobs.get(&JobId(1)).unwrap();
     let ended = job.attempts[0].outcome.as_ref().unwrap();
@@ -231,7 +229,7 @@ fn the_end_of_one_time_that_is_said_twice_leaves_the_next() {
         ..works(&site, "n1", 2_000, 3_000)
     }));
     site.now = 3_000;
-    let ends: Vec<Command> = site.proposes();
+    let ends: Vec<Command> = site.proposals();
     assert!(matches!(ends.as_slice(), [Command::DeleteReservation(_)]), "{ends:?}");
     assert_eq!(site.apply(ends[0].clone()), Reply::Done);
     assert!(matches!(site.apply(ends[0].clone()), Reply::NoOp(_)), "from an earlier leader");

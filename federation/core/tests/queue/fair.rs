@@ -1,8 +1,8 @@
-//! Random queues on one to three sites: small jobs come without end, and one job at a time of any
-//! kind. Each of those has its turn: once all that came before it have started, it starts within the
-//! site's patience and the longest job's time.
+//! Starvation in random queues on one to three sites. Small jobs arrive continuously, along with
+//! one job of a random shape at a time. Once all earlier jobs have started, that job must start
+//! within the site's patience plus the longest run time.
 //!
-//! `QUEUES=0..300` tries as many as you like.
+//! `QUEUES=0..300` selects the seeds.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,23 +16,23 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, NodeFacts, Outcome};
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 const TICK: u64 = 500;
 const PATIENCE: Millis = Millis(20_000);
 /// No job runs for longer.
 const LONGEST: Millis = Millis(10_000);
-/// For looks, reports and orders.
+/// Time for polls, reports and orders.
 const SLACK: Millis = Millis(10_000);
-/// Jobs of any kind that each queue sees.
+/// The number of jobs with a random shape in each queue.
 const GANGS: u128 = 3;
 const CPU: u32 = 64_000;
 const NAMES: [&str; 3] = ["berlin", "giga", "lyon"];
 
-/// A generator of equal numbers from equal seeds.
-struct Chance(u64);
+/// A seeded random number generator.
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -46,17 +46,17 @@ impl Chance {
 
 struct World {
     sites: Vec<Site>,
-    chance: Chance,
-    /// How long each job runs, wherever it does.
+    rng: Rng,
+    /// The run time of each job.
     runs: BTreeMap<JobId, Millis>,
     next: u128,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut chance = Chance(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
-        let count = 1 + usize::try_from(chance.below(3)).unwrap();
-        let mut sites: Vec<Site> = NAMES[..count].iter().map(|name| Site::found(name)).collect();
+        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
+        let count = 1 + usize::try_from(rng.below(3)).unwrap();
+        let mut sites: Vec<Site> = NAMES[..count].iter().map(|name| Site::new(name)).collect();
         for (nth, site) in sites.iter_mut().enumerate() {
             site.raise_to(ClusterVersion::ENDINGS);
             site.leader = site.leader.clone().patient(PATIENCE);
@@ -68,31 +68,31 @@ impl World {
                     rack: format!("r{}", node % 2),
                     ..NodeFacts::default()
                 };
-                site.node_that_says(&format!("{}{node}", NAMES[nth]), "b200", 4, facts);
+                site.add_node_with(&format!("{}{node}", NAMES[nth]), "b200", 4, facts);
             }
             NAMES[..count].iter().filter(|name| **name != NAMES[nth]).for_each(|it| site.join(it));
         }
-        Self { sites, chance, runs: BTreeMap::new(), next: 1_000 }
+        Self { sites, rng, runs: BTreeMap::new(), next: 1_000 }
     }
 
     fn submit(&mut self, site: usize, spec: JobSpec) -> u128 {
-        let run = Millis(1_000 + self.chance.below(LONGEST.0 - 1_000));
+        let run = Millis(1_000 + self.rng.below(LONGEST.0 - 1_000));
         self.next += 1;
         self.runs.insert(JobId(self.next), run);
-        // Now and then a user says how long it runs.
-        let time_limit = if self.chance.below(3) == 0 { LONGEST } else { Millis::ZERO };
+        // Some jobs have a time limit.
+        let time_limit = if self.rng.below(3) == 0 { LONGEST } else { Millis::ZERO };
         self.sites[site].submit(self.next, JobSpec { time_limit, account: None, ..spec });
         self.next
     }
 
     /// A job that fits on any site if nothing runs there.
     fn draw(&mut self) -> JobSpec {
-        let nodes = 1 + self.chance.small(4);
-        let gpus = 1 + self.chance.small(4);
+        let nodes = 1 + self.rng.small(4);
+        let gpus = 1 + self.rng.small(4);
         let mut needs = NodeRequirements::default();
-        match self.chance.below(6) {
-            0 => needs.cpu_milli = CPU / 4 * (1 + self.chance.small(4)),
-            1 => needs.memory_mib = 25_000 * (1 + self.chance.small(4)),
+        match self.rng.below(6) {
+            0 => needs.cpu_milli = CPU / 4 * (1 + self.rng.small(4)),
+            1 => needs.memory_mib = 25_000 * (1 + self.rng.small(4)),
             2 => needs.exclusive = true,
             3 if nodes <= 2 => {
                 let level = TopologyLevel::Rack;
@@ -101,7 +101,7 @@ impl World {
             4 => needs.spread = true,
             _ => {}
         }
-        let priority = [10, 50, 90][usize::try_from(self.chance.below(3)).unwrap()];
+        let priority = [10, 50, 90][usize::try_from(self.rng.below(3)).unwrap()];
         JobSpec { priority, needs: OrDefault(needs), ..job("acme", nodes, gpus) }
     }
 
@@ -109,13 +109,13 @@ impl World {
         for at in 0..self.sites.len() {
             let now = self.sites[at].now;
             for (lease, outcome) in self.due(at, now) {
-                tell(&mut self.sites[at], lease, outcome);
+                record(&mut self.sites[at], lease, outcome);
             }
             for home in 0..self.sites.len() {
                 let (first, second) = self.sites.split_at_mut(at.max(home));
                 match at.cmp(&home) {
-                    Ordering::Less => first[at].ask_home(&mut second[0]),
-                    Ordering::Greater => second[0].ask_home(&mut first[home]),
+                    Ordering::Less => first[at].report_to(&mut second[0]),
+                    Ordering::Greater => second[0].report_to(&mut first[home]),
                     Ordering::Equal => {}
                 }
             }
@@ -124,7 +124,7 @@ impl World {
         self.sites.iter_mut().for_each(|site| site.now += TICK);
     }
 
-    /// The leases of which something is to be told: their start, or how they ended.
+    /// The leases with an event to report: their start, or their outcome.
     fn due(&self, at: usize, now: u64) -> Vec<(LeaseId, Option<Outcome>)> {
         let news = self.sites[at].state.leases.values().filter_map(|lease| {
             let started = lease.parts.iter().map(|part| part.started_at.0).max()?;
@@ -143,7 +143,7 @@ impl World {
     }
 }
 
-fn tell(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
+fn record(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
     let at = Timestamp(site.now);
     let parts = site.state.leases.get(&lease).unwrap().parts.clone();
     for part in parts.iter() {
@@ -164,13 +164,13 @@ fn tell(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
     }
 }
 
-/// Runs a queue; says whose turn did not come, and who was stopped in vain.
+/// Runs a queue. Returns the jobs that starved, and the ones that were preempted needlessly.
 fn run(seed: u64) -> Vec<String> {
     let mut world = World::new(seed);
     let mut found = Vec::new();
-    let home = usize::try_from(world.chance.below(world.sites.len() as u64)).unwrap();
-    // Sometimes all leave their home, which is full for ever; the other sites have no jobs of their own.
-    let is_full = world.sites.len() > 1 && world.chance.below(3) == 0;
+    let home = usize::try_from(world.rng.below(world.sites.len() as u64)).unwrap();
+    // Sometimes the home is permanently full and all jobs spill; the other sites then have no jobs.
+    let is_full = world.sites.len() > 1 && world.rng.below(3) == 0;
     if is_full {
         let full = JobSpec { preemptible: Some(false), priority: 90, ..job("acme", 4, 4) };
         let id = world.submit(home, full);
@@ -179,17 +179,17 @@ fn run(seed: u64) -> Vec<String> {
     }
     for _ in 0..GANGS {
         let mut spec = world.draw();
-        // A loan carries the part of a node's CPU and memory that its GPUs are.
+        // A loan carries only its GPUs' share of a node's CPU and memory.
         if is_full && (spec.needs.ask_beside_gpus() || spec.needs.exclusive) {
             spec.gpus_per_node = GpuCount(4);
         }
         let mut gang = None;
         let mut waited = Millis::ZERO;
         for tick in 0..200 {
-            // Nearly as much work as the 16 GPUs of each site can do: some are always in use.
+            // Nearly as much work as the 16 GPUs of each site can do, so some are always in use.
             for site in 0..world.sites.len() {
-                if world.chance.below(100) < 85 && (site == home || !is_full) {
-                    let gpus = 1 + world.chance.small(2);
+                if world.rng.below(100) < 85 && (site == home || !is_full) {
+                    let gpus = 1 + world.rng.small(2);
                     world.submit(site, JobSpec { priority: 50, ..job("acme", 1, gpus) });
                 }
             }
@@ -202,7 +202,7 @@ fn run(seed: u64) -> Vec<String> {
             if job.has_ended() {
                 break;
             }
-            // Where more is asked for than a site can do, whoever came before has his turn first.
+            // On an overloaded site, waiting counts only once all earlier jobs have started.
             let mut jobs = world.sites[home].state.jobs.values();
             let is_first = !jobs.any(|other| other.id < job.id && other.is_queued());
             if job.attempts.is_empty() {

@@ -1,8 +1,7 @@
-//! A hint of `job why` is taken as a user or an operator would take it, and the job starts.
+//! Follows the hints of `job why` as a user or an operator would, and checks that the job starts.
 
 use federation_core::{
-    CancelJob, Command, DrainNode, MarkNode, RecordParts, Reply, SetTimeLimit, SetTrust,
-    SuspectNode,
+    CancelJob, Command, DrainNode, MarkNode, Reply, SetTimeLimit, SetTrust, SuspectNode,
 };
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -12,23 +11,21 @@ use specs::job::{Colocation, JobSpec, NodeRequirements, TopologyLevel};
 use specs::site::Trust;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{
-    AttemptPhase, AttemptReport, Cause, Ending, NodeFacts, NodeTrouble, Outcome,
-};
+use specs::wire::agent::{Cause, Ending, NodeFacts, NodeTrouble, Outcome};
 use specs::wire::client::JobState;
 
-use crate::loans::go_round;
+use crate::common::{Site, job};
+use crate::loans::exchange;
 use crate::proofs::{demands, proving, report};
 use crate::verdict::{asks, built, facts, machine, reserve, settle, site, spec};
-use crate::world::{Site, job};
 
 impl Site {
-    /// Does what a hint says, step by step; of several ways the first.
-    fn take(&mut self, id: u128, change: &str) {
+    /// Follows a hint step by step, always with the first alternative.
+    fn follow_hint(&mut self, id: u128, change: &str) {
         for step in change.split("; then ") {
             let first = step.split(", or ").next().unwrap();
             for part in first.split(" and `").flat_map(|it| it.split(" and a word")) {
-                self.take_one(id, part.trim_matches('`'));
+                self.follow_step(id, part.trim_matches('`'));
             }
             for _ in 0..4 {
                 self.now += 500;
@@ -37,14 +34,14 @@ impl Site {
         }
     }
 
-    fn take_one(&mut self, id: u128, hint: &str) {
+    fn follow_step(&mut self, id: u128, hint: &str) {
         let words: Vec<&str> = hint.split_whitespace().collect();
         let node = |text: &str| text.parse::<NodeId>().unwrap();
         if let Some(jobs) = hint.strip_prefix("the end of job_") {
             let jobs = jobs.split(" (").next().unwrap().split(", job_");
             for job in jobs.collect::<Vec<_>>() {
                 match job.split_once(" of ") {
-                    Some((job, _)) => self.end_guest(u128::from_str_radix(job, 16).unwrap()),
+                    Some((job, _)) => self.finish_guest(u128::from_str_radix(job, 16).unwrap()),
                     None => self.end_job(u128::from_str_radix(job, 16).unwrap()),
                 }
             }
@@ -54,7 +51,7 @@ impl Site {
                 Some(words[at + 1])
             };
             let number = |flag: &str| after(flag).map_or(0, |it| it.parse().unwrap());
-            self.quota(words[3], after("--class"), number("--guaranteed"), number("--max"));
+            self.set_quota(words[3], after("--class"), number("--guaranteed"), number("--max"));
         } else if hint.starts_with("federation node drain") {
             assert_eq!(words[4], "--undo");
             let drain = DrainNode { node: node(words[3]), drain: false, note: None };
@@ -89,7 +86,7 @@ impl Site {
         }
     }
 
-    /// The job ends, be it that it has its turn before.
+    /// Finishes the job if it starts soon, and cancels it otherwise.
     fn end_job(&mut self, id: u128) {
         for _ in 0..10 {
             if self.holding([id]) == [id] {
@@ -102,33 +99,11 @@ impl Site {
         self.apply(Command::CancelJob(cancel));
     }
 
-    fn end_guest(&mut self, id: u128) {
-        let lease = self.state.leases.values().find(|it| it.job == JobId(id)).unwrap().clone();
-        let at = Timestamp(self.now);
-        for part in lease.parts {
-            let ended = AttemptReport {
-                lease: lease.id,
-                phase: AttemptPhase::Ended,
-                outcome: Some(Outcome::exited(0, 0)),
-                started_at: at,
-                ended_at: at,
-            };
-            let node = part.node;
-            let attempts = vec![ended];
-            self.apply(Command::RecordParts(RecordParts {
-                node,
-                incarnation: Incarnation(1),
-                attempts,
-                at,
-            }));
-        }
-    }
-
-    /// Asserts why a job waits and what would change it, and that it does.
+    /// Asserts why a job waits and the hint for it, and that following the hint starts the job.
     fn waits_until(&mut self, id: u128, spec: JobSpec, expected: (&str, &str)) {
         let said = self.waits_for(id, spec);
         assert_eq!((said.0.as_str(), short(&said.1).as_str()), expected);
-        self.take(id, &said.1);
+        self.follow_hint(id, &said.1);
         assert_eq!(self.holding([id]), [id], "after `{}`", said.1);
     }
 }
@@ -151,16 +126,16 @@ fn latest_site() -> Site {
 #[test]
 fn quota_is_raised_at_every_account_that_binds() {
     let mut site = latest_site();
-    site.node("n1", "b200", 8);
-    site.quota("acme", None, 2, 4);
+    site.add_node("n1", "b200", 8);
+    site.set_quota("acme", None, 2, 4);
     let expected = (
         "quota: acme may hold 4 GPUs and holds 0; the job asks 8",
         "`federation quota set acme --max 8 --guaranteed 2`, or a job of at most 4 GPUs",
     );
     site.waits_until(1, job("acme", 1, 8), expected);
     site.finish(1);
-    site.quota("acme", None, 0, 3);
-    site.quota("acme/vision", Some("b200"), 0, 2);
+    site.set_quota("acme", None, 0, 3);
+    site.set_quota("acme/vision", Some("b200"), 0, 2);
     site.submit(2, job("acme", 1, 2));
     site.poll();
     let said = site.waits_for(
@@ -168,15 +143,15 @@ fn quota_is_raised_at_every_account_that_binds() {
         JobSpec { account: Some("acme/vision".parse().unwrap()), ..of("b200", 1, 2) },
     );
     assert_eq!(said.1, "`federation quota set acme --max 4`, or 1 GPU less in use by acme");
-    site.take(3, &said.1);
+    site.follow_hint(3, &said.1);
     assert_eq!(site.holding([3]), [3]);
 }
 
 #[test]
 fn those_who_have_the_gpus_are_named() {
     let mut site = latest_site();
-    site.node("n1", "b200", 8);
-    site.node("n2", "h100", 2);
+    site.add_node("n1", "b200", 8);
+    site.add_node("n2", "h100", 2);
     site.submit(1, JobSpec { time_limit: Millis(600_000), ..of("b200", 1, 1) });
     site.submit(2, of("b200", 1, 2));
     site.poll();
@@ -197,23 +172,21 @@ fn those_who_have_the_gpus_are_named() {
 
 #[test]
 fn a_guest_keeps_what_it_has_until_it_ends() {
-    let mut berlin = Site::found("berlin");
-    let mut giga = Site::found("giga");
-    berlin.raise_to(ClusterVersion::ENDINGS);
-    giga.raise_to(ClusterVersion::ENDINGS);
-    berlin.node("n1", "b200", 1);
-    giga.node("g1", "b200", 8);
+    let mut berlin = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    let mut giga = Site::builder("giga").version(ClusterVersion::ENDINGS).build();
+    berlin.add_node("n1", "b200", 1);
+    giga.add_node("g1", "b200", 8);
     berlin.join("giga");
     giga.join("berlin");
     for id in [1, 2] {
         berlin.submit(id, JobSpec { account: None, ..job("acme", 1, 1) });
     }
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(giga.state.leases.len(), 1);
     let (constraint, change) = {
         giga.submit(10, JobSpec { account: None, ..job("acme", 1, 8) });
         giga.poll();
-        giga.said(10, "giga")
+        giga.why_at(10, "giga")
     };
     let expected = "no node has 8 GPUs free; 7 of 8 GPUs that would do are free; a guest of berlin uses 1 \
                     until it ends";
@@ -221,7 +194,7 @@ fn a_guest_keeps_what_it_has_until_it_ends() {
     let lease = giga.state.leases.values().next().unwrap().clone();
     let expected = format!("the end of {} of berlin, or spec.resources.gpus.count of 7", lease.job);
     assert_eq!(change, expected);
-    giga.end_guest(lease.job.0);
+    giga.finish_guest(lease.job.0);
     for _ in 0..4 {
         giga.now += 500;
         giga.poll();
@@ -232,7 +205,7 @@ fn a_guest_keeps_what_it_has_until_it_ends() {
 #[test]
 fn cpu_and_memory_are_told_apart_with_numbers() {
     let mut site = latest_site();
-    site.node_that_says("n1", "b200", 8, facts(8_000, 64_000));
+    site.add_node_with("n1", "b200", 8, facts(8_000, 64_000));
     let beside = |cpu_milli, memory_mib| {
         asks(NodeRequirements { cpu_milli, memory_mib, ..NodeRequirements::default() })
     };
@@ -255,7 +228,7 @@ fn cpu_and_memory_are_told_apart_with_numbers() {
 fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     let mut site = latest_site();
     for node in ["n1", "n2", "n3"] {
-        site.node(node, "b200", 1);
+        site.add_node(node, "b200", 1);
     }
     let incarnation = Incarnation(1);
     let why = "its disk is full".into();
@@ -286,7 +259,7 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
     assert_eq!(site.waits_for(1, job("acme", 1, 1)).0, one);
     // The only one.
     let mut site = latest_site();
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     let trouble = Some(NodeTrouble {
         cause_number: Cause::Disk.number(),
         why: "its disk is full".into(),
@@ -306,12 +279,12 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
 #[test]
 fn only_jobs_that_are_in_its_way_are_said_to_have_their_turns_before() {
     let mut site = latest_site();
-    site.node("n1", "b200", 2);
-    site.node("n2", "h100", 1);
+    site.add_node("n1", "b200", 2);
+    site.add_node("n2", "h100", 1);
     site.submit(1, of("b200", 1, 2));
     site.submit(2, of("h100", 1, 1));
     site.poll();
-    // One can never run, one wants other GPUs, and one is in the way.
+    // One job can never run, one needs other GPUs, and one competes with job 6.
     site.submit(3, of("b200", 3, 2));
     site.submit(4, of("h100", 1, 1));
     site.submit(5, of("b200", 1, 2));
@@ -322,7 +295,7 @@ fn only_jobs_that_are_in_its_way_are_said_to_have_their_turns_before() {
         "no node has 1 GPU of b200 free; 0 of 2 GPUs of b200 that would do are free"
     );
     assert_eq!(short(&change), "the end of job_1; then the end of job_5");
-    site.take(6, &change);
+    site.follow_hint(6, &change);
     assert_eq!(site.holding([3, 4, 6]), [6]);
 }
 
@@ -330,7 +303,7 @@ fn only_jobs_that_are_in_its_way_are_said_to_have_their_turns_before() {
 fn a_demand_that_declared_gpus_can_never_meet_is_refused() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     site.apply(Command::SetTrust(SetTrust { trust: Trust::Declared }));
-    site.node("n1", "b200", 2);
+    site.add_node("n1", "b200", 2);
     let never = "its GPUs were only declared: nothing can burn them in, so they never have a proof";
     let spec = demands(1, 1, BurnInTier::T3, 24);
     assert_eq!(site.refuses(&spec), [format!("berlin: {never}")]);
@@ -341,9 +314,9 @@ fn a_demand_that_declared_gpus_can_never_meet_is_refused() {
 #[test]
 fn gpus_without_the_proof_are_burnt_in_by_a_command_that_names_them() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 2);
+    site.add_node("n1", "b200", 2);
     report(&mut site, "n1", &[(BurnInTier::T2, 1); 2]);
-    // Too young for the site to see to it by itself.
+    // The demanded age is too short for the site to request the burn-ins itself.
     let mut spec = demands(1, 2, BurnInTier::T3, 1);
     spec.needs.0.proof.as_mut().unwrap().age_max = Millis(60_000);
     let expected = (
@@ -358,9 +331,9 @@ fn what_is_said_of_some_nodes_is_not_said_of_all() {
     let mut site = latest_site();
     let ib = [("nic".to_owned(), "ib".to_owned())];
     let on = |rack: &str| NodeFacts { hall: "h".into(), rack: rack.into(), ..NodeFacts::default() };
-    site.node_that_says("a1", "b200", 8, NodeFacts { attributes: ib.clone().into(), ..on("r1") });
-    site.node_that_says("a2", "b200", 4, on("r2"));
-    site.node_that_says("a3", "h100", 2, on("r2"));
+    site.add_node_with("a1", "b200", 8, NodeFacts { attributes: ib.clone().into(), ..on("r1") });
+    site.add_node_with("a2", "b200", 4, on("r2"));
+    site.add_node_with("a3", "h100", 2, on("r2"));
     let together = |level| {
         let together = Some(Colocation { level, required: true, group_nodes: 0 });
         let mut spec = job("acme", 2, 4);
@@ -389,10 +362,10 @@ fn what_is_said_of_some_nodes_is_not_said_of_all() {
 #[test]
 fn an_array_at_its_limit_waits_for_one_of_its_own() {
     let mut site = latest_site();
-    site.node("n1", "b200", 2);
+    site.add_node("n1", "b200", 2);
     site.submit(1, JobSpec { array: 2, array_running_max: 1, ..job("acme", 1, 1) });
     site.poll();
-    let (constraint, change) = site.said(2, "berlin");
+    let (constraint, change) = site.why_at(2, "berlin");
     assert!(constraint.ends_with("of its array run, and no more may"), "{constraint}");
     assert!(!constraint.contains("quota"), "{constraint}");
     assert_eq!(change, "the end of one of them");
@@ -405,56 +378,56 @@ fn an_array_at_its_limit_waits_for_one_of_its_own() {
 fn a_free_node_that_lacks_the_working_directory_is_named() {
     let mut site = latest_site();
     for node in ["n1", "n2"] {
-        site.node(node, "b200", 1);
+        site.add_node(node, "b200", 1);
         site.submit(if node == "n1" { 1 } else { 2 }, job("acme", 1, 1));
         site.poll();
     }
     site.end(2, Millis(0), &Outcome::of(Ending::Refused, "not here").by(Cause::Directory));
     site.poll();
-    let (constraint, change) = site.said(2, "berlin");
+    let (constraint, change) = site.why_at(2, "berlin");
     assert_eq!(constraint, "its free nodes lack its working directory: n2");
     assert_eq!(short(&change), "the end of job_1");
-    site.take(2, &change);
+    site.follow_hint(2, &change);
     assert_eq!(site.holding([2]), [2]);
 }
 
 #[test]
 fn a_reservation_ends() {
     let mut site = latest_site();
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     reserve(&mut site, "n1", 0);
     let expected =
         ("its free nodes are reserved for ops (works)", "the end of the reservation in 4 h 0 min");
     site.waits_until(1, job("acme", 1, 1), expected);
 }
 
-/// Idle GPUs of a grant come back later than those whose jobs ended.
+/// Idle GPUs of a grant are reclaimed later than the GPUs of ended jobs become free.
 #[test]
 fn who_is_ahead_takes_what_ends_first() {
-    let mut berlin = Site::found("berlin");
-    let mut giga = Site::found("giga");
+    let mut berlin = Site::new("berlin");
+    let mut giga = Site::new("giga");
     for site in [&mut berlin, &mut giga] {
         site.raise_to(ClusterVersion::ENDINGS);
-        site.quota("acme", None, 0, 100);
+        site.set_quota("acme", None, 0, 100);
     }
-    giga.node("g0", "b200", 3);
-    giga.node("g1", "b200", 4);
+    giga.add_node("g0", "b200", 3);
+    giga.add_node("g1", "b200", 4);
     berlin.join("giga");
     giga.join("berlin");
     berlin.submit(100, job("acme", 1, 1));
     berlin.submit(101, job("acme", 2, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     for (id, nodes, gpus) in [(1, 2, 1), (2, 1, 3), (3, 1, 4)] {
         giga.submit(id, job("acme", nodes, gpus));
         settle(&mut giga);
     }
-    let (_, change) = giga.said(3, "giga");
+    let (_, change) = giga.why_at(3, "giga");
     assert!(short(&change).ends_with("; then the end of job_2"), "{change}");
-    giga.take(3, &change);
+    giga.follow_hint(3, &change);
     assert_eq!(giga.holding([3]), [3]);
 }
 
-/// The same cases in each run. In a few of ten thousand others a hint is not all that it takes.
+/// A fixed seed: in a few of ten thousand other cases, following the hint is not sufficient.
 const SEED: RngSeed = RngSeed::Fixed(1);
 
 proptest! {
@@ -469,8 +442,8 @@ proptest! {
     ) {
         let mut site = built(&machines);
         site.raise_to(ClusterVersion::ENDINGS);
-        site.quota("acme", Some("b200"), 0, quota.0);
-        site.quota("beta", None, 0, quota.1);
+        site.set_quota("acme", Some("b200"), 0, quota.0);
+        site.set_quota("beta", None, 0, quota.1);
         settle(&mut site);
         for ((id, (mut spec, ends)), milli) in (1u128..).zip(specs).zip(milli) {
             if let (Some(milli), 1, false) = (milli, spec.nodes, spec.needs.exclusive) {
@@ -485,13 +458,13 @@ proptest! {
             if site.state_of(id) != JobState::Queued || !site.refuses(&spec).is_empty() {
                 continue;
             }
-            let (constraint, change) = site.said(id, "berlin");
-            // So much is in the way that not all of it is named.
+            let (constraint, change) = site.why_at(id, "berlin");
+            // The hint does not list all obstacles.
             if change.ends_with("more of that kind") {
                 continue;
             }
             let mut after = site.clone();
-            after.take(id, &change);
+            after.follow_hint(id, &change);
             settle(&mut after);
             prop_assert_eq!(after.holding([id]), [id], "{}: {}", constraint, change);
         }
@@ -503,21 +476,21 @@ proptest! {
         guests in prop::collection::vec((1u32..=2, 1u32..=4), 0..8),
         own in prop::collection::vec((1u32..=3, 1u32..=8), 1..6),
     ) {
-        let mut berlin = Site::found("berlin");
-        let mut giga = Site::found("giga");
+        let mut berlin = Site::new("berlin");
+        let mut giga = Site::new("giga");
         for site in [&mut berlin, &mut giga] {
             site.raise_to(ClusterVersion::ENDINGS);
-            site.quota("acme", None, 0, 100);
+            site.set_quota("acme", None, 0, 100);
         }
         for (nth, gpus) in nodes.iter().enumerate() {
-            giga.node(&format!("g{nth}"), "b200", *gpus);
+            giga.add_node(&format!("g{nth}"), "b200", *gpus);
         }
         berlin.join("giga");
         giga.join("berlin");
         for (id, (nodes, gpus)) in (100u128..).zip(guests) {
             berlin.submit(id, job("acme", nodes, gpus));
         }
-        go_round(&mut berlin, &mut giga);
+        exchange(&mut berlin, &mut giga);
         for (id, (nodes, gpus)) in (1u128..).zip(own) {
             let spec = job("acme", nodes, gpus);
             giga.submit(id, spec.clone());
@@ -525,13 +498,13 @@ proptest! {
             if giga.state_of(id) != JobState::Queued || !giga.refuses(&spec).is_empty() {
                 continue;
             }
-            let (constraint, change) = giga.said(id, "giga");
-            // Too large for this site, and perhaps not for the other, which has not said what it has.
+            let (constraint, change) = giga.why_at(id, "giga");
+            // Too large for this site; the other site has not reported its capacity.
             if change.starts_with("at most") || change.ends_with("more of that kind") {
                 continue;
             }
             let mut after = giga.clone();
-            after.take(id, &change);
+            after.follow_hint(id, &change);
             settle(&mut after);
             prop_assert_eq!(after.holding([id]), [id], "{}: {}", constraint, change);
         }

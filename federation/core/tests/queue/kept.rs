@@ -1,4 +1,5 @@
-//! Nodes are reserved for a job that would be passed over; some jobs may start there meanwhile.
+//! Backfill: nodes are held for a job that would otherwise starve, and short jobs may use them
+//! meanwhile.
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeFacts, Outcome};
 use specs::wire::client::JobState;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 const GANG: u128 = 1_000;
 
@@ -20,14 +21,14 @@ fn limited(account: &str, seconds: u64) -> JobSpec {
     JobSpec { time_limit: Millis(seconds * 1_000), ..job(account, 1, 1) }
 }
 
-/// Two nodes of one GPU each, of which a job of that kind holds the first, and a gang that needs
-/// both. It has been looked at, and so has what it may have.
+/// Two nodes with one GPU each. `first` runs on one, and a gang waits for both. The leader has
+/// decided which nodes to hold for it.
 fn a_gang_waits_for(first: JobSpec) -> Site {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 1);
-    site.node("n2", "b200", 1);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 1);
+    site.add_node("n2", "b200", 1);
     for account in ["acme", "beta"] {
-        site.quota(account, None, 0, 100);
+        site.set_quota(account, None, 0, 100);
     }
     site.submit(0, first);
     site.poll();
@@ -38,7 +39,7 @@ fn a_gang_waits_for(first: JobSpec) -> Site {
     site
 }
 
-/// Every ten seconds the job that runs longest ends, and one more is submitted.
+/// Every ten seconds the oldest running job ends, and one more is submitted.
 fn steps_until_the_gang_runs(site: &mut Site, steps: Range<u64>) -> Option<u64> {
     for step in steps {
         site.submit(100 + u128::from(step), job("acme/a", 1, 1));
@@ -65,7 +66,7 @@ fn a_gang_does_not_starve_under_a_stream_of_small_jobs() {
 #[test]
 fn who_cannot_be_forecast_is_passed_over_no_longer_than_the_site_is_patient() {
     let mut site = a_gang_waits_for(job("acme/a", 1, 1));
-    // Nothing is learnt from jobs that ran no time at all.
+    // Jobs with a run time of zero provide no forecast.
     for step in 0..100 {
         site.submit(100 + step, job("acme/a", 1, 1));
         site.poll();
@@ -118,7 +119,7 @@ fn nothing_is_kept_for_whom_quota_holds_back() {
     site.submit(1, job("acme/a", 1, 1));
     site.poll();
     assert_eq!(site.holding([1]), [], "kept for the gang");
-    site.quota("beta", None, 0, 1);
+    site.set_quota("beta", None, 0, 1);
     site.poll();
     assert_eq!(site.holding([1]), [1]);
 }
@@ -135,12 +136,11 @@ fn what_is_kept_is_kept_for_who_goes_first() {
     assert_eq!(site.holding([1, GANG]), [1]);
 }
 
-/// Two nodes of two GPUs in each of two racks; on each one GPU is taken for as many seconds as its number
-/// says. Returns the nodes that a waiting job keeps for itself, and from when on.
+/// Two racks with two nodes of two GPUs each. On node n, one GPU is busy for n × 100 s. Returns the
+/// nodes that are held for a queued job, and its forecast start.
 fn kept_for(needs: NodeRequirements, nodes: u32) -> Option<(Vec<String>, u64)> {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
-    site.quota("acme", None, 0, 100);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
+    site.set_quota("acme", None, 0, 100);
     for nth in 1..=4 {
         let rack = if nth % 2 == 0 { "even" } else { "odd" };
         let facts = NodeFacts {
@@ -150,7 +150,7 @@ fn kept_for(needs: NodeRequirements, nodes: u32) -> Option<(Vec<String>, u64)> {
             memory_mib: 8_000,
             ..NodeFacts::default()
         };
-        site.node_that_says(&format!("n{nth}"), "b200", 2, facts);
+        site.add_node_with(&format!("n{nth}"), "b200", 2, facts);
         let cpus = NodeRequirements { cpu_milli: 5_000, ..NodeRequirements::default() };
         let spec = limited("acme/a", 100 * nth);
         site.submit(nth.into(), JobSpec { needs: OrDefault(cpus), ..spec });
@@ -187,10 +187,9 @@ fn nodes_are_kept_for_whatever_a_gang_names() {
 
 #[test]
 fn who_can_never_start_takes_nobodys_nodes_away() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
-    site.quota("acme", None, 0, 100);
-    site.node("n1", "b200", 4);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
+    site.set_quota("acme", None, 0, 100);
+    site.add_node("n1", "b200", 4);
     site.submit(1, JobSpec { gpus_per_node: GpuCount(2), ..limited("acme/a", 1_000) });
     site.poll();
     // Declared GPUs have no proof.
@@ -207,12 +206,12 @@ fn who_can_never_start_takes_nobodys_nodes_away() {
     assert_eq!(site.holding([1, 2, 3, GANG]), [1], "the node is kept for the gang");
 }
 
-/// What `job why` says, 10, 20 and 40 s after its start, about the wait behind a job whose account has
-/// run only jobs of one second.
+/// The forecasts of `job why` for a job that waits behind `running`, 10, 20 and 40 s after that
+/// started. The account has only run jobs of one second before.
 fn forecasts_behind(running: JobSpec) -> Vec<String> {
-    let mut site = Site::found("berlin");
-    site.quota("acme", None, 0, 100);
-    site.node("n1", "b200", 1);
+    let mut site = Site::new("berlin");
+    site.set_quota("acme", None, 0, 100);
+    site.add_node("n1", "b200", 1);
     for id in 1..=5 {
         site.submit(id, job("acme/a", 1, 1));
         site.poll();

@@ -11,12 +11,10 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, DesiredState, Ending, Outcome};
 use specs::wire::client::JobState;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 fn site() -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::FEATURES);
-    site
+    Site::builder("berlin").version(ClusterVersion::FEATURES).build()
 }
 
 fn support_all_features(site: &mut Site, node: &str) {
@@ -38,7 +36,7 @@ fn running_driver_job(nodes: u32) -> Site {
     let mut site = site();
     for nth in 1..=nodes {
         let node = format!("n{nth}");
-        site.node(&node, "b200", 1);
+        site.add_node(&node, "b200", 1);
         support_all_features(&mut site, &node);
     }
     site.submit(1, driver_job(nodes));
@@ -140,7 +138,7 @@ fn a_job_whose_feature_was_dropped_by_an_older_site_is_invalid() {
 #[test]
 fn a_job_waits_for_nodes_that_support_its_features() {
     let mut site = site();
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     site.submit(1, driver_job(1));
     site.poll();
     assert_eq!(site.state_of(1), JobState::Queued);
@@ -157,11 +155,11 @@ fn a_job_waits_for_nodes_that_support_its_features() {
 #[test]
 fn an_agent_downgraded_after_placement_gets_no_launch() {
     let mut site = site();
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     support_all_features(&mut site, "n1");
     site.submit(1, driver_job(1));
     site.poll();
-    let without_features = site.report("n1".parse().unwrap(), Vec::new());
+    let without_features = site.report_checkpoints("n1".parse().unwrap(), Vec::new());
     let orders =
         site.leader.node_orders(Instant(site.now), &site.state, &without_features).unwrap();
     assert_eq!(orders.leases[0].want, DesiredState::Stop);
@@ -171,14 +169,14 @@ fn an_agent_downgraded_after_placement_gets_no_launch() {
 #[test]
 fn leases_on_one_node_have_different_ports() {
     let mut site = site();
-    site.node("n1", "b200", 40);
+    site.add_node("n1", "b200", 40);
     for id in 1..=40 {
         site.submit(id, job("ada", 1, 1));
     }
     site.poll();
     let ports: BTreeSet<u32> = (1..=40).map(|id| lease_of(&site, id).first_port).collect();
     assert_eq!(ports.len(), 40);
-    // Enough further leases that the blocks come round again.
+    // Enough further leases that the port blocks wrap around.
     for id in 41..=700 {
         end_part(&mut site, id - 1, 0, Outcome::exited(0, 0));
         site.submit(id, job("ada", 1, 1));
@@ -192,8 +190,8 @@ fn leases_on_one_node_have_different_ports() {
 #[test]
 fn a_gang_knows_the_addresses_of_its_nodes() {
     let mut site = site();
-    site.node("n1", "b200", 1);
-    site.node("n2", "b200", 1);
+    site.add_node("n1", "b200", 1);
+    site.add_node("n2", "b200", 1);
     site.submit(1, job("ada", 2, 1));
     site.poll();
     assert_eq!(specs::host_list::expand(&lease_of(&site, 1).hosts).len(), 2);

@@ -1,4 +1,4 @@
-//! When a job leaves home, and what becomes of it if its host is cut off.
+//! When a job spills to a peer, and what happens to its loan if the host is cut off.
 
 use federation_core::{Command, JobPhase, Reply, SetSite, SuspectPeer};
 use specs::id::JobId;
@@ -9,12 +9,12 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Cause;
 use specs::wire::client::JobState;
 
-use crate::loans::{go_round, nodes_of, sites};
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::loans::{exchange, nodes_of, sites};
 
 const NOW: ClusterVersion = ClusterVersion::ENDINGS;
 
-/// Berlin's only GPU is taken by a job with that time limit; giga has granted some of its own.
+/// A job with that time limit holds Berlin's only GPU; giga has granted some GPUs.
 fn granted(time_limit: Millis) -> (Site, Site) {
     granted_at(NOW, time_limit)
 }
@@ -24,7 +24,7 @@ fn granted_at(version: ClusterVersion, time_limit: Millis) -> (Site, Site) {
     berlin.finish(1);
     // A grant is held, and idle.
     berlin.submit(2, job("acme", 1, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 2).len(), 1);
     berlin.submit(3, JobSpec { time_limit, grace: Millis(0), ..job("acme", 1, 1) });
     berlin.poll();
@@ -40,13 +40,13 @@ fn a_job_stays_for_a_gpu_that_is_forecast_to_come_free_within_what_leaving_costs
     berlin.poll();
     assert_eq!(berlin.state_of(4), JobState::Queued);
     berlin.now += 1_000;
-    go_round_once(&mut berlin, &mut giga);
+    exchange_once(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 4), [""; 0], "it stays");
     berlin.finish(3);
     berlin.poll();
     assert_eq!(berlin.holding([4]), [4]);
     assert_eq!(nodes_of(&berlin, 4), [""; 0], "at home");
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 5).len(), 1, "there was one GPU for two");
 }
 
@@ -54,19 +54,19 @@ fn a_job_stays_for_a_gpu_that_is_forecast_to_come_free_within_what_leaving_costs
 fn a_job_whose_forecast_was_wrong_leaves_soon() {
     let (mut berlin, mut giga) = granted(Millis(2_000));
     berlin.submit(4, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 4).len(), 1);
 }
 
 #[test]
 fn no_peer_is_asked_for_a_class_that_the_account_may_not_hold() {
     let (mut berlin, mut giga) = sites(NOW, NOW);
-    giga.node("g5", "rtx-pro-6000", 2);
+    giga.add_node("g5", "rtx-pro-6000", 2);
     // Its only one is held by the job that runs.
-    berlin.quota("acme", Some("b200"), 0, 1);
+    berlin.set_quota("acme", Some("b200"), 0, 1);
     berlin.submit(2, job("acme", 1, 2));
     for _ in 0..12 {
-        go_round_once(&mut berlin, &mut giga);
+        exchange_once(&mut berlin, &mut giga);
         let slots = giga.state.grants.values().flat_map(|grant| &grant.slots);
         let nodes: Vec<String> = slots.map(|slot| slot.node.to_string()).collect();
         assert!(nodes.iter().all(|node| node == "g5"), "{nodes:?}");
@@ -76,17 +76,17 @@ fn no_peer_is_asked_for_a_class_that_the_account_may_not_hold() {
     assert_eq!(nodes_of(&berlin, 2), ["g5"]);
 }
 
-fn go_round_once(berlin: &mut Site, giga: &mut Site) {
-    giga.ask_home(berlin);
+fn exchange_once(berlin: &mut Site, giga: &mut Site) {
+    giga.report_to(berlin);
     berlin.poll();
     giga.poll();
 }
 
-/// A loan that giga has not heard of, or has, and giga is cut off.
+/// Draws a loan, and cuts giga off before or after the loan was sent to it.
 fn cut(is_heard: bool) -> Site {
     let (mut berlin, mut giga) = granted(Millis(0));
     berlin.submit(4, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 4).len(), 1);
     // The grant that it was drawn on has another GPU.
     berlin.submit(5, job("acme", 1, 1));
@@ -96,7 +96,7 @@ fn cut(is_heard: bool) -> Site {
         }
         berlin.poll();
         if nodes_of(&berlin, 5).is_empty() {
-            go_round_once(&mut berlin, &mut giga);
+            exchange_once(&mut berlin, &mut giga);
             berlin.now += 500;
         }
     }
@@ -105,8 +105,8 @@ fn cut(is_heard: bool) -> Site {
         let home = berlin.state.own().unwrap().clone();
         let now = specs::unit::Instant(giga.now);
         let report = giga.leader.ask_peer(now, &giga.state, &home).unwrap();
-        berlin.hears(&report);
-        // The answer is lost, which nobody here knows.
+        berlin.receive(&report);
+        // The answer is lost, which the home cannot know.
         let _ = berlin.leader.peer_orders(&berlin.state, &report).unwrap();
     }
     let peer = "giga".parse().unwrap();
@@ -138,21 +138,21 @@ fn a_loan_that_was_named_stays_until_it_has_run_out() {
 fn nothing_is_proposed_for_a_cut_off_peer_that_the_sites_version_refuses() {
     let (mut berlin, mut giga) = granted_at(ClusterVersion::PEER_PROOFS, Millis(0));
     berlin.submit(4, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     berlin.submit(5, job("acme", 1, 1));
     for _ in 0..40 {
         berlin.poll();
         if !nodes_of(&berlin, 5).is_empty() {
             break;
         }
-        go_round_once(&mut berlin, &mut giga);
+        exchange_once(&mut berlin, &mut giga);
         berlin.now += 500;
     }
     let peer = "giga".parse().unwrap();
     assert_eq!(berlin.apply(Command::SuspectPeer(SuspectPeer { peer })), Reply::Done);
     for _ in 0..100 {
         berlin.now += 1_000;
-        let commands = berlin.proposes();
+        let commands = berlin.proposals();
         let early = commands.iter().find(|it| it.since() > berlin.state.version);
         assert_eq!(early, None);
         commands.into_iter().for_each(|it| drop(berlin.apply(it)));
@@ -163,14 +163,14 @@ fn nothing_is_proposed_for_a_cut_off_peer_that_the_sites_version_refuses() {
 fn a_site_that_lends_nothing_more_takes_no_new_guest_and_keeps_those_it_has() {
     let (mut berlin, mut giga) = granted(Millis(0));
     berlin.submit(4, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(nodes_of(&berlin, 4).len(), 1);
     let lend = Some(LendRules { rules: Vec::new() });
     let terms = TermsChange::default();
     assert_eq!(giga.apply(Command::SetSite(SetSite { terms, lend })), Reply::Done);
     berlin.submit(5, job("acme", 1, 1));
     for _ in 0..4 {
-        go_round(&mut berlin, &mut giga);
+        exchange(&mut berlin, &mut giga);
     }
     assert_eq!(nodes_of(&berlin, 5), [""; 0]);
     assert_eq!(nodes_of(&berlin, 4).len(), 1);

@@ -1,5 +1,9 @@
-//! Quota and order of the queue: one site, or a home with a host, and many accounts.
+//! Scheduling at one site, or at a home with a host: quota, queue order, preemption, reservations,
+//! loans and their explanations.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+#[path = "../common/mod.rs"]
+mod common;
 
 mod astray;
 mod behind;
@@ -24,4 +28,3 @@ mod sized;
 mod turns;
 mod twins;
 mod verdict;
-mod world;

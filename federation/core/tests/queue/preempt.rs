@@ -1,4 +1,4 @@
-//! Preemption: which job is stopped for which, and what becomes of both.
+//! Preemption: the choice of victims, and what happens to both sides.
 
 use federation_core::{
     AttemptKey, Command, JobPhase, PREEMPTIONS_MAX, PreemptJobs, Reply, SPARED_FOR, State,
@@ -12,7 +12,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Checkpoint, Ending, NodeFacts, Outcome};
 use specs::wire::client::{JobState, JobView};
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 fn urgent(nodes: u32, gpus: u32) -> JobSpec {
     JobSpec { priority: 90, account: None, ..job("acme", nodes, gpus) }
@@ -22,11 +22,11 @@ fn plain(nodes: u32, gpus: u32) -> JobSpec {
     JobSpec { priority: 50, account: None, ..job("acme", nodes, gpus) }
 }
 
-/// Nodes of that many GPUs each, and what is submitted to them, one after the other, a second apart.
+/// A site whose nodes have these numbers of GPUs. The jobs are started in order, a second apart.
 fn full(nodes: &[u16], jobs: Vec<JobSpec>) -> Site {
-    let mut site = Site::preempting("berlin");
+    let mut site = Site::builder("berlin").version(ClusterVersion::PREEMPTION).build();
     for (nth, gpus) in nodes.iter().enumerate() {
-        site.node(&format!("n{nth}"), "b200", *gpus);
+        site.add_node(&format!("n{nth}"), "b200", *gpus);
     }
     for (id, spec) in (0..).zip(jobs) {
         site.submit(id, spec);
@@ -37,7 +37,7 @@ fn full(nodes: &[u16], jobs: Vec<JobSpec>) -> Site {
     site
 }
 
-/// The ids of those that are being stopped.
+/// The jobs among `ids` that are stopping.
 fn stopping(site: &Site, ids: std::ops::Range<u128>) -> Vec<u128> {
     ids.filter(|id| site.state_of(*id) == JobState::Stopping).collect()
 }
@@ -46,7 +46,7 @@ fn stopped() -> Outcome {
     Outcome::of(Ending::Stopped, "as ordered")
 }
 
-/// Looks until nothing more is to be done at this moment.
+/// Polls until the leader has nothing more to propose for now.
 fn settle(site: &mut Site) {
     site.poll();
     site.poll();
@@ -114,14 +114,14 @@ fn what_was_saved_is_not_lost_and_who_loses_least_leaves() {
     site.end(0, Millis(10), &Outcome { saved_at, ..stopped() });
     assert_eq!(view(&site, 0).saved_at, Some(saved_at), "it saved once more, and waits");
 
-    // A large gang that has just saved loses less than a small job that never did.
+    // A large gang with a fresh checkpoint loses less than a small job without one.
     let mut site = full(&[4, 4], vec![plain(2, 3), plain(1, 1), plain(1, 1)]);
     site.now += 600 * minute;
     site.save(0, site.now);
     site.submit(9, urgent(1, 1));
     settle(&mut site);
     assert_eq!(stopping(&site, 0..3), [0]);
-    // And to start again costs something, too: so of the young the smallest leaves.
+    // A restart has a cost too, so among young jobs the smallest is the victim.
     let mut site = full(&[4, 4], vec![plain(2, 3), plain(1, 1), plain(1, 1)]);
     site.save(0, site.now);
     site.submit(9, urgent(1, 1));
@@ -146,16 +146,16 @@ fn only_the_attempt_that_runs_counts_and_only_where_it_runs() {
     let second = lease(&site, 1);
     let here = node(&site, 0);
     let there = node(&site, 1);
-    site.report(there.clone(), of(first));
+    site.report_checkpoints(there.clone(), of(first));
     assert_eq!(view(&site, 0).saved_at, None, "another node knows nothing of it");
-    site.report(here.clone(), of(first));
-    site.report(there, of(second));
+    site.report_checkpoints(here.clone(), of(first));
+    site.report_checkpoints(there, of(second));
     assert_eq!([0, 1].map(|id| view(&site, id).saved_at), [Some(at), Some(at)]);
     site.end(0, Millis(10), &Outcome::of(Ending::Lost, "its agent ended"));
     site.poll();
     assert_ne!(lease(&site, 0), first, "it runs anew");
     assert_eq!(view(&site, 0).saved_at, None);
-    site.report(here, vec![]);
+    site.report_checkpoints(here, vec![]);
     assert_eq!(view(&site, 1).saved_at, Some(at), "each node tells of itself alone");
 }
 
@@ -164,9 +164,9 @@ fn view(site: &Site, id: u128) -> JobView {
     job_view(&site.state, job, Some((&site.leader, Instant(site.now))))
 }
 
-/// A site whose nodes have 8 CPUs and two GPUs each and stand in a rack of that name, and are full.
+/// A full site with one node in each named rack. Each node has 8 CPUs and two GPUs.
 fn racks(names: &[&str], cpu_milli: u32) -> Site {
-    let mut site = Site::preempting("berlin");
+    let mut site = Site::builder("berlin").version(ClusterVersion::PREEMPTION).build();
     for (id, rack) in (0..).zip(names) {
         let facts = NodeFacts {
             cpu_milli: 8_000,
@@ -175,7 +175,7 @@ fn racks(names: &[&str], cpu_milli: u32) -> Site {
             attributes: [("rack".to_owned(), (*rack).to_owned())].into(),
             ..NodeFacts::default()
         };
-        site.node_that_says(&format!("n{id}"), "b200", 2, facts);
+        site.add_node_with(&format!("n{id}"), "b200", 2, facts);
         site.submit(
             id,
             needy(plain(1, 2), NodeRequirements { cpu_milli, ..NodeRequirements::default() }),
@@ -193,7 +193,7 @@ fn needy(spec: JobSpec, needs: NodeRequirements) -> JobSpec {
 
 #[test]
 fn only_who_is_on_nodes_that_will_do_is_stopped() {
-    // The last one has lost least, and stands where the urgent one may not.
+    // The last job would be the cheapest victim, but the urgent job may not use its node.
     let mut site = racks(&["a", "b", "a"], 1_000);
     let attributes = [("rack".to_owned(), "b".to_owned())].into();
     site.submit(
@@ -216,7 +216,7 @@ fn a_gang_that_must_stand_together_has_one_place_cleared_for_it() {
         needy(urgent(2, 2), NodeRequirements { together, ..NodeRequirements::default() }),
     );
     settle(&mut site);
-    // Both of b began later than both of a; c has no room for two.
+    // Both jobs in rack b started later than those in a; rack c has only one node.
     assert_eq!(stopping(&site, 0..5), [1, 3]);
     for id in [1, 3] {
         site.end(id, Millis(10), &stopped());
@@ -229,7 +229,7 @@ fn a_gang_that_must_stand_together_has_one_place_cleared_for_it() {
 fn who_has_the_cpu_leaves_too_and_nobody_leaves_where_there_is_not_enough() {
     let mut site = racks(&["a"], 2_000);
     site.finish(0);
-    // One GPU is free all the while; what is short is CPU.
+    // One GPU is free all the time; CPU is scarce.
     site.submit(
         1,
         needy(plain(1, 1), NodeRequirements { cpu_milli: 6_000, ..NodeRequirements::default() }),
@@ -264,8 +264,8 @@ fn what_was_freed_for_a_job_that_cannot_have_it_is_everybody_s() {
     );
     settle(&mut site);
     site.end(0, Millis(10), &stopped());
-    // The node says by now that it is another.
-    site.register("n0", 2, ("b200", 2), NodeFacts { cpu_milli: 8_000, ..NodeFacts::default() });
+    // The node restarts without the attribute.
+    site.register("n0", 2, "b200", 2, NodeFacts { cpu_milli: 8_000, ..NodeFacts::default() });
     for _ in 0..3 {
         settle(&mut site);
     }
@@ -402,10 +402,10 @@ fn a_cancel_of_who_is_being_stopped_is_a_cancel() {
 
 #[test]
 fn an_account_gets_back_what_it_is_guaranteed_and_others_have_borrowed() {
-    let mut site = Site::preempting("berlin");
-    site.node("n1", "b200", 4);
-    site.quota("acme", None, 2, 4);
-    site.quota("beta", None, 1, 4);
+    let mut site = Site::builder("berlin").version(ClusterVersion::PREEMPTION).build();
+    site.add_node("n1", "b200", 4);
+    site.set_quota("acme", None, 2, 4);
+    site.set_quota("beta", None, 1, 4);
     for id in 0..4 {
         site.submit(id, job("beta", 1, 1));
         site.poll();
@@ -428,11 +428,10 @@ fn an_account_gets_back_what_it_is_guaranteed_and_others_have_borrowed() {
 #[test]
 fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
     for version in [ClusterVersion::PREEMPTION, ClusterVersion::SITES] {
-        let mut site = Site::preempting("berlin");
-        site.raise_to(version);
-        site.node("n1", "b200", 4);
-        site.quota("acme", None, 1, 4);
-        site.quota("beta", None, 3, 4);
+        let mut site = Site::builder("berlin").version(version).build();
+        site.add_node("n1", "b200", 4);
+        site.set_quota("acme", None, 1, 4);
+        site.set_quota("beta", None, 3, 4);
         for id in 0..4 {
             site.submit(id, job("beta", 1, 1));
             site.poll();
@@ -453,7 +452,7 @@ fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
         let other = stops(&site.state, 11, 1);
         assert_eq!(site.apply(one), Reply::Done, "one GPU is more than it is guaranteed");
         let is_taken = site.apply(other) == Reply::Done;
-        // Members that check each command alone must go on to do so.
+        // Members of the earlier version must continue to check each command alone.
         assert_eq!(is_taken, version < ClusterVersion::SITES);
     }
 }
@@ -462,13 +461,13 @@ fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
 fn a_command_that_is_late_stops_nobody() {
     let mut site = full(&[2], vec![plain(1, 1), plain(1, 1)]);
     site.submit(9, urgent(1, 1));
-    let stops: Vec<Command> = site.proposes();
+    let stops: Vec<Command> = site.proposals();
     let [Command::PreemptJobs(it)] = stops.as_slice() else { panic!("{stops:?}") };
     let late = |site: &mut Site, it: &PreemptJobs| site.apply(Command::PreemptJobs(it.clone()));
     let other = it.victims[0].job == JobId(0);
     let (victim, spared) = if other { (0, 1) } else { (1, 0) };
 
-    // Another attempt, an equal, the job itself, twice the same, nobody.
+    // A wrong victim epoch, a wrong job epoch, a duplicate victim, no victim.
     let mut wrong = it.clone();
     wrong.victims[0].epoch.0 += 1;
     assert!(matches!(late(&mut site, &wrong), Reply::NoOp(_)));
@@ -482,7 +481,7 @@ fn a_command_that_is_late_stops_nobody() {
     assert!(matches!(late(&mut site, &wrong), Reply::NoOp(_)));
     assert_eq!(stopping(&site, 0..2), []);
 
-    // Once is enough; the same again, or after it started, does nothing.
+    // A repetition has no effect, before or after the job has started.
     assert_eq!(late(&mut site, it), Reply::Done);
     assert!(matches!(late(&mut site, it), Reply::NoOp(_)));
     let mut again = it.clone();
@@ -500,7 +499,7 @@ fn a_command_that_is_late_stops_nobody() {
 fn the_log_stops_nobody_who_may_not_be_stopped() {
     let mut site = full(&[2], vec![plain(1, 1), urgent(1, 1)]);
     site.submit(9, urgent(1, 1));
-    let stops: Vec<Command> = site.proposes();
+    let stops: Vec<Command> = site.proposals();
     let [Command::PreemptJobs(it)] = stops.as_slice() else { panic!("{stops:?}") };
     assert_eq!(it.victims[0].job, JobId(0));
 
@@ -515,8 +514,8 @@ fn the_log_stops_nobody_who_may_not_be_stopped() {
 
 #[test]
 fn a_site_below_the_version_stops_nobody() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 1);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 1);
     site.submit(0, plain(1, 1));
     site.poll();
     site.submit(9, urgent(1, 1));

@@ -5,27 +5,25 @@ use federation_core::{
 };
 use specs::codec::{Blob, Message, OrDefault};
 use specs::gpu::{
-    BurnInTier, GpuHealth, GpuInfo, GpuReport, GpuState, HealthProof, InventorySource, ProofNeed,
+    BurnInTier, GpuHealth, GpuReport, GpuState, HealthProof, InventorySource, ProofNeed,
     ProofSummary, SignedProof,
 };
-use specs::id::{GpuIndex, HeartbeatSeq, Incarnation, JobId, Revision};
+use specs::id::{GpuIndex, Incarnation, JobId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::site::Trust;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{Inventory, NodeReport};
+use specs::wire::agent::NodeReport;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job, node_report};
 
 const HOUR: u64 = 3_600_000;
 const T2: BurnInTier = BurnInTier::T2;
 const T3: BurnInTier = BurnInTier::T3;
 
 pub(crate) fn proving(name: &str, version: ClusterVersion) -> Site {
-    let mut site = Site::found(name);
-    site.raise_to(version);
-    site.apply(Command::SetTrust(SetTrust { trust: Trust::Proven }));
-    site.quota("acme", None, 0, 99);
+    let mut site = Site::builder(name).version(version).trust(Trust::Proven).build();
+    site.set_quota("acme", None, 0, 99);
     site.now = 1_000 * HOUR;
     site
 }
@@ -57,7 +55,7 @@ pub(crate) fn proof_of(site: &Site, node: &str, index: u16, passed: &ProofSummar
     SignedProof { body: Blob(said.encode()), signature: blob(), certificate: blob() }
 }
 
-/// The node's agent says of each of its GPUs which tier it passed how many hours ago.
+/// The node's agent reports, for each GPU, the tier that it passed and how many hours ago.
 pub(crate) fn report(site: &mut Site, node: &str, proofs: &[(BurnInTier, u64)]) {
     let at = site.now;
     let gpus = (0u16..).zip(proofs).map(|(index, (tier, hours))| {
@@ -71,38 +69,18 @@ pub(crate) fn report(site: &mut Site, node: &str, proofs: &[(BurnInTier, u64)]) 
         GpuReport { health, proof, due: None, last: None, passed, earlier: None }
     });
     let health: Vec<GpuReport> = gpus.collect();
-    says(site, node, health);
+    report_health(site, node, health);
 }
 
 pub(crate) fn report_of(node: &str, health: Vec<GpuReport>) -> NodeReport {
-    NodeReport {
-        node: node.parse().unwrap(),
-        incarnation: Incarnation(1),
-        question: HeartbeatSeq(1),
-        obeyed: Revision(0),
-        answered: HeartbeatSeq(0),
-        inventory: Inventory {
-            source: InventorySource::Nvml,
-            gpus: Vec::<GpuInfo>::new(),
-            address: String::new(),
-            version: String::new(),
-            facts: OrDefault::default(),
-        },
-        attempts: vec![],
-        health,
-        heeds_permits: true,
-        checkpoints: Vec::new(),
-        trouble: None,
-        heeds_limits: true,
-        process: 0,
-        machine: 0,
-        reboot: None,
-        follows_renames: false,
-        features: Vec::new(),
-    }
+    let mut report = NodeReport { health, ..node_report(node) };
+    report.inventory.source = InventorySource::Nvml;
+    report.inventory.address.clear();
+    report.inventory.version.clear();
+    report
 }
 
-pub(crate) fn says(site: &mut Site, node: &str, health: Vec<GpuReport>) {
+pub(crate) fn report_health(site: &mut Site, node: &str, health: Vec<GpuReport>) {
     let report = report_of(node, health);
     let now = Instant(site.now);
     let at = Timestamp(site.now);
@@ -124,18 +102,18 @@ fn gpus_of(site: &Site, id: u128) -> Vec<(String, u16)> {
     gpus.collect()
 }
 
-pub(crate) fn wishes(commands: &[Command]) -> Vec<(String, Vec<u16>, BurnInTier)> {
-    let wish = |it: &Command| {
+pub(crate) fn burn_in_requests(commands: &[Command]) -> Vec<(String, Vec<u16>, BurnInTier)> {
+    let request = |it: &Command| {
         let Command::RequestBurnIns(RequestBurnIns { node, gpus, tier }) = it else { return None };
         Some((node.to_string(), gpus.iter().map(|gpu| gpu.0).collect(), *tier))
     };
-    commands.iter().filter_map(wish).collect()
+    commands.iter().filter_map(request).collect()
 }
 
 #[test]
 fn a_job_starts_only_on_gpus_whose_proofs_are_what_it_demands() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 4);
+    site.add_node("n1", "b200", 4);
     report(&mut site, "n1", &[(T2, 1), (T3, 30), (T3, 1), (T2, 30)]);
     site.submit(1, demands(1, 1, T3, 0));
     site.submit(2, demands(1, 1, T3, 24));
@@ -153,23 +131,23 @@ fn a_job_starts_only_on_gpus_whose_proofs_are_what_it_demands() {
 #[test]
 fn a_proof_that_grows_old_while_a_job_waits_will_not_do() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     report(&mut site, "n1", &[(T2, 23)]);
     site.submit(1, job("acme", 1, 1));
     site.poll();
     site.submit(2, demands(1, 1, T2, 24));
     site.now += 2 * HOUR;
-    // It was told again, which makes it no younger.
+    // A repeated report does not make the proof younger.
     report(&mut site, "n1", &[(T2, 25)]);
     site.finish(1);
     site.poll();
     assert_eq!(gpus_of(&site, 2), []);
-    // A plan that was made in time comes too late for the log.
+    // The proof is young enough for the plan, but too old when the plan is applied.
     let mut late = proving("giga", ClusterVersion::DEMANDS);
-    late.node("n1", "b200", 1);
+    late.add_node("n1", "b200", 1);
     report(&mut late, "n1", &[(T2, 23)]);
     late.submit(2, demands(1, 1, T2, 24));
-    let mut planned = late.proposes();
+    let mut planned = late.proposals();
     for command in &mut planned {
         if let Command::CommitPlan(plan) = command {
             plan.at = Timestamp(plan.at.0 + 2 * HOUR);
@@ -185,29 +163,29 @@ fn a_proof_that_grows_old_while_a_job_waits_will_not_do() {
 #[test]
 fn what_binds_is_told_and_burnt_in() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 2);
-    site.node("n2", "b200", 2);
+    site.add_node("n1", "b200", 2);
+    site.add_node("n2", "b200", 2);
     report(&mut site, "n1", &[(T2, 1), (T2, 1)]);
     report(&mut site, "n2", &[(T3, 30), (T2, 1)]);
     site.submit(1, demands(1, 2, T3, 24));
-    let commands = site.proposes();
+    let commands = site.proposals();
     let job = site.state.jobs.get(&JobId(1)).unwrap().clone();
     let told = why(&site.state, &mut site.leader, Instant(site.now), &job).remove(0);
     let expected = "4 of 4 free GPUs have no t3 proof younger than 24 h";
     assert_eq!(told.constraint, expected, "{told:?}");
-    let wished = wishes(&commands);
-    assert_eq!(wished, [("n1".to_owned(), vec![0, 1], T3)], "as many as it needs, on one node");
+    let requested = burn_in_requests(&commands);
+    assert_eq!(requested, [("n1".to_owned(), vec![0, 1], T3)], "as many as it needs, on one node");
     for command in commands {
         site.apply(command);
     }
-    assert_eq!(wishes(&site.proposes()), [], "not again while they are wished");
+    assert_eq!(burn_in_requests(&site.proposals()), [], "not again while they are wished");
 }
 
 #[test]
 fn a_job_for_which_nodes_are_kept_has_them_burnt_in() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     for (id, node) in [(1, "n1"), (2, "n2")] {
-        site.node(node, "b200", 2);
+        site.add_node(node, "b200", 2);
         report(&mut site, node, &[(T3, 1), (T2, 1)]);
         site.submit(id, JobSpec { time_limit: Millis(HOUR), ..job("acme", 1, 2) });
         site.poll();
@@ -223,40 +201,40 @@ fn a_job_for_which_nodes_are_kept_has_them_burnt_in() {
     assert_eq!(site.leader.kept().map(|(job, ..)| job), Some(JobId(3)));
     site.finish(1);
     site.finish(2);
-    let wished = wishes(&site.proposes());
-    assert_eq!(wished, ["n1", "n2"].map(|node| (node.to_owned(), vec![1], T3)));
+    let requested = burn_in_requests(&site.proposals());
+    assert_eq!(requested, ["n1", "n2"].map(|node| (node.to_owned(), vec![1], T3)));
 }
 
 #[test]
 fn nothing_is_wished_that_would_come_too_late_or_to_nobody() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 8);
+    site.add_node("n1", "b200", 8);
     report(&mut site, "n1", &[(T2, 1); 8]);
     // The first of eight is too old when the last has passed.
     let mut spec = demands(1, 8, T3, 0);
     spec.needs.0.proof.as_mut().unwrap().age_max = Millis(HOUR / 2);
     site.submit(1, spec);
-    assert_eq!(wishes(&site.proposes()), []);
-    // Nothing can burn in what was only declared.
+    assert_eq!(burn_in_requests(&site.proposals()), []);
+    // Declared GPUs cannot be burnt in.
     let mut declared = proving("hall", ClusterVersion::DEMANDS);
     declared.apply(Command::SetTrust(SetTrust { trust: Trust::Declared }));
-    declared.node("n1", "b200", 8);
+    declared.add_node("n1", "b200", 8);
     report(&mut declared, "n1", &[]);
     declared.submit(1, demands(1, 1, T2, 1));
-    assert_eq!(wishes(&declared.proposes()), []);
+    assert_eq!(burn_in_requests(&declared.proposals()), []);
     // An agent of an earlier release would not answer.
     let mut other = proving("giga", ClusterVersion::DEMANDS);
-    other.node("n1", "b200", 1);
+    other.add_node("n1", "b200", 1);
     report(&mut other, "n1", &[(T2, 1)]);
     other.leader = Leader::new(Instant(other.now), 2);
     other.submit(1, demands(1, 1, T3, 24));
-    assert_eq!(wishes(&other.proposes()), []);
+    assert_eq!(burn_in_requests(&other.proposals()), []);
 }
 
 #[test]
 fn below_the_version_nothing_of_it_is_kept() {
     let mut site = proving("berlin", ClusterVersion::SITES);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     report(&mut site, "n1", &[(T3, 1)]);
     let proven = |site: &Site| {
         site.state
@@ -282,14 +260,14 @@ fn below_the_version_nothing_of_it_is_kept() {
         passed: None,
         earlier: None,
     };
-    says(&mut site, "n1", vec![told]);
+    report_health(&mut site, "n1", vec![told]);
     assert_eq!(proven(&site), 0, "and forgotten with the proof");
 }
 
 #[test]
 fn a_proof_is_shown_once_the_log_agrees_with_it() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     let said = HealthProof {
         site: "berlin".parse().unwrap(),
         node: "n1".parse().unwrap(),
@@ -319,7 +297,7 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
     assert_eq!(shown(&site), (Some(GpuState::Discovered), None, false), "the leader alone knows");
     commands.into_iter().for_each(|it| drop(site.apply(it)));
     assert_eq!(shown(&site), (Some(GpuState::Healthy), Some(T2), true));
-    // Quarantined in the log, whatever the leader still remembers.
+    // The log says quarantined, although the leader still has the proof.
     let found = GpuHealth::new(GpuIndex(0), GpuState::Quarantined, "it is lost");
     let record = RecordHealth {
         node: "n1".parse().unwrap(),
@@ -336,7 +314,7 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
 #[test]
 fn the_age_of_a_proof_is_right_again_after_the_clock_of_the_site_was_set() {
     let mut site = proving("berlin", ClusterVersion::PEER_PROOFS);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     let passed_at = Timestamp(site.now - HOUR);
     let tell = |site: &mut Site, minutes: u64| {
         let ago = Millis(HOUR + minutes * 60_000);
@@ -345,7 +323,7 @@ fn the_age_of_a_proof_is_right_again_after_the_clock_of_the_site_was_set() {
         let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
         let passed = Some(passed);
         let report = GpuReport { health, proof, due: None, last: None, passed, earlier: None };
-        says(site, "n1", vec![report]);
+        report_health(site, "n1", vec![report]);
         let node = site.state.nodes.values().next().unwrap();
         node.gpus[0].proven.clone().unwrap()
     };
@@ -364,12 +342,12 @@ fn the_age_of_a_proof_is_right_again_after_the_clock_of_the_site_was_set() {
 #[test]
 fn who_lets_a_suspect_go_does_not_let_it_go_of_a_fault_that_comes_later() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     let say = |site: &mut Site, state| {
         let health = GpuHealth::new(GpuIndex(0), state, "why");
         let none =
             GpuReport { health, proof: None, due: None, last: None, passed: None, earlier: None };
-        says(site, "n1", vec![none]);
+        report_health(site, "n1", vec![none]);
     };
     let let_go = |site: &mut Site| {
         let it = CordonGpu { node: "n1".parse().unwrap(), index: GpuIndex(0), why: None };

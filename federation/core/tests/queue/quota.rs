@@ -1,4 +1,4 @@
-//! No account holds more than it may, whatever is free and whoever proposes.
+//! No account exceeds its quota, regardless of free capacity and of stale plans.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use specs::unit::{GpuCount, Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::JobState;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 #[test]
 fn an_account_and_those_below_it_hold_no_more_than_it_may() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 8);
-    site.quota("acme", None, 0, 5);
-    site.quota("acme/vision", None, 0, 3);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 8);
+    site.set_quota("acme", None, 0, 5);
+    site.set_quota("acme/vision", None, 0, 3);
     for id in 0..4 {
         site.submit(id, job("acme/vision/ada", 1, 1));
     }
@@ -39,10 +39,10 @@ fn an_account_and_those_below_it_hold_no_more_than_it_may() {
 
 #[test]
 fn a_limit_of_one_class_leaves_the_others_open() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 4);
-    site.node("n2", "rtx-pro-6000", 4);
-    site.quota("acme", Some("b200"), 0, 1);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 4);
+    site.add_node("n2", "rtx-pro-6000", 4);
+    site.set_quota("acme", Some("b200"), 0, 1);
     for id in 0..4 {
         site.submit(id, job("acme/a", 1, 1));
     }
@@ -58,14 +58,14 @@ fn a_limit_of_one_class_leaves_the_others_open() {
 
 #[test]
 fn a_plan_that_is_stale_is_rechecked_against_quota() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 8);
-    site.quota("acme", None, 0, 8);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 8);
+    site.set_quota("acme", None, 0, 8);
     site.submit(1, job("acme/a", 1, 4));
     site.submit(2, job("acme/a", 1, 4));
-    let plan = site.proposes();
+    let plan = site.proposals();
     // Lowered between the plan and its commit.
-    site.quota("acme", None, 0, 4);
+    site.set_quota("acme", None, 0, 4);
     let replies: Vec<Reply> = plan.into_iter().map(|it| site.apply(it)).collect();
     assert_eq!(replies, [Reply::Placed { taken: 1, dropped: 1 }]);
     assert_eq!(site.holding([1, 2]), [1]);
@@ -73,18 +73,18 @@ fn a_plan_that_is_stale_is_rechecked_against_quota() {
 
 #[test]
 fn loans_count_at_home_also_while_the_host_is_silent() {
-    let mut berlin = Site::found("berlin");
-    let mut giga = Site::found("giga");
-    berlin.node("n1", "b200", 1);
-    giga.node("g1", "b200", 8);
+    let mut berlin = Site::new("berlin");
+    let mut giga = Site::new("giga");
+    berlin.add_node("n1", "b200", 1);
+    giga.add_node("g1", "b200", 8);
     berlin.join("giga");
     giga.join("berlin");
-    berlin.quota("acme", None, 0, 3);
+    berlin.set_quota("acme", None, 0, 3);
     for id in 0..5 {
         berlin.submit(id, job("acme/a", 1, 1));
     }
     for _ in 0..6 {
-        giga.ask_home(&mut berlin);
+        giga.report_to(&mut berlin);
         berlin.poll();
         giga.poll();
     }
@@ -100,14 +100,14 @@ fn loans_count_at_home_also_while_the_host_is_silent() {
 
 #[test]
 fn what_is_lowered_below_its_use_takes_nothing_away_and_gives_nothing_new() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 8);
-    site.quota("acme", None, 0, 4);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 8);
+    site.set_quota("acme", None, 0, 4);
     for id in 0..5 {
         site.submit(id, job("acme/a", 1, 1));
     }
     site.poll();
-    site.quota("acme", None, 0, 2);
+    site.set_quota("acme", None, 0, 2);
     site.poll();
     assert_eq!(site.holding(0..5), [0, 1, 2, 3]);
     site.finish(0);
@@ -125,9 +125,9 @@ fn what_is_lowered_below_its_use_takes_nothing_away_and_gives_nothing_new() {
 
 #[test]
 fn jobs_that_quota_holds_back_do_not_hold_back_others() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 2);
-    site.quota("acme", None, 0, 1);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 2);
+    site.set_quota("acme", None, 0, 1);
     site.submit(0, JobSpec { priority: 90, ..job("acme/a", 1, 2) });
     site.submit(1, job("ada", 1, 2));
     site.poll();
@@ -136,8 +136,8 @@ fn jobs_that_quota_holds_back_do_not_hold_back_others() {
 
 #[test]
 fn of_an_array_no_more_run_than_may() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 8);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 8);
     site.submit(10, JobSpec { array: 6, array_running_max: 2, ..job("ada", 1, 1) });
     site.submit(20, job("ada", 1, 1));
     site.poll();
@@ -149,8 +149,8 @@ fn of_an_array_no_more_run_than_may() {
 
 #[test]
 fn an_account_that_nobody_made_is_refused() {
-    let mut site = Site::found("berlin");
-    site.quota("acme", None, 0, 1);
+    let mut site = Site::new("berlin");
+    site.set_quota("acme", None, 0, 1);
     let Reply::Refused(fault) = site.submit(1, job("amce/vision", 1, 1)) else { panic!() };
     assert_eq!(fault.code, FaultCode::NotFound);
     assert!(fault.message.contains("amce/vision"), "{fault:?}");
@@ -160,19 +160,19 @@ fn an_account_that_nobody_made_is_refused() {
 
 #[test]
 fn a_guarantee_above_the_limit_is_refused() {
-    let mut site = Site::found("berlin");
-    let Reply::Refused(fault) = site.set("acme", None, 5, 4) else { panic!() };
+    let mut site = Site::new("berlin");
+    let Reply::Refused(fault) = site.try_set_quota("acme", None, 5, 4) else { panic!() };
     assert_eq!(fault.message, "5 GPUs cannot be guaranteed: no more than 4 may be held");
 }
 
 #[test]
 fn what_ran_before_the_site_counted_classes_counts_from_then_on() {
-    let mut site = Site::first_version("berlin");
-    site.node("n1", "b200", 8);
+    let mut site = Site::builder("berlin").version(ClusterVersion::FIRST).build();
+    site.add_node("n1", "b200", 8);
     site.submit(1, JobSpec { account: None, ..job("ada", 1, 4) });
     site.poll();
     assert_eq!(quota_views(&site.state, Timestamp(0))[0].used, [], "no class is known");
-    site.raise();
+    site.raise_to(ClusterVersion::QUEUEING);
     let view = &quota_views(&site.state, Timestamp(0))[0];
     let used: Vec<(&str, u32)> =
         view.used.iter().map(|it| (it.class.as_str(), it.gpus.0)).collect();
@@ -181,14 +181,14 @@ fn what_ran_before_the_site_counted_classes_counts_from_then_on() {
 
 #[test]
 fn a_host_lends_what_its_own_waiting_jobs_cannot_use() {
-    let mut berlin = Site::found("berlin");
-    let mut giga = Site::found("giga");
+    let mut berlin = Site::new("berlin");
+    let mut giga = Site::new("giga");
     for (name, class, gpus) in [("m1", "b200", 2), ("m2", "h100", 1)] {
-        giga.node(name, class, gpus);
+        giga.add_node(name, class, gpus);
     }
-    berlin.node("n1", "b200", 1);
+    berlin.add_node("n1", "b200", 1);
     for site in [&mut berlin, &mut giga] {
-        site.quota("acme", None, 0, 9);
+        site.set_quota("acme", None, 0, 9);
     }
     berlin.join("giga");
     giga.join("berlin");
@@ -207,7 +207,7 @@ fn a_host_lends_what_its_own_waiting_jobs_cannot_use() {
     for _ in 0..40 {
         berlin.poll();
         giga.poll();
-        giga.ask_home(&mut berlin);
+        giga.report_to(&mut berlin);
         for site in [&mut berlin, &mut giga] {
             site.now += 1_000;
         }
@@ -224,15 +224,14 @@ fn remove(site: &mut Site, account: &str) -> Reply {
 
 #[test]
 fn jobs_of_a_removed_account_start_only_once_it_is_set_up_again() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 8);
-    site.quota("left", None, 0, 1);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    site.add_node("n1", "b200", 8);
+    site.set_quota("left", None, 0, 1);
     for id in 0..3 {
         site.submit(id, job("left/team", 1, 1));
     }
     // The submitter's own account needs no quota, and does not wait behind the others.
-    site.quota("ada", None, 0, 1);
+    site.set_quota("ada", None, 0, 1);
     site.submit(3, job("ada", 1, 1));
     site.submit(4, job("ada", 1, 1));
     site.poll();
@@ -246,20 +245,19 @@ fn jobs_of_a_removed_account_start_only_once_it_is_set_up_again() {
     let why = queue_why(&site.state, &site.leader, Timestamp(site.now), job);
     assert!(why[0].constraint.contains("left/team was removed"), "{why:?}");
     assert!(why[0].change.contains("quota set left/team --weight 1"), "{why:?}");
-    site.quota("left/team", None, 0, 9);
+    site.set_quota("left/team", None, 0, 9);
     site.poll();
     assert_eq!(site.holding(0..5), [0, 1, 2, 3, 4]);
 }
 
 /// Twenty-four GPUs, all of them in use by jobs of the account.
 fn full_of(account: &str, guarantees: &[(&str, u32)]) -> Site {
-    let mut site = Site::preempting("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
     for node in ["n1", "n2", "n3"] {
-        site.node(node, "b200", 8);
+        site.add_node(node, "b200", 8);
     }
     for (account, guaranteed) in guarantees {
-        site.quota(account, None, *guaranteed, 99);
+        site.set_quota(account, None, *guaranteed, 99);
     }
     for id in 0..3 {
         site.submit(id, job(account, 1, 8));
@@ -269,7 +267,7 @@ fn full_of(account: &str, guarantees: &[(&str, u32)]) -> Site {
     site
 }
 
-/// How many of the first three jobs are stopped for three of the account.
+/// How many of the first three jobs are preempted for three jobs of the account.
 fn stopped_for(site: &mut Site, account: &str) -> usize {
     for id in 10..13 {
         site.submit(id, job(account, 1, 8));
@@ -300,11 +298,10 @@ fn an_account_keeps_no_more_than_the_one_above_it_is_due() {
 
 #[test]
 fn an_account_goes_first_only_up_to_the_guarantee_above_it() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 4);
-    site.quota("acme", None, 2, 99);
-    site.quota("acme/vision", None, 4, 99);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    site.add_node("n1", "b200", 4);
+    site.set_quota("acme", None, 2, 99);
+    site.set_quota("acme/vision", None, 4, 99);
     for id in 0..4 {
         site.submit(id, job("acme/vision", 1, 1));
     }
@@ -317,8 +314,8 @@ fn an_account_goes_first_only_up_to_the_guarantee_above_it() {
 
 #[test]
 fn a_slip_of_the_pen_in_an_account_is_told_with_the_one_that_was_meant() {
-    let mut site = Site::found("berlin");
-    site.quota("acme", None, 0, 1);
+    let mut site = Site::new("berlin");
+    site.set_quota("acme", None, 0, 1);
     let Reply::Refused(fault) = site.submit(1, job("amce/vision", 1, 1)) else { panic!() };
     assert!(fault.hint.starts_with("did you mean `acme/vision`?"), "{fault:?}");
     let none = no_quota(&site.state, &"acne".parse().unwrap(), None);
@@ -328,11 +325,11 @@ fn a_slip_of_the_pen_in_an_account_is_told_with_the_one_that_was_meant() {
 
 #[test]
 fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
-    let mut turku = Site::found("turku");
-    let mut giga = Site::found("giga");
+    let mut turku = Site::new("turku");
+    let mut giga = Site::new("giga");
     for site in [&mut turku, &mut giga] {
         site.raise_to(ClusterVersion::SITES);
-        site.node("n1", "b200", 8);
+        site.add_node("n1", "b200", 8);
     }
     let add = |site: &mut Site, name: &str| {
         let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
@@ -354,7 +351,7 @@ fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
     giga.join("turku");
     assert_eq!(check(&turku, "acme/corpus").unwrap_err().code, FaultCode::Busy, "giga may know it");
     for _ in 0..3 {
-        giga.ask_home(&mut turku);
+        giga.report_to(&mut turku);
         turku.now += 1_000;
         giga.now += 1_000;
     }
@@ -364,9 +361,9 @@ fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
 
 #[test]
 fn a_limit_that_cannot_be_what_was_meant_is_remarked_upon() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 8);
-    site.quota("acme", None, 4, 99);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 8);
+    site.set_quota("acme", None, 4, 99);
     let remarks = |account: &str, class: Option<&str>, guaranteed| {
         let class = class.map(|class| class.parse().unwrap());
         let limit = Limit { class, guaranteed: GpuCount(guaranteed), max: None };
@@ -380,8 +377,8 @@ fn a_limit_that_cannot_be_what_was_meant_is_remarked_upon() {
 
 #[test]
 fn an_account_uses_the_priorities_that_an_operator_gives_it() {
-    let mut site = Site::found("berlin");
-    site.quota("acme", None, 0, 99);
+    let mut site = Site::new("berlin");
+    site.set_quota("acme", None, 0, 99);
     let set = |account: &str, max, default| {
         let account = account.parse().unwrap();
         Command::SetPriorities(SetPriorities { account, max, default })
@@ -419,10 +416,9 @@ fn an_account_uses_the_priorities_that_an_operator_gives_it() {
 
 #[test]
 fn a_part_of_a_gpu_counts_as_a_part() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
-    site.node("n1", "b200", 8);
-    site.quota("class", None, 0, 1);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
+    site.add_node("n1", "b200", 8);
+    site.set_quota("class", None, 0, 1);
     let part = |gpu_milli| {
         let needs = OrDefault(NodeRequirements { gpu_milli, ..NodeRequirements::default() });
         JobSpec { needs, ..job("class", 1, 1) }
@@ -455,9 +451,9 @@ fn a_part_of_a_gpu_counts_as_a_part() {
 
 #[test]
 fn an_account_that_is_almost_one_with_limits_is_remarked() {
-    let mut site = Site::found("berlin");
+    let mut site = Site::new("berlin");
     for account in ["acme", "acme/vision", "beta/vision"] {
-        site.quota(account, None, 0, 4);
+        site.set_quota(account, None, 0, 4);
     }
     let said = |account: &str| account_remark(&site.state, &job(account, 1, 1));
     assert!(said("acme/visoin").contains("acme/vision has one"), "{}", said("acme/visoin"));

@@ -1,4 +1,6 @@
-//! Reserved nodes are the account's own for that time, and nobody else's.
+//! Reservations: during one, only its account uses its nodes.
+
+use std::ops::Range;
 
 use federation_core::{
     Command, CreateReservation, DeleteReservation, Reply, ReserveAsk, Window, choose, node_views,
@@ -11,17 +13,16 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::JobState;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 /// Nodes of two GPUs each.
 fn site(nodes: usize) -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
     for nth in 1..=nodes {
-        site.node(&format!("n{nth}"), "b200", 2);
+        site.add_node(&format!("n{nth}"), "b200", 2);
     }
     for account in ["acme", "beta"] {
-        site.quota(account, None, 0, 100);
+        site.set_quota(account, None, 0, 100);
     }
     site
 }
@@ -30,16 +31,16 @@ fn limited(account: &str, nodes: u32, seconds: u64) -> JobSpec {
     JobSpec { time_limit: Millis(seconds * 1_000), ..job(account, nodes, 2) }
 }
 
-/// Asks for so many GPUs from and to so many seconds from now.
-fn ask(site: &Site, name: &str, gpus: u32, (from, to): (u64, u64)) -> CreateReservation {
+/// A request for `gpus` GPUs during a window, in seconds from now.
+fn ask(site: &Site, name: &str, gpus: u32, window: Range<u64>) -> CreateReservation {
     CreateReservation {
         name: name.parse().unwrap(),
         account: "acme".parse().unwrap(),
         class: None,
         gpus: GpuCount(gpus),
         nodes: vec![],
-        start: Timestamp(site.now + from * 1_000),
-        end: Timestamp(site.now + to * 1_000),
+        start: Timestamp(site.now + window.start * 1_000),
+        end: Timestamp(site.now + window.end * 1_000),
         beside_jobs: false,
         by: "ops".into(),
         at: Timestamp(site.now),
@@ -53,7 +54,7 @@ fn chosen(site: &Site, mut it: CreateReservation) -> Result<CreateReservation, F
     Ok(it)
 }
 
-fn reserve(site: &mut Site, name: &str, gpus: u32, window: (u64, u64)) {
+fn reserve(site: &mut Site, name: &str, gpus: u32, window: Range<u64>) {
     let it = chosen(site, ask(site, name, gpus, window)).unwrap();
     assert_eq!(site.apply(Command::CreateReservation(it)), Reply::Done);
 }
@@ -66,7 +67,7 @@ fn nodes_of(site: &Site, id: u128) -> Vec<NodeId> {
 #[test]
 fn inside_its_window_only_the_account_s_jobs_run() {
     let mut site = site(2);
-    reserve(&mut site, "demo", 2, (0, 100));
+    reserve(&mut site, "demo", 2, 0..100);
     site.submit(0, limited("beta/b", 1, 10));
     site.submit(10, limited("beta/b", 1, 10));
     site.submit(20, job("acme/vision", 1, 2));
@@ -83,8 +84,8 @@ fn inside_its_window_only_the_account_s_jobs_run() {
 #[test]
 fn before_the_start_only_those_run_there_that_are_over_by_then() {
     let mut site = site(1);
-    reserve(&mut site, "demo", 2, (60, 100));
-    // No limit; a limit that reaches into it by its grace; one that does not.
+    reserve(&mut site, "demo", 2, 60..100);
+    // No limit; a limit whose grace period overlaps the reservation; a limit that does not.
     site.submit(0, job("beta/b", 1, 2));
     site.submit(10, limited("beta/b", 1, 60));
     site.poll();
@@ -101,7 +102,7 @@ fn before_the_start_only_those_run_there_that_are_over_by_then() {
 #[test]
 fn after_its_end_the_capacity_is_free() {
     let mut site = site(1);
-    reserve(&mut site, "demo", 2, (0, 100));
+    reserve(&mut site, "demo", 2, 0..100);
     site.submit(0, job("beta/b", 1, 2));
     site.poll();
     assert_eq!(site.state_of(0), JobState::Queued);
@@ -115,26 +116,26 @@ fn after_its_end_the_capacity_is_free() {
 #[test]
 fn one_that_cannot_be_met_is_refused_with_numbers() {
     let mut site = site(4);
-    reserve(&mut site, "first", 2, (0, 100));
+    reserve(&mut site, "first", 2, 0..100);
     site.submit(0, job("beta/b", 1, 2));
     site.poll();
-    let fault = chosen(&site, ask(&site, "second", 6, (50, 90))).unwrap_err();
+    let fault = chosen(&site, ask(&site, "second", 6, 50..90)).unwrap_err();
     assert_eq!(fault.code, FaultCode::Unplaceable);
     assert_eq!(
         fault.message,
         "6 GPUs cannot be reserved then: of 8 here 4 can: 2 are on nodes with jobs that may run \
          into it, 2 are reserved in that time"
     );
-    let beside = CreateReservation { beside_jobs: true, ..ask(&site, "second", 6, (50, 90)) };
+    let beside = CreateReservation { beside_jobs: true, ..ask(&site, "second", 6, 50..90) };
     assert_eq!(chosen(&site, beside).unwrap().nodes.len(), 3);
-    let later = chosen(&site, ask(&site, "second", 6, (100, 190))).unwrap();
+    let later = chosen(&site, ask(&site, "second", 6, 100..190)).unwrap();
     assert_eq!(later.nodes.len(), 3, "the first is over by then");
 }
 
 #[test]
 fn the_log_rechecks_what_was_chosen() {
     let mut site = site(1);
-    let it = chosen(&site, ask(&site, "late", 2, (10, 90))).unwrap();
+    let it = chosen(&site, ask(&site, "late", 2, 10..90)).unwrap();
     site.submit(0, job("beta/b", 1, 2));
     site.poll();
     let refused = |reply: &Reply, what: &str| {
@@ -160,9 +161,9 @@ fn the_log_rechecks_what_was_chosen() {
 fn a_plan_that_is_stale_is_rechecked_against_what_is_reserved() {
     let mut site = site(1);
     site.submit(0, job("beta/b", 1, 2));
-    let plan = site.proposes();
+    let plan = site.proposals();
     // Reserved between the plan and its commit.
-    reserve(&mut site, "demo", 2, (0, 100));
+    reserve(&mut site, "demo", 2, 0..100);
     let replies: Vec<Reply> = plan.into_iter().map(|it| site.apply(it)).collect();
     assert_eq!(replies, [Reply::Placed { taken: 0, dropped: 1 }]);
     assert_eq!(site.holding([0]), Vec::<u128>::new());
@@ -171,7 +172,7 @@ fn a_plan_that_is_stale_is_rechecked_against_what_is_reserved() {
 #[test]
 fn only_the_reservation_that_is_meant_ends() {
     let mut site = site(1);
-    reserve(&mut site, "demo", 2, (0, 100));
+    reserve(&mut site, "demo", 2, 0..100);
     let name: specs::id::ReservationName = "demo".parse().unwrap();
     let number = site.state.reservations.get(&name).unwrap().number;
     let over_at = Timestamp(0);
@@ -186,7 +187,7 @@ fn only_the_reservation_that_is_meant_ends() {
     assert!(matches!(site.apply(end(Revision(number.0 - 1))), Reply::NoOp(_)));
     assert_eq!(site.apply(end(number)), Reply::Done);
     assert!(matches!(site.apply(end(number)), Reply::NoOp(_)), "repeated");
-    reserve(&mut site, "demo", 2, (0, 100));
+    reserve(&mut site, "demo", 2, 0..100);
     assert!(matches!(site.apply(end(number)), Reply::NoOp(_)), "late");
     assert_eq!(site.state.reservations.len(), 1);
 }
@@ -194,34 +195,33 @@ fn only_the_reservation_that_is_meant_ends() {
 #[test]
 fn what_is_reserved_is_not_lent() {
     let mut home = site(0);
-    let mut host = Site::found("giga");
-    host.raise_to(ClusterVersion::DEMANDS);
+    let mut host = Site::builder("giga").version(ClusterVersion::DEMANDS).build();
     for nth in 1..=2 {
-        host.node(&format!("n{nth}"), "b200", 2);
+        host.add_node(&format!("n{nth}"), "b200", 2);
     }
     home.join("giga");
     host.join("berlin");
-    reserve(&mut host, "demo", 2, (500, 600));
+    reserve(&mut host, "demo", 2, 500..600);
     home.submit(0, job("beta/b", 1, 2));
     home.submit(10, job("beta/b", 1, 2));
     for _ in 0..40 {
         home.poll();
         host.poll();
-        host.ask_home(&mut home);
+        host.report_to(&mut home);
         (home.now, host.now) = (home.now + 500, host.now + 500);
     }
     assert_eq!(home.holding([0, 10]).len(), 1, "the other node is not lent");
     let reserved = &host.state.reservations.get(&"demo".parse().unwrap()).unwrap().nodes;
     let granted: Vec<_> = host.state.grants.values().flat_map(|it| &it.slots).collect();
     assert!(!granted.is_empty() && granted.iter().all(|it| !reserved.contains(&it.node)));
-    let fault = chosen(&host, ask(&host, "more", 4, (700, 800))).unwrap_err();
+    let fault = chosen(&host, ask(&host, "more", 4, 700..800)).unwrap_err();
     assert!(fault.message.ends_with("2 are on nodes that are lent"), "{fault}");
 }
 
 #[test]
 fn nodes_are_kept_for_a_gang_beside_what_is_reserved() {
     let mut site = site(3);
-    reserve(&mut site, "demo", 2, (1, 100_000));
+    reserve(&mut site, "demo", 2, 1..100_000);
     site.submit(0, limited("beta/b", 1, 100));
     site.poll();
     site.start(0);
@@ -247,7 +247,7 @@ fn nodes_that_are_reserved_are_no_longer_kept_for_a_job() {
         site.now += 1_000;
     }
     let kept = site.leader.kept().unwrap().1.to_vec();
-    let mut it = ask(&site, "demo", 0, (0, 50));
+    let mut it = ask(&site, "demo", 0, 0..50);
     (it.nodes, it.beside_jobs) = (kept.clone(), true);
     assert_eq!(site.apply(Command::CreateReservation(it)), Reply::Done);
     site.poll();

@@ -1,4 +1,4 @@
-//! Proofs of GPUs that hosts show to homes: verified before what is granted is used.
+//! The proofs that hosts send to homes, which verify them before they use granted GPUs.
 
 use federation_core::{
     Command, CordonGpu, JobPhase, Leader, RecordProofs, Reply, SetTrust, State, grant_views, why,
@@ -11,23 +11,23 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey};
 
-use crate::loans::go_round;
+use crate::common::{Site, job};
+use crate::loans::exchange;
 use crate::proofs::{demands, proof_of, proving, report};
-use crate::world::{Site, job};
 
 const NEW: ClusterVersion = ClusterVersion::PEER_PROOFS;
 const HOUR: u64 = 3_600_000;
 const T2: BurnInTier = BurnInTier::T2;
 const T3: BurnInTier = BurnInTier::T3;
 
-/// A home whose one GPU is taken, and a host with two nodes of two GPUs: g1 soaked lately, g2 not.
+/// A home whose only GPU is busy, and a host with two nodes of two GPUs. Only g1 has passed T3.
 fn sites(home: ClusterVersion, host: ClusterVersion) -> (Site, Site) {
     let mut berlin = proving("berlin", home);
     let mut giga = proving("giga", host);
-    berlin.node("n1", "b200", 1);
+    berlin.add_node("n1", "b200", 1);
     report(&mut berlin, "n1", &[(T2, 1)]);
     for (node, tier) in [("g1", T3), ("g2", T2)] {
-        giga.node(node, "b200", 2);
+        giga.add_node(node, "b200", 2);
         report(&mut giga, node, &[(tier, 2), (tier, 2)]);
     }
     berlin.join("giga");
@@ -56,13 +56,13 @@ fn runs_on(giga: &Site, id: u128) -> Vec<(String, Vec<u16>)> {
     parts.map(|part| (part.node.to_string(), part.gpus.iter().map(|gpu| gpu.0).collect())).collect()
 }
 
-fn said_of(berlin: &mut Site, id: u128) -> String {
+fn why_at_giga(berlin: &mut Site, id: u128) -> String {
     let job = berlin.state.jobs.get(&JobId(id)).unwrap().clone();
     let reasons = why(&berlin.state, &mut berlin.leader, Instant(berlin.now), &job);
     reasons.into_iter().find(|it| it.site.as_str() == "giga").unwrap().constraint
 }
 
-/// The host's next question, and what the home's leader answers; nothing is agreed on at the host.
+/// The host's next report to the home.
 fn asks(giga: &mut Site, berlin: &mut Site) -> PeerReport {
     let name = berlin.state.own().unwrap().clone();
     giga.leader.ask_peer(Instant(giga.now), &giga.state, &name).unwrap()
@@ -81,9 +81,11 @@ fn verified(state: &State) -> usize {
     state.held.values().map(|held| held.proofs.len()).sum()
 }
 
-/// Rounds in which the host spoils what it shows; what the home said of it, and how often proofs came.
+/// Runs one exchange per second, in which `spoil` alters the host's report. Returns the home's
+/// reasons for refusals, and the number of proofs sent.
 fn rounds(
-    (berlin, giga): (&mut Site, &mut Site),
+    berlin: &mut Site,
+    giga: &mut Site,
     seconds: u64,
     spoil: impl Fn(&mut PeerReport),
 ) -> (Vec<String>, usize) {
@@ -93,7 +95,7 @@ fn rounds(
         let mut report = asks(giga, berlin);
         spoil(&mut report);
         shown += report.proofs.len();
-        said.extend(berlin.hears(&report));
+        said.extend(berlin.receive(&report));
         answers(berlin, giga, &report);
         berlin.poll();
         giga.poll();
@@ -106,16 +108,19 @@ fn rounds(
 fn a_home_uses_what_is_granted_once_it_has_verified_its_proofs_and_names_the_gpus() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
-    let (said, shown) = rounds((&mut berlin, &mut giga), 8, |report| report.proofs.clear());
+    let (said, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
     assert_eq!((said, shown), (vec![], 0));
     assert_eq!(giga.state.grants.len(), 1, "it was granted");
     assert_eq!(berlin.holding([2]), [], "and not used");
-    assert_eq!(said_of(&mut berlin, 2), "4 of 4 GPUs granted there have no proof that holds here");
-    go_round(&mut berlin, &mut giga);
+    assert_eq!(
+        why_at_giga(&mut berlin, 2),
+        "4 of 4 GPUs granted there have no proof that holds here"
+    );
+    exchange(&mut berlin, &mut giga);
     let both = ["g1", "g2"].map(|node| (node.to_owned(), vec![0, 1]));
     assert_eq!((named(&berlin, 2), runs_on(&giga, 2)), (both.to_vec(), both.to_vec()));
-    // They are shown once.
-    let (_, shown) = rounds((&mut berlin, &mut giga), 5, |_| {});
+    // Each proof is sent once.
+    let (_, shown) = rounds(&mut berlin, &mut giga, 5, |_| {});
     assert_eq!((shown, verified(&berlin.state)), (0, 4));
 }
 
@@ -127,19 +132,19 @@ fn a_grant_tells_its_home_how_many_of_its_gpus_are_proven() {
         let views = grant_views(&site.state, Timestamp(at));
         views.iter().map(|it| (it.gpus.0, it.gpus_verified.map(|it| it.0))).collect::<Vec<_>>()
     };
-    rounds((&mut berlin, &mut giga), 3, |report| report.proofs.clear());
+    rounds(&mut berlin, &mut giga, 3, |report| report.proofs.clear());
     assert_eq!(told(&berlin, berlin.now), [(4, Some(0))]);
-    rounds((&mut berlin, &mut giga), 3, |report| report.proofs.truncate(1));
+    rounds(&mut berlin, &mut giga, 3, |report| report.proofs.truncate(1));
     let some = told(&berlin, berlin.now);
     assert!(matches!(some[..], [(4, Some(1..4))]), "{some:?}");
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(told(&berlin, berlin.now), [(4, Some(4))]);
     assert_eq!(told(&berlin, berlin.now + 32 * 24 * HOUR), [(4, Some(0))], "they have expired");
     assert_eq!(told(&giga, giga.now), [(4, None)], "its host has verified none");
     // A host of an earlier version shows none.
     let (mut berlin, mut giga) = sites(NEW, ClusterVersion::DEMANDS);
     berlin.submit(2, job("acme", 2, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(told(&berlin, berlin.now), [(4, None)]);
 }
 
@@ -149,14 +154,14 @@ fn a_job_that_demands_leaves_for_gpus_whose_proofs_are_what_it_demands() {
     berlin.submit(2, demands(1, 1, T3, 24));
     berlin.submit(3, demands(1, 1, T3, 1));
     berlin.submit(4, job("acme", 1, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3, 4]), [2, 4], "no soak is younger than an hour");
     assert_eq!(runs_on(&giga, 2)[0].0, "g1");
     assert_eq!(named(&berlin, 2), runs_on(&giga, 2));
     assert_eq!(named(&berlin, 4), runs_on(&giga, 4));
-    // A younger one comes, under another number.
+    // A younger proof arrives, with another number.
     report(&mut giga, "g1", &[(T3, 0), (T3, 0)]);
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([3]), [3]);
     assert_eq!((named(&berlin, 3), runs_on(&giga, 3)[0].0.as_str()), (runs_on(&giga, 3), "g1"));
 }
@@ -183,7 +188,7 @@ fn what_is_not_the_proof_of_the_very_gpu_is_refused_and_seldom_asked_for_again()
                 shown.proof.body = Blob(said.encode());
             }
         };
-        let (said, shown) = rounds((&mut berlin, &mut giga), 300, spoil_all);
+        let (said, shown) = rounds(&mut berlin, &mut giga, 300, spoil_all);
         assert!(!said.is_empty() && said.iter().all(|why| why.contains(expected)), "{said:?}");
         assert!(shown <= 4 * 6, "asked {shown} times in five minutes for {expected}");
         assert_eq!((berlin.holding([2]), verified(&berlin.state)), (vec![], 0));
@@ -195,25 +200,25 @@ fn what_was_not_asked_for_is_not_looked_at() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 1, 1));
     for _ in 0..2 {
-        giga.ask_home(&mut berlin);
+        giga.report_to(&mut berlin);
         giga.poll();
         berlin.poll();
         giga.now += 1_000;
         berlin.now += 1_000;
     }
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     let report = asks(&mut giga, &mut berlin);
     assert_eq!(report.proofs.len(), 1, "{report:?}");
     assert_eq!(berlin.leader.proofs_to_check(&berlin.state, &report), report.proofs);
-    // Another leader did not ask for it, and cannot tell how long ago that was.
+    // A new leader did not request it, so it cannot bound its age.
     let at = Instant(berlin.now);
     berlin.leader = Leader::new(at, 2);
     assert_eq!(berlin.leader.proofs_to_check(&berlin.state, &report), []);
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2]), [2], "it asks by itself");
-    // The agreed part outlives it.
+    // Verified proofs survive a change of leader.
     berlin.leader = Leader::new(Instant(berlin.now), 3);
-    let (_, shown) = rounds((&mut berlin, &mut giga), 5, |_| {});
+    let (_, shown) = rounds(&mut berlin, &mut giga, 5, |_| {});
     assert_eq!(shown, 0);
 }
 
@@ -232,7 +237,7 @@ fn a_proof_is_taken_for_as_old_as_it_may_be() {
         if !report.proofs.is_empty() {
             break report;
         }
-        berlin.hears(&report);
+        berlin.receive(&report);
         answers(&mut berlin, &mut giga, &report);
         berlin.poll();
         giga.poll();
@@ -240,9 +245,9 @@ fn a_proof_is_taken_for_as_old_as_it_may_be() {
         assert!(tries < 10, "it is never shown");
     };
     assert_eq!(late.proofs.len(), 1);
-    // It was on the way for three hours.
+    // The report was in flight for three hours.
     berlin.now += 3 * HOUR;
-    assert_eq!(berlin.hears(&late), Vec::<String>::new());
+    assert_eq!(berlin.receive(&late), Vec::<String>::new());
     let held = berlin.state.held.values().flat_map(|held| &held.proofs).next().unwrap().clone();
     assert_eq!(held.passed_at, Timestamp(berlin.now - 23 * HOUR));
     assert_eq!(held.expires_at.0 - held.passed_at.0, 7 * 24 * HOUR);
@@ -255,15 +260,15 @@ fn a_proof_is_taken_for_as_old_as_it_may_be() {
 fn what_turns_bad_or_is_proven_anew_at_the_host_is_no_longer_used() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 1, 2));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     let node = runs_on(&giga, 2)[0].0.clone();
     assert_eq!(verified(&berlin.state), 2);
     let why = Some("an operator looks at it".into());
     let index = GpuIndex(1);
     giga.apply(Command::CordonGpu(CordonGpu { node: node.parse().unwrap(), index, why }));
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(verified(&berlin.state), 1, "it vanished");
-    // A proof that comes too late is of no GPU that is told.
+    // A late proof matches no GPU that the host reports.
     let key = ProofKey { node: node.parse().unwrap(), index, number: specs::id::Revision(1) };
     let mut proof = berlin.state.held.values().next().unwrap().proofs[0].clone();
     proof.key = key;
@@ -278,15 +283,15 @@ fn a_host_looks_again_and_refuses_what_has_grown_old_on_the_way() {
     berlin.submit(2, demands(1, 1, T3, 3));
     for _ in 0..10 {
         if berlin.holding([2]).is_empty() {
-            giga.ask_home(&mut berlin);
+            giga.report_to(&mut berlin);
             giga.poll();
             berlin.poll();
         }
     }
     assert_eq!((berlin.holding([2]), runs_on(&giga, 2)), (vec![2], vec![]));
     giga.now += 2 * HOUR;
-    giga.ask_home(&mut berlin);
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
+    giga.report_to(&mut berlin);
     let attempt = &berlin.state.jobs.get(&JobId(2)).unwrap().attempts[0];
     let outcome = attempt.outcome.clone().unwrap();
     assert!(outcome.detail.contains("the proof of GPU 0 of g1 is not as demanded"), "{outcome:?}");
@@ -300,23 +305,26 @@ fn a_home_that_trusts_what_is_declared_believes_its_host_but_for_what_a_job_dema
     for node in ["g1", "g2"] {
         report(&mut giga, node, &[]);
     }
-    // Proofs are forgotten with the next life of the agents.
+    // Proofs are dropped when the agents restart.
     for node in ["g1", "g2"] {
-        giga.register(node, 2, ("b200", 2), Default::default());
+        giga.register(node, 2, "b200", 2, Default::default());
     }
     berlin.submit(2, job("acme", 1, 1));
     berlin.submit(3, demands(1, 1, T2, 0));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3]), [2]);
     assert_eq!(named(&berlin, 2), runs_on(&giga, 2), "its GPUs are named all the same");
-    assert_eq!(said_of(&mut berlin, 3), "0 of 4 GPUs there have a proof to show, the job asks 1");
-    // A home that wants proofs asks such a host for nothing that has none.
+    assert_eq!(
+        why_at_giga(&mut berlin, 3),
+        "0 of 4 GPUs there have a proof to show, the job asks 1"
+    );
+    // A home that requires proofs requests no GPUs without one.
     let mut paris = proving("berlin", NEW);
     let mut giga = giga;
     paris.join("giga");
     paris.submit(2, job("acme", 1, 1));
     let grants = giga.state.grants.len();
-    go_round(&mut paris, &mut giga);
+    exchange(&mut paris, &mut giga);
     assert_eq!((paris.holding([2]), giga.state.grants.len()), (vec![], grants));
 }
 
@@ -327,10 +335,10 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
         let (mut berlin, mut giga) = sites(home, host);
         berlin.submit(2, job("acme", 1, 1));
         berlin.submit(3, demands(1, 1, T2, 24));
-        go_round(&mut berlin, &mut giga);
+        exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3]), [2], "home {home:?}, host {host:?}");
         assert_eq!(named(&berlin, 2)[0].1, Vec::<u16>::new(), "the host chooses");
-        let said = said_of(&mut berlin, 3);
+        let said = why_at_giga(&mut berlin, 3);
         let expected = if home == old { "from version 8" } else { "its version is older" };
         let expected = if home == old { "a loan carries" } else { expected };
         assert!(said.contains(expected) || said.contains("from version 8"), "{said}");
@@ -339,18 +347,19 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
         assert!(!berlin.state.peers.values().any(|peer| peer.shows));
         assert_eq!(verified(&berlin.state), 0);
     }
-    // Where loans of before run, the others of the node are not named: the host may have chosen them.
+    // On a node with loans from before the upgrade, no GPUs are named: the host may have chosen
+    // any.
     let (mut berlin, mut giga) = sites(NEW, old);
     berlin.submit(2, job("acme", 1, 1));
     berlin.submit(3, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3]), [2, 3]);
     giga.raise_to(NEW);
     for node in ["g1", "g2"] {
         report(&mut giga, node, &[(T2, 1), (T2, 1)]);
     }
     berlin.submit(4, job("acme", 1, 1));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(named(&berlin, 4), runs_on(&giga, 4));
     assert_ne!(named(&berlin, 4), []);
 }
@@ -363,14 +372,14 @@ fn a_message_carries_so_many_proofs_at_most() {
     giga.join("berlin");
     for nth in 0..70 {
         let node = format!("g{nth}");
-        giga.node(&node, "b200", 8);
+        giga.add_node(&node, "b200", 8);
         report(&mut giga, &node, &[(T2, 2); 8]);
     }
-    berlin.quota("acme", None, 0, 1_000);
+    berlin.set_quota("acme", None, 0, 1_000);
     berlin.submit(2, job("acme", 8, 8));
     let one = |giga: &mut Site, berlin: &mut Site| {
         let report = asks(giga, berlin);
-        berlin.hears(&report);
+        berlin.receive(&report);
         answers(berlin, giga, &report);
         report.proofs.len()
     };

@@ -10,8 +10,8 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::Inventory;
 
-use crate::loans::go_round;
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::loans::exchange;
 
 const BEFORE: ClusterVersion = ClusterVersion::FEATURES;
 
@@ -38,21 +38,19 @@ fn register(site: &mut Site, node: &str, model: &str, memory_gib: u64) {
 
 /// A site with the nodes `small` and `large`: two A100 each, of 40 and of 80 GB.
 fn site_with_both_sizes(name: &str, version: ClusterVersion) -> Site {
-    let mut site = Site::found(name);
-    site.raise_to(version);
+    let mut site = Site::builder(name).version(version).build();
     for (node, memory_gib) in [("small", 40), ("large", 80)] {
-        site.node(node, "a100", 2);
+        site.add_node(node, "a100", 2);
         register(&mut site, node, "a100", memory_gib);
     }
-    site.quota("acme", None, 0, 9);
+    site.set_quota("acme", None, 0, 9);
     site
 }
 
 /// A home without GPUs that is joined to `host`.
 fn home_of(host: &mut Site, version: ClusterVersion) -> Site {
-    let mut home = Site::found("berlin");
-    home.raise_to(version);
-    home.quota("acme", None, 0, 9);
+    let mut home = Site::builder("berlin").version(version).build();
+    home.set_quota("acme", None, 0, 9);
     home.join("giga");
     host.join("berlin");
     home
@@ -102,7 +100,7 @@ fn a_size_takes_only_its_gpus_and_the_model_takes_both() {
 #[test]
 fn a_quota_for_the_model_counts_both_sizes_together() {
     let mut site = site_with_both_sizes("berlin", SIZED_SINCE);
-    site.quota("acme", Some("a100"), 0, 2);
+    site.set_quota("acme", Some("a100"), 0, 2);
     site.submit(1, job_for("a100-80gb"));
     site.submit(2, job_for("a100-40gb"));
     site.submit(3, job("acme", 1, 1));
@@ -114,7 +112,7 @@ fn a_quota_for_the_model_counts_both_sizes_together() {
 #[test]
 fn a_quota_for_one_size_leaves_the_other_open() {
     let mut site = site_with_both_sizes("berlin", SIZED_SINCE);
-    site.quota("acme", Some("a100-40gb"), 0, 0);
+    site.set_quota("acme", Some("a100-40gb"), 0, 0);
     site.submit(1, job_for("a100"));
     site.submit(2, job_for("a100"));
     site.poll();
@@ -123,12 +121,11 @@ fn a_quota_for_one_size_leaves_the_other_open() {
 
 #[test]
 fn a_declared_size_is_a_separate_class_below_version_11() {
-    let mut site = Site::found("berlin");
-    site.raise_to(BEFORE);
-    site.quota("acme", None, 0, 9);
-    site.node("n1", "a100-80gb", 2);
+    let mut site = Site::builder("berlin").version(BEFORE).build();
+    site.set_quota("acme", None, 0, 9);
+    site.add_node("n1", "a100-80gb", 2);
     site.submit(1, job_for("a100"));
-    assert!(!site.proposes().iter().any(|it| matches!(it, Command::CommitPlan(_))));
+    assert!(!site.proposals().iter().any(|it| matches!(it, Command::CommitPlan(_))));
     site.raise_to(SIZED_SINCE);
     site.now += 60_000;
     site.poll();
@@ -139,18 +136,18 @@ fn a_declared_size_is_a_separate_class_below_version_11() {
 fn the_upgrade_reclassifies_gpus_under_running_jobs_and_guests() {
     let mut host = site_with_both_sizes("giga", BEFORE);
     let mut home = home_of(&mut host, BEFORE);
-    host.quota("acme", Some("a100"), 0, 2);
+    host.set_quota("acme", Some("a100"), 0, 2);
     host.submit(1, job_for("a100"));
     home.submit(2, job_for("a100"));
-    go_round(&mut home, &mut host);
+    exchange(&mut home, &mut host);
     assert_eq!(class_of(&host, "large"), "a100");
     let leases: Vec<_> = host.state.leases.keys().copied().collect();
     assert_eq!(leases.len(), 2);
 
     host.raise_to(SIZED_SINCE);
-    go_round(&mut home, &mut host);
+    exchange(&mut home, &mut host);
     home.raise_to(SIZED_SINCE);
-    go_round(&mut home, &mut host);
+    exchange(&mut home, &mut host);
     assert_eq!([class_of(&host, "small"), class_of(&host, "large")], ["a100-40gb", "a100-80gb"]);
     assert!(host.state.leases.values().all(|lease| lease.stop.is_none()));
     assert!(host.state.leases.keys().eq(&leases));
@@ -166,7 +163,7 @@ fn a_home_of_an_earlier_version_borrows_both_sizes_as_the_model() {
     lend(&mut host, "a100", 4);
     home.submit(1, job_for("a100"));
     home.submit(2, job_for("a100"));
-    go_round(&mut home, &mut host);
+    exchange(&mut home, &mut host);
     assert!(node_of(&host, 1).is_some() && node_of(&host, 2).is_some());
     let capacity = home.leader.peer_capacity(&"giga".parse().unwrap());
     assert_eq!(capacity.len(), 1);
@@ -181,7 +178,7 @@ fn a_size_spills_only_to_that_size() {
     lend(&mut host, "nvidia-a100", 4);
     home.submit(1, job_for("a100-80gb"));
     home.submit(2, job_for("a100-80gb"));
-    go_round(&mut home, &mut host);
+    exchange(&mut home, &mut host);
     assert_eq!([node_of(&host, 1), node_of(&host, 2)], [Some("large"), None]);
 }
 
@@ -194,7 +191,7 @@ fn a_lend_rule_for_one_size_lends_only_that_size() {
         home.submit(1, job_for("a100"));
         home.submit(2, job_for("a100"));
         for _ in 0..15 {
-            go_round(&mut home, &mut host);
+            exchange(&mut home, &mut host);
         }
         assert_eq!([node_of(&host, 1), node_of(&host, 2)], [Some("large"), None], "{version}");
     }
@@ -202,9 +199,8 @@ fn a_lend_rule_for_one_size_lends_only_that_size() {
 
 #[test]
 fn a_quarantined_gpu_stays_so_when_its_class_is_corrected() {
-    let mut site = Site::found("berlin");
-    site.raise_to(SIZED_SINCE);
-    site.node("n1", "l4", 2);
+    let mut site = Site::builder("berlin").version(SIZED_SINCE).build();
+    site.add_node("n1", "l4", 2);
     register(&mut site, "n1", "l4", 48);
     let why = Some("noisy fan".into());
     site.apply(Command::CordonGpu(CordonGpu {

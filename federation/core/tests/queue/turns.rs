@@ -1,4 +1,4 @@
-//! The order of turns: priority, then fair share, then age.
+//! The order of the queue: priority, then fair share, then age.
 
 use federation_core::{CancelJob, Command, Reply, SetQuota};
 use specs::id::JobId;
@@ -6,7 +6,7 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Outcome;
 
-use crate::world::{Site, job};
+use crate::common::{Site, job};
 
 const DAY: u64 = 86_400_000;
 
@@ -17,7 +17,7 @@ fn weight(site: &mut Site, account: &str, weight: u32) {
 }
 
 /// Jobs 0 to 9 of the one account, then 10 to 19 of the other, of one GPU each.
-fn rivals(site: &mut Site, one: &str, other: &str) {
+fn submit_competing(site: &mut Site, one: &str, other: &str) {
     for nth in 0..10 {
         site.submit(nth, job(one, 1, 1));
     }
@@ -27,8 +27,8 @@ fn rivals(site: &mut Site, one: &str, other: &str) {
 }
 
 fn site_of(gpus: u16) -> Site {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", gpus);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", gpus);
     for account in ["acme", "beta"] {
         weight(&mut site, account, 1);
     }
@@ -38,7 +38,7 @@ fn site_of(gpus: u16) -> Site {
 #[test]
 fn who_came_first_does_not_take_everything() {
     let mut site = site_of(4);
-    rivals(&mut site, "acme/a", "beta/b");
+    submit_competing(&mut site, "acme/a", "beta/b");
     site.poll();
     assert_eq!(site.holding(0..20), [0, 1, 10, 11]);
 }
@@ -47,7 +47,7 @@ fn who_came_first_does_not_take_everything() {
 fn a_weight_is_a_share() {
     let mut site = site_of(8);
     weight(&mut site, "beta", 3);
-    rivals(&mut site, "acme/a", "beta/b");
+    submit_competing(&mut site, "acme/a", "beta/b");
     site.poll();
     assert_eq!(site.holding(0..20).into_iter().filter(|id| *id >= 10).count(), 6);
 }
@@ -67,7 +67,7 @@ fn more_projects_are_no_more_of_a_share() {
 #[test]
 fn of_two_classes_the_scarcer_one_counts() {
     let mut site = site_of(8);
-    site.node("n2", "rtx-pro-6000", 2);
+    site.add_node("n2", "rtx-pro-6000", 2);
     let on = |account: &str, class: &str| JobSpec {
         gpu_classes: vec![class.parse().unwrap()],
         ..job(account, 1, 1)
@@ -91,8 +91,8 @@ fn of_two_classes_the_scarcer_one_counts() {
 #[test]
 fn below_its_guarantee_an_account_goes_first() {
     let mut site = site_of(4);
-    rivals(&mut site, "acme/a", "beta/b");
-    site.quota("beta", None, 3, 8);
+    submit_competing(&mut site, "acme/a", "beta/b");
+    site.set_quota("beta", None, 3, 8);
     site.poll();
     assert_eq!(site.holding(0..20), [0, 10, 11, 12]);
 }
@@ -100,7 +100,7 @@ fn below_its_guarantee_an_account_goes_first() {
 #[test]
 fn a_higher_priority_goes_before_every_share() {
     let mut site = site_of(4);
-    rivals(&mut site, "acme/a", "beta/b");
+    submit_competing(&mut site, "acme/a", "beta/b");
     for id in 20..23 {
         site.submit(id, JobSpec { priority: 51, ..job("acme/a", 1, 1) });
     }
@@ -164,7 +164,7 @@ fn a_new_leader_knows_a_long_queue_before_anybody_has_a_turn() {
     }
     site.submit(20_000, job("beta/b", 1, 1));
     site.poll();
-    // It is not known yet, and will not be.
+    // The leader has not indexed this job yet, and never will.
     let job = JobId(19_999);
     let at = Timestamp(site.now);
     assert_eq!(site.apply(Command::CancelJob(CancelJob { job, at })), Reply::Done);

@@ -1,4 +1,4 @@
-//! Two machines with the name of one node, as copied disks have it: jobs never run on both.
+//! Two machines with the same node name, as with cloned disks: jobs never run on both.
 
 use federation_core::{Command, FenceNode, Reply, SuspectNode, waits_there};
 use specs::fault::FaultCode;
@@ -8,10 +8,10 @@ use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::JobState;
 
+use crate::common::{Site, job};
 use crate::proofs::report_of;
-use crate::world::{Site, job};
 
-/// The answer to a life of the node's agent; what follows from it is agreed on.
+/// Sends a report of an agent incarnation, and applies the resulting commands.
 fn ask(site: &mut Site, incarnation: u64, machine: u64, address: &str) -> Result<(), FaultCode> {
     let mut report = report_of("n1", Vec::new());
     (report.incarnation, report.question) = (Incarnation(incarnation), HeartbeatSeq(site.now));
@@ -26,10 +26,10 @@ fn ask(site: &mut Site, incarnation: u64, machine: u64, address: &str) -> Result
 
 #[test]
 fn a_machine_that_has_the_name_and_the_address_of_another_waits_until_that_is_silent() {
-    let mut site = Site::found("berlin");
-    site.node("n1", "b200", 1);
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 1);
     let address = site.state.nodes.get(&"n1".parse().unwrap()).unwrap().address.clone();
-    site.quota("acme", None, 0, 1);
+    site.set_quota("acme", None, 0, 1);
     site.submit(1, job("acme", 1, 1));
     site.poll();
     site.start(1);
@@ -52,10 +52,9 @@ fn a_machine_that_has_the_name_and_the_address_of_another_waits_until_that_is_si
 
 #[test]
 fn a_job_that_no_clock_ends_keeps_its_nodes_name_until_the_machine_is_fenced() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 1);
-    site.quota("acme", None, 0, 1);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    site.add_node("n1", "b200", 1);
+    site.set_quota("acme", None, 0, 1);
     site.submit(1, JobSpec { on_partition: OnPartition::Wait, ..job("acme", 1, 1) });
     site.poll();
     site.start(1);
@@ -77,10 +76,9 @@ fn a_job_that_no_clock_ends_keeps_its_nodes_name_until_the_machine_is_fenced() {
 
 #[test]
 fn a_report_that_was_under_way_for_long_forgets_no_end_of_what_began_since() {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 1);
-    site.quota("acme", None, 0, 1);
+    let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
+    site.add_node("n1", "b200", 1);
+    site.set_quota("acme", None, 0, 1);
     let address = site.state.nodes.get(&"n1".parse().unwrap()).unwrap().address.clone();
     site.submit(1, job("acme", 1, 1));
     site.poll();

@@ -1,5 +1,4 @@
-//! Why a job waits, and what no site could ever run: as the planner decides it, with the number that
-//! binds.
+//! The explanations of why a job waits or can never run, with the binding constraint.
 
 use federation_core::{
     ClearNodeSuspicion, Command, CreateReservation, DrainNode, RemoveNode, Reply, SuspectNode,
@@ -13,14 +12,13 @@ use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
 
-use crate::loans::go_round;
-use crate::world::{Site, job};
+use crate::common::{Site, job};
+use crate::loans::exchange;
 
 pub(crate) fn site() -> Site {
-    let mut site = Site::found("berlin");
-    site.raise_to(ClusterVersion::DEMANDS);
+    let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
     for account in ["acme", "beta"] {
-        site.quota(account, None, 0, 100);
+        site.set_quota(account, None, 0, 100);
     }
     site
 }
@@ -43,23 +41,23 @@ pub(crate) fn facts(cpu_milli: u32, memory_mib: u32) -> NodeFacts {
 }
 
 impl Site {
-    /// Why the job does not run at a site, and what would change it.
-    pub(crate) fn said(&mut self, id: u128, at: &str) -> (String, String) {
+    /// The constraint that keeps the job from a site, and the change that would lift it.
+    pub(crate) fn why_at(&mut self, id: u128, at: &str) -> (String, String) {
         let job = self.state.jobs.get(&JobId(id)).unwrap().clone();
         let reasons = why(&self.state, &mut self.leader, Instant(self.now), &job);
         let reason = reasons.into_iter().find(|it| it.site.as_str() == at).unwrap();
         (reason.constraint, reason.change)
     }
 
-    /// Submits the job, and says why it waits after a plan.
+    /// Submits the job, and returns why it still waits after a plan.
     pub(crate) fn waits_for(&mut self, id: u128, spec: JobSpec) -> (String, String) {
         self.submit(id, spec);
         self.poll();
         assert_eq!(self.holding([id]), []);
-        self.said(id, "berlin")
+        self.why_at(id, "berlin")
     }
 
-    /// The refusal's words for each site.
+    /// The reason for the refusal at each site.
     pub(crate) fn refuses(&mut self, spec: &JobSpec) -> Vec<String> {
         let reasons = never(&self.state, &mut self.leader, spec);
         reasons.into_iter().map(|it| format!("{}: {}", it.site, it.constraint)).collect()
@@ -79,7 +77,7 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
     for (restart_after, left) in [(None, "22 s"), (Some(Millis(10_000)), "17 s")] {
         let mut site = site();
         site.raise_to(ClusterVersion::ENDINGS);
-        site.node("n1", "b200", 1);
+        site.add_node("n1", "b200", 1);
         site.submit(1, JobSpec { restart_after, ..job("acme", 1, 1) });
         site.poll();
         site.start(1);
@@ -91,7 +89,7 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
             site.apply(Command::SuspectNode(SuspectNode { node, incarnation, at: None })),
             Reply::Done
         );
-        let (constraint, change) = site.said(1, "berlin");
+        let (constraint, change) = site.why_at(1, "berlin");
         assert!(constraint.starts_with("its node n1 has not been heard"), "{constraint}");
         assert_eq!(change, format!("the link; else it begins anew elsewhere in {left}"));
     }
@@ -101,7 +99,7 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
 fn a_node_that_is_heard_again_is_not_removed_with_its_jobs() {
     let mut site = site();
     site.raise_to(ClusterVersion::ENDINGS);
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     site.submit(1, job("acme", 1, 1));
     site.poll();
     site.start(1);
@@ -133,7 +131,7 @@ fn a_node_that_is_heard_again_is_not_removed_with_its_jobs() {
 #[test]
 fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
     let mut site = site();
-    site.node_that_says("n1", "b200", 1, facts(2_000, 24_105));
+    site.add_node_with("n1", "b200", 1, facts(2_000, 24_105));
     let mut rack = job("acme", 2, 1);
     let together = Colocation { level: TopologyLevel::Rack, required: true, group_nodes: 0 };
     rack.needs.0.together = Some(together);
@@ -160,7 +158,7 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
         assert_eq!(site.refuses(spec), [format!("berlin: {expected}")]);
     }
     assert_eq!(site.refuses(&asks(with_memory(24_105))), Vec::<String>::new());
-    // A silent node counts with what it last told: the same is refused, and it is said.
+    // A silent node counts with its last inventory, and the refusal mentions that.
     let node = "n1".parse().unwrap();
     let incarnation = Incarnation(1);
     assert_eq!(
@@ -175,16 +173,16 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
 #[test]
 fn nodes_that_are_not_in_use_are_named_as_such() {
     let mut site = site();
-    site.node("n1", "b200", 1);
+    site.add_node("n1", "b200", 1);
     site.drain("n1", true);
     let (constraint, change) = site.waits_for(1, job("acme", 1, 1));
     assert_eq!(constraint, "all of its nodes are drained");
     assert_eq!(change, "`federation node drain n1 --undo`");
-    site.node("n2", "b200", 1);
+    site.add_node("n2", "b200", 1);
     let node = "n2".parse().unwrap();
     let incarnation = Incarnation(1);
     site.apply(Command::SuspectNode(SuspectNode { node, incarnation, at: None }));
-    site.node("n3", "h100", 1);
+    site.add_node("n3", "h100", 1);
     let class: GpuClass = "b200".parse().unwrap();
     let (constraint, _) =
         site.waits_for(2, JobSpec { gpu_classes: vec![class], ..job("acme", 1, 1) });
@@ -194,9 +192,9 @@ fn nodes_that_are_not_in_use_are_named_as_such() {
 #[test]
 fn quota_of_a_class_is_named_where_only_that_class_has_room() {
     let mut site = site();
-    site.node("n1", "b200", 8);
-    site.node("n2", "h100", 8);
-    site.quota("acme", Some("b200"), 0, 4);
+    site.add_node("n1", "b200", 8);
+    site.add_node("n2", "h100", 8);
+    site.set_quota("acme", Some("b200"), 0, 4);
     site.submit(1, job("acme", 1, 8));
     site.poll();
     assert_eq!(site.holding([1]), [1]);
@@ -210,7 +208,7 @@ fn quota_of_a_class_is_named_where_only_that_class_has_room() {
 fn a_time_limit_that_would_do_is_told() {
     let mut site = site();
     for node in ["n1", "n2"] {
-        site.node(node, "b200", 8);
+        site.add_node(node, "b200", 8);
     }
     site.submit(1, JobSpec { time_limit: Millis(60_000), ..job("acme", 1, 8) });
     site.poll();
@@ -229,7 +227,7 @@ fn a_time_limit_that_would_do_is_told() {
         .parse()
         .unwrap();
     assert!((40..50).contains(&limit), "{change}");
-    // An operator who follows it takes a moment.
+    // Following the hint takes a moment.
     site.now += 5_000;
     site.submit(4, JobSpec { time_limit: Millis(limit * 1_000), ..job("acme", 1, 1) });
     site.submit(5, JobSpec { time_limit: Millis((limit + 10) * 1_000), ..job("acme", 1, 1) });
@@ -258,7 +256,7 @@ pub(crate) fn reserve(site: &mut Site, node: &str, from: u64) {
 #[test]
 fn a_reservation_to_come_is_told_with_the_limit_that_ends_before_it() {
     let mut site = site();
-    site.node("n1", "b200", 2);
+    site.add_node("n1", "b200", 2);
     reserve(&mut site, "n1", 9 * 86_400_000 + 3_600_000);
     let said = site.waits_for(1, job("acme", 1, 1));
     let expected = ("its free nodes are reserved for ops (works)", "spec.time.limit of 9d at most");
@@ -268,22 +266,21 @@ fn a_reservation_to_come_is_told_with_the_limit_that_ends_before_it() {
 #[test]
 fn a_peer_tells_what_its_nodes_say_of_themselves() {
     let mut berlin = site();
-    let mut giga = Site::found("giga");
-    giga.raise_to(ClusterVersion::DEMANDS);
-    berlin.node("n1", "b200", 1);
+    let mut giga = Site::builder("giga").version(ClusterVersion::DEMANDS).build();
+    berlin.add_node("n1", "b200", 1);
     let attributes = [("fabric".to_owned(), "hdr".to_owned())].into();
-    giga.node_that_says("g1", "b200", 2, NodeFacts { attributes, ..facts(8_000, 1_000) });
+    giga.add_node_with("g1", "b200", 2, NodeFacts { attributes, ..facts(8_000, 1_000) });
     berlin.join("giga");
     giga.join("berlin");
     let spec = asks(with_fabric("ndr"));
     assert_eq!(berlin.refuses(&spec), Vec::<String>::new(), "it has not said yet what it has");
     berlin.submit(1, spec.clone());
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     let expected = "no node has the attribute fabric=ndr";
-    assert_eq!(berlin.said(1, "giga").0, expected);
+    assert_eq!(berlin.why_at(1, "giga").0, expected);
     assert_eq!(berlin.refuses(&spec), ["berlin", "giga"].map(|site| format!("{site}: {expected}")));
     berlin.submit(2, asks(with_fabric("hdr")));
-    go_round(&mut berlin, &mut giga);
+    exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([1, 2]), [2]);
 }
 
@@ -350,7 +347,7 @@ pub(crate) fn built(machines: &[Machine]) -> Site {
     let mut site = site();
     for (nth, machine) in machines.iter().enumerate() {
         let name = format!("n{nth}");
-        site.node_that_says(&name, machine.class, machine.gpus, machine.facts.clone());
+        site.add_node_with(&name, machine.class, machine.gpus, machine.facts.clone());
         if machine.drained {
             site.drain(&name, true);
         }
@@ -358,7 +355,7 @@ pub(crate) fn built(machines: &[Machine]) -> Site {
     site
 }
 
-/// Until the leader has decided for whom it keeps what.
+/// Polls until the leader has decided which nodes to hold for which job.
 pub(crate) fn settle(site: &mut Site) {
     for _ in 0..4 {
         site.now += 1_000;
@@ -377,8 +374,8 @@ proptest! {
         reserved in prop::option::of(0u64..=100),
     ) {
         let mut site = built(&machines);
-        site.quota("acme", Some("b200"), 0, quota.0);
-        site.quota("beta", None, 0, quota.1);
+        site.set_quota("acme", Some("b200"), 0, quota.0);
+        site.set_quota("beta", None, 0, quota.1);
         if let Some(from) = reserved.filter(|_| !machines[0].drained) {
             reserve(&mut site, "n0", from * 1_000);
         }
@@ -386,7 +383,7 @@ proptest! {
         let ids = 1..=specs.len() as u128;
         for (id, (spec, ends)) in (1u128..).zip(specs) {
             site.submit(id, spec.clone());
-            let (said, _) = site.said(id, "berlin");
+            let (said, _) = site.why_at(id, "berlin");
             let could = could_ever_run(&site.state, &mut site.leader, &spec);
             site.poll();
             let is_placed = site.holding([id]) == [id];
@@ -400,7 +397,7 @@ proptest! {
                 if site.holding([waiting]).is_empty()
                     && site.state_of(waiting) == specs::wire::client::JobState::Queued
                 {
-                    let (said, _) = site.said(waiting, "berlin");
+                    let (said, _) = site.why_at(waiting, "berlin");
                     prop_assert!(!said.starts_with("fits"), "{waiting} waits, and {said}");
                 }
             }

@@ -1,4 +1,4 @@
-//! Sites whose controllers move, and peers that follow.
+//! Controllers that change their addresses, and peers that follow.
 
 use federation_core::{MoveController, own_addresses};
 use specs::id::ControllerId;
@@ -12,12 +12,8 @@ fn moves_to(site: &mut Site, address: &str) -> Reply {
 
 fn raised() -> (Site, Site) {
     let (mut berlin, mut giga) = two_sites();
-    for site in [&mut berlin, &mut giga] {
-        while site.state.version < ClusterVersion::ENDINGS {
-            let version = site.state.version.next();
-            site.apply(Command::SetVersion(SetVersion { version }));
-        }
-    }
+    berlin.raise_to(ClusterVersion::ENDINGS);
+    giga.raise_to(ClusterVersion::ENDINGS);
     (berlin, giga)
 }
 
@@ -31,7 +27,7 @@ fn both_sides_of_an_exchange_learn_where_the_other_is() {
     assert_eq!(moves_to(&mut berlin, "berlin:2"), Reply::Done);
     assert!(matches!(moves_to(&mut berlin, "berlin:2"), Reply::NoOp(_)), "told at each start");
     assert_eq!(moves_to(&mut giga, "inside:2,outside:2"), Reply::Done);
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(known(&giga, "berlin"), ["berlin:2"], "from the answer");
     assert_eq!(known(&berlin, "giga"), ["inside:2", "outside:2"], "from the question");
     assert_eq!(own_addresses(&giga.state), ["inside:2", "outside:2"]);
@@ -41,11 +37,13 @@ fn both_sides_of_an_exchange_learn_where_the_other_is() {
 fn what_a_peer_said_earlier_does_not_bring_old_addresses_back() {
     let (mut berlin, mut giga) = raised();
     let name = berlin.state.own().unwrap().clone();
-    let late = giga.leader.ask_peer(giga.now, &giga.state, &name).unwrap();
+    let late = giga.leader.ask_peer(giga.instant(), &giga.state, &name).unwrap();
     moves_to(&mut giga, "giga:2");
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(known(&berlin, "giga"), ["giga:2"]);
-    if let Ok(commands) = berlin.leader.handle_peer_report(berlin.now, AT, &berlin.state, &late) {
+    if let Ok(commands) =
+        berlin.leader.handle_peer_report(berlin.instant(), AT, &berlin.state, &late)
+    {
         for command in commands {
             berlin.apply(command);
         }
@@ -73,6 +71,6 @@ fn a_site_of_the_earlier_version_keeps_the_addresses_that_it_has() {
     let (mut berlin, mut giga) = two_sites();
     assert!(berlin.state.version < ClusterVersion::ENDINGS);
     moves_to(&mut giga, "giga:2");
-    giga.ask_home(&mut berlin);
+    giga.report_to(&mut berlin);
     assert_eq!(known(&berlin, "giga"), ["giga:1"]);
 }

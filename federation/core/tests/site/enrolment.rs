@@ -1,6 +1,7 @@
 //! A token that enrols many nodes.
 
 use federation_core::{EnrolNode, IssueNodesToken, RemoveNode, RemoveToken};
+use specs::id::HeartbeatSeq;
 
 use super::*;
 
@@ -9,10 +10,7 @@ const MEMBER: u128 = 100;
 
 fn founded() -> Site {
     let mut site = two_sites().0;
-    while site.state.version < ClusterVersion::ENDINGS {
-        let version = site.state.version.next();
-        site.apply(Command::SetVersion(SetVersion { version }));
-    }
+    site.raise_to(ClusterVersion::ENDINGS);
     let key = Blob(vec![1]);
     let names = "n*".into();
     let open = IssueNodesToken { token: TOKEN, key, names, nodes_max: 2, expires_at: AT };
@@ -20,7 +18,7 @@ fn founded() -> Site {
     site
 }
 
-/// The machine with that key asks to be the node numbered so.
+/// The machine with that key enrols as the node with that number.
 fn enrol(site: &mut Site, node: u8, key: u8, at: Timestamp) -> Result<(), FaultCode> {
     let member = TokenId(MEMBER + u128::from(node));
     let node = format!("new{node}").parse().unwrap();
@@ -58,9 +56,9 @@ fn as_many_nodes_enrol_as_the_token_says_however_often_each_asks() {
 fn a_node_that_is_there_is_not_replaced_by_another_machine_of_its_name() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
-    site.ask("new1", 1, 4, vec![]);
+    site.heartbeat("new1", 1, 4, vec![]);
     assert_eq!(enrol(&mut site, 1, 2, AT), Err(FaultCode::Busy));
-    // Installed anew, it comes back once the old one is silent, and counts no second time.
+    // After a reinstallation it enrols once the old machine is silent, and does not count twice.
     let node = "new1".parse().unwrap();
     site.apply(Command::SuspectNode(SuspectNode { node, incarnation: Incarnation(1), at: None }));
     assert_eq!(enrol(&mut site, 1, 2, AT), Ok(()));
@@ -93,22 +91,22 @@ fn a_token_that_was_removed_enrols_nobody_and_leaves_who_used_it() {
 
 #[test]
 fn a_machine_that_takes_over_a_name_waits_for_the_leases_of_the_one_before() {
-    let mut site = Site::found("berlin");
-    site.node("n1", 2);
-    let mut report = site.report("n1", 2, 2, vec![]);
+    let mut site = new_site("berlin");
+    site.start_agent("n1", 2);
+    let mut report = site.next_report("n1", 2, 2, vec![]);
     report.inventory.address = "elsewhere".into();
     let ask = |site: &mut Site, report: &NodeReport| {
-        site.leader.handle_node_report(site.now, AT, &site.state, report)
+        site.leader.handle_node_report(site.instant(), AT, &site.state, report)
     };
-    site.submit(1, job(1, 1));
+    site.submit(1, gang(1, 1));
     site.poll();
-    site.ask("n1", 1, 2, vec![]);
+    site.heartbeat("n1", 1, 2, vec![]);
     let refused = ask(&mut site, &report).unwrap_err();
     assert_eq!(refused.code, FaultCode::Busy, "{refused}");
-    // The machine of before restarts: it has ended everything itself.
-    let restarted = site.report("n1", 2, 2, vec![]);
+    // The original machine restarts: its agent has ended all attempts itself.
+    let restarted = site.next_report("n1", 2, 2, vec![]);
     assert!(ask(&mut site, &restarted).is_ok());
-    site.now = site.now.after(Terms::default().release_node_after());
+    site.advance(Terms::default().release_node_after());
     assert!(ask(&mut site, &report).is_ok());
 }
 
@@ -116,7 +114,7 @@ fn a_machine_that_takes_over_a_name_waits_for_the_leases_of_the_one_before() {
 fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
-    site.ask("new1", 1, 4, vec![]);
+    site.heartbeat("new1", 1, 4, vec![]);
     let node: NodeId = "new1".parse().unwrap();
     let suspect = SuspectNode { node: node.clone(), incarnation: Incarnation(1), at: None };
     site.apply(Command::SuspectNode(suspect));
@@ -130,8 +128,23 @@ fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
     for (incarnation, answer) in
         [(1, Err(FaultCode::Conflict)), (1_000, Err(FaultCode::Conflict)), (1_001, Ok(()))]
     {
-        let report = site.report("new1", incarnation, 4, vec![]);
-        let heard = site.leader.handle_node_report(site.now, AT, &site.state, &report);
+        let report = site.next_report("new1", incarnation, 4, vec![]);
+        let heard = site.leader.handle_node_report(site.instant(), AT, &site.state, &report);
         assert_eq!(heard.map(drop).map_err(|fault| fault.code), answer, "{incarnation}");
     }
+}
+
+#[test]
+fn of_two_agents_with_copies_of_one_directory_the_later_is_refused() {
+    let mut site = new_site("berlin");
+    site.start_agent("n1", 1);
+    let mut report = site.next_report("n1", 2, 1, vec![]);
+    let mut asks = |process| {
+        (report.process, report.question) = (process, HeartbeatSeq(report.question.0 + 1));
+        let commands = site.leader.handle_node_report(site.instant(), AT, &site.state, &report);
+        commands.map(|commands| commands.into_iter().for_each(|it| drop(site.apply(it))))
+    };
+    assert_eq!(asks(7), Ok(()));
+    assert_eq!(asks(8).unwrap_err().code, FaultCode::Conflict);
+    assert_eq!(asks(7), Ok(()));
 }

@@ -1,32 +1,27 @@
-//! A gang fails: by itself, or because a node of it is gone.
+//! The failure of a gang: through its own error, or through the loss of a node.
 
 use federation_core::{AttemptKey, PreemptJobs};
-use specs::version::ClusterVersion;
 
 use super::*;
 
-/// A gang of two that runs, on a site that knows causes.
+/// A running gang of two nodes, at a site that records causes.
 fn with_gang() -> Site {
-    let mut site = Site::found("berlin");
-    while site.state.version < ClusterVersion::ENDINGS {
-        let version = site.state.version.next();
-        site.apply(Command::SetVersion(SetVersion { version }));
-    }
+    let mut site = builder("berlin").version(ClusterVersion::ENDINGS).build();
     for node in ["n1", "n02"] {
-        site.node(node, 1);
+        site.start_agent(node, 1);
     }
-    assert!(matches!(site.submit(1, job(2, 1)), Reply::Jobs { .. }));
+    assert!(matches!(site.submit(1, gang(2, 1)), Reply::Jobs { .. }));
     site.poll();
     for node in ["n1", "n02"] {
-        site.ask(node, 1, 1, vec![running(1)]);
+        site.heartbeat(node, 1, 1, vec![running(1)]);
     }
     assert_eq!(site.state_of(1), JobState::Running);
     site
 }
 
 fn fails(site: &mut Site, after: u64) {
-    site.now = site.now.after(Millis(after));
-    site.ask("n1", 1, 1, vec![ended(1, Outcome::exited(1, 0))]);
+    site.advance(Millis(after));
+    site.heartbeat("n1", 1, 1, vec![ended(1, Outcome::exited(1, 0))]);
 }
 
 #[test]
@@ -34,17 +29,17 @@ fn an_error_is_the_jobs_own_once_all_other_nodes_were_heard_after_it() {
     let mut site = with_gang();
     fails(&mut site, 100);
     assert_eq!(site.state_of(1), JobState::Running, "the other node may be gone");
-    site.now = site.now.after(Millis(900));
-    site.ask("n02", 1, 1, vec![running(1)]);
+    site.advance(Millis(900));
+    site.heartbeat("n02", 1, 1, vec![running(1)]);
     fails(&mut site, 100);
-    site.ask("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Stopped, ""))]);
+    site.heartbeat("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Stopped, ""))]);
     assert_eq!(site.state_of(1), JobState::Finished);
 }
 
 #[test]
 fn an_error_of_a_gang_that_is_being_preempted_does_not_end_the_job() {
     let mut site = with_gang();
-    let by = site.submit(2, JobSpec { priority: 90, ..job(2, 1) });
+    let by = site.submit(2, JobSpec { priority: 90, ..gang(2, 1) });
     assert!(matches!(by, Reply::Jobs { .. }));
     let victims = vec![AttemptKey { job: JobId(1), epoch: Epoch(1) }];
     let job = JobId(2);
@@ -53,16 +48,16 @@ fn an_error_of_a_gang_that_is_being_preempted_does_not_end_the_job() {
     let at = Timestamp(1);
     let stop = PreemptJobs { job, after, times: 0, class, victims, at };
     assert_eq!(site.apply(Command::PreemptJobs(stop)), Reply::Done);
-    // The other node was told first, and its task is gone.
+    // The other node received the stop first, and its task has ended.
     fails(&mut site, 100);
-    site.ask("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Stopped, ""))]);
+    site.heartbeat("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Stopped, ""))]);
     assert_eq!(site.state_of(1), JobState::Queued);
 }
 
 #[test]
 fn an_error_after_the_lease_of_another_node_ran_out_does_not_end_the_job() {
     let mut site = with_gang();
-    site.ask("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Fenced, "its lease ran out"))]);
+    site.heartbeat("n02", 1, 1, vec![ended(1, Outcome::of(Ending::Fenced, "its lease ran out"))]);
     fails(&mut site, 100);
     assert_eq!(site.state_of(1), JobState::Queued);
 }
@@ -73,7 +68,7 @@ fn an_error_beside_a_node_that_is_gone_costs_a_retry_and_not_the_job() {
     for _ in 0..6 {
         fails(&mut site, 1_000);
     }
-    // What ran on the silent node is surely over.
+    // The silent node's attempt has certainly ended by then.
     for _ in 0..40 {
         fails(&mut site, 1_000);
         site.poll();

@@ -1,9 +1,11 @@
 //! Reboots, renames, outages, repeated tokens and the removal of accounts.
 
 use federation_core::{
-    CreateReservation, DrainNode, DrainNote, RemoveAccount, RenameNode, RequestReboots,
-    RestorePlan, SetQuota, node_view, quota_views, restore,
+    CreateReservation, DrainNode, DrainNote, IssueToken, RemoveAccount, RenameNode, RequestReboots,
+    RestorePlan, SetQuota, TokenKind, node_view, quota_views, restore,
 };
+use specs::unit::GpuCount;
+use specs::wire::agent::NodeOrders;
 use specs::wire::node::{NodeReboot, RebootPhase, RebootReport};
 
 use super::*;
@@ -13,13 +15,9 @@ fn id(name: &str) -> NodeId {
 }
 
 fn with_nodes(names: &[&str]) -> Site {
-    let mut site = Site::found("berlin");
-    while site.state.version < ClusterVersion::WORKFLOWS {
-        let version = site.state.version.next();
-        site.apply(Command::SetVersion(SetVersion { version }));
-    }
+    let mut site = builder("berlin").version(ClusterVersion::WORKFLOWS).build();
     for name in names {
-        site.node(name, 1);
+        site.start_agent(name, 1);
     }
     site
 }
@@ -70,15 +68,11 @@ impl Site {
             failure: String::new(),
         };
         let obeyed = self.state.revision;
-        NodeReport { obeyed, reboot: Some(reboot), ..self.report(node, incarnation, 1, vec![]) }
-    }
-
-    fn deliver(&mut self, report: &NodeReport) -> NodeOrders {
-        self.answered = self.question;
-        for command in self.leader.handle_node_report(self.now, AT, &self.state, report).unwrap() {
-            self.apply(command);
+        NodeReport {
+            obeyed,
+            reboot: Some(reboot),
+            ..self.next_report(node, incarnation, 1, vec![])
         }
-        self.leader.node_orders(self.now, &self.state, report).unwrap()
     }
 
     fn report_boot(&mut self, node: &str, incarnation: u64, boot_id: &str) -> NodeOrders {
@@ -95,7 +89,7 @@ impl Site {
     }
 
     fn poll_later(&mut self) {
-        self.now = self.now.after(Millis(250));
+        self.advance(Millis(250));
         self.poll();
     }
 }
@@ -117,7 +111,7 @@ fn a_second_request_counts_the_nodes_that_are_already_rebooting() {
 #[test]
 fn a_node_reboots_when_it_is_empty_and_returns_with_a_new_boot_id() {
     let mut site = with_nodes(&["n1"]);
-    site.submit(1, job(1, 1));
+    site.submit(1, gang(1, 1));
     site.poll();
     site.apply(request(&site, &["n1"], 0));
     assert_eq!(site.report_boot("n1", 1, "first").reboot, None, "it has a job");
@@ -125,7 +119,7 @@ fn a_node_reboots_when_it_is_empty_and_returns_with_a_new_boot_id() {
     report.attempts = vec![ended(1, Outcome::exited(0, 0))];
     site.deliver(&report);
     assert_eq!(site.report_boot("n1", 1, "first").reboot.unwrap().boot_id, "first");
-    site.leader = Leader::new(site.now, 2);
+    site.leader = Leader::new(site.instant(), 2);
     assert!(site.report_boot("n1", 2, "first").reboot.is_some(), "only the agent has restarted");
     assert!(!site.is_usable("n1"));
     assert_eq!(site.report_boot("n1", 3, "second").reboot, None);
@@ -173,9 +167,9 @@ fn a_node_that_does_not_return_keeps_its_place_until_it_is_resumed() {
 #[test]
 fn idle_nodes_take_their_turn_first() {
     let mut site = with_nodes(&["n1"]);
-    site.submit(1, job(1, 1));
+    site.submit(1, gang(1, 1));
     site.poll();
-    site.node("n2", 1);
+    site.start_agent("n2", 1);
     site.apply(request(&site, &["n1", "n2"], 1));
     assert_eq!(site.phase("n1"), Some(RebootPhase::Queued));
     assert_eq!(site.phase("n2"), Some(RebootPhase::Draining));
@@ -187,7 +181,7 @@ fn an_agent_of_an_earlier_release_fails_the_reboot_with_a_reason() {
     assert!(site.leader.reboot_obstacle(&id("n1")).unwrap().contains("too old"));
     assert!(!site.leader.may_follow_rename(&id("n1")));
     site.apply(request(&site, &["n1"], 0));
-    assert_eq!(site.ask("n1", 1, 1, vec![]).reboot, None);
+    assert_eq!(site.heartbeat("n1", 1, 1, vec![]).reboot, None);
     let view = node_view(&site.state, site.state.nodes.get(&id("n1")).unwrap(), None);
     let outage = view.outage.unwrap();
     assert!(outage.reason.starts_with("new kernel; reboot failed: its agent is too old"));
@@ -225,8 +219,8 @@ fn a_restore_cancels_reboots() {
 #[test]
 fn the_time_of_a_suspicion_survives_the_leader() {
     let mut site = with_nodes(&["n1"]);
-    site.now = site.now.after(Terms::default().suspect_node_after);
-    let (commands, _) = site.leader.poll_commands(site.now, Timestamp(5_000), &site.state);
+    site.advance(Terms::default().suspect_node_after);
+    let (commands, _) = site.leader.poll_commands(site.instant(), Timestamp(5_000), &site.state);
     for command in commands {
         site.apply(command);
     }
@@ -238,16 +232,16 @@ fn the_time_of_a_suspicion_survives_the_leader() {
 #[test]
 fn only_an_idle_node_gets_a_free_name() {
     let mut site = with_nodes(&["n1"]);
-    site.submit(1, job(1, 1));
+    site.submit(1, gang(1, 1));
     site.poll();
-    site.node("n2", 1);
+    site.start_agent("n2", 1);
     assert_conflict(&site.apply(rename("n1", "x")));
     assert_conflict(&site.apply(rename("n2", "n1")));
-    site.node("n3", 1);
+    site.start_agent("n3", 1);
     assert_eq!(site.apply(rename("n2", "x")), Reply::Done);
     assert_conflict(&site.apply(rename("n3", "n2")));
     assert_conflict(&site.apply(rename("x", "y")));
-    site.ask("x", 501, 1, vec![]);
+    site.heartbeat("x", 501, 1, vec![]);
     assert_eq!(site.apply(rename("n3", "n2")), Reply::Done);
 }
 
@@ -277,11 +271,11 @@ fn a_renamed_node_keeps_its_records_and_refuses_other_agents() {
     assert_eq!(site.apply(rename("n1", "x")), Reply::Done);
     assert!(!site.is_usable("x"));
     for (name, code) in [("n1", FaultCode::NotFound), ("x", FaultCode::Conflict)] {
-        let report = site.report(name, 7, 1, vec![]);
-        let refused = site.leader.handle_node_report(site.now, AT, &site.state, &report);
+        let report = site.next_report(name, 7, 1, vec![]);
+        let refused = site.leader.handle_node_report(site.instant(), AT, &site.state, &report);
         assert_eq!(refused.unwrap_err().code, code);
     }
-    site.ask("x", 501, 1, vec![]);
+    site.heartbeat("x", 501, 1, vec![]);
     assert!(site.is_usable("x") && site.state.renames.is_empty());
     let node = site.state.nodes.get(&id("x")).unwrap();
     assert_eq!(node.gpus[0].withheld.as_deref(), Some("runs hot"));
@@ -309,7 +303,7 @@ fn an_account_is_removed_with_its_usage_once_its_jobs_have_ended() {
         let account = account.parse().unwrap();
         site.apply(Command::SetQuota(SetQuota { account, limit: None, weight: 1 }));
     }
-    site.submit(1, JobSpec { account: Some("acem/vision".parse().unwrap()), ..job(1, 1) });
+    site.submit(1, JobSpec { account: Some("acem/vision".parse().unwrap()), ..gang(1, 1) });
     site.poll();
     let remove = Command::RemoveAccount(RemoveAccount { account: "acem".parse().unwrap() });
     assert_conflict(&site.apply(remove.clone()));
@@ -318,8 +312,9 @@ fn an_account_is_removed_with_its_usage_once_its_jobs_have_ended() {
         ended_at: Timestamp(9_000),
         ..ended(1, Outcome::exited(0, 0))
     };
-    let report = site.report("n1", 1, 1, vec![end]);
-    let commands = site.leader.handle_node_report(site.now, Timestamp(9_000), &site.state, &report);
+    let report = site.next_report("n1", 1, 1, vec![end]);
+    let commands =
+        site.leader.handle_node_report(site.instant(), Timestamp(9_000), &site.state, &report);
     for command in commands.unwrap() {
         site.apply(command);
     }

@@ -1,4 +1,4 @@
-//! A leader's count of its jobs.
+//! The events that a leader derives for its job metrics.
 
 use federation_core::{JobEvent, JobProgress};
 
@@ -10,25 +10,25 @@ fn later(millis: u64) -> Timestamp {
 
 #[test]
 fn a_job_is_placed_started_and_ended_once_whatever_happens_between() {
-    let mut site = Site::found("berlin");
-    site.node("n1", 4);
+    let mut site = new_site("berlin");
+    site.start_agent("n1", 4);
     let mut progress = JobProgress::new(&site.state);
-    site.submit(1, job(1, 4));
+    site.submit(1, gang(1, 4));
     assert_eq!(progress.follow(&site.state, later(10)), []);
     site.poll();
     let placed = JobEvent::Placed { class: Some("b200".parse().unwrap()), after: Millis(20) };
     assert_eq!(progress.follow(&site.state, later(20)), [placed]);
-    site.ask("n1", 1, 4, vec![running(1)]);
+    site.heartbeat("n1", 1, 4, vec![running(1)]);
     let host = site.state.own().unwrap().clone();
     let started = JobEvent::Started { host, after: Millis(30) };
     assert_eq!(progress.follow(&site.state, later(30)), [started]);
-    // Lost with its agent, and placed again: it had its first place already.
-    site.ask("n1", 2, 4, vec![]);
+    // The job is lost with its agent and placed again, which is not a first placement.
+    site.heartbeat("n1", 2, 4, vec![]);
     site.poll();
-    site.ask("n1", 2, 4, vec![running(2)]);
+    site.heartbeat("n1", 2, 4, vec![running(2)]);
     assert_eq!(site.state_of(1), JobState::Running);
     assert_eq!(progress.follow(&site.state, later(40)), []);
-    site.ask("n1", 2, 4, vec![ended(2, Outcome::exited(0, 0))]);
+    site.heartbeat("n1", 2, 4, vec![ended(2, Outcome::exited(0, 0))]);
     let end = JobEvent::Ended { state: JobState::Finished, succeeded: true };
     assert_eq!(progress.follow(&site.state, later(50)), [end]);
     assert_eq!(progress.follow(&site.state, later(60)), []);
@@ -36,13 +36,13 @@ fn a_job_is_placed_started_and_ended_once_whatever_happens_between() {
 
 #[test]
 fn what_happened_between_two_looks_is_told_whole() {
-    let mut site = Site::found("berlin");
-    site.node("n1", 4);
+    let mut site = new_site("berlin");
+    site.start_agent("n1", 4);
     let mut progress = JobProgress::new(&site.state);
-    site.submit(1, job(1, 4));
+    site.submit(1, gang(1, 4));
     site.poll();
-    site.ask("n1", 1, 4, vec![running(1)]);
-    site.ask("n1", 1, 4, vec![ended(1, Outcome::exited(3, 0))]);
+    site.heartbeat("n1", 1, 4, vec![running(1)]);
+    site.heartbeat("n1", 1, 4, vec![ended(1, Outcome::exited(3, 0))]);
     let events = progress.follow(&site.state, later(5));
     let [
         JobEvent::Placed { class, .. },
@@ -59,12 +59,12 @@ fn what_happened_between_two_looks_is_told_whole() {
 fn a_lent_job_is_handed_over_when_it_runs_there() {
     let (mut berlin, mut giga) = two_sites();
     let mut progress = JobProgress::new(&berlin.state);
-    berlin.submit(1, job(2, 8));
+    berlin.submit(1, gang(2, 8));
     exchange(&mut berlin, &mut giga);
     let placed = progress.follow(&berlin.state, later(10));
     assert!(matches!(placed[..], [JobEvent::Placed { .. }]), "{placed:?}");
-    giga.ask("g1", 1, 8, vec![running(1)]);
-    giga.ask("g22", 1, 8, vec![running(1)]);
+    giga.heartbeat("g1", 1, 8, vec![running(1)]);
+    giga.heartbeat("g22", 1, 8, vec![running(1)]);
     exchange(&mut berlin, &mut giga);
     let peer = giga.state.own().unwrap().clone();
     let expected = [

@@ -1,40 +1,41 @@
-//! How often nodes report, and what comes late.
+//! The interval of node reports, and late reports.
 
 use federation_core::SetSite;
 use specs::site::TermsChange;
 
 use super::*;
+use crate::burn_in::permitting;
 
 #[test]
 fn a_node_with_nothing_to_do_may_report_later_and_is_not_suspected_for_it() {
-    let mut site = Site::permitting();
-    site.says(0, GpuState::Healthy);
-    site.node("n1", 1);
-    let idle = site.ask("n1", 1, 1, vec![]).report_after;
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.start_agent("n1", 1);
+    let idle = site.heartbeat("n1", 1, 1, vec![]).report_after;
     assert!(idle > Millis::ZERO && idle.times(2) < site.state.terms().suspect_node_after);
     assert!(site.runs_something(1));
-    assert_eq!(site.ask("n1", 1, 1, vec![]).report_after, Millis::ZERO);
+    assert_eq!(site.heartbeat("n1", 1, 1, vec![]).report_after, Millis::ZERO);
 }
 
 #[test]
 fn nodes_report_twice_before_they_are_suspected_however_soon_that_is() {
-    let mut site = Site::found("berlin");
+    let mut site = new_site("berlin");
     let suspected = Millis(1_500);
     let terms = TermsChange { suspect_node_after: Some(suspected), ..TermsChange::default() };
     site.apply(Command::SetSite(SetSite { terms, lend: None }));
-    site.node("n1", 1);
-    let span = site.ask("n1", 1, 1, vec![]).report_after;
+    site.start_agent("n1", 1);
+    let span = site.heartbeat("n1", 1, 1, vec![]).report_after;
     assert!(span > Millis::ZERO && span.times(2) < suspected);
 }
 
 #[test]
 fn what_a_late_report_says_of_gpus_is_old() {
-    let mut site = Site::permitting();
-    site.node("n1", 1);
-    site.says(0, GpuState::Healthy);
-    let late = site.report("n1", 1, 1, vec![]);
-    site.says(0, GpuState::Quarantined);
-    site.ask("n1", 1, 1, vec![]);
-    let told = site.leader.handle_node_report(site.now, AT, &site.state, &late).unwrap();
+    let mut site = permitting();
+    site.start_agent("n1", 1);
+    site.set_health(0, GpuState::Healthy);
+    let late = site.next_report("n1", 1, 1, vec![]);
+    site.set_health(0, GpuState::Quarantined);
+    site.heartbeat("n1", 1, 1, vec![]);
+    let told = site.leader.handle_node_report(site.instant(), AT, &site.state, &late).unwrap();
     assert!(!told.iter().any(|it| matches!(it, Command::RecordHealth(_))), "{told:?}");
 }

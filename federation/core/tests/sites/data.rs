@@ -1,4 +1,4 @@
-//! Where data is, how long it takes to come, and where it may not go.
+//! Where data sets are, how long their transfer takes, and where they may be used.
 
 use specs::id::Country;
 use specs::job::DataNeed;
@@ -13,7 +13,7 @@ fn reads(name: &str) -> JobSpec {
     JobSpec { data, ..job("acme", 1, 8) }
 }
 
-/// It is small, so that nobody waits for it.
+/// A data set that is too small to delay a job.
 fn only_in(countries: &str) -> DataSet {
     let countries: Vec<Country> =
         countries.split(' ').map(|country| country.parse().unwrap()).collect();
@@ -23,8 +23,8 @@ fn only_in(countries: &str) -> DataSet {
 #[test]
 fn a_job_goes_where_its_data_lies() {
     let mut all = Federation::found();
-    all.berlin.knows("acme/corpus", held(TB));
-    all.iris().knows("acme/corpus", held(TB));
+    all.berlin.set_data("acme/corpus", held(TB));
+    all.iris().set_data("acme/corpus", held(TB));
     all.exchange();
     all.submit(2, reads("acme/corpus"));
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"));
@@ -33,7 +33,7 @@ fn a_job_goes_where_its_data_lies() {
 #[test]
 fn a_job_waits_at_home_as_long_as_its_data_would_take() {
     let mut all = Federation::found();
-    all.berlin.knows("acme/corpus", held(75_000_000_000));
+    all.berlin.set_data("acme/corpus", held(75_000_000_000));
     all.berlin.link("giga", 1_000);
     all.berlin.link("iris", 2_000);
     all.exchange();
@@ -52,7 +52,7 @@ fn a_job_waits_at_home_as_long_as_its_data_would_take() {
 #[test]
 fn data_goes_nowhere_that_it_may_not() {
     let mut all = Federation::found();
-    all.berlin.knows("acme/secret", only_in("DE FR"));
+    all.berlin.set_data("acme/secret", only_in("DE FR"));
     all.exchange();
     all.submit(2, reads("acme/secret"));
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"), "giga is in Finland");
@@ -64,7 +64,7 @@ fn data_goes_nowhere_that_it_may_not() {
 fn data_that_may_be_used_nowhere_leaves_its_job_waiting_and_says_so() {
     let mut all = Federation::found();
     all.berlin.finish(1);
-    all.berlin.knows("acme/secret", only_in("US"));
+    all.berlin.set_data("acme/secret", only_in("US"));
     all.submit(2, reads("acme/secret"));
     all.pass(60);
     assert_eq!(all.berlin.state_of(2), JobState::Queued, "not even at home, which is free");
@@ -77,7 +77,7 @@ fn data_that_may_be_used_nowhere_leaves_its_job_waiting_and_says_so() {
 #[test]
 fn a_host_refuses_what_its_own_rules_forbid() {
     let mut all = Federation::found();
-    all.giga().knows("acme/secret", only_in("FR"));
+    all.giga().set_data("acme/secret", only_in("FR"));
     all.submit(2, reads("acme/secret"));
     all.exchange();
     all.berlin.now += 5_000;
@@ -94,7 +94,7 @@ fn a_host_refuses_what_its_own_rules_forbid() {
 #[test]
 fn a_host_is_shown_a_job_as_narrow_as_its_data_is() {
     let mut all = Federation::found();
-    all.berlin.knows("acme/secret", only_in("DE FR"));
+    all.berlin.set_data("acme/secret", only_in("DE FR"));
     all.exchange();
     all.submit(2, reads("acme/secret"));
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"));

@@ -1,4 +1,4 @@
-//! Jobs that should have ended by a time.
+//! Jobs with a deadline.
 
 use specs::job::JobDeadline;
 use specs::unit::Millis;
@@ -79,14 +79,14 @@ fn it_is_told_whether_a_deadline_can_be_met() {
 #[test]
 fn who_would_miss_a_deadline_does_not_wait_for_a_better_price() {
     let mut all = Federation::found();
-    all.berlin.costs(200);
-    all.giga().costs(250);
-    all.iris().costs(260);
+    all.berlin.set_price(200);
+    all.giga().set_price(250);
+    all.iris().set_price(260);
     all.exchange();
-    // Half an hour of patience, of which the second job has not even five minutes.
+    // The patience is half an hour; the second job cannot spare even five minutes.
     all.submit(2, JobSpec { time_limit: Millis(HOUR), ..job("acme", 1, 8) });
-    let pressed = JobDeadline { within: Millis(HOUR + 240_000), by: Timestamp(0) };
-    all.submit(3, JobSpec { deadline: Some(pressed), ..within(1, job("acme", 1, 8)) });
+    let urgent = JobDeadline { within: Millis(HOUR + 240_000), by: Timestamp(0) };
+    all.submit(3, JobSpec { deadline: Some(urgent), ..within(1, job("acme", 1, 8)) });
     all.pass(250);
     assert_eq!([2, 3].map(|id| all.berlin.loaned_to(id)), [None, Some("giga")]);
 }
@@ -94,16 +94,16 @@ fn who_would_miss_a_deadline_does_not_wait_for_a_better_price() {
 #[test]
 fn a_site_where_it_would_be_late_comes_after_those_where_it_is_not() {
     let mut all = Federation::found();
-    all.berlin.knows("acme/corpus", held(75_000_000_000));
-    all.iris().knows("acme/corpus", held(75_000_000_000));
-    all.berlin.costs(300);
-    all.giga().costs(100);
-    all.iris().costs(290);
+    all.berlin.set_data("acme/corpus", held(75_000_000_000));
+    all.iris().set_data("acme/corpus", held(75_000_000_000));
+    all.berlin.set_price(300);
+    all.giga().set_price(100);
+    all.iris().set_price(290);
     all.exchange();
     let data = vec![specs::job::DataNeed { name: "acme/corpus".parse().unwrap(), bytes: 0 }];
     let reads = JobSpec { data, time_limit: Millis(HOUR), ..job("acme", 1, 8) };
-    let pressed = JobDeadline { within: Millis(HOUR + 300_000), by: Timestamp(0) };
-    all.submit(2, JobSpec { deadline: Some(pressed), ..reads.clone() });
+    let urgent = JobDeadline { within: Millis(HOUR + 300_000), by: Timestamp(0) };
+    all.submit(2, JobSpec { deadline: Some(urgent), ..reads.clone() });
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"), "ten minutes of data are too many");
     all.submit(3, reads);
     assert_eq!(all.goes_to(3).as_deref(), Some("giga"));

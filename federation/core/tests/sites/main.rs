@@ -1,18 +1,16 @@
-//! To which site a job goes: a home with two hosts that say what they cost and hold.
+//! The choice of a site for a job: a home with two hosts that report their costs and data sets.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+#[path = "../common/mod.rs"]
+mod common;
 
 mod data;
 mod deadline;
 mod price;
-#[path = "../queue/world.rs"]
-#[expect(dead_code, reason = "these tests need less of it than others")]
-mod world;
 
 use federation_core::{
-    AddPeer, CancelJob, Command, JobPhase, PeerRecord, Reply, SetCosts, SetDataSet, SetLink,
-    SetWeights, queue_why, why,
+    CancelJob, Command, JobPhase, Reply, SetCosts, SetDataSet, SetLink, SetWeights, queue_why, why,
 };
-use specs::codec::Blob;
 use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::signals::{DataSet, Link, Weights};
@@ -20,36 +18,29 @@ use specs::unit::{Instant, MicroEuro, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{SetCostsRequest, SetPriceRequest, SiteWhy};
 
-use world::{Site, job};
+use common::{Site, job};
 
-/// A home that is full, and two hosts with room.
+/// A full home, and two hosts with free GPUs.
 struct Federation {
     berlin: Site,
     hosts: [Site; 2],
 }
 
 impl Site {
-    fn joins(&mut self, other: &str, country: &str) {
-        let peer = PeerRecord {
-            site: other.parse().unwrap(),
-            country: country.parse().unwrap(),
-            ca: Blob(vec![1]),
-            addresses: vec![],
-        };
-        self.apply(Command::AddPeer(AddPeer { peer }));
-    }
-
-    fn says(&mut self, said: SetCostsRequest) -> Reply {
+    fn set_costs(&mut self, said: SetCostsRequest) -> Reply {
         let at = Timestamp(self.now);
         self.apply(Command::SetCosts(SetCosts { said, at }))
     }
 
-    fn costs(&mut self, cents: u64) {
+    fn set_price(&mut self, cents: u64) {
         let price = SetPriceRequest { class: None, price: MicroEuro(cents * 10_000) };
-        assert_eq!(self.says(SetCostsRequest { prices: vec![price], ..said() }), Reply::Done);
+        assert_eq!(
+            self.set_costs(SetCostsRequest { prices: vec![price], ..why_at() }),
+            Reply::Done
+        );
     }
 
-    fn knows(&mut self, name: &str, set: DataSet) {
+    fn set_data(&mut self, name: &str, set: DataSet) {
         let name = name.parse().unwrap();
         assert_eq!(self.apply(Command::SetDataSet(SetDataSet { name, set })), Reply::Done);
     }
@@ -59,7 +50,7 @@ impl Site {
         assert_eq!(self.apply(Command::SetLink(link)), Reply::Done);
     }
 
-    fn weighs(&mut self, weights: Weights) {
+    fn set_weights(&mut self, weights: Weights) {
         assert_eq!(self.apply(Command::SetWeights(SetWeights { weights })), Reply::Done);
     }
 
@@ -86,21 +77,17 @@ impl Site {
 
 impl Federation {
     fn found() -> Self {
-        let site = |name: &str| {
-            let mut site = Site::found(name);
-            site.raise_to(ClusterVersion::SITES);
-            site
-        };
+        let site = |name: &str| Site::builder(name).version(ClusterVersion::SITES).build();
         let mut berlin = site("berlin");
-        berlin.quota("acme", None, 0, 1_000);
-        berlin.node("n1", "b200", 8);
-        berlin.joins("giga", "FI");
-        berlin.joins("iris", "FR");
+        berlin.set_quota("acme", None, 0, 1_000);
+        berlin.add_node("n1", "b200", 8);
+        berlin.join_in("giga", "FI");
+        berlin.join_in("iris", "FR");
         let hosts = ["giga", "iris"].map(|name| {
             let mut host = site(name);
-            host.joins("berlin", "DE");
+            host.join_in("berlin", "DE");
             for nth in 0..4 {
-                host.node(&format!("{name}-{nth}"), "b200", 8);
+                host.add_node(&format!("{name}-{nth}"), "b200", 8);
             }
             host
         });
@@ -123,18 +110,18 @@ impl Federation {
         assert!(matches!(self.berlin.submit(id, spec), Reply::Jobs { .. }));
     }
 
-    /// Every host asks, does what follows, and tells; then the home plans.
+    /// Each host reports, applies the orders and reports again; then the home plans.
     fn exchange(&mut self) {
         self.berlin.poll();
         for host in &mut self.hosts {
-            host.ask_home(&mut self.berlin);
+            host.report_to(&mut self.berlin);
             host.poll();
-            host.ask_home(&mut self.berlin);
+            host.report_to(&mut self.berlin);
         }
         self.berlin.poll();
     }
 
-    /// Time passes in steps, at each of which all talk.
+    /// Advances time in steps of five seconds, with an exchange after each.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds.div_ceil(5) {
             let step = 5_000;
@@ -146,14 +133,14 @@ impl Federation {
         }
     }
 
-    /// Where the job is once everybody has talked.
+    /// The job's host after the next exchange.
     fn goes_to(&mut self, id: u128) -> Option<String> {
         self.pass(5);
         self.berlin.loaned_to(id).map(str::to_owned)
     }
 }
 
-fn said() -> SetCostsRequest {
+fn no_costs() -> SetCostsRequest {
     SetCostsRequest {
         prices: vec![],
         energy: None,

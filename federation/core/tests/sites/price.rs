@@ -1,4 +1,4 @@
-//! Costs of sites, and how long their homes are worth waiting for.
+//! The costs of sites, and how long a job waits for its home.
 
 use specs::id::JobId;
 use specs::signals::Weights;
@@ -10,9 +10,9 @@ use super::*;
 fn a_job_goes_to_the_site_that_costs_least_and_to_no_other() {
     for (giga, iris, best) in [(300, 200, "iris"), (200, 300, "giga"), (200, 200, "giga")] {
         let mut all = Federation::found();
-        all.berlin.costs(300);
-        all.giga().costs(giga);
-        all.iris().costs(iris);
+        all.berlin.set_price(300);
+        all.giga().set_price(giga);
+        all.iris().set_price(iris);
         all.exchange();
         all.submit(2, job("acme", 2, 8));
         assert_eq!(all.goes_to(2).as_deref(), Some(best));
@@ -25,31 +25,31 @@ fn a_job_goes_to_the_site_that_costs_least_and_to_no_other() {
 #[test]
 fn carbon_water_and_energy_with_what_the_building_adds_count_too() {
     let cases = [
-        SetCostsRequest { carbon: Some(400), ..said() },
-        SetCostsRequest { water: Some(90_000), ..said() },
-        SetCostsRequest { energy: Some(MicroEuro(200_000)), ..said() },
+        SetCostsRequest { carbon: Some(400), ..why_at() },
+        SetCostsRequest { water: Some(90_000), ..why_at() },
+        SetCostsRequest { energy: Some(MicroEuro(200_000)), ..why_at() },
     ];
     for worse in cases {
         let better = SetCostsRequest {
             carbon: worse.carbon.map(|it| it / 2),
             water: worse.water.map(|it| it / 2),
             energy: worse.energy.map(|it| MicroEuro(it.0 / 2)),
-            ..said()
+            ..why_at()
         };
         let mut all = Federation::found();
-        all.berlin.says(worse.clone());
-        all.giga().says(worse);
-        all.iris().says(better.clone());
+        all.berlin.set_costs(worse.clone());
+        all.giga().set_costs(worse);
+        all.iris().set_costs(better.clone());
         all.exchange();
         all.submit(2, job("acme", 1, 8));
         assert_eq!(all.goes_to(2).as_deref(), Some("iris"), "{better:?}");
     }
     let mut all = Federation::found();
     let energy =
-        |pue| SetCostsRequest { energy: Some(MicroEuro(200_000)), pue: Some(pue), ..said() };
-    all.berlin.says(energy(2_000));
-    all.giga().says(energy(1_900));
-    all.iris().says(energy(1_100));
+        |pue| SetCostsRequest { energy: Some(MicroEuro(200_000)), pue: Some(pue), ..why_at() };
+    all.berlin.set_costs(energy(2_000));
+    all.giga().set_costs(energy(1_900));
+    all.iris().set_costs(energy(1_100));
     all.exchange();
     all.submit(2, job("acme", 1, 8));
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"));
@@ -58,16 +58,16 @@ fn carbon_water_and_energy_with_what_the_building_adds_count_too() {
 #[test]
 fn weights_decide_what_counts() {
     let mut all = Federation::found();
-    all.berlin.costs(300);
-    all.giga().costs(200);
-    all.iris().costs(210);
-    all.giga().says(SetCostsRequest { carbon: Some(700), ..said() });
-    all.iris().says(SetCostsRequest { carbon: Some(50), ..said() });
+    all.berlin.set_price(300);
+    all.giga().set_price(200);
+    all.iris().set_price(210);
+    all.giga().set_costs(SetCostsRequest { carbon: Some(700), ..why_at() });
+    all.iris().set_costs(SetCostsRequest { carbon: Some(50), ..why_at() });
     all.exchange();
     // 0.65 kg of carbon in an hour are worth 5 cents, or half a euro.
     all.submit(2, job("acme", 1, 8));
     assert_eq!(all.goes_to(2).as_deref(), Some("giga"));
-    all.berlin.weighs(Weights { carbon: MicroEuro(800_000), ..Weights::default() });
+    all.berlin.set_weights(Weights { carbon: MicroEuro(800_000), ..Weights::default() });
     all.submit(3, job("acme", 1, 8));
     assert_eq!(all.goes_to(3).as_deref(), Some("iris"));
 }
@@ -76,11 +76,11 @@ fn weights_decide_what_counts() {
 fn what_was_said_too_long_ago_counts_for_nothing_and_is_said_to_be_stale() {
     let mut all = Federation::found();
     for (site, carbon) in [(0, 500), (1, 100)] {
-        all.hosts[site].says(SetCostsRequest { carbon: Some(carbon), ..said() });
+        all.hosts[site].set_costs(SetCostsRequest { carbon: Some(carbon), ..why_at() });
     }
-    all.berlin.weighs(Weights { stale_after: Millis(60_000), ..Weights::default() });
+    all.berlin.set_weights(Weights { stale_after: Millis(60_000), ..Weights::default() });
     all.pass(100);
-    all.giga().says(SetCostsRequest { carbon: Some(500), ..said() });
+    all.giga().set_costs(SetCostsRequest { carbon: Some(500), ..why_at() });
     all.exchange();
     all.submit(2, job("acme", 8, 8));
     all.pass(10);
@@ -97,12 +97,12 @@ fn what_was_said_too_long_ago_counts_for_nothing_and_is_said_to_be_stale() {
 #[test]
 fn a_site_that_says_nothing_is_neither_better_nor_worse() {
     let mut all = Federation::found();
-    all.berlin.costs(200);
-    all.iris().costs(200);
+    all.berlin.set_price(200);
+    all.iris().set_price(200);
     all.exchange();
     all.submit(2, job("acme", 1, 8));
     assert_eq!(all.goes_to(2).as_deref(), Some("giga"), "by the order of names");
-    all.iris().costs(150);
+    all.iris().set_price(150);
     all.exchange();
     all.submit(3, job("acme", 1, 8));
     assert_eq!(all.goes_to(3).as_deref(), Some("iris"));
@@ -111,9 +111,9 @@ fn a_site_that_says_nothing_is_neither_better_nor_worse() {
 #[test]
 fn a_job_waits_at_home_until_that_has_cost_what_leaving_costs_more() {
     let mut all = Federation::found();
-    all.berlin.costs(200);
-    all.giga().costs(220);
-    all.iris().costs(220);
+    all.berlin.set_price(200);
+    all.giga().set_price(220);
+    all.iris().set_price(220);
     all.exchange();
     // An hour at 20 cents more, and an hour sooner is worth a euro: twelve minutes.
     all.submit(2, JobSpec { time_limit: Millis(3_600_000), ..job("acme", 1, 8) });
@@ -129,13 +129,13 @@ fn a_job_waits_at_home_until_that_has_cost_what_leaving_costs_more() {
 
 #[test]
 fn nobody_waits_at_home_for_more_than_his_account_may_ever_hold() {
-    // As much as is in use now may be free later; fewer than the job asks for never will do.
+    // GPUs in use may become free later, but a quota below the request never suffices.
     for (most, waits) in [(8, true), (7, false)] {
         let mut all = Federation::found();
-        all.berlin.costs(200);
-        all.giga().costs(220);
-        all.giga().node("giga-9", "rtx-pro-6000", 8);
-        all.berlin.quota("acme", Some("b200"), 0, most);
+        all.berlin.set_price(200);
+        all.giga().set_price(220);
+        all.giga().add_node("giga-9", "rtx-pro-6000", 8);
+        all.berlin.set_quota("acme", Some("b200"), 0, most);
         all.exchange();
         let gpu_classes = ["rtx-pro-6000", "b200"].map(|class| class.parse().unwrap()).to_vec();
         let time_limit = Millis(3_600_000);
@@ -149,7 +149,7 @@ fn nobody_waits_at_home_for_more_than_his_account_may_ever_hold() {
 fn a_job_that_had_much_work_waits_longer_at_home() {
     let mut all = Federation::found();
     let rate = Weights { work_rate_micro: 125_000, ..Weights::default() };
-    all.berlin.weighs(rate);
+    all.berlin.set_weights(rate);
     // One GPU-hour short of eight is an eighth of what makes a day of it, to the fourth power.
     all.berlin.start(1);
     all.berlin.now += 1_800_000;
@@ -174,12 +174,12 @@ fn a_better_site_that_grants_nothing_is_waited_for_no_longer_than_a_moment() {
     let mut all = Federation::found();
     all.submit(2, job("acme", 2, 8));
     assert_eq!(all.goes_to(2).as_deref(), Some("giga"));
-    // The rest of a grant at giga is at hand; iris would be better, and is not heard again.
+    // The rest of a grant at giga is available; iris would be better, but does not report again.
     all.berlin.apply(Command::CancelJob(CancelJob { job: JobId(2), at: Timestamp(0) }));
     all.exchange();
-    all.iris().costs(10);
-    all.berlin.costs(300);
-    all.giga().costs(250);
+    all.iris().set_price(10);
+    all.berlin.set_price(300);
+    all.giga().set_price(250);
     all.exchange();
     all.submit(3, job("acme", 1, 8));
     all.berlin.poll();
@@ -197,7 +197,7 @@ fn a_host_says_how_many_nodes_are_free_and_how_long_jobs_wait_there() {
     let mut all = Federation::found();
     let home = "berlin".parse().unwrap();
     let giga = all.giga();
-    giga.quota("acme", None, 0, 1_000);
+    giga.set_quota("acme", None, 0, 1_000);
     for id in 10..13 {
         giga.submit(id, job("acme", 1, 8));
         giga.now += 60_000;
@@ -221,7 +221,7 @@ fn a_host_says_how_many_nodes_are_free_and_how_long_jobs_wait_there() {
 #[test]
 fn quota_that_binds_is_told_at_every_site() {
     let mut all = Federation::found();
-    all.berlin.quota("acme", None, 0, 12);
+    all.berlin.set_quota("acme", None, 0, 12);
     all.submit(2, job("acme", 1, 8));
     all.exchange();
     for site in ["berlin", "giga", "iris"] {

@@ -1,0 +1,266 @@
+//! Burn-in requests and permits, and the circuit breaker for quarantines.
+
+use federation_core::{Alarm, RequestBurnIns, SetHealthLimits, limits_view, permitted};
+use specs::gpu::{BoundUnit, BurnInEnd, BurnInResult, BurnInTier, GpuBound, HealthLimits};
+
+use super::*;
+use crate::gpu_health::trusting;
+
+/// A site that requires proofs, at the first version with permits.
+pub(crate) fn permitting() -> Site {
+    builder("berlin").version(ClusterVersion::BURN_INS).trust(Trust::Proven).build()
+}
+
+impl Site {
+    fn set_limits(&mut self, retests: u32, admissions: u32, quarantined: u32, quarantines: u32) {
+        let gpus = |value| GpuBound { unit: BoundUnit::Gpus, value };
+        let limits = HealthLimits {
+            retests: gpus(retests),
+            admissions: gpus(admissions),
+            quarantined: gpus(quarantined),
+            quarantines,
+            withholds_outliers: false,
+        };
+        assert_eq!(self.apply(Command::SetHealthLimits(SetHealthLimits { limits })), Reply::Done);
+    }
+
+    fn request_burn_in(&mut self, index: u16, tier: BurnInTier) -> Reply {
+        let gpus = vec![GpuIndex(index)];
+        self.apply(Command::RequestBurnIns(RequestBurnIns {
+            node: "n1".parse().unwrap(),
+            gpus,
+            tier,
+        }))
+    }
+
+    fn set_due(&mut self, index: u16, tier: Option<BurnInTier>) {
+        let it = self.health.iter_mut().find(|it| it.health.index == GpuIndex(index));
+        it.unwrap().due = tier;
+    }
+
+    fn set_result(&mut self, index: u16, number: Revision, end: BurnInEnd) {
+        let it = self.health.iter_mut().find(|it| it.health.index == GpuIndex(index)).unwrap();
+        it.last = Some(BurnInResult {
+            number,
+            tier: BurnInTier::T2,
+            end,
+            why: String::new(),
+            ended_at: AT,
+            took: Millis(1),
+            numbers: Default::default(),
+            make: None,
+            capped: false,
+            digests: None,
+        });
+    }
+
+    /// The node's burn-in permits after half a second.
+    fn permits(&mut self, gpus: u16) -> Vec<(u16, Revision)> {
+        self.advance(Millis(500));
+        self.heartbeat("n1", 1, gpus, vec![]);
+        self.poll();
+        let permits = self.heartbeat("n1", 1, gpus, vec![]).permits.into_iter();
+        permits.map(|it| (it.index.0, it.number)).collect()
+    }
+
+    pub(crate) fn runs_something(&mut self, id: u128) -> bool {
+        self.submit(id, gang(1, 1));
+        self.poll();
+        self.state_of(id) == JobState::Starting
+    }
+}
+
+#[test]
+fn a_gpu_that_is_to_be_burnt_in_takes_nothing_before_a_result_that_came_of_it() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.start_agent("n1", 1);
+    assert_eq!(site.request_burn_in(0, BurnInTier::T2), Reply::Done);
+    assert!(!site.runs_something(1), "its proof is older than the wish");
+    let [(0, first)] = site.permits(1)[..] else { panic!("it is permitted") };
+    site.set_result(0, Revision(first.0 - 1), BurnInEnd::Passed);
+    assert_eq!(site.permits(1), [(0, first)], "an answer to something else");
+    site.set_result(0, first, BurnInEnd::Interrupted);
+    let [(0, second)] = site.permits(1)[..] else { panic!("it is permitted again") };
+    assert!(second > first);
+    site.request_burn_in(0, BurnInTier::T1);
+    site.set_result(0, second, BurnInEnd::Passed);
+    let [(0, third)] = site.permits(1)[..] else { panic!("it was wished for once more since") };
+    let orders = site.heartbeat("n1", 1, 1, vec![]);
+    assert_eq!(orders.permits[0].tier, BurnInTier::T2, "what was wished before still is");
+    site.set_result(0, third, BurnInEnd::Passed);
+    assert_eq!(site.permits(1), []);
+    assert_eq!(site.state_of(1), JobState::Starting);
+}
+
+#[test]
+fn what_is_wanted_of_a_gpu_outlasts_a_life_of_its_agent_that_does_not_find_it() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.set_health(1, GpuState::Healthy);
+    site.start_agent("n1", 2);
+    assert_eq!(site.request_burn_in(1, BurnInTier::T2), Reply::Done);
+    for (incarnation, fit) in [(2, vec![true]), (3, vec![true, false])] {
+        site.heartbeat("n1", incarnation, u16::try_from(fit.len()).unwrap(), vec![]);
+        let node = site.state.nodes.get(&"n1".parse().unwrap()).unwrap();
+        assert_eq!(node.gpus.iter().map(|gpu| gpu.is_fit()).collect::<Vec<_>>(), fit);
+    }
+}
+
+#[test]
+fn a_node_that_is_silent_at_every_look_is_burnt_in_as_soon_as_it_is_heard() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.start_agent("n1", 1);
+    site.request_burn_in(0, BurnInTier::T2);
+    let node: NodeId = "n1".parse().unwrap();
+    site.apply(Command::SuspectNode(SuspectNode {
+        node: node.clone(),
+        incarnation: Incarnation(1),
+        at: None,
+    }));
+    site.poll();
+    site.advance(Millis(10));
+    site.heartbeat("n1", 1, 1, vec![]);
+    assert!(site.state.nodes.get(&node).unwrap().suspicion.is_none(), "it was heard");
+    site.poll();
+    assert_eq!(site.heartbeat("n1", 1, 1, vec![]).permits.len(), 1);
+}
+
+#[test]
+fn what_was_let_go_while_its_agent_was_away_is_burnt_in_again() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.start_agent("n1", 1);
+    site.cordon(0, Some("a look at it"));
+    site.cordon(0, None);
+    assert!(!site.runs_something(1), "the agent shows the proof that it had");
+    let [(0, number)] = site.permits(1)[..] else { panic!("it is permitted") };
+    site.set_result(0, number, BurnInEnd::Passed);
+    site.permits(1);
+    assert_eq!(site.state_of(1), JobState::Starting);
+}
+
+#[test]
+fn what_is_wanted_of_a_gpu_outlives_its_absence() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Healthy);
+    site.set_health(1, GpuState::Healthy);
+    site.start_agent("n1", 2);
+    site.request_burn_in(1, BurnInTier::T2);
+    let all = std::mem::take(&mut site.health);
+    site.health.push(all[0].clone());
+    site.heartbeat("n1", 2, 1, vec![]);
+    site.health = all;
+    site.heartbeat("n1", 3, 2, vec![]);
+    assert!(site.runs_something(1), "on the other one");
+    assert!(!site.runs_something(2));
+}
+
+#[test]
+fn an_agent_that_knows_no_permits_is_not_taken_to_have_obeyed() {
+    let mut site = permitting();
+    site.heeds_permits = false;
+    site.set_health(0, GpuState::Healthy);
+    site.start_agent("n1", 1);
+    site.request_burn_in(0, BurnInTier::T2);
+    assert_eq!(site.permits(1), []);
+    site.set_health(0, GpuState::BurningIn);
+    site.permits(1);
+    site.set_health(0, GpuState::Healthy);
+    assert_eq!(site.permits(1), []);
+    assert!(!site.runs_something(1));
+    site.heeds_permits = true;
+    assert_eq!(site.permits(1).len(), 1);
+}
+
+#[test]
+fn no_more_is_burnt_in_at_once_than_the_limits_say() {
+    let mut site = permitting();
+    for index in 0..4 {
+        site.set_health(index, GpuState::Healthy);
+        site.set_due(index, Some(BurnInTier::T2));
+    }
+    site.set_limits(1, 1, 8, 8);
+    site.start_agent("n1", 4);
+    let number = site.permits(4)[0].1;
+    assert_eq!(permitted(&site.state), (1, 0), "a node has one at a time");
+    assert!(site.runs_something(1), "the others are as good as before");
+    site.set_result(0, number, BurnInEnd::Passed);
+    site.set_due(0, None);
+    site.health[2].health.state = GpuState::Discovered;
+    site.set_limits(0, 1, 8, 8);
+    let [(2, _)] = site.permits(4)[..] else { panic!("one that could run nothing meanwhile") };
+    assert_eq!(permitted(&site.state), (0, 1));
+}
+
+#[test]
+fn permits_end_with_their_agent_or_when_it_was_silent_for_a_lease() {
+    let mut site = permitting();
+    site.set_health(0, GpuState::Discovered);
+    site.set_due(0, Some(BurnInTier::T2));
+    site.start_agent("n1", 1);
+    assert_eq!(site.permits(1).len(), 1);
+    site.heartbeat("n1", 2, 1, vec![]);
+    assert_eq!(permitted(&site.state), (0, 0), "another life has none of it");
+    site.advance(Millis(500));
+    site.poll();
+    assert_eq!(permitted(&site.state), (0, 1));
+    let terms = site.state.terms();
+    site.advance(terms.suspect_node_after);
+    site.poll();
+    site.advance(terms.node_lease);
+    site.poll();
+    assert_eq!(permitted(&site.state), (0, 1), "it may still burn in");
+    site.advance(terms.release_node_after());
+    site.poll();
+    site.advance(Millis(500));
+    site.poll();
+    assert_eq!(permitted(&site.state), (0, 0));
+}
+
+#[test]
+fn what_turns_bad_on_top_of_too_many_keeps_its_job_and_takes_no_other() {
+    let mut site = permitting();
+    (0..4).for_each(|index| site.set_health(index, GpuState::Healthy));
+    site.set_limits(1, 1, 1, 8);
+    site.start_agent("n1", 4);
+    for id in 1..=3 {
+        assert!(site.runs_something(id));
+    }
+    let parts: Vec<AttemptReport> = (1..=3).map(running).collect();
+    (0..3).for_each(|index| site.set_health(index, GpuState::Quarantined));
+    let orders = site.heartbeat("n1", 1, 4, parts.clone());
+    let wanted: Vec<DesiredState> = orders.leases.iter().map(|it| it.want).collect();
+    assert_eq!(
+        wanted,
+        [DesiredState::Stop, DesiredState::Stop, DesiredState::Run],
+        "at least two are taken out"
+    );
+    assert_eq!(limits_view(&site.state).spared, 1);
+    assert!(site.runs_something(4), "on the one that is sound");
+    assert!(!site.runs_something(5));
+    site.heartbeat("n1", 1, 4, parts.clone());
+    site.advance(Millis(500));
+    let (_, alarms) = site.leader.poll_commands(site.instant(), AT, &site.state);
+    assert_eq!(alarms, [Alarm::GpusSpared { gpus: 1 }]);
+    site.cordon(2, Some("it is bad indeed"));
+    let orders = site.heartbeat("n1", 1, 4, parts);
+    assert_eq!(orders.leases[2].want, DesiredState::Stop, "an operator has decided");
+    assert_eq!(limits_view(&site.state).spared, 0);
+}
+
+#[test]
+fn a_site_below_the_version_of_burn_ins_agrees_on_none() {
+    let mut site = trusting("berlin", Trust::Proven);
+    site.set_health(0, GpuState::Healthy);
+    site.set_due(0, Some(BurnInTier::T2));
+    site.start_agent("n1", 1);
+    assert!(matches!(site.request_burn_in(0, BurnInTier::T2), Reply::NoOp(_)));
+    assert_eq!(site.permits(1), []);
+    assert!(!site.heartbeat("n1", 1, 1, vec![]).permits_only);
+    site.cordon(0, Some("x"));
+    site.cordon(0, None);
+    site.heartbeat("n1", 1, 1, vec![]);
+    assert!(site.runs_something(1), "as before");
+}
