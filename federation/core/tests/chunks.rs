@@ -157,7 +157,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn chunks_give_back_the_state_and_its_indexes(steps in prop::collection::vec(step(), 0..150)) {
+    fn chunks_restore_the_state_and_its_indexes(steps in prop::collection::vec(step(), 0..150)) {
         let state = run(&steps);
         let chunks: Vec<Chunk> = state.chunks().collect();
         let again = build(&chunks).unwrap();
@@ -239,7 +239,7 @@ fn an_empty_state_is_one_chunk() {
 }
 
 #[test]
-fn a_table_of_a_newer_version_is_refused_and_said_to_be_so() {
+fn a_table_of_a_newer_version_is_refused() {
     let mut chunks: Vec<Chunk> = State::default().chunks().collect();
     chunks.push(Chunk { table: 999, records: 0, bytes: vec![] });
     let error = build(&chunks).unwrap_err();
@@ -247,7 +247,7 @@ fn a_table_of_a_newer_version_is_refused_and_said_to_be_so() {
 }
 
 #[test]
-fn chunks_out_of_their_place_are_refused() {
+fn chunks_out_of_order_are_refused() {
     let chunks: Vec<Chunk> = large().chunks().collect();
     let jobs = chunks.iter().position(|chunk| chunk.table == 3).unwrap();
     let with = |change: &dyn Fn(&mut Vec<Chunk>)| {
@@ -270,7 +270,7 @@ fn chunks_out_of_their_place_are_refused() {
 }
 
 #[test]
-fn a_walk_of_a_clone_sees_the_moment_of_the_clone() {
+fn chunks_of_a_clone_ignore_later_writes() {
     let mut state = large();
     let before: Vec<Chunk> = state.chunks().collect();
     let clone = state.clone();
@@ -289,7 +289,7 @@ fn a_walk_of_a_clone_sees_the_moment_of_the_clone() {
 }
 
 #[test]
-fn a_job_that_has_ended_says_as_before_what_it_asked_for() {
+fn an_ended_job_retains_its_spec() {
     let mut state = run(&[Step::Submit { id: 1, jobs: 2, workdir: 9, priority: 1 }]);
     let ended = JobId(10);
     let open = JobId(11);

@@ -71,7 +71,7 @@ fn a_name_means_the_job_that_still_runs() {
 }
 
 #[test]
-fn two_active_jobs_of_a_name_are_told_apart_by_their_ids_and_ages() {
+fn an_ambiguous_name_lists_ids_and_ages() {
     let mut site = empty_site();
     site.admit(1, "train", 1, 300);
     site.admit(16, "train", 3, 540);
@@ -123,7 +123,7 @@ fn a_name_outweighs_the_beginning_of_an_id() {
 }
 
 #[test]
-fn a_filter_matches_what_a_listing_shows() {
+fn filters_match_state_label_account_and_submitter() {
     let mut site = empty_site();
     site.admit(1, "train", 1, 1);
     let is = |filter: &JobFilter| matches(&site.state, site.job(1), &site.job(1).spec(), filter);
@@ -144,7 +144,7 @@ fn a_filter_matches_what_a_listing_shows() {
 }
 
 #[test]
-fn an_array_is_cancelled_by_one_command_which_passes_over_what_has_ended() {
+fn one_command_cancels_an_array_and_skips_ended_jobs() {
     let mut site = empty_site();
     site.admit(1, "sweep", 4, 1);
     site.cancel(2);

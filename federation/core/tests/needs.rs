@@ -157,7 +157,7 @@ fn a_gang_in_groups_has_each_group_in_one_rack() {
 }
 
 #[test]
-fn a_gang_that_no_rack_could_hold_is_never_taken_in() {
+fn a_gang_that_fits_no_rack_can_never_run() {
     let mut site = two_racks();
     let Site { state, leader, .. } = &mut site;
     assert!(could_ever_run(state, leader, &gang(2, 8, in_racks(0))));
@@ -212,7 +212,7 @@ fn next_half_beside(halves: u16) -> u16 {
 }
 
 #[test]
-fn a_part_of_a_gpu_goes_where_the_rest_is_of_use_to_the_jobs_that_run_here() {
+fn a_gpu_fraction_is_placed_to_leave_a_usable_rest() {
     // With too few jobs to know the usual sizes, the tightest fit is chosen.
     assert_eq!(next_half_beside(4), 1);
     // No job here could use the 100 thousandths that would remain of 600.
@@ -220,7 +220,7 @@ fn a_part_of_a_gpu_goes_where_the_rest_is_of_use_to_the_jobs_that_run_here() {
 }
 
 #[test]
-fn who_is_to_be_alone_waits_for_an_empty_node_and_keeps_others_off() {
+fn an_exclusive_job_waits_for_an_empty_node_and_excludes_others() {
     let mut site = empty_site();
     site.eight_gpu_node("n1", NodeFacts::default());
     let alone = || gang(1, 2, NodeRequirements { exclusive: true, ..NodeRequirements::default() });
@@ -325,7 +325,7 @@ fn a_job_that_a_loan_cannot_carry_does_not_leave() {
 }
 
 #[test]
-fn whatever_comes_and_goes_no_more_is_promised_than_there_is() {
+fn random_jobs_never_overcommit_a_node() {
     for seed in 0..12u64 {
         let mut site = two_racks();
         site.node_of("mixed", vec!["b200", "b200", "h100", "h100"], rack("b"));

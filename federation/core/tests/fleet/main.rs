@@ -218,7 +218,7 @@ impl Both {
 }
 
 #[test]
-fn random_work_gives_what_looking_at_every_node_would_give() {
+fn random_operations_match_the_reference() {
     for seed in 0..3_000 {
         let mut rng = Rng(seed);
         let mut both = Both::default();
@@ -265,7 +265,7 @@ fn in_one_rack(nodes: u32, gpus: u32) -> Ask {
 }
 
 #[test]
-fn a_decision_looks_at_so_many_shapes_and_no_more() {
+fn a_decision_examines_a_limited_number_of_shapes() {
     let mut fleet = eights(LOOKED_AT_MAX + 500, 8);
     for node in 0..LOOKED_AT_MAX + 500 {
         let busy = Busy { memory_mib: node, ..Busy::default() };
@@ -315,7 +315,7 @@ fn a_scorer_chooses_among_classes_of_which_none_is_preferred() {
 }
 
 #[test]
-fn a_shape_short_of_memory_is_passed_over_without_a_look_at_each_of_its_kind() {
+fn shapes_without_enough_memory_are_skipped_together() {
     let mut fleet = eights(20_000, 8);
     for node in 0..20_000 {
         let busy = Busy { memory_mib: 1_900_000 + node, ..Busy::default() };
@@ -346,7 +346,7 @@ fn a_gang_goes_to_the_rack_that_it_fills_best() {
 }
 
 #[test]
-fn a_gang_that_would_rather_stand_together_takes_few_racks() {
+fn a_preferred_topology_uses_few_racks() {
     let mut fleet = eights(12, 4);
     fleet.place(&in_one_rack(2, 8)).unwrap();
     let together = Together { level: Level::Rack, required: false, group: 0 };
@@ -358,7 +358,7 @@ fn a_gang_that_would_rather_stand_together_takes_few_racks() {
 }
 
 #[test]
-fn what_binds_is_said_with_its_numbers() {
+fn a_shortage_reports_the_binding_constraint() {
     let mut fleet = eights(8, 4);
     for node in [0, 4] {
         fleet.set_busy(NodeIndex(node), &Busy { gpus: GpuMask::first(1), ..Busy::default() });
@@ -381,7 +381,7 @@ fn what_binds_is_said_with_its_numbers() {
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused_or_has_no_effect() {
+fn out_of_range_input_is_refused_or_ignored() {
     let mut fleet = eights(2, 2);
     assert_eq!(fleet.place(&Ask::whole(0, 1)), None);
     assert_eq!(fleet.place(&Ask::whole(u32::MAX, 1)), None);

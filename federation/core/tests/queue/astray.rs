@@ -43,7 +43,7 @@ fn plain(priority: u32) -> JobSpec {
 }
 
 #[test]
-fn gpus_are_proven_where_its_directory_may_be() {
+fn burn_ins_are_requested_on_other_nodes() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     for (node, tier) in [("n1", T3), ("n2", T2)] {
         site.add_node(node, "b200", 1);
@@ -54,7 +54,7 @@ fn gpus_are_proven_where_its_directory_may_be() {
 }
 
 #[test]
-fn nodes_are_kept_for_it_where_its_directory_may_be() {
+fn backfill_holds_other_nodes() {
     let mut site = berlin(&["n1", "n2"]);
     site.submit(2, JobSpec { time_limit: Millis(HOUR), ..plain(50) });
     site.poll();
@@ -72,7 +72,7 @@ fn nodes_are_kept_for_it_where_its_directory_may_be() {
 }
 
 #[test]
-fn jobs_make_way_for_it_where_its_directory_may_be() {
+fn victims_are_chosen_on_other_nodes() {
     let mut site = berlin(&["n1", "n2"]);
     site.submit(2, plain(50));
     site.poll();
@@ -92,7 +92,7 @@ fn jobs_make_way_for_it_where_its_directory_may_be() {
 }
 
 #[test]
-fn on_reserved_nodes_it_goes_where_its_directory_may_be() {
+fn a_retry_uses_another_reserved_node() {
     let mut site = berlin(&["n1", "n2"]);
     site.set_quota("acme", None, 0, 100);
     let reservation = CreateReservation {
@@ -117,7 +117,7 @@ fn on_reserved_nodes_it_goes_where_its_directory_may_be() {
 }
 
 #[test]
-fn gpus_are_proven_of_the_class_that_its_account_may_have() {
+fn burn_ins_are_requested_in_a_class_that_quota_allows() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     for (node, class, tier) in [("n1", "b200", T3), ("n2", "h200", T2)] {
         site.add_node(node, class, 1);
@@ -129,7 +129,7 @@ fn gpus_are_proven_of_the_class_that_its_account_may_have() {
 }
 
 #[test]
-fn it_goes_back_where_no_other_node_could_ever_hold_it() {
+fn a_retry_returns_to_the_only_node_that_fits() {
     let mut site = berlin(&["n1"]);
     site.add_node("n2", "b200", 4);
     let big = JobSpec { account: None, ..job("acme", 1, 4) };

@@ -140,7 +140,7 @@ fn new_leader_with(site: &mut Site, nodes: impl Iterator<Item = (usize, u64, u64
 }
 
 #[test]
-fn without_an_operators_word_a_comparison_reports_and_lets_go_what_it_held() {
+fn disabling_outlier_cordons_lifts_only_automatic_ones() {
     let mut site = fleet(12, 1);
     assert_eq!(poll_cordons(&mut site).0.len(), 1);
     withhold(&mut site, false);
@@ -156,7 +156,7 @@ fn without_an_operators_word_a_comparison_reports_and_lets_go_what_it_held() {
 }
 
 #[test]
-fn who_is_far_behind_is_held_back_and_what_runs_there_runs_on() {
+fn a_slow_gpu_is_cordoned_and_its_jobs_continue() {
     let mut site = fleet(12, 1);
     site.submit(1, job("acme", 12, 1));
     // The first cordon proposal is lost.
@@ -181,7 +181,7 @@ fn who_is_far_behind_is_held_back_and_what_runs_there_runs_on() {
 }
 
 #[test]
-fn no_more_are_held_back_than_the_site_allows_and_that_is_said() {
+fn cordons_of_slow_gpus_are_limited_and_raise_an_alarm() {
     let mut site = fleet(40, 9);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!(held.len(), 4, "a tenth of the class");
@@ -194,7 +194,7 @@ fn no_more_are_held_back_than_the_site_allows_and_that_is_said() {
 }
 
 #[test]
-fn who_is_let_go_is_judged_by_what_comes_after() {
+fn a_released_gpu_is_judged_by_its_next_burn_in() {
     let mut site = fleet(12, 1);
     assert_eq!(poll_cordons(&mut site).0.len(), 1);
     release(&mut site, 0);
@@ -224,7 +224,7 @@ fn who_is_let_go_is_judged_by_what_comes_after() {
 }
 
 #[test]
-fn where_nobody_asks_for_proofs_nothing_is_held_back() {
+fn a_site_without_proofs_cordons_no_outliers() {
     let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
     for nth in 0..12 {
         site.add_node(&format!("n{nth}"), "b200", 1);
@@ -235,7 +235,7 @@ fn where_nobody_asks_for_proofs_nothing_is_held_back() {
 }
 
 #[test]
-fn what_agents_remember_of_earlier_burn_ins_outlives_them_and_the_leader() {
+fn earlier_results_survive_restarts_of_agents_and_leaders() {
     let mut site = fleet(12, 0);
     // Two warnings about n0 came before.
     let low = |number| result(number, 3_850_000);
@@ -255,7 +255,7 @@ fn what_agents_remember_of_earlier_burn_ins_outlives_them_and_the_leader() {
 }
 
 #[test]
-fn not_all_are_asked_at_once_and_who_does_not_answer_makes_room() {
+fn requests_for_earlier_results_are_limited_and_time_out() {
     let mut site = fleet(150, 0);
     new_leader(&mut site);
     let asked = |site: &Site| {
@@ -296,7 +296,7 @@ fn wrong_fleet(nodes: usize, wrong: usize) -> Site {
 }
 
 #[test]
-fn who_computes_something_else_than_all_others_is_held_back_until_it_does_no_more() {
+fn a_gpu_with_a_different_digest_is_cordoned_until_repaired() {
     let mut site = wrong_fleet(12, 1);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), held[0].node.as_str(), &alarms[..]), (1, "n0", &[][..]));
@@ -328,7 +328,7 @@ fn who_computes_something_else_than_all_others_is_held_back_until_it_does_no_mor
 }
 
 #[test]
-fn of_many_that_are_wrong_no_more_are_held_back_than_the_site_allows() {
+fn cordons_for_different_digests_are_limited() {
     let mut site = wrong_fleet(40, 9);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), alarms), (4, vec![Alarm::GpusBehind { gpus: 5 }]));
@@ -336,7 +336,7 @@ fn of_many_that_are_wrong_no_more_are_held_back_than_the_site_allows() {
 }
 
 #[test]
-fn where_no_clear_majority_says_who_is_wrong_an_alarm_is_raised_and_all_run_on() {
+fn digests_without_a_clear_majority_only_raise_an_alarm() {
     let mut site = wrong_fleet(12, 5);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held, alarms), (vec![], vec![Alarm::DigestsDiffer { gpus: 5 }]));
@@ -344,7 +344,7 @@ fn where_no_clear_majority_says_who_is_wrong_an_alarm_is_raised_and_all_run_on()
 }
 
 #[test]
-fn who_is_heard_first_does_not_decide_who_is_wrong() {
+fn the_order_of_reports_does_not_decide_the_majority() {
     let mut site = wrong_fleet(60, 8);
     let of = |nth: usize| with_digest(2, if nth < 8 { 6 } else { 7 });
     site.leader = Leader::new(Instant(site.now), 2);

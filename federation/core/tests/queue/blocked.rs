@@ -46,7 +46,7 @@ fn starts_behind(site: &mut Site, many: JobSpec, small: JobSpec) {
 }
 
 #[test]
-fn an_array_that_may_not_go_on_holds_back_nobody() {
+fn an_array_at_its_limit_blocks_no_other_job() {
     let mut site = site();
     let sweep = JobSpec { array_running_max: 1, ..job("acme", 1, 1) };
     starts_behind(&mut site, sweep, job("acme", 1, 1));
@@ -59,7 +59,7 @@ fn an_array_that_may_not_go_on_holds_back_nobody() {
 }
 
 #[test]
-fn jobs_over_their_quota_hold_back_nobody_of_a_lower_priority() {
+fn jobs_over_quota_do_not_block_lower_priorities() {
     let mut site = site();
     site.set_quota("acme", None, 0, 1);
     let many = JobSpec { priority: 90, ..job("acme", 1, 1) };
@@ -67,7 +67,7 @@ fn jobs_over_their_quota_hold_back_nobody_of_a_lower_priority() {
 }
 
 #[test]
-fn jobs_over_the_quota_of_one_class_hold_back_none_of_another() {
+fn jobs_over_a_class_quota_do_not_block_other_classes() {
     let mut site = site();
     site.set_quota("acme", Some("b200"), 0, 1);
     let on =
@@ -76,14 +76,14 @@ fn jobs_over_the_quota_of_one_class_hold_back_none_of_another() {
 }
 
 #[test]
-fn large_jobs_over_their_quota_hold_back_no_small_one() {
+fn large_jobs_over_quota_do_not_block_small_ones() {
     let mut site = site();
     site.set_quota("acme", None, 0, 1);
     starts_behind(&mut site, job("acme", 1, 2), job("acme", 1, 1));
 }
 
 #[test]
-fn jobs_that_may_run_nowhere_hold_back_nobody() {
+fn unplaceable_jobs_block_no_other_job() {
     let mut elsewhere = job("acme", 1, 1);
     elsewhere.placement.sites = vec!["giga".parse().unwrap()];
     let mut abroad = job("acme", 1, 1);
@@ -103,7 +103,7 @@ fn jobs_that_may_run_nowhere_hold_back_nobody() {
 }
 
 #[test]
-fn jobs_that_wait_for_proofs_or_for_room_hold_back_none_that_fit() {
+fn jobs_waiting_for_proofs_or_capacity_block_no_job_that_fits() {
     let mut site = site();
     site.apply(Command::SetTrust(SetTrust { trust: Trust::Proven }));
     site.now = 1_000 * 3_600_000;
@@ -116,7 +116,7 @@ fn jobs_that_wait_for_proofs_or_for_room_hold_back_none_that_fit() {
 }
 
 #[test]
-fn before_a_reservation_jobs_without_a_limit_hold_back_none_with_one() {
+fn unlimited_jobs_do_not_block_short_ones_before_a_reservation() {
     let mut site = site();
     let it = CreateReservation {
         name: "works".parse().unwrap(),
@@ -138,7 +138,7 @@ fn before_a_reservation_jobs_without_a_limit_hold_back_none_with_one() {
 }
 
 #[test]
-fn among_more_kinds_of_jobs_than_a_plan_looks_at_each_has_its_turn() {
+fn every_job_is_reached_when_shapes_exceed_one_plan() {
     let mut site = site();
     for nth in 0..1_300u32 {
         let spec = asks(NodeRequirements { memory_mib: 1 + nth, ..NodeRequirements::default() });

@@ -39,7 +39,7 @@ fn guests(giga: &Site) -> Vec<u128> {
 }
 
 #[test]
-fn a_job_leaves_with_as_much_cpu_and_memory_as_its_gpus_carry_and_no_more() {
+fn a_loan_gets_at_most_the_cpu_and_memory_of_its_gpus() {
     let (mut berlin, mut giga) = both_new();
     berlin.submit(2, asks(1, beside(CPU, MEMORY)));
     berlin.submit(3, asks(1, beside(CPU + 1, 0)));
@@ -54,7 +54,7 @@ fn a_job_leaves_with_as_much_cpu_and_memory_as_its_gpus_carry_and_no_more() {
 }
 
 #[test]
-fn a_job_leaves_for_nodes_of_which_it_has_all_gpus_for_itself() {
+fn an_exclusive_loan_needs_all_gpus_of_its_nodes() {
     let (mut berlin, mut giga) = both_new();
     let alone = NodeRequirements { exclusive: true, ..NodeRequirements::default() };
     giga.submit(7, job("acme", 1, 1));
@@ -76,7 +76,7 @@ fn a_job_leaves_for_nodes_of_which_it_has_all_gpus_for_itself() {
 }
 
 #[test]
-fn guests_of_a_home_share_what_all_of_its_gpus_on_a_node_carry() {
+fn guests_of_a_home_share_one_pool_per_node() {
     let (mut berlin, mut giga) = both_new();
     berlin.submit(2, asks(1, beside(CPU, 0)));
     exchange(&mut berlin, &mut giga);
@@ -97,7 +97,7 @@ fn guests_of_a_home_share_what_all_of_its_gpus_on_a_node_carry() {
 }
 
 #[test]
-fn a_host_keeps_for_guests_what_it_has_granted() {
+fn local_jobs_cannot_use_granted_cpu() {
     let (mut berlin, mut giga) = both_new();
     for node in ["g2", "g3", "g4"] {
         let node = node.parse().unwrap();
@@ -116,7 +116,7 @@ fn a_host_keeps_for_guests_what_it_has_granted() {
 }
 
 #[test]
-fn what_own_jobs_have_of_a_node_is_not_granted() {
+fn cpu_of_local_jobs_is_not_granted() {
     let (mut berlin, mut giga) = both_new();
     for node in ["g2", "g3", "g4"] {
         let node = node.parse().unwrap();
@@ -135,7 +135,7 @@ fn what_own_jobs_have_of_a_node_is_not_granted() {
 }
 
 #[test]
-fn a_grant_stays_while_guests_use_what_it_carries() {
+fn a_grant_stays_while_guests_use_its_cpu() {
     let (mut berlin, mut giga) = both_new();
     // Two grants of one GPU each, on one node.
     berlin.submit(2, one(SHARE));
@@ -193,7 +193,7 @@ fn below_the_version_at_either_side_cpu_and_memory_stay_at_home() {
 }
 
 #[test]
-fn what_was_granted_below_the_version_carries_from_the_next_life_of_its_node_on() {
+fn an_old_grant_carries_cpu_after_its_node_restarts() {
     let (mut berlin, mut giga) = sites(ClusterVersion::DEMANDS, ClusterVersion::SITES);
     berlin.submit(2, job("acme", 1, 2));
     exchange(&mut berlin, &mut giga);
@@ -213,7 +213,7 @@ fn what_was_granted_below_the_version_carries_from_the_next_life_of_its_node_on(
 }
 
 #[test]
-fn a_host_refuses_a_loan_that_asks_for_more_than_is_carried_and_puts_off_what_is_taken() {
+fn a_host_refuses_a_loan_that_exceeds_its_pool() {
     let (mut berlin, mut giga) = both_new();
     berlin.submit(2, asks(1, beside(CPU, 0)));
     exchange(&mut berlin, &mut giga);

@@ -110,7 +110,7 @@ fn a_time_limit_ends_a_gang_whatever_its_other_tasks_exit_with() {
 }
 
 #[test]
-fn a_site_that_knows_no_causes_counts_losses() {
+fn an_earlier_version_counts_a_timeout_as_a_loss() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 2);
     run(&mut site, 1, job("acme", 1, 1));
@@ -167,7 +167,7 @@ fn a_node_that_cannot_start_jobs_costs_them_no_retry() {
 }
 
 #[test]
-fn tries_in_a_row_wait_for_longer_and_longer() {
+fn consecutive_retries_back_off_exponentially() {
     let mut site = berlin(&["n1"]);
     site.submit(1, JobSpec { account: None, retries: 9, ..job("acme", 1, 1) });
     let mut pauses = Vec::new();
@@ -189,7 +189,7 @@ fn tries_in_a_row_wait_for_longer_and_longer() {
 }
 
 #[test]
-fn a_job_says_after_which_causes_it_is_tried_again() {
+fn retry_on_selects_the_causes_that_are_retried() {
     let mut site = berlin(&["n1"]);
     let on = |cause| JobSpec { retry_on: bit_of(cause), retries: 1, ..job("acme", 1, 1) };
     run(&mut site, 1, on(Cause::Exit));
@@ -235,7 +235,7 @@ fn a_time_limit_changes_while_the_job_runs_here_and_at_a_host() {
 }
 
 #[test]
-fn a_job_whose_directory_a_host_lacks_waits_for_its_home() {
+fn a_job_waits_for_its_home_if_a_host_lacks_its_directory() {
     let mut berlin = berlin(&["n1"]);
     let mut giga = Site::builder("giga").version(ClusterVersion::ENDINGS).build();
     giga.add_node("g1", "b200", 2);
@@ -280,7 +280,7 @@ fn a_job_whose_directory_a_host_lacks_waits_for_its_home() {
 }
 
 #[test]
-fn who_looks_for_failed_jobs_finds_those_that_exited_with_an_error() {
+fn the_failed_filter_matches_non_zero_exit_codes() {
     let mut site = berlin(&["n1"]);
     for (id, code) in [(1, 0), (2, 3)] {
         run(&mut site, id, job("acme", 1, 1));

@@ -195,7 +195,7 @@ fn an_admission_is_repeatable_and_refused_if_an_awaited_job_has_left_the_state()
 }
 
 #[test]
-fn a_restore_keeps_dependencies_and_settles_those_on_lost_jobs() {
+fn a_restore_retains_dependencies_and_settles_lost_ones() {
     let mut site = site();
     site.submit(0, JobSpec { on_partition: OnPartition::Wait, ..array(1) });
     site.submit(1, array(1));

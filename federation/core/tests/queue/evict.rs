@@ -144,7 +144,7 @@ fn works(site: &Site, node: &str, from: u64, to: u64) -> CreateReservation {
 }
 
 #[test]
-fn a_reservation_that_stops_others_takes_its_nodes_when_it_begins() {
+fn an_evicting_reservation_stops_other_jobs_when_it_begins() {
     let mut site = site(1);
     let it = works(&site, "n1", 3 * HOUR, 4 * HOUR);
     assert_eq!(site.apply(Command::CreateReservation(it)), Reply::Done);
@@ -170,7 +170,7 @@ fn a_reservation_that_stops_others_takes_its_nodes_when_it_begins() {
 }
 
 #[test]
-fn in_the_last_hour_before_it_only_those_start_that_are_over_by_then() {
+fn only_short_jobs_start_in_the_hour_before_an_eviction() {
     let mut site = site(1);
     let it = works(&site, "n1", 3 * HOUR, 4 * HOUR);
     site.apply(Command::CreateReservation(it));
@@ -182,7 +182,7 @@ fn in_the_last_hour_before_it_only_those_start_that_are_over_by_then() {
 }
 
 #[test]
-fn what_is_reserved_each_day_is_everybodys_in_between() {
+fn a_repeating_reservation_frees_its_nodes_between_periods() {
     let mut site = site(1);
     let day = |nth: u64| Period {
         start: Timestamp(nth * 24 * HOUR),
@@ -221,7 +221,7 @@ fn what_is_reserved_each_day_is_everybodys_in_between() {
 }
 
 #[test]
-fn the_end_of_one_time_that_is_said_twice_leaves_the_next() {
+fn a_repeated_end_of_a_period_does_not_end_the_next() {
     let mut site = site(1);
     let later = vec![Period { start: Timestamp(HOUR), end: Timestamp(2 * HOUR) }];
     site.apply(Command::CreateReservation(CreateReservation {
@@ -238,7 +238,7 @@ fn the_end_of_one_time_that_is_said_twice_leaves_the_next() {
 }
 
 #[test]
-fn what_was_missed_while_nobody_led_is_passed_over() {
+fn periods_that_passed_without_a_leader_are_skipped() {
     let mut site = site(1);
     let later: Vec<Period> = (1..5)
         .map(|nth| Period { start: Timestamp(nth * HOUR), end: Timestamp(nth * HOUR + 60_000) })

@@ -245,7 +245,7 @@ fn queues() -> Range<u64> {
 }
 
 #[test]
-fn everyone_has_a_turn_in_random_queues_and_nobody_is_stopped_in_vain() {
+fn random_queues_starve_no_job_and_preempt_none_needlessly() {
     let found: Vec<String> = queues().flat_map(run).collect();
     assert!(found.is_empty(), "{} faults:\n{}", found.len(), found.join("\n"));
 }

@@ -148,7 +148,7 @@ fn quota_is_raised_at_every_account_that_binds() {
 }
 
 #[test]
-fn those_who_have_the_gpus_are_named() {
+fn the_jobs_that_hold_the_gpus_are_named() {
     let mut site = latest_site();
     site.add_node("n1", "b200", 8);
     site.add_node("n2", "h100", 2);
@@ -171,7 +171,7 @@ fn those_who_have_the_gpus_are_named() {
 }
 
 #[test]
-fn a_guest_keeps_what_it_has_until_it_ends() {
+fn a_guest_holds_its_gpus_until_it_ends() {
     let mut berlin = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
     let mut giga = Site::builder("giga").version(ClusterVersion::ENDINGS).build();
     berlin.add_node("n1", "b200", 1);
@@ -203,7 +203,7 @@ fn a_guest_keeps_what_it_has_until_it_ends() {
 }
 
 #[test]
-fn cpu_and_memory_are_told_apart_with_numbers() {
+fn cpu_and_memory_shortages_are_reported_separately() {
     let mut site = latest_site();
     site.add_node_with("n1", "b200", 8, facts(8_000, 64_000));
     let beside = |cpu_milli, memory_mib| {
@@ -225,7 +225,7 @@ fn cpu_and_memory_are_told_apart_with_numbers() {
 }
 
 #[test]
-fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
+fn unusable_nodes_are_named_with_their_remedy() {
     let mut site = latest_site();
     for node in ["n1", "n2", "n3"] {
         site.add_node(node, "b200", 1);
@@ -277,7 +277,7 @@ fn nodes_that_are_not_in_use_are_named_with_what_brings_them_back() {
 }
 
 #[test]
-fn only_jobs_that_are_in_its_way_are_said_to_have_their_turns_before() {
+fn only_competing_jobs_are_listed_as_ahead() {
     let mut site = latest_site();
     site.add_node("n1", "b200", 2);
     site.add_node("n2", "h100", 1);
@@ -327,7 +327,7 @@ fn gpus_without_the_proof_are_burnt_in_by_a_command_that_names_them() {
 }
 
 #[test]
-fn what_is_said_of_some_nodes_is_not_said_of_all() {
+fn a_refusal_names_the_nodes_that_it_applies_to() {
     let mut site = latest_site();
     let ib = [("nic".to_owned(), "ib".to_owned())];
     let on = |rack: &str| NodeFacts { hall: "h".into(), rack: rack.into(), ..NodeFacts::default() };
@@ -403,7 +403,7 @@ fn a_reservation_ends() {
 
 /// Idle GPUs of a grant are reclaimed later than the GPUs of ended jobs become free.
 #[test]
-fn who_is_ahead_takes_what_ends_first() {
+fn a_job_that_is_ahead_takes_the_first_free_gpus() {
     let mut berlin = Site::new("berlin");
     let mut giga = Site::new("giga");
     for site in [&mut berlin, &mut giga] {

@@ -64,7 +64,7 @@ fn a_gang_does_not_starve_under_a_stream_of_small_jobs() {
 }
 
 #[test]
-fn who_cannot_be_forecast_is_passed_over_no_longer_than_the_site_is_patient() {
+fn without_a_forecast_a_gang_waits_at_most_the_patience() {
     let mut site = a_gang_waits_for(job("acme/a", 1, 1));
     // Jobs with a run time of zero provide no forecast.
     for step in 0..100 {
@@ -82,7 +82,7 @@ fn who_cannot_be_forecast_is_passed_over_no_longer_than_the_site_is_patient() {
 }
 
 #[test]
-fn who_is_over_in_time_starts_on_kept_nodes_and_nobody_else() {
+fn only_jobs_that_end_in_time_are_backfilled() {
     let mut site = a_gang_waits_for(limited("acme/a", 100));
     site.now += 20_000;
     site.submit(1, job("acme/a", 1, 1));
@@ -101,7 +101,7 @@ fn who_is_over_in_time_starts_on_kept_nodes_and_nobody_else() {
 }
 
 #[test]
-fn nothing_is_kept_where_nobody_will_leave() {
+fn no_nodes_are_held_behind_a_service() {
     let service = JobSpec { class: JobClass::Service, ..job("acme/a", 1, 1) };
     let mut site = a_gang_waits_for(service);
     site.now += 3_600_000;
@@ -114,7 +114,7 @@ fn nothing_is_kept_where_nobody_will_leave() {
 }
 
 #[test]
-fn nothing_is_kept_for_whom_quota_holds_back() {
+fn no_nodes_are_held_for_a_job_over_quota() {
     let mut site = a_gang_waits_for(limited("acme/a", 100));
     site.submit(1, job("acme/a", 1, 1));
     site.poll();
@@ -125,7 +125,7 @@ fn nothing_is_kept_for_whom_quota_holds_back() {
 }
 
 #[test]
-fn what_is_kept_is_kept_for_who_goes_first() {
+fn held_nodes_go_to_the_first_job_in_the_queue() {
     let mut site = a_gang_waits_for(limited("acme/a", 100));
     site.submit(1, JobSpec { priority: 90, ..job("acme/a", 2, 1) });
     site.poll();
@@ -169,7 +169,7 @@ fn kept_for(needs: NodeRequirements, nodes: u32) -> Option<(Vec<String>, u64)> {
 }
 
 #[test]
-fn nodes_are_kept_for_whatever_a_gang_names() {
+fn held_nodes_meet_all_requirements_of_the_gang() {
     let cpus = NodeRequirements { cpu_milli: 4_000, ..NodeRequirements::default() };
     let (nodes, starts_at) = kept_for(cpus.clone(), 2).unwrap();
     assert_eq!(nodes, ["n1", "n2"]);
@@ -186,7 +186,7 @@ fn nodes_are_kept_for_whatever_a_gang_names() {
 }
 
 #[test]
-fn who_can_never_start_takes_nobodys_nodes_away() {
+fn an_unplaceable_job_does_not_displace_held_nodes() {
     let mut site = Site::builder("berlin").version(ClusterVersion::DEMANDS).build();
     site.set_quota("acme", None, 0, 100);
     site.add_node("n1", "b200", 4);

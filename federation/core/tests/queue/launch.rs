@@ -130,7 +130,7 @@ fn a_driver_result_is_kept_when_its_workers_are_fenced_later() {
 }
 
 #[test]
-fn a_job_whose_feature_was_dropped_by_an_older_site_is_invalid() {
+fn a_spec_that_lost_its_feature_at_an_older_site_is_invalid() {
     let spec = JobSpec { launch: OrDefault::default(), ..driver_job(2) };
     assert!(spec.check().unwrap_err().reason.contains("startsOn: first"));
 }

@@ -33,7 +33,7 @@ fn granted_at(version: ClusterVersion, time_limit: Millis) -> (Site, Site) {
 }
 
 #[test]
-fn a_job_stays_for_a_gpu_that_is_forecast_to_come_free_within_what_leaving_costs() {
+fn a_job_stays_home_for_a_gpu_that_will_soon_be_free() {
     let (mut berlin, mut giga) = granted(Millis(2_000));
     berlin.submit(4, job("acme", 1, 1));
     berlin.submit(5, job("acme", 1, 1));
@@ -51,7 +51,7 @@ fn a_job_stays_for_a_gpu_that_is_forecast_to_come_free_within_what_leaving_costs
 }
 
 #[test]
-fn a_job_whose_forecast_was_wrong_leaves_soon() {
+fn a_job_spills_soon_after_a_wrong_forecast() {
     let (mut berlin, mut giga) = granted(Millis(2_000));
     berlin.submit(4, job("acme", 1, 1));
     exchange(&mut berlin, &mut giga);
@@ -119,7 +119,7 @@ fn cut(is_heard: bool) -> Site {
 }
 
 #[test]
-fn a_loan_that_no_answer_has_named_is_taken_back_when_its_host_is_cut_off() {
+fn an_unsent_loan_is_withdrawn_when_its_host_is_cut_off() {
     let berlin = cut(false);
     let job = berlin.state.jobs.get(&JobId(5)).unwrap();
     assert!(matches!(job.phase, JobPhase::Queued(_)), "{:?}", job.phase);
@@ -129,7 +129,7 @@ fn a_loan_that_no_answer_has_named_is_taken_back_when_its_host_is_cut_off() {
 }
 
 #[test]
-fn a_loan_that_was_named_stays_until_it_has_run_out() {
+fn a_sent_loan_stays_until_it_expires() {
     let berlin = cut(true);
     assert_eq!(nodes_of(&berlin, 5).len(), 1);
 }
@@ -160,7 +160,7 @@ fn nothing_is_proposed_for_a_cut_off_peer_that_the_sites_version_refuses() {
 }
 
 #[test]
-fn a_site_that_lends_nothing_more_takes_no_new_guest_and_keeps_those_it_has() {
+fn a_site_that_stops_lending_keeps_only_running_guests() {
     let (mut berlin, mut giga) = granted(Millis(0));
     berlin.submit(4, job("acme", 1, 1));
     exchange(&mut berlin, &mut giga);

@@ -81,7 +81,7 @@ pub(crate) fn nodes_of(site: &Site, id: u128) -> Vec<String> {
 }
 
 #[test]
-fn a_job_leaves_for_nodes_that_have_what_it_asks_for() {
+fn a_loan_uses_nodes_that_meet_its_requirements() {
     let (mut berlin, mut giga) = sites(ClusterVersion::SITES, ClusterVersion::SITES);
     berlin.submit(2, asks(1, image("new")));
     berlin.submit(3, asks(2, in_a_rack()));
@@ -97,7 +97,7 @@ fn a_job_leaves_for_nodes_that_have_what_it_asks_for() {
 }
 
 #[test]
-fn below_the_version_at_either_side_it_stays_at_home() {
+fn node_requirements_stay_home_below_their_version() {
     let old = ClusterVersion::PREEMPTION;
     for (home, host) in [(old, ClusterVersion::SITES), (ClusterVersion::SITES, old)] {
         let (mut berlin, mut giga) = sites(home, host);
@@ -111,7 +111,7 @@ fn below_the_version_at_either_side_it_stays_at_home() {
 }
 
 #[test]
-fn a_host_refuses_a_loan_whose_nodes_are_not_as_it_asks() {
+fn a_host_refuses_a_loan_on_unsuitable_nodes() {
     let (mut berlin, mut giga) = sites(ClusterVersion::SITES, ClusterVersion::SITES);
     berlin.submit(2, asks(1, image("new")));
     for _ in 0..3 {

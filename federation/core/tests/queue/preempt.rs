@@ -55,7 +55,7 @@ fn settle(site: &mut Site) {
 }
 
 #[test]
-fn a_job_of_higher_priority_has_the_gpus_once_the_other_has_ended_and_not_before() {
+fn a_higher_priority_starts_only_after_its_victim_has_ended() {
     let mut site = full(&[2], vec![plain(1, 2)]);
     site.submit(9, urgent(1, 2));
     settle(&mut site);
@@ -71,7 +71,7 @@ fn a_job_of_higher_priority_has_the_gpus_once_the_other_has_ended_and_not_before
 }
 
 #[test]
-fn nobody_is_stopped_for_one_of_equal_priority_or_when_he_says_that_he_must_not_be() {
+fn equal_priority_and_non_preemptible_jobs_are_not_preempted() {
     let firm = JobSpec { preemptible: Some(false), ..plain(1, 1) };
     let service = JobSpec { class: JobClass::Service, ..plain(1, 1) };
     let mut site = full(&[3], vec![plain(1, 1), firm, service]);
@@ -84,7 +84,7 @@ fn nobody_is_stopped_for_one_of_equal_priority_or_when_he_says_that_he_must_not_
 }
 
 #[test]
-fn the_least_is_taken_that_makes_room_and_of_equals_who_did_least() {
+fn the_smallest_and_youngest_victim_is_chosen() {
     // A gang over both nodes, and small jobs beside it.
     let jobs = vec![plain(2, 2), plain(1, 1), plain(1, 1), plain(1, 1), plain(1, 1)];
     let mut site = full(&[4, 4], jobs);
@@ -98,7 +98,7 @@ fn the_least_is_taken_that_makes_room_and_of_equals_who_did_least() {
 }
 
 #[test]
-fn what_was_saved_is_not_lost_and_who_loses_least_leaves() {
+fn checkpoints_lower_the_cost_of_a_victim() {
     let minute = 60_000;
     let mut site = full(&[4], vec![plain(1, 2), plain(1, 2)]);
     site.now += 600 * minute;
@@ -130,7 +130,7 @@ fn what_was_saved_is_not_lost_and_who_loses_least_leaves() {
 }
 
 #[test]
-fn only_the_attempt_that_runs_counts_and_only_where_it_runs() {
+fn checkpoints_count_only_for_the_current_attempt_and_its_nodes() {
     let mut site = full(&[2, 2], vec![plain(1, 2), plain(1, 2)]);
     let lease = |site: &Site, id| match &site.state.jobs.get(&JobId(id)).unwrap().phase {
         JobPhase::Leased(leased) => leased.lease,
@@ -192,7 +192,7 @@ fn needy(spec: JobSpec, needs: NodeRequirements) -> JobSpec {
 }
 
 #[test]
-fn only_who_is_on_nodes_that_will_do_is_stopped() {
+fn victims_are_chosen_only_on_suitable_nodes() {
     // The last job would be the cheapest victim, but the urgent job may not use its node.
     let mut site = racks(&["a", "b", "a"], 1_000);
     let attributes = [("rack".to_owned(), "b".to_owned())].into();
@@ -208,7 +208,7 @@ fn only_who_is_on_nodes_that_will_do_is_stopped() {
 }
 
 #[test]
-fn a_gang_that_must_stand_together_has_one_place_cleared_for_it() {
+fn victims_for_a_rack_local_gang_are_in_one_rack() {
     let mut site = racks(&["a", "b", "a", "b", "c"], 1_000);
     let together = Some(Colocation { level: TopologyLevel::Rack, required: true, group_nodes: 0 });
     site.submit(
@@ -226,7 +226,7 @@ fn a_gang_that_must_stand_together_has_one_place_cleared_for_it() {
 }
 
 #[test]
-fn who_has_the_cpu_leaves_too_and_nobody_leaves_where_there_is_not_enough() {
+fn cpu_is_preempted_only_where_the_job_can_fit() {
     let mut site = racks(&["a"], 2_000);
     site.finish(0);
     // One GPU is free all the time; CPU is scarce.
@@ -255,7 +255,7 @@ fn who_has_the_cpu_leaves_too_and_nobody_leaves_where_there_is_not_enough() {
 }
 
 #[test]
-fn what_was_freed_for_a_job_that_cannot_have_it_is_everybody_s() {
+fn freed_gpus_are_released_if_the_job_cannot_use_them() {
     let mut site = racks(&["b"], 1_000);
     let attributes = [("rack".to_owned(), "b".to_owned())].into();
     site.submit(
@@ -273,7 +273,7 @@ fn what_was_freed_for_a_job_that_cannot_have_it_is_everybody_s() {
 }
 
 #[test]
-fn a_gang_loses_all_or_none_and_frees_what_it_has_everywhere() {
+fn a_gang_is_preempted_as_a_whole() {
     let mut site = full(&[2, 2], vec![plain(2, 2)]);
     site.submit(8, urgent(1, 2));
     site.submit(9, urgent(1, 2));
@@ -290,7 +290,7 @@ fn a_gang_loses_all_or_none_and_frees_what_it_has_everywhere() {
 }
 
 #[test]
-fn what_becomes_free_bit_by_bit_is_kept_for_whom_it_is_freed() {
+fn freed_gpus_are_held_until_all_victims_have_ended() {
     let mut site = full(&[1, 1], vec![plain(1, 1), plain(1, 1)]);
     site.submit(9, urgent(2, 1));
     settle(&mut site);
@@ -308,7 +308,7 @@ fn what_becomes_free_bit_by_bit_is_kept_for_whom_it_is_freed() {
 }
 
 #[test]
-fn another_leader_goes_on_where_the_last_one_left() {
+fn a_new_leader_continues_a_preemption() {
     let mut site = full(&[1, 1], vec![plain(1, 1), plain(1, 1)]);
     site.submit(9, urgent(2, 1));
     settle(&mut site);
@@ -327,7 +327,7 @@ fn another_leader_goes_on_where_the_last_one_left() {
 }
 
 #[test]
-fn who_was_stopped_for_others_loses_no_retry_and_is_left_alone_in_the_end() {
+fn a_victim_loses_no_retry_and_is_eventually_protected() {
     let mut site = full(&[1], vec![JobSpec { retries: 0, ..plain(1, 1) }]);
     for nth in 0..PREEMPTIONS_MAX {
         let id = 100 + u128::from(nth);
@@ -353,7 +353,7 @@ fn who_was_stopped_for_others_loses_no_retry_and_is_left_alone_in_the_end() {
 }
 
 #[test]
-fn who_was_stopped_often_is_spared_for_an_hour_and_not_for_ever() {
+fn a_frequent_victim_is_protected_for_an_hour() {
     let mut site = full(&[1], vec![plain(1, 1)]);
     for nth in 0..=PREEMPTIONS_MAX {
         site.start(0);
@@ -379,7 +379,7 @@ fn who_was_stopped_often_is_spared_for_an_hour_and_not_for_ever() {
 }
 
 #[test]
-fn who_ends_by_himself_while_he_is_stopped_has_finished() {
+fn a_victim_that_exits_by_itself_has_finished() {
     let mut site = full(&[1], vec![plain(1, 1)]);
     site.submit(9, urgent(1, 1));
     settle(&mut site);
@@ -390,7 +390,7 @@ fn who_ends_by_himself_while_he_is_stopped_has_finished() {
 }
 
 #[test]
-fn a_cancel_of_who_is_being_stopped_is_a_cancel() {
+fn cancelling_a_stopping_victim_cancels_it() {
     let mut site = full(&[1], vec![plain(1, 1)]);
     site.submit(9, urgent(1, 1));
     settle(&mut site);
@@ -401,7 +401,7 @@ fn a_cancel_of_who_is_being_stopped_is_a_cancel() {
 }
 
 #[test]
-fn an_account_gets_back_what_it_is_guaranteed_and_others_have_borrowed() {
+fn an_account_reclaims_its_guarantee_from_borrowers() {
     let mut site = Site::builder("berlin").version(ClusterVersion::PREEMPTION).build();
     site.add_node("n1", "b200", 4);
     site.set_quota("acme", None, 2, 4);
@@ -426,7 +426,7 @@ fn an_account_gets_back_what_it_is_guaranteed_and_others_have_borrowed() {
 }
 
 #[test]
-fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
+fn concurrent_preemptions_respect_the_victims_guarantee() {
     for version in [ClusterVersion::PREEMPTION, ClusterVersion::SITES] {
         let mut site = Site::builder("berlin").version(version).build();
         site.add_node("n1", "b200", 4);
@@ -458,7 +458,7 @@ fn what_several_leaders_decide_leaves_an_equal_what_it_is_guaranteed() {
 }
 
 #[test]
-fn a_command_that_is_late_stops_nobody() {
+fn a_stale_preemption_stops_no_job() {
     let mut site = full(&[2], vec![plain(1, 1), plain(1, 1)]);
     site.submit(9, urgent(1, 1));
     let stops: Vec<Command> = site.proposals();
@@ -496,7 +496,7 @@ fn a_command_that_is_late_stops_nobody() {
 }
 
 #[test]
-fn the_log_stops_nobody_who_may_not_be_stopped() {
+fn apply_rechecks_each_victim() {
     let mut site = full(&[2], vec![plain(1, 1), urgent(1, 1)]);
     site.submit(9, urgent(1, 1));
     let stops: Vec<Command> = site.proposals();
@@ -513,7 +513,7 @@ fn the_log_stops_nobody_who_may_not_be_stopped() {
 }
 
 #[test]
-fn a_site_below_the_version_stops_nobody() {
+fn no_job_is_preempted_below_the_version() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 1);
     site.submit(0, plain(1, 1));
@@ -531,7 +531,7 @@ fn a_site_below_the_version_stops_nobody() {
 }
 
 #[test]
-fn both_sides_are_told() {
+fn views_name_both_the_victim_and_the_preemptor() {
     let mut site = full(&[1], vec![plain(1, 1)]);
     site.submit(9, urgent(1, 1));
     settle(&mut site);
@@ -556,7 +556,7 @@ fn both_sides_are_told() {
 }
 
 #[test]
-fn who_ended_at_once_does_not_begin_again_where_another_still_saves() {
+fn a_victim_does_not_restart_while_another_is_still_stopping() {
     let ones = (0..4).map(|_| plain(1, 1));
     let mut site = full(&[4, 4], [plain(1, 4)].into_iter().chain(ones).collect());
     site.submit(9, urgent(1, 4));

@@ -111,7 +111,7 @@ pub(crate) fn burn_in_requests(commands: &[Command]) -> Vec<(String, Vec<u16>, B
 }
 
 #[test]
-fn a_job_starts_only_on_gpus_whose_proofs_are_what_it_demands() {
+fn a_job_starts_only_on_gpus_that_meet_its_demand() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     site.add_node("n1", "b200", 4);
     report(&mut site, "n1", &[(T2, 1), (T3, 30), (T3, 1), (T2, 30)]);
@@ -129,7 +129,7 @@ fn a_job_starts_only_on_gpus_whose_proofs_are_what_it_demands() {
 }
 
 #[test]
-fn a_proof_that_grows_old_while_a_job_waits_will_not_do() {
+fn a_proof_that_ages_while_a_job_waits_is_rejected() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     site.add_node("n1", "b200", 1);
     report(&mut site, "n1", &[(T2, 23)]);
@@ -161,7 +161,7 @@ fn a_proof_that_grows_old_while_a_job_waits_will_not_do() {
 }
 
 #[test]
-fn what_binds_is_told_and_burnt_in() {
+fn missing_proofs_are_reported_and_requested() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     site.add_node("n1", "b200", 2);
     site.add_node("n2", "b200", 2);
@@ -182,7 +182,7 @@ fn what_binds_is_told_and_burnt_in() {
 }
 
 #[test]
-fn a_job_for_which_nodes_are_kept_has_them_burnt_in() {
+fn held_nodes_are_burnt_in_for_their_job() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     for (id, node) in [(1, "n1"), (2, "n2")] {
         site.add_node(node, "b200", 2);
@@ -206,7 +206,7 @@ fn a_job_for_which_nodes_are_kept_has_them_burnt_in() {
 }
 
 #[test]
-fn nothing_is_wished_that_would_come_too_late_or_to_nobody() {
+fn useless_burn_ins_are_not_requested() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     site.add_node("n1", "b200", 8);
     report(&mut site, "n1", &[(T2, 1); 8]);
@@ -232,7 +232,7 @@ fn nothing_is_wished_that_would_come_too_late_or_to_nobody() {
 }
 
 #[test]
-fn below_the_version_nothing_of_it_is_kept() {
+fn proofs_are_not_recorded_below_their_version() {
     let mut site = proving("berlin", ClusterVersion::SITES);
     site.add_node("n1", "b200", 1);
     report(&mut site, "n1", &[(T3, 1)]);
@@ -312,7 +312,7 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
 }
 
 #[test]
-fn the_age_of_a_proof_is_right_again_after_the_clock_of_the_site_was_set() {
+fn the_age_of_a_proof_is_corrected_after_a_clock_change() {
     let mut site = proving("berlin", ClusterVersion::PEER_PROOFS);
     site.add_node("n1", "b200", 1);
     let passed_at = Timestamp(site.now - HOUR);
@@ -340,7 +340,7 @@ fn the_age_of_a_proof_is_right_again_after_the_clock_of_the_site_was_set() {
 }
 
 #[test]
-fn who_lets_a_suspect_go_does_not_let_it_go_of_a_fault_that_comes_later() {
+fn releasing_a_suspect_gpu_does_not_cover_a_later_fault() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     site.add_node("n1", "b200", 1);
     let say = |site: &mut Site, state| {

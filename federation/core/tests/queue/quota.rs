@@ -19,7 +19,7 @@ use specs::wire::client::JobState;
 use crate::common::{Site, job};
 
 #[test]
-fn an_account_and_those_below_it_hold_no_more_than_it_may() {
+fn a_limit_covers_an_account_and_its_subaccounts() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 8);
     site.set_quota("acme", None, 0, 5);
@@ -99,7 +99,7 @@ fn loans_count_at_home_also_while_the_host_is_silent() {
 }
 
 #[test]
-fn what_is_lowered_below_its_use_takes_nothing_away_and_gives_nothing_new() {
+fn lowering_a_quota_stops_no_job_and_starts_none() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 8);
     site.set_quota("acme", None, 0, 4);
@@ -124,7 +124,7 @@ fn what_is_lowered_below_its_use_takes_nothing_away_and_gives_nothing_new() {
 }
 
 #[test]
-fn jobs_that_quota_holds_back_do_not_hold_back_others() {
+fn jobs_over_quota_do_not_block_others() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 2);
     site.set_quota("acme", None, 0, 1);
@@ -135,7 +135,7 @@ fn jobs_that_quota_holds_back_do_not_hold_back_others() {
 }
 
 #[test]
-fn of_an_array_no_more_run_than_may() {
+fn an_array_respects_its_running_limit() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 8);
     site.submit(10, JobSpec { array: 6, array_running_max: 2, ..job("ada", 1, 1) });
@@ -148,7 +148,7 @@ fn of_an_array_no_more_run_than_may() {
 }
 
 #[test]
-fn an_account_that_nobody_made_is_refused() {
+fn an_unknown_account_is_refused() {
     let mut site = Site::new("berlin");
     site.set_quota("acme", None, 0, 1);
     let Reply::Refused(fault) = site.submit(1, job("amce/vision", 1, 1)) else { panic!() };
@@ -166,7 +166,7 @@ fn a_guarantee_above_the_limit_is_refused() {
 }
 
 #[test]
-fn what_ran_before_the_site_counted_classes_counts_from_then_on() {
+fn running_jobs_are_charged_by_class_after_the_upgrade() {
     let mut site = Site::builder("berlin").version(ClusterVersion::FIRST).build();
     site.add_node("n1", "b200", 8);
     site.submit(1, JobSpec { account: None, ..job("ada", 1, 4) });
@@ -180,7 +180,7 @@ fn what_ran_before_the_site_counted_classes_counts_from_then_on() {
 }
 
 #[test]
-fn a_host_lends_what_its_own_waiting_jobs_cannot_use() {
+fn a_host_lends_only_gpus_that_its_queued_jobs_cannot_use() {
     let mut berlin = Site::new("berlin");
     let mut giga = Site::new("giga");
     for (name, class, gpus) in [("m1", "b200", 2), ("m2", "h100", 1)] {
@@ -280,7 +280,7 @@ fn stopped_for(site: &mut Site, account: &str) -> usize {
 }
 
 #[test]
-fn an_account_is_due_no_more_than_the_one_above_it() {
+fn a_subaccount_reclaims_at_most_its_parents_guarantee() {
     let mut site =
         full_of("others", &[("others", 0), ("acme", 8), ("acme/vision", 24), ("acme/speech", 8)]);
     assert_eq!(stopped_for(&mut site, "acme/vision"), 1);
@@ -291,7 +291,7 @@ fn an_account_is_due_no_more_than_the_one_above_it() {
 }
 
 #[test]
-fn an_account_keeps_no_more_than_the_one_above_it_is_due() {
+fn a_subaccount_retains_at_most_its_parents_guarantee() {
     let mut site = full_of("acme/vision", &[("others", 16), ("acme", 8), ("acme/vision", 24)]);
     assert_eq!(stopped_for(&mut site, "others"), 2);
 }
@@ -313,7 +313,7 @@ fn an_account_goes_first_only_up_to_the_guarantee_above_it() {
 }
 
 #[test]
-fn a_slip_of_the_pen_in_an_account_is_told_with_the_one_that_was_meant() {
+fn a_misspelt_account_gets_a_suggestion() {
     let mut site = Site::new("berlin");
     site.set_quota("acme", None, 0, 1);
     let Reply::Refused(fault) = site.submit(1, job("amce/vision", 1, 1)) else { panic!() };
@@ -324,7 +324,7 @@ fn a_slip_of_the_pen_in_an_account_is_told_with_the_one_that_was_meant() {
 }
 
 #[test]
-fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
+fn an_unknown_data_set_is_refused() {
     let mut turku = Site::new("turku");
     let mut giga = Site::new("giga");
     for site in [&mut turku, &mut giga] {
@@ -360,7 +360,7 @@ fn a_job_that_reads_a_data_set_nobody_knows_is_refused() {
 }
 
 #[test]
-fn a_limit_that_cannot_be_what_was_meant_is_remarked_upon() {
+fn an_implausible_limit_gets_a_warning() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 8);
     site.set_quota("acme", None, 4, 99);
@@ -450,7 +450,7 @@ fn a_part_of_a_gpu_counts_as_a_part() {
 }
 
 #[test]
-fn an_account_that_is_almost_one_with_limits_is_remarked() {
+fn an_account_similar_to_one_with_a_quota_gets_a_warning() {
     let mut site = Site::new("berlin");
     for account in ["acme", "acme/vision", "beta/vision"] {
         site.set_quota(account, None, 0, 4);

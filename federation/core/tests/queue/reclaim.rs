@@ -47,7 +47,7 @@ fn granted(site: &Site) -> usize {
 }
 
 #[test]
-fn an_own_job_has_at_once_what_is_granted_and_idle() {
+fn a_local_job_reclaims_idle_granted_gpus_at_once() {
     let (mut berlin, mut giga) = sites(KNOWN, 1);
     berlin.submit(2, job("acme", 1, 4));
     berlin.submit(3, job("acme", 1, 2));
@@ -70,7 +70,7 @@ fn an_own_job_has_at_once_what_is_granted_and_idle() {
 }
 
 #[test]
-fn a_loan_on_its_way_to_what_was_taken_back_waits_at_home_and_has_lost_nothing() {
+fn a_loan_in_flight_to_reclaimed_gpus_loses_no_retry() {
     let (mut berlin, mut giga) = sites(KNOWN, 1);
     berlin.submit(2, JobSpec { retries: 0, ..job("acme", 1, 8) });
     while berlin.holding([2]).is_empty() {
@@ -173,7 +173,7 @@ fn cpu_and_memory_that_guests_use_stay_theirs() {
 }
 
 #[test]
-fn a_gpu_with_a_guest_is_never_taken_back() {
+fn a_gpu_with_a_guest_is_never_reclaimed() {
     let (mut berlin, mut giga) = sites(KNOWN, 1);
     berlin.submit(2, job("acme", 1, 2));
     exchange(&mut berlin, &mut giga, 8);
@@ -229,7 +229,7 @@ fn a_large_job_that_has_to_leave_gets_its_turn_among_small_ones() {
 }
 
 #[test]
-fn nobody_is_stopped_for_one_who_is_about_to_start_elsewhere() {
+fn a_job_that_can_spill_does_not_preempt() {
     let (mut berlin, mut giga) = sites(KNOWN, 1);
     berlin.submit(20, JobSpec { priority: 90, ..job("acme", 1, 1) });
     exchange(&mut berlin, &mut giga, 12);

@@ -82,7 +82,7 @@ fn inside_its_window_only_the_account_s_jobs_run() {
 }
 
 #[test]
-fn before_the_start_only_those_run_there_that_are_over_by_then() {
+fn only_jobs_that_end_in_time_start_before_a_reservation() {
     let mut site = site(1);
     reserve(&mut site, "demo", 2, 60..100);
     // No limit; a limit whose grace period overlaps the reservation; a limit that does not.
@@ -114,7 +114,7 @@ fn after_its_end_the_capacity_is_free() {
 }
 
 #[test]
-fn one_that_cannot_be_met_is_refused_with_numbers() {
+fn an_impossible_reservation_is_refused_with_numbers() {
     let mut site = site(4);
     reserve(&mut site, "first", 2, 0..100);
     site.submit(0, job("beta/b", 1, 2));
@@ -133,7 +133,7 @@ fn one_that_cannot_be_met_is_refused_with_numbers() {
 }
 
 #[test]
-fn the_log_rechecks_what_was_chosen() {
+fn apply_rechecks_the_chosen_nodes() {
     let mut site = site(1);
     let it = chosen(&site, ask(&site, "late", 2, 10..90)).unwrap();
     site.submit(0, job("beta/b", 1, 2));
@@ -158,7 +158,7 @@ fn the_log_rechecks_what_was_chosen() {
 }
 
 #[test]
-fn a_plan_that_is_stale_is_rechecked_against_what_is_reserved() {
+fn a_stale_plan_is_rechecked_against_reservations() {
     let mut site = site(1);
     site.submit(0, job("beta/b", 1, 2));
     let plan = site.proposals();
@@ -170,7 +170,7 @@ fn a_plan_that_is_stale_is_rechecked_against_what_is_reserved() {
 }
 
 #[test]
-fn only_the_reservation_that_is_meant_ends() {
+fn a_deletion_ends_only_the_named_reservation() {
     let mut site = site(1);
     reserve(&mut site, "demo", 2, 0..100);
     let name: specs::id::ReservationName = "demo".parse().unwrap();
@@ -193,7 +193,7 @@ fn only_the_reservation_that_is_meant_ends() {
 }
 
 #[test]
-fn what_is_reserved_is_not_lent() {
+fn reserved_nodes_are_not_lent() {
     let mut home = site(0);
     let mut host = Site::builder("giga").version(ClusterVersion::DEMANDS).build();
     for nth in 1..=2 {
@@ -219,7 +219,7 @@ fn what_is_reserved_is_not_lent() {
 }
 
 #[test]
-fn nodes_are_kept_for_a_gang_beside_what_is_reserved() {
+fn backfill_holds_only_unreserved_nodes() {
     let mut site = site(3);
     reserve(&mut site, "demo", 2, 1..100_000);
     site.submit(0, limited("beta/b", 1, 100));
@@ -236,7 +236,7 @@ fn nodes_are_kept_for_a_gang_beside_what_is_reserved() {
 }
 
 #[test]
-fn nodes_that_are_reserved_are_no_longer_kept_for_a_job() {
+fn a_reservation_releases_held_nodes() {
     let mut site = site(2);
     site.submit(0, limited("beta/a", 1, 100));
     site.submit(1, limited("beta/a", 1, 100));

@@ -105,7 +105,7 @@ fn rounds(
 }
 
 #[test]
-fn a_home_uses_what_is_granted_once_it_has_verified_its_proofs_and_names_the_gpus() {
+fn a_home_uses_a_grant_only_after_verifying_its_proofs() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
     let (said, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
@@ -125,7 +125,7 @@ fn a_home_uses_what_is_granted_once_it_has_verified_its_proofs_and_names_the_gpu
 }
 
 #[test]
-fn a_grant_tells_its_home_how_many_of_its_gpus_are_proven() {
+fn a_grant_view_counts_its_verified_gpus() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
     let told = |site: &Site, at: u64| {
@@ -149,7 +149,7 @@ fn a_grant_tells_its_home_how_many_of_its_gpus_are_proven() {
 }
 
 #[test]
-fn a_job_that_demands_leaves_for_gpus_whose_proofs_are_what_it_demands() {
+fn a_loan_uses_gpus_that_meet_its_demand() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, demands(1, 1, T3, 24));
     berlin.submit(3, demands(1, 1, T3, 1));
@@ -167,7 +167,7 @@ fn a_job_that_demands_leaves_for_gpus_whose_proofs_are_what_it_demands() {
 }
 
 #[test]
-fn what_is_not_the_proof_of_the_very_gpu_is_refused_and_seldom_asked_for_again() {
+fn an_invalid_proof_is_refused_and_rarely_requested_again() {
     type Spoil = fn(&mut HealthProof);
     let wrong: [(Spoil, &str); 7] = [
         (|said| said.index = GpuIndex(said.index.0 ^ 1), "it is of GPU"),
@@ -196,7 +196,7 @@ fn what_is_not_the_proof_of_the_very_gpu_is_refused_and_seldom_asked_for_again()
 }
 
 #[test]
-fn what_was_not_asked_for_is_not_looked_at() {
+fn an_unrequested_proof_is_ignored() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 1, 1));
     for _ in 0..2 {
@@ -223,7 +223,7 @@ fn what_was_not_asked_for_is_not_looked_at() {
 }
 
 #[test]
-fn a_proof_is_taken_for_as_old_as_it_may_be() {
+fn the_age_of_a_proof_includes_its_transit_time() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     // The clocks of the sites are nine hours apart.
     giga.now += 9 * HOUR;
@@ -257,7 +257,7 @@ fn a_proof_is_taken_for_as_old_as_it_may_be() {
 }
 
 #[test]
-fn what_turns_bad_or_is_proven_anew_at_the_host_is_no_longer_used() {
+fn a_cordoned_gpu_loses_its_verified_proof() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 1, 2));
     exchange(&mut berlin, &mut giga);
@@ -278,7 +278,7 @@ fn what_turns_bad_or_is_proven_anew_at_the_host_is_no_longer_used() {
 }
 
 #[test]
-fn a_host_looks_again_and_refuses_what_has_grown_old_on_the_way() {
+fn a_host_refuses_a_loan_if_the_proof_aged_in_transit() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, demands(1, 1, T3, 3));
     for _ in 0..10 {
@@ -298,7 +298,7 @@ fn a_host_looks_again_and_refuses_what_has_grown_old_on_the_way() {
 }
 
 #[test]
-fn a_home_that_trusts_what_is_declared_believes_its_host_but_for_what_a_job_demands() {
+fn a_trusting_home_needs_proofs_only_for_demands() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.apply(Command::SetTrust(SetTrust { trust: Trust::Declared }));
     giga.apply(Command::SetTrust(SetTrust { trust: Trust::Declared }));
@@ -365,7 +365,7 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
 }
 
 #[test]
-fn a_message_carries_so_many_proofs_at_most() {
+fn the_number_of_proofs_in_a_report_is_limited() {
     let mut berlin = proving("berlin", NEW);
     let mut giga = proving("giga", NEW);
     berlin.join("giga");

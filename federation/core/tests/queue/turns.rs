@@ -36,7 +36,7 @@ fn site_of(gpus: u16) -> Site {
 }
 
 #[test]
-fn who_came_first_does_not_take_everything() {
+fn accounts_share_gpus_regardless_of_submission_order() {
     let mut site = site_of(4);
     submit_competing(&mut site, "acme/a", "beta/b");
     site.poll();
@@ -53,7 +53,7 @@ fn a_weight_is_a_share() {
 }
 
 #[test]
-fn more_projects_are_no_more_of_a_share() {
+fn subaccounts_do_not_increase_a_share() {
     let mut site = site_of(4);
     for (nth, account) in ["acme/a", "acme/b", "acme/c", "beta/b"].into_iter().enumerate() {
         for more in 0..4 {
@@ -109,7 +109,7 @@ fn a_higher_priority_goes_before_every_share() {
 }
 
 #[test]
-fn what_was_used_lately_counts_and_fades() {
+fn recent_usage_counts_and_decays() {
     for (later, first) in [(DAY, 1), (200 * DAY, 0)] {
         let mut site = site_of(1);
         site.now = 100 * DAY;
@@ -137,7 +137,7 @@ fn an_account_that_cannot_be_placed_does_not_use_up_the_turns_of_others() {
 }
 
 #[test]
-fn behind_more_than_a_plan_looks_at_a_newcomer_waits_a_moment_and_freed_gpus_do_not() {
+fn a_long_queue_delays_new_jobs_briefly_but_not_freed_gpus() {
     let mut site = site_of(4);
     site.submit(9_000, job("acme", 1, 3));
     site.poll();
@@ -157,7 +157,7 @@ fn behind_more_than_a_plan_looks_at_a_newcomer_waits_a_moment_and_freed_gpus_do_
 }
 
 #[test]
-fn a_new_leader_knows_a_long_queue_before_anybody_has_a_turn() {
+fn a_new_leader_indexes_a_long_queue_before_it_places_jobs() {
     let mut site = site_of(4);
     for id in [0, 10_000] {
         site.submit(id, JobSpec { array: 10_000, ..job("acme/a", 1, 1) });

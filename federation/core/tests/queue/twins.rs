@@ -25,7 +25,7 @@ fn ask(site: &mut Site, incarnation: u64, machine: u64, address: &str) -> Result
 }
 
 #[test]
-fn a_machine_that_has_the_name_and_the_address_of_another_waits_until_that_is_silent() {
+fn a_cloned_machine_waits_until_the_original_is_silent() {
     let mut site = Site::new("berlin");
     site.add_node("n1", "b200", 1);
     let address = site.state.nodes.get(&"n1".parse().unwrap()).unwrap().address.clone();
@@ -51,7 +51,7 @@ fn a_machine_that_has_the_name_and_the_address_of_another_waits_until_that_is_si
 }
 
 #[test]
-fn a_job_that_no_clock_ends_keeps_its_nodes_name_until_the_machine_is_fenced() {
+fn a_job_without_a_term_blocks_its_node_name_until_fenced() {
     let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
     site.add_node("n1", "b200", 1);
     site.set_quota("acme", None, 0, 1);
@@ -75,7 +75,7 @@ fn a_job_that_no_clock_ends_keeps_its_nodes_name_until_the_machine_is_fenced() {
 }
 
 #[test]
-fn a_report_that_was_under_way_for_long_forgets_no_end_of_what_began_since() {
+fn a_delayed_report_does_not_drop_a_lapsed_lease() {
     let mut site = Site::builder("berlin").version(ClusterVersion::ENDINGS).build();
     site.add_node("n1", "b200", 1);
     site.set_quota("acme", None, 0, 1);

@@ -73,7 +73,7 @@ impl Site {
 }
 
 #[test]
-fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
+fn a_job_on_a_silent_node_reports_when_it_restarts() {
     for (restart_after, left) in [(None, "22 s"), (Some(Millis(10_000)), "17 s")] {
         let mut site = site();
         site.raise_to(ClusterVersion::ENDINGS);
@@ -96,7 +96,7 @@ fn who_asks_for_a_job_on_a_silent_node_is_told_when_it_begins_anew() {
 }
 
 #[test]
-fn a_node_that_is_heard_again_is_not_removed_with_its_jobs() {
+fn a_node_that_reports_again_is_not_removed_with_its_jobs() {
     let mut site = site();
     site.raise_to(ClusterVersion::ENDINGS);
     site.add_node("n1", "b200", 1);
@@ -205,7 +205,7 @@ fn quota_of_a_class_is_named_where_only_that_class_has_room() {
 }
 
 #[test]
-fn a_time_limit_that_would_do_is_told() {
+fn a_time_limit_that_allows_backfill_is_suggested() {
     let mut site = site();
     for node in ["n1", "n2"] {
         site.add_node(node, "b200", 8);
@@ -254,7 +254,7 @@ pub(crate) fn reserve(site: &mut Site, node: &str, from: u64) {
 }
 
 #[test]
-fn a_reservation_to_come_is_told_with_the_limit_that_ends_before_it() {
+fn a_time_limit_that_ends_before_a_reservation_is_suggested() {
     let mut site = site();
     site.add_node("n1", "b200", 2);
     reserve(&mut site, "n1", 9 * 86_400_000 + 3_600_000);
@@ -264,7 +264,7 @@ fn a_reservation_to_come_is_told_with_the_limit_that_ends_before_it() {
 }
 
 #[test]
-fn a_peer_tells_what_its_nodes_say_of_themselves() {
+fn a_peer_reports_the_attributes_of_its_nodes() {
     let mut berlin = site();
     let mut giga = Site::builder("giga").version(ClusterVersion::DEMANDS).build();
     berlin.add_node("n1", "b200", 1);
@@ -367,7 +367,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_said_to_fit_is_placed_and_nothing_else(
+    fn why_reports_a_fit_exactly_when_the_job_is_placed(
         machines in prop::collection::vec(machine(), 1..5),
         specs in prop::collection::vec((spec(), any::<bool>()), 1..10),
         quota in (0u32..=6, 2u32..=12),
@@ -405,7 +405,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_not_refused_runs_on_a_site_that_is_empty_and_in_use(
+    fn an_accepted_job_runs_on_an_empty_site(
         machines in prop::collection::vec(machine(), 1..6),
         spec in spec(),
     ) {

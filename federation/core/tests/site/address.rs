@@ -22,7 +22,7 @@ fn known(site: &Site, peer: &str) -> Vec<String> {
 }
 
 #[test]
-fn both_sides_of_an_exchange_learn_where_the_other_is() {
+fn both_peers_learn_new_addresses() {
     let (mut berlin, mut giga) = raised();
     assert_eq!(moves_to(&mut berlin, "berlin:2"), Reply::Done);
     assert!(matches!(moves_to(&mut berlin, "berlin:2"), Reply::NoOp(_)), "told at each start");
@@ -34,7 +34,7 @@ fn both_sides_of_an_exchange_learn_where_the_other_is() {
 }
 
 #[test]
-fn what_a_peer_said_earlier_does_not_bring_old_addresses_back() {
+fn a_late_report_does_not_restore_old_addresses() {
     let (mut berlin, mut giga) = raised();
     let name = berlin.state.own().unwrap().clone();
     let late = giga.leader.ask_peer(giga.instant(), &giga.state, &name).unwrap();
@@ -52,7 +52,7 @@ fn what_a_peer_said_earlier_does_not_bring_old_addresses_back() {
 }
 
 #[test]
-fn an_address_must_be_one_and_nobody_else_s() {
+fn a_controller_address_must_be_valid_and_unique() {
     let (mut berlin, _) = raised();
     for address in ["", ",", "berlin", "ber lin:2"] {
         assert!(matches!(moves_to(&mut berlin, address), Reply::Refused(_)), "{address}");

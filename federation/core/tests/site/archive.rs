@@ -23,7 +23,7 @@ fn archive(jobs: &[u128], requests: &[u128]) -> Command {
 }
 
 #[test]
-fn only_what_has_ended_leaves_and_each_once() {
+fn only_ended_jobs_are_archived_and_only_once() {
     let mut site = with_ended();
     site.submit(3, gang(1, 8));
     site.poll();
@@ -42,7 +42,7 @@ fn only_what_has_ended_leaves_and_each_once() {
 }
 
 #[test]
-fn a_request_is_remembered_until_its_jobs_have_left_and_it_is_forgotten() {
+fn a_request_is_retained_until_its_jobs_are_archived() {
     let mut site = with_ended();
     assert!(matches!(site.apply(archive(&[], &[1])), Reply::NoOp(_)));
     assert!(matches!(site.submit(1, gang(1, 8)), Reply::Jobs { repeated: true, .. }));
@@ -55,7 +55,7 @@ fn a_request_is_remembered_until_its_jobs_have_left_and_it_is_forgotten() {
 }
 
 #[test]
-fn a_late_report_of_a_job_that_left_starts_nothing() {
+fn a_late_report_of_an_archived_job_starts_nothing() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, JobSpec { retries: 0, ..gang(1, 8) });
@@ -73,7 +73,7 @@ fn a_late_report_of_a_job_that_left_starts_nothing() {
 }
 
 #[test]
-fn a_leader_lets_the_oldest_go_and_only_after_their_time() {
+fn the_oldest_jobs_are_archived_after_the_minimum_age() {
     let mut site = with_ended();
     let retention = Retention { jobs: 1, age_min: Millis(5_000) };
     site.leader = Leader::new(site.instant(), 2).archiving(retention);

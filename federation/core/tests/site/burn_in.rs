@@ -71,7 +71,7 @@ impl Site {
 }
 
 #[test]
-fn a_gpu_that_is_to_be_burnt_in_takes_nothing_before_a_result_that_came_of_it() {
+fn a_burn_in_request_blocks_the_gpu_until_its_own_result() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -94,7 +94,7 @@ fn a_gpu_that_is_to_be_burnt_in_takes_nothing_before_a_result_that_came_of_it() 
 }
 
 #[test]
-fn what_is_wanted_of_a_gpu_outlasts_a_life_of_its_agent_that_does_not_find_it() {
+fn a_burn_in_request_survives_an_incarnation_without_the_gpu() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.set_health(1, GpuState::Healthy);
@@ -108,7 +108,7 @@ fn what_is_wanted_of_a_gpu_outlasts_a_life_of_its_agent_that_does_not_find_it() 
 }
 
 #[test]
-fn a_node_that_is_silent_at_every_look_is_burnt_in_as_soon_as_it_is_heard() {
+fn a_suspected_node_gets_its_permit_once_it_reports() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -128,7 +128,7 @@ fn a_node_that_is_silent_at_every_look_is_burnt_in_as_soon_as_it_is_heard() {
 }
 
 #[test]
-fn what_was_let_go_while_its_agent_was_away_is_burnt_in_again() {
+fn an_uncordoned_gpu_is_burnt_in_again() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -142,7 +142,7 @@ fn what_was_let_go_while_its_agent_was_away_is_burnt_in_again() {
 }
 
 #[test]
-fn what_is_wanted_of_a_gpu_outlives_its_absence() {
+fn a_gpu_that_returns_with_a_burn_in_request_takes_no_job() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.set_health(1, GpuState::Healthy);
@@ -158,7 +158,7 @@ fn what_is_wanted_of_a_gpu_outlives_its_absence() {
 }
 
 #[test]
-fn an_agent_that_knows_no_permits_is_not_taken_to_have_obeyed() {
+fn an_agent_without_permits_satisfies_no_burn_in_request() {
     let mut site = permitting();
     site.heeds_permits = false;
     site.set_health(0, GpuState::Healthy);
@@ -175,7 +175,7 @@ fn an_agent_that_knows_no_permits_is_not_taken_to_have_obeyed() {
 }
 
 #[test]
-fn no_more_is_burnt_in_at_once_than_the_limits_say() {
+fn concurrent_burn_ins_respect_the_limits() {
     let mut site = permitting();
     for index in 0..4 {
         site.set_health(index, GpuState::Healthy);
@@ -220,7 +220,7 @@ fn permits_end_with_their_agent_or_when_it_was_silent_for_a_lease() {
 }
 
 #[test]
-fn what_turns_bad_on_top_of_too_many_keeps_its_job_and_takes_no_other() {
+fn the_breaker_spares_jobs_beyond_the_quarantine_limit() {
     let mut site = permitting();
     (0..4).for_each(|index| site.set_health(index, GpuState::Healthy));
     site.set_limits(1, 1, 1, 8);
@@ -251,7 +251,7 @@ fn what_turns_bad_on_top_of_too_many_keeps_its_job_and_takes_no_other() {
 }
 
 #[test]
-fn a_site_below_the_version_of_burn_ins_agrees_on_none() {
+fn burn_ins_are_ignored_below_their_version() {
     let mut site = trusting("berlin", Trust::Proven);
     site.set_health(0, GpuState::Healthy);
     site.set_due(0, Some(BurnInTier::T2));

@@ -38,7 +38,7 @@ fn nodes(site: &Site) -> usize {
 }
 
 #[test]
-fn as_many_nodes_enrol_as_the_token_says_however_often_each_asks() {
+fn a_token_enrols_at_most_its_number_of_nodes() {
     let mut site = founded();
     let before = nodes(&site);
     for _ in 0..3 {
@@ -53,7 +53,7 @@ fn as_many_nodes_enrol_as_the_token_says_however_often_each_asks() {
 }
 
 #[test]
-fn a_node_that_is_there_is_not_replaced_by_another_machine_of_its_name() {
+fn a_live_node_is_not_replaced_by_a_machine_of_the_same_name() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
     site.heartbeat("new1", 1, 4, vec![]);
@@ -66,7 +66,7 @@ fn a_node_that_is_there_is_not_replaced_by_another_machine_of_its_name() {
 }
 
 #[test]
-fn a_machine_that_asks_again_after_its_node_was_removed_is_a_node() {
+fn a_repeated_enrolment_restores_a_removed_node() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
     let node = "new1".parse().unwrap();
@@ -78,7 +78,7 @@ fn a_machine_that_asks_again_after_its_node_was_removed_is_a_node() {
 }
 
 #[test]
-fn a_token_that_was_removed_enrols_nobody_and_leaves_who_used_it() {
+fn a_removed_token_enrols_no_node_and_removes_none() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
     let before = nodes(&site);
@@ -111,7 +111,7 @@ fn a_machine_that_takes_over_a_name_waits_for_the_leases_of_the_one_before() {
 }
 
 #[test]
-fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
+fn a_removed_machine_cannot_report_for_its_successor() {
     let mut site = founded();
     assert_eq!(enrol(&mut site, 1, 1, AT), Ok(()));
     site.heartbeat("new1", 1, 4, vec![]);
@@ -135,7 +135,7 @@ fn a_machine_that_was_taken_out_is_not_the_one_that_has_its_name_next() {
 }
 
 #[test]
-fn of_two_agents_with_copies_of_one_directory_the_later_is_refused() {
+fn a_second_agent_with_a_copied_data_dir_is_refused() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 1);
     let mut report = site.next_report("n1", 2, 1, vec![]);

@@ -25,7 +25,7 @@ fn fails(site: &mut Site, after: u64) {
 }
 
 #[test]
-fn an_error_is_the_jobs_own_once_all_other_nodes_were_heard_after_it() {
+fn a_gang_error_ends_the_job_once_all_nodes_have_reported() {
     let mut site = with_gang();
     fails(&mut site, 100);
     assert_eq!(site.state_of(1), JobState::Running, "the other node may be gone");
@@ -63,7 +63,7 @@ fn an_error_after_the_lease_of_another_node_ran_out_does_not_end_the_job() {
 }
 
 #[test]
-fn an_error_beside_a_node_that_is_gone_costs_a_retry_and_not_the_job() {
+fn an_error_beside_a_lost_node_costs_a_retry() {
     let mut site = with_gang();
     for _ in 0..6 {
         fails(&mut site, 1_000);

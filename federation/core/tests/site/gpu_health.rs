@@ -59,7 +59,7 @@ fn a_gpu_without_a_proof_runs_nothing_and_one_with_a_proof_does() {
 }
 
 #[test]
-fn who_says_healthy_and_shows_no_proof_has_said_nothing() {
+fn a_healthy_report_without_a_proof_is_ignored() {
     let mut site = trusting("berlin", Trust::Proven);
     site.set_health(0, GpuState::Healthy);
     site.health[0].proof = None;
@@ -83,7 +83,7 @@ fn a_site_that_trusts_declarations_runs_on_declared_gpus_unless_they_are_bad() {
 }
 
 #[test]
-fn a_site_of_the_version_before_asks_for_nothing() {
+fn health_is_ignored_below_its_version() {
     let mut site = new_site("berlin");
     assert!(matches!(
         site.apply(Command::SetTrust(SetTrust { trust: Trust::Proven })),
@@ -99,7 +99,7 @@ fn a_site_of_the_version_before_asks_for_nothing() {
 }
 
 #[test]
-fn a_gpu_that_turns_bad_ends_its_attempt_and_takes_no_other_before_a_new_proof() {
+fn a_faulty_gpu_stops_its_attempt_and_needs_a_new_proof() {
     let mut site = trusting("berlin", Trust::Proven);
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -131,7 +131,7 @@ fn a_gpu_that_turns_bad_ends_its_attempt_and_takes_no_other_before_a_new_proof()
 }
 
 #[test]
-fn what_an_operator_holds_back_needs_a_new_proof_once_it_is_let_go() {
+fn an_uncordoned_gpu_needs_a_new_proof() {
     let mut site = trusting("berlin", Trust::Proven);
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -149,7 +149,7 @@ fn what_an_operator_holds_back_needs_a_new_proof_once_it_is_let_go() {
 }
 
 #[test]
-fn a_granted_gpu_that_turns_bad_is_no_longer_part_of_what_is_granted() {
+fn a_faulty_gpu_is_removed_from_its_grant() {
     let mut home = new_site("berlin");
     let mut host = trusting("giga", Trust::Proven);
     home.join("giga");

@@ -23,7 +23,7 @@ fn a_job_runs_and_ends_with_the_exit_code_of_its_process() {
 }
 
 #[test]
-fn a_repeated_request_makes_nothing_new_and_another_job_under_it_is_refused() {
+fn a_request_id_is_idempotent_and_cannot_be_reused() {
     let mut site = new_site("berlin");
     let first = site.submit(1, gang(1, 8));
     assert_eq!(first, Reply::Jobs { jobs: vec![JobId(1)], repeated: false });
@@ -47,7 +47,7 @@ fn a_repeated_request_makes_nothing_new_and_another_job_under_it_is_refused() {
 }
 
 #[test]
-fn a_gang_stands_whole_or_not_at_all() {
+fn a_gang_is_placed_whole_or_not_at_all() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, gang(2, 8));
@@ -61,7 +61,7 @@ fn a_gang_stands_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_part_that_ends_badly_stops_the_rest_and_gives_the_job_its_exit_code() {
+fn a_failed_part_stops_the_gang_and_sets_the_exit_code() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.start_agent("n22", 8);
@@ -95,7 +95,7 @@ fn a_silent_node_keeps_its_job_for_a_lease_and_loses_it_after() {
 }
 
 #[test]
-fn a_node_that_is_heard_again_in_time_keeps_its_job() {
+fn a_node_that_reports_again_in_time_keeps_its_job() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, gang(1, 8));
@@ -110,7 +110,7 @@ fn a_node_that_is_heard_again_in_time_keeps_its_job() {
 }
 
 #[test]
-fn a_job_that_waits_is_never_taken_from_a_silent_node() {
+fn a_job_that_waits_out_partitions_is_never_reclaimed() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, JobSpec { on_partition: OnPartition::Wait, ..gang(1, 8) });
@@ -124,7 +124,7 @@ fn a_job_that_waits_is_never_taken_from_a_silent_node() {
 }
 
 #[test]
-fn a_new_life_of_an_agent_loses_what_the_old_one_had() {
+fn a_new_incarnation_loses_the_attempts_of_the_old_one() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, gang(1, 8));
@@ -137,7 +137,7 @@ fn a_new_life_of_an_agent_loses_what_the_old_one_had() {
 }
 
 #[test]
-fn a_result_that_a_former_life_left_is_kept() {
+fn a_result_of_an_earlier_incarnation_is_recorded() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 8);
     site.submit(1, gang(1, 8));

@@ -9,7 +9,7 @@ fn later(millis: u64) -> Timestamp {
 }
 
 #[test]
-fn a_job_is_placed_started_and_ended_once_whatever_happens_between() {
+fn each_job_event_is_reported_once() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 4);
     let mut progress = JobProgress::new(&site.state);
@@ -35,7 +35,7 @@ fn a_job_is_placed_started_and_ended_once_whatever_happens_between() {
 }
 
 #[test]
-fn what_happened_between_two_looks_is_told_whole() {
+fn all_events_between_two_calls_are_reported() {
     let mut site = new_site("berlin");
     site.start_agent("n1", 4);
     let mut progress = JobProgress::new(&site.state);

@@ -7,7 +7,7 @@ use super::*;
 use crate::burn_in::permitting;
 
 #[test]
-fn a_node_with_nothing_to_do_may_report_later_and_is_not_suspected_for_it() {
+fn an_idle_node_may_report_less_often() {
     let mut site = permitting();
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
@@ -29,7 +29,7 @@ fn nodes_report_twice_before_they_are_suspected_however_soon_that_is() {
 }
 
 #[test]
-fn what_a_late_report_says_of_gpus_is_old() {
+fn gpu_health_in_a_late_report_is_ignored() {
     let mut site = permitting();
     site.start_agent("n1", 1);
     site.set_health(0, GpuState::Healthy);

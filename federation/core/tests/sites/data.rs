@@ -21,7 +21,7 @@ fn only_in(countries: &str) -> DataSet {
 }
 
 #[test]
-fn a_job_goes_where_its_data_lies() {
+fn a_job_goes_to_the_site_with_its_data() {
     let mut all = Federation::found();
     all.berlin.set_data("acme/corpus", held(TB));
     all.iris().set_data("acme/corpus", held(TB));
@@ -50,7 +50,7 @@ fn a_job_waits_at_home_as_long_as_its_data_would_take() {
 }
 
 #[test]
-fn data_goes_nowhere_that_it_may_not() {
+fn data_residency_restricts_the_host() {
     let mut all = Federation::found();
     all.berlin.set_data("acme/secret", only_in("DE FR"));
     all.exchange();
@@ -61,7 +61,7 @@ fn data_goes_nowhere_that_it_may_not() {
 }
 
 #[test]
-fn data_that_may_be_used_nowhere_leaves_its_job_waiting_and_says_so() {
+fn a_job_with_data_that_no_site_may_use_waits_with_a_reason() {
     let mut all = Federation::found();
     all.berlin.finish(1);
     all.berlin.set_data("acme/secret", only_in("US"));
@@ -75,7 +75,7 @@ fn data_that_may_be_used_nowhere_leaves_its_job_waiting_and_says_so() {
 }
 
 #[test]
-fn a_host_refuses_what_its_own_rules_forbid() {
+fn a_host_enforces_its_own_residency_rules() {
     let mut all = Federation::found();
     all.giga().set_data("acme/secret", only_in("FR"));
     all.submit(2, reads("acme/secret"));
@@ -92,7 +92,7 @@ fn a_host_refuses_what_its_own_rules_forbid() {
 }
 
 #[test]
-fn a_host_is_shown_a_job_as_narrow_as_its_data_is() {
+fn a_loan_carries_the_residency_of_its_data() {
     let mut all = Federation::found();
     all.berlin.set_data("acme/secret", only_in("DE FR"));
     all.exchange();

@@ -19,7 +19,7 @@ fn at_home(spec: JobSpec) -> JobSpec {
 }
 
 #[test]
-fn a_job_that_is_pressed_goes_before_others_of_its_account_and_of_no_other() {
+fn an_urgent_deadline_orders_jobs_within_an_account() {
     let mut all = Federation::found();
     all.submit(2, at_home(job("acme", 1, 8)));
     all.submit(3, at_home(within(2, job("acme", 1, 8))));
@@ -35,7 +35,7 @@ fn a_job_that_is_pressed_goes_before_others_of_its_account_and_of_no_other() {
 }
 
 #[test]
-fn a_deadline_that_is_far_away_puts_nobody_behind() {
+fn a_distant_deadline_does_not_change_the_order() {
     let mut all = Federation::found();
     all.submit(2, at_home(job("acme", 1, 8)));
     all.berlin.now += 1_000;
@@ -46,7 +46,7 @@ fn a_deadline_that_is_far_away_puts_nobody_behind() {
 }
 
 #[test]
-fn who_has_waited_for_a_day_is_not_passed_by_who_is_pressed() {
+fn an_urgent_job_does_not_overtake_one_that_waited_a_day() {
     let mut all = Federation::found();
     all.submit(2, at_home(job("acme", 1, 8)));
     all.berlin.now += 25 * HOUR;
@@ -57,7 +57,7 @@ fn who_has_waited_for_a_day_is_not_passed_by_who_is_pressed() {
 }
 
 #[test]
-fn it_is_told_whether_a_deadline_can_be_met() {
+fn why_reports_whether_a_deadline_can_be_met() {
     let mut all = Federation::found();
     all.submit(2, at_home(within(2, job("acme", 1, 8))));
     all.exchange();
@@ -77,7 +77,7 @@ fn it_is_told_whether_a_deadline_can_be_met() {
 }
 
 #[test]
-fn who_would_miss_a_deadline_does_not_wait_for_a_better_price() {
+fn an_urgent_job_does_not_wait_for_a_better_price() {
     let mut all = Federation::found();
     all.berlin.set_price(200);
     all.giga().set_price(250);
@@ -92,7 +92,7 @@ fn who_would_miss_a_deadline_does_not_wait_for_a_better_price() {
 }
 
 #[test]
-fn a_site_where_it_would_be_late_comes_after_those_where_it_is_not() {
+fn a_site_that_meets_the_deadline_is_preferred() {
     let mut all = Federation::found();
     all.berlin.set_data("acme/corpus", held(75_000_000_000));
     all.iris().set_data("acme/corpus", held(75_000_000_000));

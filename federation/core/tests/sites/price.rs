@@ -23,7 +23,7 @@ fn a_job_goes_to_the_site_that_costs_least_and_to_no_other() {
 }
 
 #[test]
-fn carbon_water_and_energy_with_what_the_building_adds_count_too() {
+fn carbon_water_energy_and_pue_count_as_costs() {
     let cases = [
         SetCostsRequest { carbon: Some(400), ..why_at() },
         SetCostsRequest { water: Some(90_000), ..why_at() },
@@ -56,7 +56,7 @@ fn carbon_water_and_energy_with_what_the_building_adds_count_too() {
 }
 
 #[test]
-fn weights_decide_what_counts() {
+fn weights_change_the_choice_of_site() {
     let mut all = Federation::found();
     all.berlin.set_price(300);
     all.giga().set_price(200);
@@ -73,7 +73,7 @@ fn weights_decide_what_counts() {
 }
 
 #[test]
-fn what_was_said_too_long_ago_counts_for_nothing_and_is_said_to_be_stale() {
+fn stale_costs_are_ignored_and_reported() {
     let mut all = Federation::found();
     for (site, carbon) in [(0, 500), (1, 100)] {
         all.hosts[site].set_costs(SetCostsRequest { carbon: Some(carbon), ..why_at() });
@@ -95,7 +95,7 @@ fn what_was_said_too_long_ago_counts_for_nothing_and_is_said_to_be_stale() {
 }
 
 #[test]
-fn a_site_that_says_nothing_is_neither_better_nor_worse() {
+fn missing_costs_neither_help_nor_harm_a_site() {
     let mut all = Federation::found();
     all.berlin.set_price(200);
     all.iris().set_price(200);
@@ -109,7 +109,7 @@ fn a_site_that_says_nothing_is_neither_better_nor_worse() {
 }
 
 #[test]
-fn a_job_waits_at_home_until_that_has_cost_what_leaving_costs_more() {
+fn a_job_waits_at_home_until_waiting_costs_more_than_spilling() {
     let mut all = Federation::found();
     all.berlin.set_price(200);
     all.giga().set_price(220);
@@ -128,7 +128,7 @@ fn a_job_waits_at_home_until_that_has_cost_what_leaving_costs_more() {
 }
 
 #[test]
-fn nobody_waits_at_home_for_more_than_his_account_may_ever_hold() {
+fn a_job_does_not_wait_at_home_for_gpus_beyond_its_quota() {
     // GPUs in use may become free later, but a quota below the request never suffices.
     for (most, waits) in [(8, true), (7, false)] {
         let mut all = Federation::found();
@@ -193,7 +193,7 @@ fn a_better_site_that_grants_nothing_is_waited_for_no_longer_than_a_moment() {
 }
 
 #[test]
-fn a_host_says_how_many_nodes_are_free_and_how_long_jobs_wait_there() {
+fn a_host_reports_free_nodes_and_waiting_times() {
     let mut all = Federation::found();
     let home = "berlin".parse().unwrap();
     let giga = all.giga();
@@ -219,7 +219,7 @@ fn a_host_says_how_many_nodes_are_free_and_how_long_jobs_wait_there() {
 }
 
 #[test]
-fn quota_that_binds_is_told_at_every_site() {
+fn a_binding_quota_is_reported_for_every_site() {
     let mut all = Federation::found();
     all.berlin.set_quota("acme", None, 0, 12);
     all.submit(2, job("acme", 1, 8));
