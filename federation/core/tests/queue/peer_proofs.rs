@@ -12,8 +12,8 @@ use specs::version::ClusterVersion;
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey};
 
 use crate::common::{Site, job};
-use crate::loans::exchange;
-use crate::proofs::{demands, proof_of, proving, report};
+use crate::loan_requirements::exchange;
+use crate::proof_demands::{demands, proof_of, proving, report};
 
 const NEW: ClusterVersion = ClusterVersion::PEER_PROOFS;
 const HOUR: u64 = 3_600_000;
