@@ -320,7 +320,6 @@ fn a_trusting_home_needs_proofs_only_for_demands() {
     );
     // A home that requires proofs requests no GPUs without one.
     let mut paris = proving("berlin", NEW);
-    let mut giga = giga;
     paris.join("giga");
     paris.submit(2, job("acme", 1, 1));
     let grants = giga.state.grants.len();

@@ -83,7 +83,7 @@ fn an_agent_of_an_earlier_release_need_not_name_the_time_limit() {
 }
 
 #[test]
-fn a_time_limit_ends_a_gang_whatever_its_other_tasks_exit_with() {
+fn a_time_limit_ends_a_gang_regardless_of_exit_codes() {
     let mut site = berlin(&["n1", "n2"]);
     run(&mut site, 1, job("acme", 2, 2));
     let at = Timestamp(site.now);

@@ -35,7 +35,7 @@ impl Site {
     fn set_price(&mut self, cents: u64) {
         let price = SetPriceRequest { class: None, price: MicroEuro(cents * 10_000) };
         assert_eq!(
-            self.set_costs(SetCostsRequest { prices: vec![price], ..why_at() }),
+            self.set_costs(SetCostsRequest { prices: vec![price], ..no_costs() }),
             Reply::Done
         );
     }

@@ -25,16 +25,16 @@ fn a_job_goes_to_the_site_that_costs_least_and_to_no_other() {
 #[test]
 fn carbon_water_energy_and_pue_count_as_costs() {
     let cases = [
-        SetCostsRequest { carbon: Some(400), ..why_at() },
-        SetCostsRequest { water: Some(90_000), ..why_at() },
-        SetCostsRequest { energy: Some(MicroEuro(200_000)), ..why_at() },
+        SetCostsRequest { carbon: Some(400), ..no_costs() },
+        SetCostsRequest { water: Some(90_000), ..no_costs() },
+        SetCostsRequest { energy: Some(MicroEuro(200_000)), ..no_costs() },
     ];
     for worse in cases {
         let better = SetCostsRequest {
             carbon: worse.carbon.map(|it| it / 2),
             water: worse.water.map(|it| it / 2),
             energy: worse.energy.map(|it| MicroEuro(it.0 / 2)),
-            ..why_at()
+            ..no_costs()
         };
         let mut all = Federation::found();
         all.berlin.set_costs(worse.clone());
@@ -46,7 +46,7 @@ fn carbon_water_energy_and_pue_count_as_costs() {
     }
     let mut all = Federation::found();
     let energy =
-        |pue| SetCostsRequest { energy: Some(MicroEuro(200_000)), pue: Some(pue), ..why_at() };
+        |pue| SetCostsRequest { energy: Some(MicroEuro(200_000)), pue: Some(pue), ..no_costs() };
     all.berlin.set_costs(energy(2_000));
     all.giga().set_costs(energy(1_900));
     all.iris().set_costs(energy(1_100));
@@ -61,8 +61,8 @@ fn weights_change_the_choice_of_site() {
     all.berlin.set_price(300);
     all.giga().set_price(200);
     all.iris().set_price(210);
-    all.giga().set_costs(SetCostsRequest { carbon: Some(700), ..why_at() });
-    all.iris().set_costs(SetCostsRequest { carbon: Some(50), ..why_at() });
+    all.giga().set_costs(SetCostsRequest { carbon: Some(700), ..no_costs() });
+    all.iris().set_costs(SetCostsRequest { carbon: Some(50), ..no_costs() });
     all.exchange();
     // 0.65 kg of carbon in an hour are worth 5 cents, or half a euro.
     all.submit(2, job("acme", 1, 8));
@@ -76,11 +76,11 @@ fn weights_change_the_choice_of_site() {
 fn stale_costs_are_ignored_and_reported() {
     let mut all = Federation::found();
     for (site, carbon) in [(0, 500), (1, 100)] {
-        all.hosts[site].set_costs(SetCostsRequest { carbon: Some(carbon), ..why_at() });
+        all.hosts[site].set_costs(SetCostsRequest { carbon: Some(carbon), ..no_costs() });
     }
     all.berlin.set_weights(Weights { stale_after: Millis(60_000), ..Weights::default() });
     all.pass(100);
-    all.giga().set_costs(SetCostsRequest { carbon: Some(500), ..why_at() });
+    all.giga().set_costs(SetCostsRequest { carbon: Some(500), ..no_costs() });
     all.exchange();
     all.submit(2, job("acme", 8, 8));
     all.pass(10);
