@@ -74,7 +74,7 @@ specs::message! {
         2 => time_limit: Millis,
     }
 
-    /// Cancels jobs, all at once; those that have ended stay as they are. Since
+    /// Cancels jobs, all at once; ended jobs stay as they are. Since
     /// [`ClusterVersion::ENDINGS`].
     pub struct CancelJobs {
         1 => jobs: Vec<JobId>,

@@ -145,7 +145,7 @@ pub struct State {
     pub(crate) named: Index<NamedKey, ()>,
     /// CPU and memory that loans use; only for loans that request any.
     pub(crate) beside: Index<BesideKey, CpuMemory>,
-    /// GPUs that the jobs of each account, and of those below it, hold here and at peers.
+    /// GPUs that the jobs of each account and its subaccounts hold here and at peers.
     pub(crate) used: Index<UseKey, GpuUse>,
     /// The number of an array's jobs that hold GPUs, by the revision of its admission; only for
     /// arrays with a limit.
@@ -319,7 +319,7 @@ impl State {
         }
     }
 
-    /// Queued jobs, those of the highest priority first.
+    /// Queued jobs, highest priority first.
     pub fn queued(&self) -> impl Iterator<Item = &Job> {
         self.queue.keys().filter_map(|key| self.jobs.get(&key.job))
     }
