@@ -531,6 +531,10 @@ fn show_inventory(declared: &[Declared], output: Format) -> Result<(), Fault> {
         Format::Table => inventory::write_table(&gpus, &mut out),
         Format::Json => inventory::write_json(&gpus, &mut out),
     };
+    finish_output(written, out)
+}
+
+fn finish_output(written: io::Result<()>, mut out: impl Write) -> Result<(), Fault> {
     match written.and_then(|()| out.flush()) {
         // The reader has closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -591,10 +595,8 @@ fn try_burn_in(args: &BurnInArgs) -> Result<Outcome, Fault> {
             burn_in::write_events(&report, &node, at, &mut out)
         }
     };
-    match written.and_then(|()| out.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(internal("write", &error)),
-        _ => Ok(Outcome::of(&report)),
-    }
+    finish_output(written, out)?;
+    Ok(Outcome::of(&report))
 }
 
 /// Shows the progress of a burn-in: a bar on a terminal, lines elsewhere, and nothing with
@@ -664,10 +666,8 @@ fn try_replay(args: &ReplayArgs) -> Result<Outcome, Fault> {
         Format::Table => burn_in::write_replay_text(&report, &mut out),
         Format::Json => burn_in::write_replay_json(&report, &mut out),
     };
-    match written.and_then(|()| out.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(internal("write", &error)),
-        _ => Ok(report.outcome()),
-    }
+    finish_output(written, out)?;
+    Ok(report.outcome())
 }
 
 fn show_bars(reports: &Path) -> ExitCode {

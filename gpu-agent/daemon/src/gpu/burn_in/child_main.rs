@@ -17,44 +17,28 @@ use crate::error;
 /// The longest request that is read.
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 
-fn answer(request: &Request) -> CheckAnswer {
-    let done = match request.check {
-        Check::Devices => cuda::devices().map(CheckAnswer::Devices),
-        Check::Order => cuda::devices_of_any_release().map(CheckAnswer::Devices),
-        Check::Units => open(request)
-            .and_then(|gpu| compute_units::units(&gpu, request))
-            .map(CheckAnswer::Votes),
-        Check::Tensor => open(request)
-            .and_then(|gpu| compute_units::tensor(&gpu, request))
-            .map(CheckAnswer::Votes),
-        Check::Own => {
-            open(request).and_then(|gpu| compute_units::own(&gpu, request)).map(CheckAnswer::Votes)
+fn answer(request: &Request) -> Result<CheckAnswer, Failure> {
+    Ok(match request.check {
+        Check::Devices => CheckAnswer::Devices(cuda::devices()?),
+        Check::Order => CheckAnswer::Devices(cuda::devices_of_any_release()?),
+        Check::Units => CheckAnswer::Votes(compute_units::units(&open(request)?, request)?),
+        Check::Tensor => CheckAnswer::Votes(compute_units::tensor(&open(request)?, request)?),
+        Check::Own => CheckAnswer::Votes(compute_units::own(&open(request)?, request)?),
+        Check::Golden => CheckAnswer::Votes(golden::test(&open(request)?, request)?),
+        Check::Replay => CheckAnswer::Votes(golden::replay(&open(request)?, &request.dump)?),
+        Check::Memory => CheckAnswer::Memory(memory::test(&open(request)?, request)?),
+        Check::Links => CheckAnswer::Links(links::test(&open(request)?, request)?),
+        Check::Peers => CheckAnswer::Links(links::test_peers(&open(request)?, request)?),
+        Check::Wave => {
+            let (wave, rounds) = load_cycling::test(&open(request)?, request)?;
+            CheckAnswer::Wave(wave, rounds)
         }
-        Check::Golden => {
-            open(request).and_then(|gpu| golden::test(&gpu, request)).map(CheckAnswer::Votes)
+        Check::Counters => {
+            let (counters, driver) = nvml_counters::read(&request.uuid)?;
+            CheckAnswer::Counters(counters, driver)
         }
-        Check::Replay => open(request)
-            .and_then(|gpu| golden::replay(&gpu, &request.dump))
-            .map(CheckAnswer::Votes),
-        Check::Memory => {
-            open(request).and_then(|gpu| memory::test(&gpu, request)).map(CheckAnswer::Memory)
-        }
-        Check::Links => {
-            open(request).and_then(|gpu| links::test(&gpu, request)).map(CheckAnswer::Links)
-        }
-        Check::Peers => {
-            open(request).and_then(|gpu| links::test_peers(&gpu, request)).map(CheckAnswer::Links)
-        }
-        Check::Wave => open(request)
-            .and_then(|gpu| load_cycling::test(&gpu, request))
-            .map(|(wave, rounds)| CheckAnswer::Wave(wave, rounds)),
-        Check::Counters => nvml_counters::read(&request.uuid)
-            .map(|(counters, driver)| CheckAnswer::Counters(counters, driver)),
-        Check::Watch => {
-            nvml_counters::watch(&request.uuid).map(|it| CheckAnswer::Watch(Box::new(it)))
-        }
-    };
-    done.unwrap_or_else(CheckAnswer::Failed)
+        Check::Watch => CheckAnswer::Watch(Box::new(nvml_counters::watch(&request.uuid)?)),
+    })
 }
 
 /// Like [`answer`], but catches panics. The bindings panic if the library is not a real driver's
@@ -62,13 +46,14 @@ fn answer(request: &Request) -> CheckAnswer {
 fn answer_catching_panics(request: &Request) -> CheckAnswer {
     std::panic::set_hook(Box::new(|_| ()));
     let answered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer(request)));
-    answered.unwrap_or_else(|cause| {
+    let result = answered.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| cause.downcast_ref::<&str>().copied()).unwrap_or_default();
         let line = text.lines().next().unwrap_or_default();
         let message = format!("the NVIDIA driver's library cannot be used: {line}");
-        CheckAnswer::Failed(Failure::new(FailureKind::Driver, message))
-    })
+        Err(Failure::driver(message))
+    });
+    result.unwrap_or_else(CheckAnswer::Failed)
 }
 
 /// Opens the requested GPU by its UUID. If an earlier GPU is gone, the driver's indexes have
