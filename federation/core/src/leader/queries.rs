@@ -13,7 +13,7 @@ use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
 use super::peers::hosts::TrackedHost;
 use super::placement::capacity::Capacity;
-use super::placement::dry_run::HomeBlocker;
+use super::placement::dry_run::DryRun;
 use super::placement::feasibility::UnmetRule;
 use super::placement::sites::cost::aged;
 use super::placement::sites::{PeerStatus, Sites};
@@ -214,20 +214,20 @@ impl Leader {
         self.indexes.unmet_rule(state, spec)
     }
 
-    /// Checks whether the job could be placed here if it were first in the queue.
-    pub(crate) fn trial(
-        &mut self,
+    /// Prepares a run of the planner for this job alone.
+    pub(crate) fn dry_run<'a>(
+        &'a mut self,
         now: Instant,
-        state: &State,
-        job: &Job,
-    ) -> Result<(), HomeBlocker> {
-        self.scheduler.trial(self.clock(now), state, &mut self.indexes, &self.peers, job)
+        state: &'a State,
+        job: &'a Job,
+    ) -> DryRun<'a> {
+        self.scheduler.dry_run(self.clock(now), state, &mut self.indexes, &self.peers, job)
     }
 
     /// Returns the assignments that the next plan would make in a hypothetical state, so that
     /// `job why` can test a hint. Call [`Leader::settle`] afterwards.
     pub(crate) fn rehearse(&mut self, now: Instant, view: &State) -> Vec<Assignment> {
-        self.scheduler.dry_run(self.clock(now), view, &mut self.indexes, &self.peers)
+        self.scheduler.rehearse(self.clock(now), view, &mut self.indexes, &self.peers)
     }
 
     /// Returns the indexes to the real state after [`Leader::rehearse`].

@@ -22,7 +22,7 @@ use super::nodes::Nodes;
 use super::peers::Peers;
 use super::placement::capacity::Capacity;
 use super::placement::capacity::plan_view::PlanView;
-use super::placement::dry_run::{HomeBlocker, trial};
+use super::placement::dry_run::DryRun;
 use super::placement::lend;
 use super::placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
 use super::placement::plan::{Plan, plan};
@@ -90,8 +90,8 @@ impl Scheduler {
 
         let inputs = self.fair_share_inputs(clock, indexes, peers);
         let (mut capacity, groups) = indexes.for_plan(state);
-        let queue = (&mut self.pending_jobs, groups);
-        let plan = plan(state, &inputs, &mut capacity, queue, &peers.sites(clock, state));
+        let sites = peers.sites(clock, state);
+        let plan = plan(state, &inputs, &mut capacity, &mut self.pending_jobs, groups, &sites);
         self.last_plan = Some(LastPlan::new(now, state, plan.leaves_some));
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
@@ -184,8 +184,7 @@ impl Scheduler {
             if demand.is_empty() {
                 continue;
             }
-            let covered =
-                lend::cover(state, &peer.site, demand, &needed, (&mut *capacity, clock.at));
+            let covered = lend::cover(state, &peer.site, demand, &needed, capacity, clock.at);
             commands.extend(covered.grant.map(Command::CreateGrant));
             if !covered.unmet.is_empty() {
                 unmet.push((peer.site.clone(), covered.unmet));
@@ -218,23 +217,23 @@ impl Scheduler {
         needed
     }
 
-    /// Checks whether the job could be placed here if it were first in the queue.
-    pub(crate) fn trial(
+    /// Prepares a run of the planner for this job alone.
+    pub(crate) fn dry_run<'a>(
         &self,
         clock: LeaderClock,
-        state: &State,
-        indexes: &mut Indexes,
+        state: &'a State,
+        indexes: &'a mut Indexes,
         peers: &Peers,
-        job: &Job,
-    ) -> Result<(), HomeBlocker> {
+        job: &'a Job,
+    ) -> DryRun<'a> {
         indexes.current_capacity(state);
         let inputs = self.fair_share_inputs(clock, indexes, peers);
-        trial(state, &inputs, indexes.current_capacity(state), job)
+        DryRun::new(state, inputs, indexes.current_capacity(state), job)
     }
 
     /// The assignments that the next plan would make in the state `view`. The indexes are left at
     /// that state.
-    pub(crate) fn dry_run(
+    pub(crate) fn rehearse(
         &self,
         clock: LeaderClock,
         view: &State,
@@ -253,8 +252,9 @@ impl Scheduler {
             ..self.fair_share_inputs(clock, indexes, peers)
         };
         let (mut capacity, groups) = indexes.for_plan(view);
-        let queue = (&mut self.pending_jobs.clone(), groups);
-        plan(view, &inputs, &mut capacity, queue, &peers.sites(clock, view)).assignments
+        let mut pending_jobs = self.pending_jobs.clone();
+        let sites = peers.sites(clock, view);
+        plan(view, &inputs, &mut capacity, &mut pending_jobs, groups, &sites).assignments
     }
 
     /// The capacity to request from a peer for the unplaced jobs.

@@ -24,7 +24,7 @@ use specs::wire::peer::ClassCapacity;
 use crate::leader::Leader;
 use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::leader::placement::feasibility::UnmetRule;
-use crate::leader::placement::plan::could_stay;
+use crate::leader::placement::plan::home_site::could_run_at_home;
 use crate::rules::capacity::{could_carry, could_hold, may_have_attributes};
 use crate::rules::quota::{PlannedUse, check};
 use crate::rules::{fits, residency};
@@ -172,12 +172,12 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
     });
     let bound = PlannedUse::default().closed(state, job, spec);
     let closed = bound.as_deref().unwrap_or_default();
-    let home_could = could_stay(state, leader.capacity(state), (job, spec), closed);
+    let home_could = could_run_at_home(state, leader.capacity(state), job, spec, closed);
     let seen = leader.seen_since(job.id);
     let waited = seen.map_or(Millis::ZERO, |since| now.since(since));
     let sites = leader.sites(now, state);
     let weighed = sites.weigh_anew(job, spec);
-    let patience = weighed.patience(|| home_could);
+    let patience = weighed.patience(home_could);
     for peer in state.peers.values() {
         let mut places = weighed.candidates.iter().filter(|it| it.site == peer.site);
         let is_open = |class| bound.as_ref().is_ok_and(|closed| !closed.contains(class));

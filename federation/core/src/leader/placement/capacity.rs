@@ -1,6 +1,7 @@
-//! The index of capacity that follows from the agreed state, as the leader keeps it. The state is
-//! the truth: what was written since the last look is taken over, and what a plan takes for itself
-//! is given back at its end.
+//! The leader's index of the site's capacity, derived from the agreed state.
+//!
+//! The state is authoritative. [`Capacity::follow`] applies the changes since its last call, and a
+//! plan's own allocations are released when the plan ends.
 
 pub(crate) mod plan_view;
 pub(crate) mod proof_filter;
@@ -10,85 +11,74 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, GpuIndex, NodeId};
-use specs::job::{JobSpec, TopologyLevel};
+use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::FreeNodes;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use super::capacity_index::{
     Ask, AttributeIndex, Busy, CapacityIndex, ClassIndex, GpuAsk, GpuMask, NodeIndex, NodeShape,
-    Shortage, TakenPart,
+    TakenPart, number,
 };
 use super::fragmentation::JobMix;
-use super::interner::{self, Names};
+use super::interner::{self, Interner};
 use crate::command::PartPlan;
 use crate::rules::fits;
+use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
-use crate::state::{Gpu, Node, State, cpu_memory};
+use crate::state::{Gpu, Node, State};
 
-/// An attribute of nodes whose GPUs are all of one class. In the fleet, who asks for a node for
-/// himself asks for it, since what stands there twice is not seen to be free as a whole.
+/// The attribute of nodes whose GPUs are all of one class. Exclusive requests require it, because
+/// the index cannot tell whether a node with several entries is completely free.
 const UNMIXED: AttributeIndex = AttributeIndex(0);
 
-/// The nodes of a site, by what is free on them. A machine with GPUs of several classes stands in
-/// the fleet once for each.
+/// The nodes of a site, indexed by their free resources. A node with GPUs of several classes has
+/// one index entry per class.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Capacity {
-    fleet: CapacityIndex,
-    /// The nodes that the index follows.
+    index: CapacityIndex,
+    /// The nodes as of the last `follow`.
     seen: Table<NodeId, Node>,
-    known: BTreeMap<NodeId, KnownShapes>,
-    /// By their numbers in the fleet.
+    entries: BTreeMap<NodeId, NodeEntries>,
+    /// The node of each [`NodeIndex`].
     owners: Vec<NodeId>,
     classes: Vec<GpuClass>,
     class_of: BTreeMap<GpuClass, ClassIndex>,
-    names: Names,
-    /// Nodes on which nothing can start at present, or less than they have.
-    awaited: usize,
-    /// The mix of requests of the jobs here. Follows from the leases.
-    demand: JobMix,
+    interner: Interner,
+    /// The number of nodes that are unusable or have unfit GPUs.
+    degraded: usize,
+    job_mix: JobMix,
     /// The site's version; none before the first `follow`.
     version: Option<ClusterVersion>,
 }
 
+/// The index entries of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct KnownShapes {
-    /// It is usable, and so are all of its GPUs.
+struct NodeEntries {
+    /// True if the node and all of its GPUs are usable.
     is_whole: bool,
     shapes: Vec<(NodeIndex, NodeShape)>,
 }
 
-fn number(n: usize) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
-}
-
 impl Capacity {
-    /// Takes over what was written since the last time. Costs as much as was written. A plan that took
-    /// something has given it back.
+    /// Applies the changes since the last call, in time linear in their number.
     pub(crate) fn follow(&mut self, state: &State) {
         self.version = Some(state.version);
         let changes = state.nodes.changes(&mut self.seen);
         for id in changes.keys {
-            self.renew(state, &id);
+            self.update_node(state, &id);
         }
-        let class_of = &self.class_of;
-        let index = |class: &GpuClass| class_of.get(class).map(|it| u32::from(it.0));
-        self.demand.follow(state, index, || {
-            let all = state.nodes.values().filter(|node| node.is_usable());
-            all.fold((0, 0), |(cpu, gpus), node| {
-                (cpu + u64::from(node.facts.cpu_milli), gpus + node.gpus.len() as u64)
-            })
-        });
+        self.job_mix.follow(state, &self.class_of);
     }
 
-    fn renew(&mut self, state: &State, id: &NodeId) {
+    fn update_node(&mut self, state: &State, id: &NodeId) {
         let seen = self.seen.clone();
-        let before = self.known.remove(id);
-        self.awaited -= usize::from(before.as_ref().is_some_and(|known| !known.is_whole));
+        let before = self.entries.remove(id);
+        self.degraded -= usize::from(before.as_ref().is_some_and(|entry| !entry.is_whole));
         let before = before.unwrap_or_default();
         let Some(node) = seen.get(id) else {
             for (at, _) in before.shapes {
-                self.fleet.remove(at);
+                self.index.remove(at);
             }
             return;
         };
@@ -98,7 +88,7 @@ impl Capacity {
             before.shapes
         } else {
             for (at, _) in before.shapes {
-                self.fleet.remove(at);
+                self.index.remove(at);
             }
             wanted.into_iter().map(|shape| (self.add(id, &shape), shape)).collect()
         };
@@ -106,51 +96,51 @@ impl Capacity {
         let promised = fits::promised(state, id);
         for (at, shape) in &shapes {
             let class = &self.classes[usize::from(shape.class.0)];
-            self.fleet.set_busy(*at, &busy(node, class, promised));
-            self.fleet.set_usable(*at, usable);
+            self.index.set_busy(*at, &busy(node, class, promised));
+            self.index.set_usable(*at, usable);
         }
         let is_whole = usable && node.gpus.iter().all(Gpu::is_fit);
-        self.awaited += usize::from(!is_whole);
-        self.known.insert(id.clone(), KnownShapes { is_whole, shapes });
+        self.degraded += usize::from(!is_whole);
+        self.entries.insert(id.clone(), NodeEntries { is_whole, shapes });
     }
 
     fn add(&mut self, id: &NodeId, shape: &NodeShape) -> NodeIndex {
-        let at = self.fleet.add(shape);
-        let place = usize::try_from(at.0).unwrap_or(usize::MAX);
-        if place < self.owners.len() {
-            self.owners[place] = id.clone();
+        let at = self.index.add(shape);
+        let position = usize::try_from(at.0).unwrap_or(usize::MAX);
+        if position < self.owners.len() {
+            self.owners[position] = id.clone();
         } else {
             self.owners.push(id.clone());
         }
         at
     }
 
-    /// The node's shapes, class by class.
+    /// The node's shapes, one per class.
     fn shapes(&mut self, node: &Node) -> Vec<NodeShape> {
         let mut gpus: BTreeMap<&GpuClass, usize> = BTreeMap::new();
         for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit()) {
             *gpus.entry(&gpu.info.class).or_default() += 1;
         }
         let facts = &node.facts;
-        let mut plain = self.names.shape(facts);
+        let mut base = self.interner.shape(facts);
         if gpus.len() == 1 {
-            plain.attributes.push(UNMIXED);
+            base.attributes.push(UNMIXED);
         }
         let mut shapes = Vec::new();
         for (class, count) in gpus {
             shapes.push(NodeShape {
-                class: self.class(class),
+                class: self.intern_class(class),
                 gpus: number(count),
                 cpu_milli: facts.cpu_milli,
                 memory_mib: facts.memory_mib,
                 machine_gpus: number(node.gpus.len()),
-                ..plain.clone()
+                ..base.clone()
             });
         }
         shapes
     }
 
-    fn class(&mut self, name: &GpuClass) -> ClassIndex {
+    fn intern_class(&mut self, name: &GpuClass) -> ClassIndex {
         if let Some(known) = self.class_of.get(name) {
             return *known;
         }
@@ -160,16 +150,16 @@ impl Capacity {
         class
     }
 
-    /// The classes of those names that any node has or had; all, in the order of their names, if
-    /// none is named.
-    fn numbers(&self, names: &[GpuClass]) -> Vec<ClassIndex> {
+    /// The numbers of the named classes that any node has or had. If `names` is empty, returns all
+    /// classes, sorted by name.
+    fn class_numbers(&self, names: &[GpuClass]) -> Vec<ClassIndex> {
         if names.is_empty() {
             return self.class_of.values().copied().collect();
         }
         names.iter().filter_map(|name| self.class_of.get(name)).copied().collect()
     }
 
-    /// As [`Self::numbers`], with every class that one of the names covers, in the order of preference.
+    /// Like [`Self::class_numbers`], for every class that a name covers, in order of preference.
     fn covered_by(&self, names: &[GpuClass]) -> Vec<ClassIndex> {
         let version = self.version.unwrap_or(ClusterVersion::FIRST);
         let mut classes = Vec::new();
@@ -178,20 +168,22 @@ impl Capacity {
                 classes.push(class);
             }
         }
-        self.numbers(&classes)
+        self.class_numbers(&classes)
     }
 
-    /// The job's request to a site; none if no class would do.
-    pub(crate) fn ask(&self, spec: &JobSpec) -> Option<Ask> {
+    /// The numbers of all index entries of the nodes.
+    fn node_numbers(&self, nodes: &[NodeId]) -> impl Iterator<Item = NodeIndex> {
+        let entries = nodes.iter().filter_map(|id| self.entries.get(id));
+        entries.flat_map(|entry| &entry.shapes).map(|(at, _)| *at)
+    }
+
+    /// Converts a job to a request to the index; none if the site has none of its classes.
+    fn ask(&self, spec: &JobSpec) -> Option<Ask> {
         let classes = self.covered_by(&spec.gpu_classes);
         if classes.is_empty() {
             return None;
         }
         let needs = &spec.needs;
-        let mut attributes = self.names.asked(needs);
-        if needs.exclusive {
-            attributes.push(UNMIXED);
-        }
         let gpus = match u16::try_from(needs.gpu_milli) {
             Ok(milli) if milli > 0 => GpuAsk::Milli(milli),
             _ => GpuAsk::Whole(spec.gpus_per_node.0),
@@ -203,7 +195,7 @@ impl Capacity {
             memory_mib: needs.memory_mib,
             classes,
             unordered: spec.gpu_classes.is_empty(),
-            attributes,
+            attributes: self.attributes(needs),
             exclusive: needs.exclusive,
             together: interner::together(needs),
             fill: interner::fill(needs),
@@ -212,141 +204,157 @@ impl Capacity {
         })
     }
 
-    /// Neighbours by rank are neighbours in the hall.
-    fn in_order(&self, spec: &JobSpec, parts: &mut [PartPlan]) {
-        if let Some(together) = spec.needs.together.as_ref() {
-            parts.sort_by_key(|part| self.place(&part.node, together.level));
-        }
-    }
-
-    fn place(&self, node: &NodeId, level: TopologyLevel) -> Option<(&str, &str)> {
-        self.seen.get(node).and_then(|node| fits::place_of(&node.facts, level))
-    }
-
-    /// The job's request for classes that are not closed to it.
-    fn ask_beside(&self, spec: &JobSpec, closed: &[GpuClass]) -> Option<Ask> {
+    /// Like [`Self::ask`], without the classes in `closed`.
+    fn ask_except(&self, spec: &JobSpec, closed: &[GpuClass]) -> Option<Ask> {
         let mut ask = self.ask(spec)?;
         ask.classes.retain(|class| !closed.contains(&self.classes[usize::from(class.0)]));
         (!ask.classes.is_empty()).then_some(ask)
     }
 
+    fn attributes(&self, needs: &NodeRequirements) -> Vec<AttributeIndex> {
+        let mut attributes = self.interner.required_attributes(needs);
+        if needs.exclusive {
+            attributes.push(UNMIXED);
+        }
+        attributes
+    }
+
+    /// Sorts a colocated gang so that adjacent ranks are in the same hall, rack or domain.
+    fn sort_by_topology(&self, spec: &JobSpec, parts: &mut [PartPlan]) {
+        if let Some(together) = spec.needs.together.as_ref() {
+            parts.sort_by_key(|part| {
+                fits::place_of(&self.seen.get(&part.node)?.facts, together.level)
+            });
+        }
+    }
+
+    /// Converts allocations in the index to their class and to named GPUs, sorted by node.
+    fn resolve(&self, taken: &[TakenPart]) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let class = self.class_at(taken.first()?.node)?.clone();
+        let mut parts: Vec<PartPlan> = taken.iter().filter_map(|part| self.part(part)).collect();
+        parts.sort_by(|one, other| one.node.cmp(&other.node));
+        Some((class, parts))
+    }
+
     fn class_at(&self, at: NodeIndex) -> Option<&GpuClass> {
-        self.classes.get(usize::from(self.fleet.class(at)?.0))
+        self.classes.get(usize::from(self.index.class(at)?.0))
     }
 
     fn part(&self, part: &TakenPart) -> Option<PartPlan> {
         let owner = self.owners.get(usize::try_from(part.node.0).ok()?)?;
         let class = self.class_at(part.node)?;
-        let of_class = of_class(self.seen.get(owner)?, class).zip(0u8..);
-        let gpus = part.share.map_or(part.gpus, |(gpu, _)| GpuMask::one(gpu));
-        let taken = of_class.filter(|(_, place)| GpuMask::one(*place).is_within(gpus));
-        let gpus: Vec<GpuIndex> = taken.map(|(gpu, _)| gpu.info.index).collect();
+        let mask = part.share.map_or(part.gpus, |(gpu, _)| GpuMask::one(gpu));
+        let gpus: Vec<GpuIndex> = fit_gpus(self.seen.get(owner)?, class)
+            .zip(0u8..)
+            .filter(|(_, position)| GpuMask::one(*position).is_within(mask))
+            .map(|(gpu, _)| gpu.info.index)
+            .collect();
         Some(PartPlan { node: owner.clone(), gpus })
     }
 
-    /// GPUs of the class that are free on usable nodes.
+    /// The free GPUs of the class on usable nodes.
     pub(crate) fn free(&self, class: &GpuClass) -> GpuCount {
         let class = self.class_of.get(class);
-        GpuCount(class.map_or(0, |class| self.fleet.totals(*class).free))
+        GpuCount(class.map_or(0, |class| self.index.totals(*class).free))
     }
 
-    /// Nodes of the class by the whole GPUs that are free on them, without those that have none.
+    /// Counts the nodes of the class by their free whole GPUs, omitting nodes that have none.
     pub(crate) fn free_nodes(&self, class: &GpuClass) -> Vec<FreeNodes> {
         let Some(class) = self.class_of.get(class) else { return Vec::new() };
-        let by_free = self.fleet.totals(*class).by_free;
-        let some = by_free.into_iter().zip(0..).filter(|(nodes, gpus)| *nodes > 0 && *gpus > 0);
-        some.map(|(nodes, gpus)| FreeNodes { gpus: GpuCount(gpus), nodes }).collect()
+        let by_free = self.index.totals(*class).by_free;
+        let counts = by_free.into_iter().zip(0..).filter(|(nodes, gpus)| *nodes > 0 && *gpus > 0);
+        counts.map(|(nodes, gpus)| FreeNodes { gpus: GpuCount(gpus), nodes }).collect()
     }
 
     pub(crate) fn free_by_class(&self) -> Vec<(GpuClass, Vec<FreeNodes>)> {
         self.classes().map(|class| (class.clone(), self.free_nodes(class))).collect()
     }
 
-    /// GPUs of each class on usable nodes, taken or not.
+    /// The GPUs of each class on usable nodes, allocated or not.
     pub(crate) fn totals(&self) -> impl Iterator<Item = (GpuClass, u64)> + '_ {
-        let gpus = |class: &ClassIndex| u64::from(self.fleet.totals(*class).gpus);
-        self.class_of.iter().map(move |(name, class)| (name.clone(), gpus(class)))
+        let classes = self.class_of.iter();
+        classes.map(|(name, class)| (name.clone(), u64::from(self.index.totals(*class).gpus)))
     }
 
     pub(crate) fn classes(&self) -> impl Iterator<Item = &GpuClass> {
         self.class_of.keys()
     }
 
-    /// True if the job could stand here if nothing were taken.
+    /// True if the job would fit if nothing were allocated.
     pub(crate) fn could_hold(&self, spec: &JobSpec) -> bool {
-        self.ask(spec).is_some_and(|ask| self.fleet.could_hold(&ask))
+        self.ask(spec).is_some_and(|ask| self.index.could_hold(&ask))
     }
 
-    /// True if the job could stand here on GPUs of that class if nothing were taken.
+    /// Like [`Self::could_hold`], on GPUs of one class.
     pub(crate) fn could_hold_on(&self, spec: &JobSpec, class: &GpuClass) -> bool {
         let (Some(ask), Some(number)) = (self.ask(spec), self.class_of.get(class)) else {
             return false;
         };
         ask.classes.contains(number)
-            && self.fleet.could_hold(&Ask { classes: alloc::vec![*number], ..ask })
+            && self.index.could_hold(&Ask { classes: alloc::vec![*number], ..ask })
     }
 
-    /// The shortage that keeps the job from a place on classes that are not closed to it; none if there is
-    /// room.
-    pub(crate) fn shortage(&self, spec: &JobSpec, closed: &[GpuClass]) -> Option<Shortage> {
-        match self.ask_beside(spec, closed) {
-            Some(ask) => self.fleet.shortage(&ask),
-            None => Some(Shortage::NoNode { of_class: 0 }),
+    /// Like [`Self::could_hold`], without the classes in `never`.
+    pub(crate) fn could_hold_except(&self, spec: &JobSpec, never: &[GpuClass]) -> bool {
+        if never.is_empty() {
+            return self.could_hold(spec);
         }
+        self.classes().any(|class| !never.contains(class) && self.could_hold_on(spec, class))
     }
 
-    /// True if there are nodes of which more may be known later.
+    /// True if a node may offer more GPUs later than it does now.
     pub(crate) fn awaits_nodes(&self) -> bool {
-        self.awaited > 0
+        self.degraded > 0
     }
 
-    /// Entries that do not follow from the state. Linear in the nodes: for tests and for
-    /// simulation.
+    /// Lists entries that contradict the state. Linear in the nodes: for tests and simulation.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
-        let mut found = self.fleet.violations();
-        let mut again = Self::default();
-        again.follow(state);
-        if self.known.len() != again.known.len() || self.awaited != again.awaited {
+        let mut found = self.index.violations();
+        let mut rebuilt = Self::default();
+        rebuilt.follow(state);
+        if self.entries.len() != rebuilt.entries.len() || self.degraded != rebuilt.degraded {
             found.push("the nodes known are others".into());
         }
-        for (id, known) in &self.known {
-            let told = again.known.get(id).map(|known| again.told(known)).unwrap_or_default();
-            if self.told(known) != told {
-                found.push(alloc::format!("{id}: {:?}, and is {told:?}", self.told(known)));
+        for (id, entry) in &self.entries {
+            let actual = self.describe(entry);
+            let expected = rebuilt.entries.get(id).map(|entry| rebuilt.describe(entry));
+            let expected = expected.unwrap_or_default();
+            if actual != expected {
+                found.push(alloc::format!("{id}: {actual:?}, and is {expected:?}"));
             }
         }
         found
     }
 
-    /// A node in words that do not depend on when it came.
-    fn told(&self, known: &KnownShapes) -> Vec<String> {
-        let tell = |(at, shape): &(NodeIndex, NodeShape)| {
-            let usable = if self.fleet.is_usable(*at) { "usable" } else { "not usable" };
+    /// Describes a node independently of the order in which nodes were added.
+    fn describe(&self, entry: &NodeEntries) -> Vec<String> {
+        let lines = entry.shapes.iter().map(|(at, shape)| {
+            let usable = if self.index.is_usable(*at) { "usable" } else { "not usable" };
             let class = self.class_at(*at);
-            let free = self.fleet.free_of(*at);
+            let free = self.index.free_of(*at);
             alloc::format!("{usable}, {} of {class:?}, free {free:?}", shape.gpus)
-        };
-        known.shapes.iter().map(tell).collect()
+        });
+        lines.collect()
     }
 }
 
-/// The GPUs of which a node's shape is made: what is not fit is not there.
-fn of_class<'a>(node: &'a Node, class: &'a GpuClass) -> impl Iterator<Item = &'a Gpu> {
+/// The GPUs that make up a node's shape for the class. Unfit GPUs are not indexed.
+fn fit_gpus<'a>(node: &'a Node, class: &'a GpuClass) -> impl Iterator<Item = &'a Gpu> {
     node.gpus.iter().filter(move |gpu| gpu.info.class == *class && gpu.is_fit())
 }
 
-/// The node's GPUs of the class that are not free, and CPU and memory promised of the rest.
-fn busy(node: &Node, class: &GpuClass, promised: cpu_memory::CpuMemory) -> Busy {
+/// The node's allocations: its GPUs of the class that are not free, and `promised` CPU and memory.
+fn busy(node: &Node, class: &GpuClass, promised: CpuMemory) -> Busy {
     let (cpu_milli, memory_mib) = promised.numbers();
     let exclusive = node.alone.is_some();
     let mut busy = Busy { cpu_milli, memory_mib, exclusive, ..Busy::default() };
-    for (gpu, place) in of_class(node, class).zip(0u8..) {
+    for (gpu, position) in fit_gpus(node, class).zip(0u8..) {
         if !gpu.is_free() && gpu.shares.is_empty() {
-            busy.gpus = busy.gpus.with(GpuMask::one(place));
+            busy.gpus = busy.gpus.with(GpuMask::one(position));
         }
         let shares = gpu.shares.iter().filter_map(|share| u16::try_from(share.milli).ok());
-        busy.shares.extend(shares.map(|milli| (place, milli)));
+        busy.shares.extend(shares.map(|milli| (position, milli)));
     }
     busy
 }

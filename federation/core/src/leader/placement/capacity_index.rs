@@ -34,11 +34,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use bitset::{at, number};
+use bitset::at;
 use node_record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
 use shape::{Class, Key, Kind};
 use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
+pub(super) use bitset::number;
 pub use explain::{ClassTotals, Shortage};
 pub use types::{
     Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GpuAsk, GpuMask, GroupIndex, Level,

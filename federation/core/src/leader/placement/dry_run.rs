@@ -1,159 +1,161 @@
-//! Tries whether a job would get a place at its home if its turn came first. The planner's own rules
-//! decide. If they refuse, they are left out and applied again one after the other: the first that refuses
-//! is the one that binds.
+//! Runs the planner for one job at its home site, as if it were first in the queue, for `job why`.
+//!
+//! A dry run is independent of the last plan, which may not have reached the job, and it also works
+//! on hypothetical states. If the planner finds no capacity, [`DryRun::find_blocker`] narrows that
+//! reason down: it drops all placement rules and adds them back one by one until the job no longer
+//! fits. That takes several placements, so a plan never does it.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, JobId};
-use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use super::capacity::Capacity;
 use super::capacity::proof_filter::UnprovenGpus;
-use super::pending_jobs::{PendingJob, see};
-use super::plan::{keep, place_at_home};
+use super::pending_jobs::{PendingJob, Request};
+use super::plan::{Decision, Planner};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::{Job, State};
 
-/// Most time limits that are tried for a job.
+/// The maximum number of time limits that are tried for a job.
 const LIMITS_MAX: usize = 16;
 
-/// The rule that keeps a job from a place here.
+/// The rule because of which the planner finds no capacity for a job at its home site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HomeBlocker {
-    /// Its account may hold nothing more that would do.
-    Quota(QuotaExceeded),
-    /// There is no room for it, whoever it belongs to.
-    Room,
-    /// There is room, but only on nodes that lack its working directory.
-    Avoided,
+    /// Too few resources are free, regardless of all other rules.
+    Resources,
+    /// The job fits only on nodes that lack its working directory.
+    AvoidedNodes,
     Proofs(UnprovenGpus),
-    /// There is room, but only on classes of which its account may hold no more.
-    Closed(Vec<GpuClass>),
-    /// There is room, but on nodes that are reserved. With this time limit it would start.
-    Reserved(Option<Millis>),
-    /// There is room, but on nodes that are kept, or being cleared, for this job. Likewise.
-    Ahead(JobId, Option<Millis>),
+    /// The job fits only on classes that its quota excludes.
+    ClosedClasses,
+    /// The job fits only on reserved nodes. With `time_limit` it would start.
+    Reserved {
+        time_limit: Option<Millis>,
+    },
+    /// The job fits only on nodes that are held or being cleared for `holder`. With `time_limit` it
+    /// would start.
+    Held {
+        holder: JobId,
+        time_limit: Option<Millis>,
+    },
 }
 
-/// Which rules are applied beside that there is room.
-#[derive(Debug, Clone, Copy, Default)]
-struct TrialRules {
-    avoided: bool,
-    proofs: bool,
-    quota: bool,
-    reservations: bool,
-    ahead: bool,
+/// The placement rules, in the order in which they are added. Each includes all before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RulesUpTo {
+    Resources,
+    AvoidedNodes,
+    Proofs,
+    ClosedClasses,
+    Reservations,
+    HeldNodes,
 }
 
-const ALL: TrialRules =
-    TrialRules { avoided: true, proofs: true, quota: true, reservations: true, ahead: true };
-
-struct Trial<'a> {
+/// A run of the planner that leaves the capacity unchanged.
+pub(crate) struct DryRun<'a> {
     state: &'a State,
-    order: &'a FairShareInputs,
+    inputs: FairShareInputs,
+    capacity: &'a mut Capacity,
     job: &'a Job,
-    /// The job as if it avoided no node.
-    undaunted: Job,
-    seen: PendingJob,
-    /// The classes that quota closes to the job.
-    closed: Vec<GpuClass>,
+    pending: PendingJob,
 }
 
-/// The rule that keeps the job from a place here, if one does.
-///
-/// # Errors
-/// The rule that binds.
-pub(crate) fn trial(
-    state: &State,
-    order: &FairShareInputs,
-    capacity: &mut Capacity,
-    job: &Job,
-) -> Result<(), HomeBlocker> {
-    let seen = see(order, job);
-    let closed = PlannedUse::default()
-        .closed_to(state, &seen.charge, &seen.spec)
-        .map_err(HomeBlocker::Quota)?;
-    let mut undaunted = job.clone();
-    undaunted.tries = None;
-    let trial = Trial { state, order, job, undaunted, seen, closed };
-    if trial.fits(capacity, &trial.seen.spec, ALL) {
-        return Ok(());
+impl<'a> DryRun<'a> {
+    /// `capacity` must be up to date with `state`.
+    pub(crate) fn new(
+        state: &'a State,
+        inputs: FairShareInputs,
+        capacity: &'a mut Capacity,
+        job: &'a Job,
+    ) -> Self {
+        Self { state, pending: PendingJob::new(&inputs, job), inputs, capacity, job }
     }
-    let mut rules = TrialRules::default();
-    if !trial.fits(capacity, &trial.seen.spec, rules) {
-        return Err(HomeBlocker::Room);
-    }
-    rules.avoided = true;
-    if !trial.fits(capacity, &trial.seen.spec, rules) {
-        return Err(HomeBlocker::Avoided);
-    }
-    rules.proofs = true;
-    if !trial.fits(capacity, &trial.seen.spec, rules) {
-        return Err(HomeBlocker::Proofs(capacity.unproven(&trial.seen.spec, order.at)));
-    }
-    rules.quota = true;
-    if !trial.fits(capacity, &trial.seen.spec, rules) {
-        return Err(HomeBlocker::Closed(trial.closed));
-    }
-    let limit = trial.limit(capacity);
-    rules.reservations = true;
-    if !trial.fits(capacity, &trial.seen.spec, rules) {
-        return Err(HomeBlocker::Reserved(limit));
-    }
-    let ahead = trial.ahead().next().unwrap_or(job.id);
-    Err(HomeBlocker::Ahead(ahead, limit))
-}
 
-impl Trial<'_> {
-    /// True if a plan would place the job that had only this job to place and applied these rules.
-    fn fits(&self, capacity: &mut Capacity, spec: &Arc<JobSpec>, rules: TrialRules) -> bool {
-        let Self { state, order, .. } = self;
-        let job = if rules.avoided { self.job } else { &self.undaunted };
-        let mut seen = self.seen.clone();
-        seen.spec = spec.clone();
-        if !rules.proofs {
-            Arc::make_mut(&mut seen.spec).needs.0.proof = None;
+    /// The planner's decision for the job.
+    pub(crate) fn decide(&mut self) -> Decision {
+        let mut view = self.capacity.plan_view(self.state);
+        let mut planner = Planner::new(self.state, &self.inputs, &mut view);
+        for holder in holders_before(&self.inputs, self.job.id) {
+            planner.hold_nodes(holder);
         }
-        let mut view =
-            if rules.reservations { capacity.plan_view(state) } else { capacity.whole_view() };
-        if rules.ahead {
-            self.ahead().for_each(|id| keep(state, order, &mut view, id));
+        planner.place(Request { job: self.job, pending: &self.pending })
+    }
+
+    /// Finds the rule behind a decision to wait for capacity. `closed` is from that decision.
+    pub(crate) fn find_blocker(&mut self, closed: &[GpuClass]) -> HomeBlocker {
+        if !self.fits(RulesUpTo::Resources, closed, None) {
+            return HomeBlocker::Resources;
         }
-        let closed = if rules.quota { self.closed.clone() } else { Vec::new() };
-        let tried = (seen.ask.clone(), closed);
-        let asks = (job, &seen, &tried);
-        place_at_home(state, order, &mut view, asks, &mut BTreeSet::new()).is_some()
+        if !self.fits(RulesUpTo::AvoidedNodes, closed, None) {
+            return HomeBlocker::AvoidedNodes;
+        }
+        if !self.fits(RulesUpTo::Proofs, closed, None) {
+            return HomeBlocker::Proofs(self.capacity.unproven(&self.pending.spec, self.inputs.at));
+        }
+        if !self.fits(RulesUpTo::ClosedClasses, closed, None) {
+            return HomeBlocker::ClosedClasses;
+        }
+        let time_limit = self.longest_fitting_limit(closed);
+        if !self.fits(RulesUpTo::Reservations, closed, None) {
+            return HomeBlocker::Reserved { time_limit };
+        }
+        let holder = holders_before(&self.inputs, self.job.id).next().unwrap_or(self.job.id);
+        HomeBlocker::Held { holder, time_limit }
     }
 
-    /// Jobs for which nodes are kept or cleared, and which have their turn before this one.
-    fn ahead(&self) -> impl Iterator<Item = JobId> + '_ {
-        let claims = self.order.claims.iter().map(|claim| claim.job);
-        let all = claims.chain(self.order.kept.as_ref().map(|kept| kept.job));
-        all.take_while(|id| *id != self.job.id)
+    /// True if the planner would place the job under `rules`, with another time limit if one is set.
+    fn fits(&mut self, rules: RulesUpTo, closed: &[GpuClass], time_limit: Option<Millis>) -> bool {
+        let mut job = self.job.clone();
+        let mut pending = self.pending.clone();
+        if let Some(time_limit) = time_limit {
+            Arc::make_mut(&mut pending.spec).time_limit = time_limit;
+        }
+        if rules < RulesUpTo::AvoidedNodes {
+            job.tries = None;
+        }
+        if rules < RulesUpTo::Proofs {
+            Arc::make_mut(&mut pending.spec).needs.0.proof = None;
+        }
+        let closed = if rules < RulesUpTo::ClosedClasses { Vec::new() } else { closed.to_vec() };
+        let mut view = if rules < RulesUpTo::Reservations {
+            self.capacity.whole_view()
+        } else {
+            self.capacity.plan_view(self.state)
+        };
+        let mut planner = Planner::new(self.state, &self.inputs, &mut view);
+        if rules == RulesUpTo::HeldNodes {
+            holders_before(&self.inputs, job.id).for_each(|holder| planner.hold_nodes(holder));
+        }
+        let request = Request { job: &job, pending: &pending };
+        planner.place_at_home(request, &pending.key(closed)).is_some()
     }
 
-    /// The longest time limit with which the job would start now: it has to be over before its nodes are
-    /// needed. None if no limit helps.
-    fn limit(&self, capacity: &mut Capacity) -> Option<Millis> {
-        let Self { state, order, .. } = self;
-        let kept = order.kept.as_ref().and_then(|kept| kept.starts_at);
-        let starts = state.reservations.values().map(|it| it.start).chain(kept);
-        let starts: BTreeSet<Timestamp> = starts.filter(|start| *start > order.at).collect();
-        let spec = &self.seen.spec;
-        let has = if spec.time_limit > Millis::ZERO { spec.time_limit.0 } else { u64::MAX };
+    /// The longest time limit with which the job would start now, because it would end before its
+    /// nodes are needed. None if no limit helps.
+    fn longest_fitting_limit(&mut self, closed: &[GpuClass]) -> Option<Millis> {
+        let at = self.inputs.at;
+        let hold = self.inputs.kept.as_ref().and_then(|hold| hold.starts_at);
+        let starts = self.state.reservations.values().map(|it| it.start).chain(hold);
+        let starts: BTreeSet<Timestamp> = starts.filter(|start| *start > at).collect();
+        let spec = self.pending.spec.clone();
+        let current = if spec.time_limit > Millis::ZERO { spec.time_limit.0 } else { u64::MAX };
         let limits = starts.into_iter().rev().filter_map(|start| {
-            let room = start.0.checked_sub(order.at.0)?.checked_sub(spec.grace.0)?;
-            // In whole seconds, as people write it.
-            let limit = room / 1_000 * 1_000;
-            (limit > 0 && limit < has).then_some(Millis(limit))
+            let available = start.0.checked_sub(at.0)?.checked_sub(spec.grace.0)?;
+            // Users write time limits in whole seconds.
+            let limit = available / 1_000 * 1_000;
+            (limit > 0 && limit < current).then_some(Millis(limit))
         });
-        limits.take(LIMITS_MAX).find(|limit| {
-            let shorter = JobSpec { time_limit: *limit, ..(**spec).clone() };
-            self.fits(capacity, &Arc::new(shorter), ALL)
-        })
+        limits.take(LIMITS_MAX).find(|limit| self.fits(RulesUpTo::HeldNodes, closed, Some(*limit)))
     }
+}
+
+/// The jobs before `job` for which nodes are held or being cleared.
+fn holders_before(inputs: &FairShareInputs, job: JobId) -> impl Iterator<Item = JobId> {
+    let claims = inputs.claims.iter().map(|claim| claim.job);
+    let holders = claims.chain(inputs.kept.as_ref().map(|hold| hold.job));
+    holders.take_while(move |holder| *holder != job)
 }

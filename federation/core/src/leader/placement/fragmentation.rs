@@ -1,9 +1,8 @@
-//! Scores places by [`crate::leader::placement::score`] for the index, and counts the mix of jobs that the
-//! score is for from the leases.
+//! Adapts [`super::score`] to the capacity index, and derives the job mix from the leases.
 //!
 //! # Invariants
-//! * A decision scores no more than [`SCORED_MAX`] shapes of a class, those that fill up tightest.
-//! * Without a job that shares a GPU there is no taste: whole GPUs leave no fragments.
+//! * A decision scores at most [`SCORED_MAX`] shapes per class: the tightest fits.
+//! * There is no scorer unless a job shares a GPU, because whole GPUs leave no fragments.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,25 +10,26 @@ use core::cmp::Reverse;
 
 use specs::id::{GpuClass, LeaseId};
 
-use super::capacity_index::{FreeShape, GPU_MILLI, Scorer};
+use super::capacity_index::{ClassIndex, FreeShape, GPU_MILLI, Scorer};
 use super::score::{Mix, NodeRemainder, Shape};
 use crate::state::table::Table;
 use crate::state::{Lease, State};
 
-/// Most shapes of a class that a decision scores. On the openb trace 8 do as well as all do.
+/// The maximum number of shapes per class that a decision scores. On the openb trace, scoring 8 is
+/// as good as scoring all.
 const SCORED_MAX: u32 = 16;
-/// Kinds of jobs that make up the mix, the most frequent first.
+/// The mix consists of this many job shapes, the most frequent ones.
 const KINDS_MAX: usize = 16;
-/// With fewer running jobs there is no mix to speak of.
+/// With fewer running jobs the mix is not meaningful.
 const JOBS_MIN: u64 = 16;
-/// Scores are told apart to so many parts of a thousandth of a GPU.
+/// The resolution of scores, in steps per thousandth of a GPU.
 const PARTS: f64 = 1_024.0;
 
-/// Likes places at which little is left that the usual jobs cannot use.
+/// Prefers placements that leave few resources that typical jobs cannot use.
 #[derive(Debug, Clone)]
 pub struct FragmentationScorer {
     mix: Mix,
-    /// Shares of the GPUs of the shape at hand.
+    /// A buffer for the free shares of each GPU of the shape that is being scored.
     gpus: Vec<u32>,
 }
 
@@ -61,95 +61,105 @@ impl Scorer for FragmentationScorer {
     }
 }
 
-/// The request of one job to a node: CPU, GPUs, thousandths of each, and the classes that will do.
-type JobShape = (u64, u32, u32, Vec<GpuClass>);
+/// A job's request per node. The order of the fields breaks ties between equally frequent shapes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct JobShape {
+    cpu_milli: u64,
+    gpus: u32,
+    /// Thousandths of each GPU.
+    gpu_milli: u32,
+    classes: Vec<GpuClass>,
+}
 
-/// The mix of jobs that run here. Follows from the leases.
+impl JobShape {
+    fn of(lease: &Lease) -> Self {
+        let needs = &lease.spec.needs;
+        Self {
+            cpu_milli: u64::from(needs.cpu_milli),
+            gpus: lease.spec.gpus_per_node.0,
+            gpu_milli: if needs.gpu_milli > 0 { needs.gpu_milli } else { u32::from(GPU_MILLI) },
+            classes: lease.spec.gpu_classes.clone(),
+        }
+    }
+}
+
+/// The mix of the jobs that run at this site, derived from the leases.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobMix {
     seen: Table<LeaseId, Lease>,
-    /// Nodes of jobs of each kind. Invariant: no entry is zero.
+    /// The number of nodes of all jobs of each shape. Invariant: no entry is zero.
     counts: BTreeMap<JobShape, u64>,
     nodes: u64,
-    /// The nodes among them of jobs that share a GPU.
+    /// The part of `nodes` that belongs to jobs that share a GPU.
     sharing: u64,
-    /// How many there were when the taste was made.
-    made_of: u64,
-    pub(crate) taste: Option<FragmentationScorer>,
-}
-
-fn asked(lease: &Lease) -> JobShape {
-    let spec = &lease.spec;
-    let needs = &lease.spec.needs;
-    let milli = if needs.gpu_milli > 0 { needs.gpu_milli } else { u32::from(GPU_MILLI) };
-    (u64::from(needs.cpu_milli), spec.gpus_per_node.0, milli, spec.gpu_classes.clone())
+    /// The value of `nodes` when the scorer was built.
+    built_for: u64,
+    pub(crate) scorer: Option<FragmentationScorer>,
 }
 
 impl JobMix {
-    /// Takes over what was written since the last time. `site` tells the CPU and the GPUs of all nodes,
-    /// if the taste is to be made anew.
-    pub(crate) fn follow(
-        &mut self,
-        state: &State,
-        class: impl Fn(&GpuClass) -> Option<u32>,
-        site: impl FnOnce() -> (u64, u64),
-    ) {
+    /// Applies the changes since the last call. Rebuilds the scorer if the number of nodes in the
+    /// mix has changed by more than a quarter.
+    pub(crate) fn follow(&mut self, state: &State, class_of: &BTreeMap<GpuClass, ClassIndex>) {
         let changes = state.leases.changes(&mut self.seen);
         for id in changes.keys {
-            for (lease, is_there) in
-                [(changes.before.get(&id), false), (state.leases.get(&id), true)]
-            {
-                if let Some(lease) = lease {
-                    self.count(asked(lease), u64::from(lease.spec.nodes), is_there);
-                }
+            if let Some(lease) = changes.before.get(&id) {
+                self.count(lease, u64::saturating_sub);
+            }
+            if let Some(lease) = state.leases.get(&id) {
+                self.count(lease, u64::saturating_add);
             }
         }
         if self.sharing == 0 || self.nodes < JOBS_MIN {
-            self.taste = None;
-            self.made_of = 0;
-        } else if self.taste.is_none() || self.nodes.abs_diff(self.made_of) * 4 > self.made_of {
-            self.made_of = self.nodes;
-            self.taste = Some(self.make(class, site()));
+            self.scorer = None;
+            self.built_for = 0;
+        } else if self.scorer.is_none() || self.nodes.abs_diff(self.built_for) * 4 > self.built_for
+        {
+            self.built_for = self.nodes;
+            self.scorer = Some(self.build_scorer(state, class_of));
         }
     }
 
-    fn count(&mut self, kind: JobShape, nodes: u64, is_there: bool) {
-        let shares = if kind.2 < u32::from(GPU_MILLI) { nodes } else { 0 };
-        let count = self.counts.entry(kind.clone()).or_default();
-        if is_there {
-            *count += nodes;
-            self.nodes += nodes;
-            self.sharing += shares;
-        } else {
-            *count = count.saturating_sub(nodes);
-            self.nodes = self.nodes.saturating_sub(nodes);
-            self.sharing = self.sharing.saturating_sub(shares);
+    /// Adds the nodes of a lease to the counts, or subtracts them.
+    fn count(&mut self, lease: &Lease, update: impl Fn(u64, u64) -> u64) {
+        let shape = JobShape::of(lease);
+        let nodes = u64::from(lease.spec.nodes);
+        self.nodes = update(self.nodes, nodes);
+        if shape.gpu_milli < u32::from(GPU_MILLI) {
+            self.sharing = update(self.sharing, nodes);
         }
+        let count = self.counts.entry(shape.clone()).or_default();
+        *count = update(*count, nodes);
         if *count == 0 {
-            self.counts.remove(&kind);
+            self.counts.remove(&shape);
         }
     }
 
-    fn make(
+    fn build_scorer(
         &self,
-        class: impl Fn(&GpuClass) -> Option<u32>,
-        (cpu_milli, gpus): (u64, u64),
+        state: &State,
+        class_of: &BTreeMap<GpuClass, ClassIndex>,
     ) -> FragmentationScorer {
-        let mut kinds: Vec<(&JobShape, u64)> = self.counts.iter().map(|(it, n)| (it, *n)).collect();
-        kinds.sort_by_key(|(kind, count)| (Reverse(*count), *kind));
-        kinds.truncate(KINDS_MAX);
-        let shape = |((cpu_milli, gpus, gpu_milli, classes), count): (&JobShape, u64)| Shape {
-            cpu_milli: *cpu_milli,
-            gpus: *gpus,
-            gpu_milli: *gpu_milli,
-            models: (!classes.is_empty()).then(|| classes.iter().filter_map(&class).collect()),
-            count,
-        };
-        let shapes = kinds.into_iter().map(shape).collect();
-        FragmentationScorer::of(Mix::of(
-            shapes,
-            cpu_milli,
-            gpus.saturating_mul(u64::from(GPU_MILLI)),
-        ))
+        let mut frequent: Vec<(&JobShape, &u64)> = self.counts.iter().collect();
+        frequent.sort_by_key(|(shape, count)| (Reverse(**count), *shape));
+        let shapes = frequent.into_iter().take(KINDS_MAX).map(|(shape, count)| {
+            let models = shape.classes.iter().filter_map(|class| class_of.get(class));
+            Shape {
+                cpu_milli: shape.cpu_milli,
+                gpus: shape.gpus,
+                gpu_milli: shape.gpu_milli,
+                models: (!shape.classes.is_empty())
+                    .then(|| models.map(|model| u32::from(model.0)).collect()),
+                count: *count,
+            }
+        });
+        let mut cpu_milli = 0;
+        let mut gpus = 0u64;
+        for node in state.nodes.values().filter(|node| node.is_usable()) {
+            cpu_milli += u64::from(node.facts.cpu_milli);
+            gpus += node.gpus.len() as u64;
+        }
+        let gpu_shares = gpus.saturating_mul(u64::from(GPU_MILLI));
+        FragmentationScorer::of(Mix::of(shapes.collect(), cpu_milli, gpu_shares))
     }
 }

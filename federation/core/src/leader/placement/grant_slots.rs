@@ -1,4 +1,4 @@
-//! Counts of GPUs of named nodes, as grants hold them: the same index, where only numbers are known.
+//! A capacity index over the slots of grants, for which only the number of GPUs per node is known.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -9,79 +9,79 @@ use specs::unit::GpuCount;
 use specs::wire::agent::NodeFacts;
 
 use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeShape};
-use super::interner::{self, Names};
+use super::interner::{self, Interner};
 use crate::state::cpu_memory::CpuMemory;
 
 /// GPUs by class and node.
 pub(crate) type Counts = BTreeMap<(GpuClass, NodeId), GpuCount>;
 
-/// A gang that is to stand on them.
+/// A request for whole GPUs of a grant.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Gang<'a> {
-    /// The preferred first; empty for any.
+    /// In order of preference; empty for any class.
     pub classes: &'a [GpuClass],
-    /// Classes that are closed to it.
-    pub closed: &'a [GpuClass],
     pub nodes: u32,
     pub gpus: GpuCount,
-    /// Parts of GPUs are not looked at.
+    /// GPU fractions are ignored.
     pub needs: &'a NodeRequirements,
 }
 
-/// The rest of the slots.
+/// The resources of a node with slots, apart from the slots' GPUs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SlotNode<'a> {
+    /// None if the host does not report them.
+    pub facts: Option<&'a NodeFacts>,
+    /// The unallocated CPU and memory that come with the granted GPUs.
+    pub free: CpuMemory,
+    /// All GPUs of the node, granted or not.
+    pub machine_gpus: u32,
+}
+
+/// The unallocated part of the slots.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Slots {
-    fleet: CapacityIndex,
-    /// By their numbers in the fleet.
+    index: CapacityIndex,
+    /// The node of each number in the index.
     nodes: Vec<NodeId>,
-    /// In order.
+    /// Sorted.
     classes: Vec<GpuClass>,
-    names: Names,
+    interner: Interner,
 }
 
 impl Slots {
-    /// `facts` tells of a node what its host tells, if it does; `rest`, what CPU and memory is left
-    /// beside its GPUs, and how many GPUs it has in all.
-    pub(crate) fn of<'a>(
-        counts: &Counts,
-        facts: impl Fn(&NodeId) -> Option<&'a NodeFacts>,
-        rest: impl Fn(&NodeId) -> (CpuMemory, u32),
-    ) -> Self {
+    pub(crate) fn of<'a>(counts: &Counts, node_of: impl Fn(&NodeId) -> SlotNode<'a>) -> Self {
         let mut slots = Self::default();
         for ((class, node), gpus) in counts {
             if slots.classes.last() != Some(class) {
                 slots.classes.push(class.clone());
             }
             let class = ClassIndex(u16::try_from(slots.classes.len() - 1).unwrap_or(u16::MAX));
-            let shape = facts(node).map(|facts| slots.names.shape(facts)).unwrap_or_default();
-            let (pool, machine_gpus) = rest(node);
-            let ((cpu_milli, memory_mib), gpus) = (pool.numbers(), gpus.0);
-            slots.fleet.add(&NodeShape {
+            let SlotNode { facts, free, machine_gpus } = node_of(node);
+            let base = facts.map(|facts| slots.interner.shape(facts)).unwrap_or_default();
+            let (cpu_milli, memory_mib) = free.numbers();
+            let gpus = gpus.0;
+            slots.index.add(&NodeShape {
                 class,
                 gpus,
                 cpu_milli,
                 memory_mib,
                 machine_gpus,
-                ..shape
+                ..base
             });
             slots.nodes.push(node.clone());
         }
         slots
     }
 
-    /// Takes a gang of one of the classes that are not closed, the first that has it; of any other
-    /// class if none is named.
+    /// Allocates the gang on the first of its classes that has room.
     pub(crate) fn take(&mut self, gang: &Gang<'_>) -> Option<(GpuClass, Vec<NodeId>)> {
-        let Gang { classes, closed, nodes, gpus, needs } = *gang;
-        let number = |class| self.classes.binary_search(class).ok();
-        let all = if classes.is_empty() && !closed.is_empty() { &self.classes } else { classes };
-        let named: Vec<ClassIndex> = all
+        let Gang { classes, nodes, gpus, needs } = *gang;
+        let named: Vec<ClassIndex> = classes
             .iter()
-            .filter(|class| !closed.contains(class))
-            .filter_map(number)
-            .filter_map(|at| at.try_into().ok().map(ClassIndex))
+            .filter_map(|class| self.classes.binary_search(class).ok())
+            .filter_map(|position| position.try_into().ok().map(ClassIndex))
             .collect();
-        if named.is_empty() && !all.is_empty() {
+        if named.is_empty() && !classes.is_empty() {
             return None;
         }
         let ask = Ask {
@@ -89,17 +89,15 @@ impl Slots {
             cpu_milli: needs.cpu_milli,
             memory_mib: needs.memory_mib,
             entire: needs.exclusive,
-            attributes: self.names.asked(needs),
+            attributes: self.interner.required_attributes(needs),
             together: interner::together(needs),
             fill: interner::fill(needs),
             ..Ask::whole(nodes, gpus.0)
         };
-        let placement = self.fleet.place(&ask)?;
-        let at = |part: &crate::leader::placement::capacity_index::TakenPart| {
-            usize::try_from(part.node.0).ok()
-        };
-        let class = self.fleet.class(placement.parts.first()?.node)?;
-        let nodes = placement.parts.iter().filter_map(|part| self.nodes.get(at(part)?).cloned());
-        Some((self.classes.get(usize::from(class.0))?.clone(), nodes.collect()))
+        let placement = self.index.place(&ask)?;
+        let class = self.index.class(placement.parts.first()?.node)?;
+        let parts = placement.parts.iter();
+        let nodes = parts.filter_map(|part| self.nodes.get(usize::try_from(part.node.0).ok()?));
+        Some((self.classes.get(usize::from(class.0))?.clone(), nodes.cloned().collect()))
     }
 }

@@ -1,4 +1,4 @@
-//! Names of attributes and of places as the numbers by which the fleet knows them.
+//! Maps the names of attributes, halls, racks and domains to the numbers of the capacity index.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -7,33 +7,29 @@ use alloc::vec::Vec;
 use specs::job::{Colocation, NodeRequirements, TopologyLevel};
 use specs::wire::agent::NodeFacts;
 
-use super::capacity_index::{self, AttributeIndex, Fill, GroupIndex, Level, NodeShape};
+use super::capacity_index::{self, AttributeIndex, Fill, GroupIndex, Level, NodeShape, number};
 use crate::rules::fits;
 
 /// An attribute that no node has.
 const UNKNOWN: AttributeIndex = AttributeIndex(u32::MAX);
 
-/// Invariant: a name keeps its number.
+/// Invariant: the number of a name never changes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Names {
-    /// From one on: zero is free for the owner of the fleet.
+pub(crate) struct Interner {
+    /// Numbered from one. Zero is reserved for the owner of the index.
     attribute_of: BTreeMap<(String, String), AttributeIndex>,
     /// Halls, racks and domains, by hall and name.
     group_of: [BTreeMap<(String, String), GroupIndex>; 3],
 }
 
-fn number(n: usize) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-impl Names {
-    /// Where a node stands and what it says of itself; its GPUs, CPU and memory are left out.
+impl Interner {
+    /// A shape with the node's topology and attributes, but without GPUs, CPU and memory.
     pub(crate) fn shape(&mut self, facts: &NodeFacts) -> NodeShape {
         let attributes =
             facts.attributes.iter().map(|(name, value)| self.attribute(name, value)).collect();
         let [hall, rack, domain] =
             [TopologyLevel::Hall, TopologyLevel::Rack, TopologyLevel::Domain]
-                .map(|it| self.group(facts, it));
+                .map(|level| self.group(facts, level));
         NodeShape { hall, rack, domain, attributes, ..NodeShape::default() }
     }
 
@@ -53,12 +49,9 @@ impl Names {
         Some(*known.entry((hall.into(), name.into())).or_insert(next))
     }
 
-    /// The attributes that are asked for.
-    pub(crate) fn asked(&self, needs: &NodeRequirements) -> Vec<AttributeIndex> {
-        let known = |(name, value): (&String, &String)| {
-            self.attribute_of.get(&(name.clone(), value.clone())).copied().unwrap_or(UNKNOWN)
-        };
-        needs.attributes.iter().map(known).collect()
+    pub(crate) fn required_attributes(&self, needs: &NodeRequirements) -> Vec<AttributeIndex> {
+        let keys = needs.attributes.iter().map(|(name, value)| (name.clone(), value.clone()));
+        keys.map(|key| self.attribute_of.get(&key).copied().unwrap_or(UNKNOWN)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Placement: proposes, outside the log; what it proposes is rechecked inside.
+//! Placement proposes assignments and grants outside the log. `apply` checks them again.
 
 mod borrowed_gpus;
 pub(crate) mod capacity;

@@ -1,102 +1,122 @@
-//! The leader's memory of the waiting jobs that its plans look at: since when each waits, and its
-//! request. So a plan reads no spec twice, and answers equal asks once.
+//! The leader's cache of the waiting jobs that plans have visited: each job's request, and since
+//! when it waits. With it, a plan decodes no spec twice and answers equal requests once.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::put_present;
-use specs::id::{Epoch, JobId, NodeId};
+use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::packed::PackedSpec;
 use specs::unit::Instant;
 
+use super::capacity::plan_view::AskKey;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::state::charge::Charge;
 use crate::state::index::QueueKey;
 use crate::state::{Job, State};
 
-/// Most groups of jobs that a plan looks at, and most jobs besides that are like one that found no
-/// place, so that a plan costs no more in a long queue.
+/// The maximum number of job groups that a plan visits, and also of further jobs from groups that
+/// did not fit. It bounds the cost of a plan, however long the queue is.
 pub(crate) const LOOKED_AT_MAX: usize = 1_024;
 
-/// A job that waits.
+/// A queued job with its cache entry: the input of the planner.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub job: &'a Job,
+    pub pending: &'a PendingJob,
+}
+
+/// The cache entry of a waiting job.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingJob {
-    /// Since when it waits, as far as this leader knows.
+    /// The start of its wait, as far as this leader knows.
     pub since: Instant,
     pub spec: Arc<JobSpec>,
     packed: PackedSpec,
-    /// The GPUs that it would hold, of no class.
+    /// The quota that it would use, without a class.
     pub charge: Charge,
-    /// Equal for jobs that ask for the same places.
+    /// See [`ask`].
     pub ask: Arc<[u8]>,
-    /// Nodes on which the last plan sought no place for it: they lack its working directory.
+    /// The nodes that the last plan excluded, because they lack the job's working directory.
     pub left_out: Vec<NodeId>,
-    turn: u64,
+    /// The number of the last plan that visited it.
+    last_plan: u64,
 }
 
-/// The jobs whose turn came.
+impl PendingJob {
+    /// A job that was never placed has waited since its submission, whether a plan reached it or
+    /// not. No wait counts from before this leader was elected.
+    pub(crate) fn new(inputs: &FairShareInputs, job: &Job) -> Self {
+        let spec = job.spec();
+        let since_submitted = inputs.at.0.saturating_sub(job.submitted_at.0);
+        let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
+        Self {
+            since: Instant(inputs.now.0.saturating_sub(waited)).max(inputs.reign).min(inputs.now),
+            ask: ask(&spec).into(),
+            charge: Charge::new(job, &spec, None),
+            spec,
+            packed: job.spec.clone(),
+            left_out: Vec::new(),
+            last_plan: 0,
+        }
+    }
+
+    /// The key of the job's request while its quota excludes the classes in `closed`.
+    pub(crate) fn key(&self, closed: Vec<GpuClass>) -> AskKey {
+        AskKey { ask: self.ask.clone(), closed }
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingJobs {
     jobs: BTreeMap<JobId, PendingJob>,
-    turn: u64,
-    /// From where on the next plan looks at groups that the last did not reach.
+    /// The number of the current plan.
+    plan: u64,
+    /// The key after which the next plan visits groups that the last plan did not reach.
     pub from: Option<QueueKey>,
 }
 
 impl PendingJobs {
-    /// The job's request, and since when it waits.
-    pub(crate) fn see(&mut self, order: &FairShareInputs, job: &Job) -> &PendingJob {
-        let seen = self.jobs.entry(job.id).or_insert_with(|| see(order, job));
-        // Its limits may have been changed meanwhile.
-        if !seen.packed.is_same(&job.spec) {
-            *seen = PendingJob { since: seen.since, ..see(order, job) };
+    /// Returns the job's up-to-date entry and marks it as visited by the current plan.
+    pub(crate) fn see(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
+        let pending = self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job));
+        // The job's limits may have changed.
+        if !pending.packed.is_same(&job.spec) {
+            *pending = PendingJob { since: pending.since, ..PendingJob::new(inputs, job) };
         }
-        seen.turn = self.turn;
-        seen
+        pending.last_plan = self.plan;
+        pending
     }
 
-    /// After a plan, removes jobs that no longer wait. Waiting jobs that this plan did not reach stay
-    /// cached, up to a limit.
+    /// After a plan, removes jobs that no longer wait. Waiting jobs that this plan did not reach
+    /// stay cached, up to a limit.
     pub(crate) fn sweep(&mut self, state: &State) {
         let has_room = self.jobs.len() <= 2 * LOOKED_AT_MAX;
-        let turn = self.turn;
-        let waits = |id: &JobId| state.jobs.get(id).is_some_and(Job::is_queued);
-        self.jobs.retain(|id, seen| seen.turn == turn || (has_room && waits(id)));
-        self.turn += 1;
+        self.jobs.retain(|id, pending| {
+            pending.last_plan == self.plan
+                || (has_room && state.jobs.get(id).is_some_and(Job::is_queued))
+        });
+        self.plan += 1;
     }
 
     pub(crate) fn get(&self, job: JobId) -> Option<&PendingJob> {
         self.jobs.get(&job)
     }
 
-    pub(crate) fn leave_out(&mut self, job: JobId, nodes: &[NodeId]) {
-        if let Some(seen) = self.jobs.get_mut(&job) {
-            seen.left_out = nodes.to_vec();
+    pub(crate) fn leave_out(&mut self, job: JobId, nodes: Vec<NodeId>) {
+        if let Some(pending) = self.jobs.get_mut(&job) {
+            pending.left_out = nodes;
         }
     }
 
     pub(crate) fn left_out(&self, job: JobId) -> &[NodeId] {
-        self.jobs.get(&job).map_or(&[], |seen| &seen.left_out)
+        self.jobs.get(&job).map_or(&[], |pending| &pending.left_out)
     }
 }
 
-/// A job that was never placed waits since it was submitted, whether a plan reached it or not; but this
-/// leader knows nothing from before its reign.
-pub(crate) fn see(order: &FairShareInputs, job: &Job) -> PendingJob {
-    let spec = job.spec();
-    let since_submitted = order.at.0.saturating_sub(job.submitted_at.0);
-    let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
-    let since = Instant(order.now.0.saturating_sub(waited)).max(order.reign).min(order.now);
-    let ask = ask(&spec).into();
-    let charge = Charge::new(job, &spec, None);
-    let packed = job.spec.clone();
-    let left_out = Vec::new();
-    PendingJob { since, ask, left_out, charge, spec, packed, turn: 0 }
-}
-
-/// All that a plan goes by, as bytes.
+/// Encodes the fields of a spec that decide where it fits.
 pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_present(&spec.nodes, 1, &mut bytes);

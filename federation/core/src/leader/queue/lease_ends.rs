@@ -16,7 +16,7 @@ use crate::state::table::Table;
 use crate::state::{JobPhase, Lease, State};
 
 /// To be granted something, to be heard of there and to begin, as far as a job notices.
-pub(crate) const LEAVING: Millis = Millis(3_000);
+pub(crate) const SPILL_DELAY: Millis = Millis(3_000);
 
 /// When each lease of an own job is forecast to end.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +49,7 @@ impl LeaseEnds {
 
     /// GPUs of each class that come free before a job that leaves now would have begun elsewhere.
     pub(crate) fn soon(&self, at: Timestamp) -> FreeSoon {
-        let until = at.0.saturating_add(LEAVING.0);
+        let until = at.0.saturating_add(SPILL_DELAY.0);
         let mut soon = BTreeMap::<GpuClass, GpuCount>::new();
         for (class, gpus) in self
             .by_end

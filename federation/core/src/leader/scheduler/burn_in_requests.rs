@@ -10,8 +10,7 @@ use specs::unit::{Millis, Timestamp};
 use crate::apply::breaker;
 use crate::command::RequestBurnIns;
 use crate::leader::nodes::Nodes;
-use crate::leader::placement::capacity::plan_view::PlanView;
-use crate::leader::placement::capacity::proof_filter::Blocker;
+use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView, Pool};
 use crate::leader::queue::preemption::PlanResult;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
@@ -75,13 +74,13 @@ pub(crate) fn plan(
     let (first, others): (Vec<_>, Vec<_>) =
         specs.into_iter().partition(|(id, _)| kept.is_some_and(|it| it.job == *id));
     if kept.is_some() {
-        capacity.show_aside();
+        capacity.dissolve(&Pool::Backfill);
     }
     let most = breaker::limits(state).admissions.of(state.gpus);
     let mut chosen = 0u32;
     for (id, spec) in first.into_iter().chain(others) {
         if let Some(kept) = kept.filter(|it| it.job != id) {
-            capacity.hide(&kept.nodes);
+            capacity.move_to(state, Pool::Withheld, &kept.nodes);
         }
         let Some(need) = spec.needs.proof.filter(|need| can_be_met(&spec, need)) else {
             continue;
@@ -95,11 +94,8 @@ pub(crate) fn plan(
         // Only where a plan would place it: not on classes that are closed to it, nor where its
         // directory lacks.
         let (closed, left_out) = barred(state, result, id);
-        let hidden = capacity.hide_from_one(left_out);
-        let lacks_proofs = matches!(capacity.binding(&spec, &closed, at), Err(Blocker::Proofs(_)));
-        let parts = if lacks_proofs { capacity.take_unproven(&spec, &closed) } else { Vec::new() };
-        capacity.show(&hidden);
-        for part in parts {
+        let filter = NodeFilter { closed: &closed, excluded: left_out };
+        for part in capacity.take_unproven(&spec, filter, at).unwrap_or_default() {
             let heeds = nodes.get(&part.node).is_some_and(|node| node.heeds_permits);
             let Some(node) = state.nodes.get(&part.node).filter(|_| heeds) else { continue };
             if rules::health::are_taken_as_declared(state, node) {

@@ -19,8 +19,10 @@ use crate::command::{Assignment, AssignmentPlace, Command, PartPlan, ReclaimGpus
 use crate::leader::clock::LeaderClock;
 use crate::leader::placement;
 use crate::leader::placement::capacity::Capacity;
-use crate::leader::placement::capacity::plan_view::PlanView;
-use crate::leader::placement::plan::{TriedAsk, keep, place_at_home};
+use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView, Pool};
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::placement::plan::Planner;
+use crate::leader::placement::plan::home_site::hold_nodes;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::preemption::PlanResult;
 use crate::rules::fits;
@@ -124,25 +126,25 @@ impl IdleGrants {
         let mut wanted = ReclaimDemand::default();
         let mut stuck = Vec::new();
         let mut taken = PlannedUse::default();
-        let mut full: BTreeSet<TriedAsk> = BTreeSet::new();
+        let mut planner = Planner::new(&view, order, &mut capacity);
         for id in jobs.iter().take(LOOKED_AT_MAX) {
             let (Some(job), Some(seen)) = (state.jobs.get(id), result.pending_jobs.get(*id)) else {
                 continue;
             };
             let spec = &*seen.spec;
             let Ok(closed) = taken.closed_to(state, &seen.charge, spec) else { continue };
-            let tried = (seen.ask.clone(), closed);
+            let key = seen.key(closed);
             if !fits::may_be_here(state, spec) {
                 continue;
             }
-            match place_at_home(&view, order, &mut capacity, (job, seen, &tried), &mut full) {
-                Some((class, AssignmentPlace::Here(plan))) => {
-                    wanted.add(state, spec, &class, &plan.parts);
+            match planner.place_at_home(Request { job, pending: seen }, &key) {
+                Some((class, parts)) => {
+                    wanted.add(state, spec, &class, &parts);
                     taken.take(&seen.charge.of(class));
                 }
-                Some((_, AssignmentPlace::There(_))) | None => {
-                    stuck.push((*id, tried.1));
-                    keep(&view, order, &mut capacity, *id);
+                None => {
+                    stuck.push((*id, key.closed));
+                    planner.hold_nodes(*id);
                 }
             }
         }
@@ -175,16 +177,15 @@ impl IdleGrants {
             let known = self.chosen.get(&id);
             if let Some(capacity) = capacity.as_mut().filter(|_| !known.is_some_and(is_recent)) {
                 let mut tried = known.map(|known| known.tried.clone()).unwrap_or_default();
-                let left_out = capacity.hide_from_one(&seen.left_out);
-                let hidden = capacity.hide_from_one(&tried);
-                let mut found = capacity.take(&seen.spec, &closed, order.at);
-                capacity.show(&hidden);
+                let excluded = [seen.left_out.as_slice(), &tried].concat();
+                let filter = NodeFilter { closed: &closed, excluded: &excluded };
+                let mut found = capacity.take(&seen.spec, filter, order.at);
                 if found.is_none() && !tried.is_empty() {
                     tried.clear();
-                    found = capacity.take(&seen.spec, &closed, order.at);
+                    let filter = NodeFilter { excluded: &seen.left_out, ..filter };
+                    found = capacity.take(&seen.spec, filter, order.at);
                 }
-                capacity.show(&left_out);
-                keep(state, order, capacity, id);
+                hold_nodes(state, order, capacity, id);
                 let Some((_, nodes)) = found else {
                     self.chosen.remove(&id);
                     continue;
@@ -257,8 +258,9 @@ impl IdleGrants {
                 let mut view = state.clone();
                 reclaim(&mut view, &mut Effects::default(), &old);
                 self.without_old.follow(&view);
-                let capacity = (&mut self.without_old.plan_view(&view), clock.at);
-                let covered = placement::lend::cover(&view, home, &demand, wanted_here, capacity);
+                let capacity = &mut self.without_old.plan_view(&view);
+                let covered =
+                    placement::lend::cover(&view, home, &demand, wanted_here, capacity, clock.at);
                 for slot in covered.grant.into_iter().flat_map(|grant| grant.slots) {
                     wanted.gpus.entry(slot.node).or_default().extend(slot.gpus);
                 }
@@ -285,7 +287,7 @@ fn view_without<'a>(
         AssignmentPlace::Here(plan) => Some(plan.parts.iter().map(|part| part.node.clone())),
         AssignmentPlace::There(_) => None,
     });
-    view.hide(&given.flatten().collect::<Vec<NodeId>>());
+    view.move_to(state, Pool::Withheld, &given.flatten().collect::<Vec<NodeId>>());
     view
 }
 

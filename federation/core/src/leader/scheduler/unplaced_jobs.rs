@@ -48,8 +48,8 @@ impl UnplacedJobs {
         plan: &Plan,
         pending_jobs: &PendingJobs,
     ) {
-        for (class, nodes, waited) in &plan.waited {
-            self.history.record(class.clone(), *nodes, *waited);
+        for sample in &plan.waited {
+            self.history.record(sample.class.clone(), sample.nodes, sample.waited);
         }
         let terms = state.terms();
         let leaving: BTreeMap<JobId, Millis> = plan.leaving.iter().copied().collect();

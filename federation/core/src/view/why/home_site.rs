@@ -21,9 +21,10 @@ use crate::command::{Assignment, AssignmentPlace};
 use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::leader::placement::dry_run::HomeBlocker;
 use crate::leader::placement::feasibility::{NodeView, UnmetRule, able, classes, told};
+use crate::leader::placement::plan::{Decision, WaitReason};
 use crate::leader::{self, Leader};
 use crate::rules::fits;
-use crate::rules::quota::{PlannedUse, QuotaExceeded, check};
+use crate::rules::quota::{QuotaExceeded, check};
 use crate::state::charge::Charge;
 use crate::state::{Job, Node, RecordedProof, Reservation, State};
 
@@ -93,7 +94,7 @@ fn instead(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Optio
     let spec = job.spec();
     let mut starts = |other: &JobSpec| {
         let other = Job { spec: PackedSpec::from(other), ..job.clone() };
-        leader.trial(now, state, &other).is_ok()
+        matches!(leader.dry_run(now, state, &other).decide(), Decision::Start { .. })
     };
     let usable: Vec<&Node> = state.nodes.values().filter(|node| node.is_usable()).collect();
     let any = JobSpec { gpu_classes: Vec::new(), ..(*spec).clone() };
@@ -130,15 +131,17 @@ fn look(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Option<B
         }
         return Some(BindingRule::new((constraint, "time".into()), after));
     }
-    let closed = || PlannedUse::default().closed(state, job, spec).unwrap_or_default();
-    let no_room = || node_shortage::why(state, at, spec, (job.avoided(), &closed()));
-    let held = match leader.trial(now, state, job) {
-        Ok(()) => return of_turn(state, leader, now, job),
-        Err(held) => held,
+    let mut dry_run = leader.dry_run(now, state, job);
+    let closed = match dry_run.decide() {
+        Decision::Start { .. } => return of_turn(state, leader, now, job),
+        Decision::Wait(WaitReason::OverQuota(limit)) => return Some(of_quota(state, &limit, spec)),
+        Decision::Wait(
+            WaitReason::NoCapacity { closed, .. } | WaitReason::NoCapacityInReservation { closed },
+        ) => closed,
     };
-    Some(match held {
-        HomeBlocker::Quota(bound) => of_quota(state, &bound, spec),
-        HomeBlocker::Room => {
+    let no_room = || node_shortage::why(state, at, spec, (job.avoided(), &closed));
+    Some(match dry_run.find_blocker(&closed) {
+        HomeBlocker::Resources => {
             let mut found = no_room();
             // It waits for GPUs that are being taken back. A job that is ahead may take its nodes
             // sooner.
@@ -154,7 +157,7 @@ fn look(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Option<B
             }
             found
         }
-        HomeBlocker::Avoided => {
+        HomeBlocker::AvoidedNodes => {
             let mut found = no_room();
             let nodes: Vec<String> = job.avoided().iter().map(ToString::to_string).collect();
             found.reason.0 =
@@ -162,9 +165,9 @@ fn look(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Option<B
             found
         }
         HomeBlocker::Proofs(unproven) => of_unproven(state, at, spec, unproven),
-        HomeBlocker::Closed(closed) => of_closed(state, leader, job, &closed),
-        HomeBlocker::Reserved(limit) => of_reserved(state, at, job, limit),
-        HomeBlocker::Ahead(other, limit) => {
+        HomeBlocker::ClosedClasses => of_closed(state, leader, job, &closed),
+        HomeBlocker::Reserved { time_limit: limit } => of_reserved(state, at, job, limit),
+        HomeBlocker::Held { holder: other, time_limit: limit } => {
             // No limit helps if the other one is about to start.
             let starts = |limit: &Millis| {
                 let planned = leader.rehearse(now, &limited(state, id, *limit));

@@ -1,150 +1,282 @@
-//! The capacity as one plan sees it: without what is reserved, kept for others, or taken already.
+//! The capacity as one plan sees it.
+//!
+//! Every usable node is in exactly one pool. It starts in the shared pool, which is the site's own
+//! index, and [`PlanView::move_to`] is the only way to hide it from jobs. A request names the pools
+//! that it may use. Its own constraints (classes, excluded nodes, proofs) apply within those pools.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Deref;
 
 use specs::id::{GpuClass, NodeId, ReservationName};
-use specs::job::{JobSpec, NodeRequirements};
-use specs::unit::{GpuCount, Timestamp};
+use specs::job::JobSpec;
+use specs::unit::Timestamp;
 
 use super::proof_filter::ProofFilter;
-use super::{Capacity, UNMIXED, busy};
+use super::{Capacity, busy};
 use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{
     Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart,
 };
+use crate::leader::placement::grant_slots::Gang;
 use crate::leader::placement::interner;
 use crate::rules::fits;
-use crate::state::{Node, State};
+use crate::state::State;
 
-/// A plan's view of the capacity. The capacity is as it was when this is dropped.
+/// A plan's view of the capacity. Dropping it restores the capacity.
 #[derive(Debug)]
 pub(crate) struct PlanView<'a> {
-    pub(super) capacity: &'a mut Capacity,
+    capacity: &'a mut Capacity,
+    /// Allocations in the shared pool.
     taken: Vec<Placement>,
-    /// Nodes that are kept for one job.
-    aside: NodePool,
-    /// Nodes that are reserved, by for whom and when.
-    reserved: Vec<ReservedPool>,
-    /// Nodes that no job sees.
-    hidden: BTreeSet<NodeIndex>,
-    pub(super) screen: ProofFilter,
+    /// The nodes outside the shared pool.
+    pools: BTreeMap<Pool, PoolNodes>,
+    proof_filter: ProofFilter,
 }
 
-/// Nodes that most jobs do not see.
+/// A pool of nodes other than the shared one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pool {
+    /// Nodes that belong to exactly these reservations.
+    Reserved(Vec<ReservationName>),
+    /// Nodes that are held for a waiting job. Only jobs that end in time may use them.
+    Backfill,
+    /// Nodes that no job may use.
+    Withheld,
+}
+
 #[derive(Debug, Clone, Default)]
-struct NodePool {
-    fleet: CapacityIndex,
-    /// Their numbers in the site's fleet, by those in this one.
-    at: Vec<NodeIndex>,
+struct PoolNodes {
+    /// Empty for [`Pool::Withheld`], where nothing is allocated.
+    index: CapacityIndex,
+    /// Maps a node's number in `index` to its number in the site's index.
+    members: Vec<NodeIndex>,
+    /// Requests that did not fit. Recorded only for reserved pools, which never grow during a plan.
+    full: BTreeSet<AskKey>,
 }
 
-impl NodePool {
-    /// The number here of a node of the site's fleet.
-    fn place_of(&self, at: NodeIndex) -> Option<NodeIndex> {
-        let place = self.at.iter().position(|it| *it == at)?;
-        u32::try_from(place).ok().map(NodeIndex)
-    }
+/// Equal for requests that fit the same places.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AskKey {
+    /// The encoded placement fields of the job's spec.
+    pub ask: Arc<[u8]>,
+    /// The classes that the job's quota excludes.
+    pub closed: Vec<GpuClass>,
 }
 
-/// Nodes that are in the same reservations.
-#[derive(Debug, Clone, Default)]
-struct ReservedPool {
-    reservations: Vec<ReservationName>,
-    nodes: NodePool,
-    /// Requests that found no place here.
-    full: BTreeSet<(Vec<u8>, Vec<GpuClass>)>,
+/// The classes and nodes that one request must not use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NodeFilter<'a> {
+    pub closed: &'a [GpuClass],
+    pub excluded: &'a [NodeId],
 }
 
 impl Capacity {
-    /// Everything that is free, reserved or not.
+    /// A view in which all nodes are shared, even reserved ones.
     pub(crate) fn whole_view(&mut self) -> PlanView<'_> {
         PlanView {
             capacity: self,
             taken: Vec::new(),
-            aside: NodePool::default(),
-            reserved: Vec::new(),
-            hidden: BTreeSet::new(),
-            screen: ProofFilter::default(),
+            pools: BTreeMap::new(),
+            proof_filter: ProofFilter::default(),
         }
     }
 
-    /// What is free, without what is reserved, begun or to come. Costs as much as there is reserved.
+    /// A view in which the nodes of active and future reservations form their own pools. Linear in
+    /// the reserved nodes.
     pub(crate) fn plan_view(&mut self, state: &State) -> PlanView<'_> {
-        let mut view = self.whole_view();
-        let mut pools: BTreeMap<Vec<ReservationName>, NodePool> = BTreeMap::new();
-        let mut at: Option<(NodeId, Vec<ReservationName>)> = None;
-        let mut nodes: Vec<(NodeId, Vec<ReservationName>)> = Vec::new();
+        let mut reserved: Vec<(&NodeId, Vec<ReservationName>)> = Vec::new();
         for ((node, name), ()) in state.reserved.iter() {
-            match &mut at {
-                Some((same, names)) if same == node => names.push(name.clone()),
-                Some(_) | None => {
-                    nodes.extend(at.replace((node.clone(), alloc::vec![name.clone()])));
+            match reserved.last_mut() {
+                Some((last, names)) if *last == node => names.push(name.clone()),
+                Some(_) | None => reserved.push((node, alloc::vec![name.clone()])),
+            }
+        }
+        let mut view = self.whole_view();
+        for (node, names) in reserved {
+            view.move_to(state, Pool::Reserved(names), core::slice::from_ref(node));
+        }
+        view
+    }
+}
+
+impl PlanView<'_> {
+    /// Moves nodes from the shared pool to `pool`. Nodes in other pools stay there. The pool sees
+    /// the allocations in `state`, not those of this view.
+    pub(crate) fn move_to(&mut self, state: &State, pool: Pool, nodes: &[NodeId]) {
+        let is_indexed = pool != Pool::Withheld;
+        let target = self.pools.entry(pool).or_default();
+        let Capacity { index, entries, seen, classes, .. } = &mut *self.capacity;
+        for id in nodes {
+            let (Some(entry), Some(node)) = (entries.get(id), seen.get(id)) else { continue };
+            if !node.is_usable() {
+                continue;
+            }
+            for (number, shape) in &entry.shapes {
+                if !index.is_usable(*number) {
+                    continue;
+                }
+                index.set_usable(*number, false);
+                target.members.push(*number);
+                if is_indexed {
+                    let added = target.index.add(shape);
+                    let class = &classes[usize::from(shape.class.0)];
+                    target.index.set_busy(added, &busy(node, class, fits::promised(state, id)));
                 }
             }
         }
-        nodes.extend(at);
-        for (node, names) in nodes {
-            view.capacity.move_to(pools.entry(names).or_default(), state, &node);
-        }
-        let pool =
-            |(reservations, nodes)| ReservedPool { reservations, nodes, full: BTreeSet::new() };
-        view.reserved = pools.into_iter().map(pool).collect();
-        view
     }
 
-    /// Nothing of the node is taken yet.
-    fn move_to(&mut self, pool: &mut NodePool, state: &State, id: &NodeId) {
-        let (Some(known), Some(node)) = (self.known.get(id), self.seen.get(id)) else { return };
-        if !node.is_usable() {
-            return;
-        }
-        let promised = fits::promised(state, id);
-        for (at, shape) in &known.shapes {
-            // Another has it.
-            if !self.fleet.is_usable(*at) {
-                continue;
-            }
-            let place = pool.fleet.add(shape);
-            let class = &self.classes[usize::from(shape.class.0)];
-            pool.fleet.set_busy(place, &busy(node, class, promised));
-            pool.fleet.set_usable(place, true);
-            pool.at.push(*at);
-            self.fleet.set_usable(*at, false);
+    /// Returns the nodes of `pool` to the shared pool.
+    pub(crate) fn dissolve(&mut self, pool: &Pool) {
+        if let Some(nodes) = self.pools.remove(pool) {
+            set_usable(&mut self.capacity.index, &nodes.members, true);
         }
     }
 
-    /// A place on other nodes of the pool than those that are left out.
-    fn take_of(
-        &self,
-        pool: &mut NodePool,
+    /// True if one of the nodes is in the shared pool.
+    pub(crate) fn is_any_shared(&self, nodes: &[NodeId]) -> bool {
+        self.node_numbers(nodes).any(|number| self.index.is_usable(number))
+    }
+
+    /// Allocates GPUs in the shared pool. Their proofs meet the job's requirement at time `at`.
+    pub(crate) fn take(
+        &mut self,
         spec: &JobSpec,
-        (closed, left_out): (&[GpuClass], &[NodeId]),
+        filter: NodeFilter<'_>,
+        at: Timestamp,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let ask = self.ask_except(spec, filter.closed)?;
+        self.proof_filter.apply(self.capacity, &spec.needs, at);
+        let (class, mut parts) = self.excluding(filter.excluded, |view| view.take_ask(&ask))?;
+        self.sort_by_topology(spec, &mut parts);
+        Some((class, parts))
+    }
+
+    /// Allocates GPUs in the first pool that `may_use` accepts and that has room. A job that
+    /// requires proofs can use only the shared pool.
+    pub(crate) fn take_from_pools(
+        &mut self,
+        spec: &JobSpec,
+        key: &AskKey,
+        excluded: &[NodeId],
+        may_use: impl Fn(&Pool) -> bool,
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
         if spec.needs.proof.is_some() {
             return None;
         }
-        let ask = self.ask_beside(spec, closed)?;
-        let known = left_out.iter().filter_map(|id| self.known.get(id));
-        let hidden: Vec<NodeIndex> = known
-            .flat_map(|known| &known.shapes)
-            .filter_map(|(at, _)| pool.place_of(*at))
-            .collect();
-        hidden.iter().for_each(|at| pool.fleet.set_usable(*at, false));
-        let taken = pool.fleet.place(&ask);
-        hidden.iter().for_each(|at| pool.fleet.set_usable(*at, true));
-        let taken = taken?.parts;
-        let here = |part: &TakenPart| {
-            let at = pool.at.get(usize::try_from(part.node.0).ok()?)?;
-            Some(TakenPart { node: *at, ..part.clone() })
+        for (pool, nodes) in &mut self.pools {
+            if nodes.full.contains(key) || !may_use(pool) {
+                continue;
+            }
+            let filter = NodeFilter { closed: &key.closed, excluded };
+            if let Some(place) = nodes.take(self.capacity, spec, filter) {
+                return Some(place);
+            }
+            if excluded.is_empty() && matches!(pool, Pool::Reserved(_)) {
+                nodes.full.insert(key.clone());
+            }
+        }
+        None
+    }
+
+    /// Allocates GPUs in the shared pool regardless of their proofs, if missing proofs are the only
+    /// reason why the job does not fit. Otherwise allocates nothing.
+    pub(crate) fn take_unproven(
+        &mut self,
+        spec: &JobSpec,
+        filter: NodeFilter<'_>,
+        at: Timestamp,
+    ) -> Option<Vec<PartPlan>> {
+        let ask = self.ask_except(spec, filter.closed)?;
+        self.excluding(filter.excluded, |view| {
+            if view.index.shortage(&ask).is_some() {
+                return None;
+            }
+            view.proof_filter.apply(view.capacity, &spec.needs, at);
+            let shortage = view.index.shortage(&ask);
+            view.clear_proof_filter();
+            shortage?;
+            view.take_ask(&ask).map(|(_, parts)| parts)
+        })
+    }
+
+    /// Allocates GPUs for a grant in the shared pool. The gang receives only the CPU and memory
+    /// that come with its GPUs. A request for whole nodes matches only nodes of exactly its size.
+    pub(crate) fn take_gang(
+        &mut self,
+        gang: &Gang<'_>,
+        at: Timestamp,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let Gang { classes, nodes, gpus, needs } = *gang;
+        let classes = self.class_numbers(classes);
+        if classes.is_empty() {
+            return None;
+        }
+        self.proof_filter.apply(self.capacity, needs, at);
+        self.take_ask(&Ask {
+            classes,
+            cpu_milli: needs.cpu_milli,
+            memory_mib: needs.memory_mib,
+            lent: needs.ask_beside_gpus(),
+            entire: needs.exclusive,
+            exclusive: needs.exclusive,
+            attributes: self.attributes(needs),
+            together: interner::together(needs),
+            fill: interner::fill(needs),
+            ..Ask::whole(nodes, gpus.0)
+        })
+    }
+
+    /// Ends a series of allocations. Until then, GPUs that fail the proof requirement of the last
+    /// request do not count as free.
+    pub(crate) fn clear_proof_filter(&mut self) {
+        self.proof_filter.clear(self.capacity);
+    }
+
+    /// True if the job could ever run without the `excluded` nodes and the classes in `never`. All
+    /// pools count, because their nodes become free eventually. Linear in the nodes of the pools.
+    pub(crate) fn could_hold_elsewhere(
+        &mut self,
+        excluded: &[NodeId],
+        spec: &JobSpec,
+        never: &[GpuClass],
+    ) -> bool {
+        self.set_pools_usable(true);
+        let could_hold = self.excluding(excluded, |view| view.could_hold_except(spec, never));
+        self.set_pools_usable(false);
+        could_hold
+    }
+
+    /// Runs `query` on the shared pool without `nodes`.
+    fn excluding<T>(&mut self, nodes: &[NodeId], query: impl FnOnce(&mut Self) -> T) -> T {
+        let shared: Vec<NodeIndex> =
+            self.node_numbers(nodes).filter(|number| self.index.is_usable(*number)).collect();
+        set_usable(&mut self.capacity.index, &shared, false);
+        let result = query(self);
+        set_usable(&mut self.capacity.index, &shared, true);
+        result
+    }
+
+    fn set_pools_usable(&mut self, usable: bool) {
+        for nodes in self.pools.values() {
+            set_usable(&mut self.capacity.index, &nodes.members, usable);
+        }
+    }
+
+    fn take_ask(&mut self, ask: &Ask) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let capacity = &mut *self.capacity;
+        let placement = match &mut capacity.job_mix.scorer {
+            // Gangs, spread jobs and exclusive jobs are placed by their own constraints.
+            Some(scorer) if ask.nodes == 1 && ask.fill == Fill::Pack && !ask.exclusive => {
+                capacity.index.place_scored(ask, scorer)?
+            }
+            Some(_) | None => capacity.index.place(ask)?,
         };
-        let taken: Vec<TakenPart> = taken.iter().filter_map(here).collect();
-        let class = taken.first().and_then(|part| self.class_at(part.node)).cloned()?;
-        let mut parts: Vec<PartPlan> = taken.iter().filter_map(|part| self.part(part)).collect();
-        parts.sort_by(|one, other| one.node.cmp(&other.node));
-        self.in_order(spec, &mut parts);
-        Some((class, parts))
+        let place = self.resolve(&placement.parts);
+        self.taken.push(placement);
+        place
     }
 }
 
@@ -157,186 +289,49 @@ impl Deref for PlanView<'_> {
 
 impl Drop for PlanView<'_> {
     fn drop(&mut self) {
-        self.lift_screen();
-        let aside = core::mem::take(&mut self.aside).at;
-        let reserved = core::mem::take(&mut self.reserved).into_iter().flat_map(|it| it.nodes.at);
-        let hidden = core::mem::take(&mut self.hidden);
-        for at in aside.into_iter().chain(reserved).chain(hidden) {
-            self.capacity.fleet.set_usable(at, true);
-        }
+        self.clear_proof_filter();
+        self.set_pools_usable(true);
         for placement in self.taken.drain(..) {
-            self.capacity.fleet.free(&placement);
+            self.capacity.index.free(&placement);
         }
     }
 }
 
-impl PlanView<'_> {
-    /// Hides nodes from everybody.
-    pub(crate) fn hide(&mut self, nodes: &[NodeId]) {
-        let Capacity { known, seen, fleet, .. } = &mut *self.capacity;
-        for id in nodes {
-            let Some(known) = known.get(id) else { continue };
-            if !seen.get(id).is_some_and(Node::is_usable) {
-                continue;
-            }
-            for (at, _) in &known.shapes {
-                if self.hidden.insert(*at) {
-                    fleet.set_usable(*at, false);
-                }
-            }
-        }
-    }
-
-    /// Hides nodes from one job. Give what comes back to [`PlanView::show`] when it has had its turn.
-    pub(crate) fn hide_from_one(&mut self, nodes: &[NodeId]) -> Vec<NodeIndex> {
-        let known = nodes.iter().filter_map(|id| self.known.get(id));
-        let places = known.flat_map(|known| known.shapes.iter().map(|(at, _)| *at));
-        let hidden: Vec<NodeIndex> = places.filter(|at| self.fleet.is_usable(*at)).collect();
-        hidden.iter().for_each(|at| self.capacity.fleet.set_usable(*at, false));
-        hidden
-    }
-
-    /// True if the job could ever stand on other nodes than these, and on other classes than those that
-    /// are closed to it for good. What is reserved or kept now will be free some time. Costs as much as
-    /// there is of that.
-    pub(crate) fn could_hold_elsewhere(
+impl PoolNodes {
+    fn take(
         &mut self,
-        nodes: &[NodeId],
+        site: &Capacity,
         spec: &JobSpec,
-        never: &[GpuClass],
-    ) -> bool {
-        let reserved = self.reserved.iter().flat_map(|it| &it.nodes.at);
-        let unseen = self.aside.at.iter().chain(reserved).chain(&self.hidden);
-        let unseen: Vec<NodeIndex> = unseen.copied().collect();
-        self.show(&unseen);
-        let hidden = self.hide_from_one(nodes);
-        let could = match never {
-            [] => self.could_hold(spec),
-            _ => self.classes().any(|it| !never.contains(it) && self.could_hold_on(spec, it)),
-        };
-        self.show(&hidden);
-        unseen.iter().for_each(|at| self.capacity.fleet.set_usable(*at, false));
-        could
-    }
-
-    pub(crate) fn show(&mut self, hidden: &[NodeIndex]) {
-        hidden.iter().for_each(|at| self.capacity.fleet.set_usable(*at, true));
-    }
-
-    /// Leaves nodes to [`PlanView::take_aside`] alone. Nothing of them is taken yet.
-    pub(crate) fn set_aside(&mut self, state: &State, nodes: &[NodeId]) {
-        for id in nodes {
-            self.capacity.move_to(&mut self.aside, state, id);
-        }
-    }
-
-    /// Shows nodes that were set aside to all jobs again.
-    pub(crate) fn show_aside(&mut self) {
-        let aside = core::mem::take(&mut self.aside).at;
-        self.show(&aside);
-    }
-
-    /// Takes a place on nodes that were set aside; none for who demands something of proofs.
-    pub(crate) fn take_aside(
-        &mut self,
-        spec: &JobSpec,
-        beside: (&[GpuClass], &[NodeId]),
+        filter: NodeFilter<'_>,
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        self.capacity.take_of(&mut self.aside, spec, beside)
-    }
-
-    /// Takes a place on nodes all of whose reservations are such that the job may start there.
-    pub(crate) fn take_reserved(
-        &mut self,
-        (spec, ask): (&JobSpec, &[u8]),
-        (closed, left_out): (&[GpuClass], &[NodeId]),
-        may: impl Fn(&[ReservationName]) -> bool,
-    ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        if self.reserved.is_empty() {
-            return None;
-        }
-        let tried = (ask.to_vec(), closed.to_vec());
-        self.reserved.iter_mut().find_map(|pool| {
-            if pool.full.contains(&tried) || !may(&pool.reservations) {
-                return None;
-            }
-            let place = self.capacity.take_of(&mut pool.nodes, spec, (closed, left_out));
-            if place.is_none() && left_out.is_empty() {
-                pool.full.insert(tried.clone());
-            }
-            place
-        })
-    }
-
-    /// Takes a place for the job, on GPUs of a class that is not closed to it and whose proofs are
-    /// what it demands at that time.
-    pub(crate) fn take(
-        &mut self,
-        spec: &JobSpec,
-        closed: &[GpuClass],
-        at: Timestamp,
-    ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        let ask = self.ask_beside(spec, closed)?;
-        self.put_screen(&spec.needs, at);
-        let (class, mut parts) = self.take_asked(&ask)?;
-        self.in_order(spec, &mut parts);
+        let ask = site.ask_except(spec, filter.closed)?;
+        let excluded: Vec<NodeIndex> =
+            site.node_numbers(filter.excluded).filter_map(|node| self.to_pool(node)).collect();
+        set_usable(&mut self.index, &excluded, false);
+        let placement = self.index.place(&ask);
+        set_usable(&mut self.index, &excluded, true);
+        let taken: Vec<TakenPart> =
+            placement?.parts.iter().filter_map(|part| self.to_site(part)).collect();
+        let (class, mut parts) = site.resolve(&taken)?;
+        site.sort_by_topology(spec, &mut parts);
         Some((class, parts))
     }
 
-    /// Takes a place for the job, on GPUs of a class that is not closed to it, whatever the proofs are.
-    pub(crate) fn take_unproven(&mut self, spec: &JobSpec, closed: &[GpuClass]) -> Vec<PartPlan> {
-        self.lift_screen();
-        let taken = self.ask_beside(spec, closed).and_then(|ask| self.take_asked(&ask));
-        taken.map(|(_, parts)| parts).unwrap_or_default()
+    /// Converts a node's number in the site's index to its number in this pool.
+    fn to_pool(&self, node: NodeIndex) -> Option<NodeIndex> {
+        let position = self.members.iter().position(|member| *member == node)?;
+        u32::try_from(position).ok().map(NodeIndex)
     }
 
-    /// Takes a gang to be granted of one of the classes, the first that has it; of any class if none is
-    /// named. A request for CPU or memory beside the GPUs gets no more than comes with them; a request
-    /// for whole nodes gets those that have just as many GPUs.
-    pub(crate) fn take_gang(
-        &mut self,
-        classes: &[GpuClass],
-        (nodes, gpus): (u32, GpuCount),
-        needs: &NodeRequirements,
-        at: Timestamp,
-    ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        let classes = self.numbers(classes);
-        if classes.is_empty() {
-            return None;
-        }
-        self.put_screen(needs, at);
-        let mut attributes = self.names.asked(needs);
-        if needs.exclusive {
-            attributes.push(UNMIXED);
-        }
-        self.take_asked(&Ask {
-            classes,
-            cpu_milli: needs.cpu_milli,
-            memory_mib: needs.memory_mib,
-            lent: needs.ask_beside_gpus(),
-            entire: needs.exclusive,
-            exclusive: needs.exclusive,
-            attributes,
-            together: interner::together(needs),
-            fill: interner::fill(needs),
-            ..Ask::whole(nodes, gpus.0)
-        })
+    /// Converts an allocation in this pool to the numbers of the site's index.
+    fn to_site(&self, part: &TakenPart) -> Option<TakenPart> {
+        let node = *self.members.get(usize::try_from(part.node.0).ok()?)?;
+        Some(TakenPart { node, ..part.clone() })
     }
+}
 
-    fn take_asked(&mut self, ask: &Ask) -> Option<(GpuClass, Vec<PartPlan>)> {
-        let capacity = &mut *self.capacity;
-        let placement = match &mut capacity.demand.taste {
-            // A request for more than room, or to be spread, is placed by that.
-            Some(taste) if ask.nodes == 1 && ask.fill == Fill::Pack && !ask.exclusive => {
-                capacity.fleet.place_scored(ask, taste)?
-            }
-            Some(_) | None => capacity.fleet.place(ask)?,
-        };
-        let mut parts: Vec<PartPlan> =
-            placement.parts.iter().filter_map(|part| self.part(part)).collect();
-        parts.sort_by(|one, other| one.node.cmp(&other.node));
-        let class = placement.parts.first().and_then(|part| self.class_at(part.node)).cloned();
-        self.taken.push(placement);
-        class.map(|class| (class, parts))
+fn set_usable(index: &mut CapacityIndex, nodes: &[NodeIndex], usable: bool) {
+    for node in nodes {
+        index.set_usable(*node, usable);
     }
 }

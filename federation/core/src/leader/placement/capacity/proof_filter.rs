@@ -1,136 +1,104 @@
-//! GPUs whose proofs are not what a job demands. Age is not in the index: it would change with every
-//! moment. Instead what will not do is taken from everybody while such a job is placed, and stays so
-//! while the next jobs demand the same. GPUs that do not meet a demand are sought once for each
-//! demand of a plan.
+//! Filters out GPUs whose proofs do not meet a job's requirement.
+//!
+//! The index does not store the age of proofs, because it changes continuously. Instead the filter
+//! allocates the failing GPUs while such a job is placed, and leaves them allocated while the next
+//! jobs have the same requirement. A plan searches for failing GPUs once per distinct requirement.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::gpu::ProofNeed;
-use specs::id::GpuClass;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::Timestamp;
 
-use super::plan_view::PlanView;
-use super::{Capacity, of_class};
-use crate::leader::placement::capacity_index::{GpuMask, NodeIndex, Shortage, TakenPart};
+use super::{Capacity, fit_gpus};
+use crate::leader::placement::capacity_index::{GpuMask, NodeIndex, TakenPart};
 use crate::rules::{self, fits};
-use crate::state::{Gpu, Node};
+use crate::state::Node;
 
-/// GPUs that a plan hides from jobs that demand proofs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ProofFilter {
-    /// GPUs that will not do, by demand. Invariant: of the state and the time of one plan.
-    lacking: BTreeMap<ProofNeed, Vec<(NodeIndex, GpuMask)>>,
-    up: Option<ProofNeed>,
-    /// The parts taken to hide them.
+pub(super) struct ProofFilter {
+    /// The failing GPUs for each requirement. Invariant: all are for one plan's state and time.
+    failing: BTreeMap<ProofNeed, Vec<(NodeIndex, GpuMask)>>,
+    active: Option<ProofNeed>,
+    /// The allocations that block the failing GPUs of the active requirement.
     taken: Vec<TakenPart>,
 }
 
-/// GPUs whose proofs will not do.
+/// `lacking` of the `free` GPUs that a job could use fail its proof requirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UnprovenGpus {
     pub lacking: u32,
     pub free: u32,
 }
 
-impl PlanView<'_> {
-    /// From here on only GPUs are free whose proofs are what is demanded.
-    pub(super) fn put_screen(&mut self, needs: &NodeRequirements, at: Timestamp) {
-        if self.screen.up == needs.proof {
+impl ProofFilter {
+    /// Leaves only GPUs free that meet the proof requirement of `needs`.
+    pub(super) fn apply(
+        &mut self,
+        capacity: &mut Capacity,
+        needs: &NodeRequirements,
+        at: Timestamp,
+    ) {
+        if self.active == needs.proof {
             return;
         }
-        self.take_down();
+        self.release(capacity);
         let Some(need) = needs.proof else { return };
-        if !self.screen.lacking.contains_key(&need) {
-            let lacking = self.lacking(needs, at);
-            self.screen.lacking.insert(need, lacking);
-        }
-        self.screen.up = Some(need);
-        let lacking = self.screen.lacking.get(&need).map_or(&[][..], Vec::as_slice);
-        for (node, gpus) in lacking {
-            for taken in self.fleet.left_of(*node, *gpus) {
-                if self.capacity.fleet.take(&taken) {
-                    self.screen.taken.push(taken);
+        self.active = Some(need);
+        let failing = self.failing.entry(need).or_insert_with(|| capacity.failing_gpus(needs, at));
+        for (node, gpus) in failing {
+            for part in capacity.index.free_parts(*node, *gpus) {
+                if capacity.index.take(&part) {
+                    self.taken.push(part);
                 }
             }
         }
     }
 
-    fn take_down(&mut self) {
-        self.screen.up = None;
-        for taken in self.screen.taken.drain(..) {
-            self.capacity.fleet.free_part(&taken);
-        }
+    /// Releases the blocked GPUs and drops the cached searches.
+    pub(super) fn clear(&mut self, capacity: &mut Capacity) {
+        self.release(capacity);
+        self.failing.clear();
     }
 
-    /// All that is free is free for everybody again.
-    pub(crate) fn lift_screen(&mut self) {
-        self.take_down();
-        self.screen.lacking.clear();
-    }
-
-    /// The rule that keeps the job from a place, its demand of proofs aside, and how many of the
-    /// GPUs that are free for it do not meet that demand, if it is what binds.
-    pub(crate) fn binding(
-        &mut self,
-        spec: &JobSpec,
-        closed: &[GpuClass],
-        at: Timestamp,
-    ) -> Result<(), Blocker> {
-        if let Some(shortage) = self.shortage(spec, closed) {
-            return Err(Blocker::Room(shortage));
+    fn release(&mut self, capacity: &mut Capacity) {
+        self.active = None;
+        for part in self.taken.drain(..) {
+            capacity.index.free_part(&part);
         }
-        if spec.needs.proof.is_none() {
-            return Ok(());
-        }
-        self.put_screen(&spec.needs, at);
-        let is_short = self.shortage(spec, closed).is_some();
-        self.lift_screen();
-        if !is_short {
-            return Ok(());
-        }
-        Err(Blocker::Proofs(self.unproven(spec, at)))
     }
 }
 
 impl Capacity {
-    /// GPUs that will not do, by their places on their nodes.
-    fn lacking(&self, needs: &NodeRequirements, at: Timestamp) -> Vec<(NodeIndex, GpuMask)> {
-        let mut lacking = Vec::new();
-        for (id, known) in &self.known {
+    /// The GPUs that fail the proof requirement, by their positions on their nodes.
+    fn failing_gpus(&self, needs: &NodeRequirements, at: Timestamp) -> Vec<(NodeIndex, GpuMask)> {
+        let mut failing = Vec::new();
+        for (id, entry) in &self.entries {
             let Some(node) = self.seen.get(id) else { continue };
-            for (index, shape) in &known.shapes {
+            for (number, shape) in &entry.shapes {
                 let class = &self.classes[usize::from(shape.class.0)];
-                let of_class = of_class(node, class).zip(0u8..);
-                let gpus = of_class
+                let gpus = fit_gpus(node, class)
+                    .zip(0u8..)
                     .filter(|(gpu, _)| !rules::proofs::will_do(needs, gpu, at))
-                    .fold(GpuMask(0), |all, (_, place)| all.with(GpuMask::one(place)));
+                    .fold(GpuMask(0), |mask, (_, position)| mask.with(GpuMask::one(position)));
                 if gpus != GpuMask(0) {
-                    lacking.push((*index, gpus));
+                    failing.push((*number, gpus));
                 }
             }
         }
-        lacking
+        failing
     }
 
-    /// How many of the GPUs that are free for the job do not meet its demand of proofs.
+    /// Counts the free GPUs of the job's classes, and how many of them fail its proof requirement.
     pub(crate) fn unproven(&self, spec: &JobSpec, at: Timestamp) -> UnprovenGpus {
-        let is_free = |gpu: &&Gpu| gpu.is_free() && fits::class_will_do(spec, &gpu.info.class);
-        let usable = self.seen.values().filter(|node| node.is_usable());
-        let gpus = usable.flat_map(Node::free).filter(is_free);
         let mut unproven = UnprovenGpus { lacking: 0, free: 0 };
-        for gpu in gpus {
-            unproven.free += 1;
-            unproven.lacking += u32::from(!rules::proofs::will_do(&spec.needs, gpu, at));
+        for gpu in self.seen.values().filter(|node| node.is_usable()).flat_map(Node::free) {
+            if gpu.is_free() && fits::class_will_do(spec, &gpu.info.class) {
+                unproven.free += 1;
+                unproven.lacking += u32::from(!rules::proofs::will_do(&spec.needs, gpu, at));
+            }
         }
         unproven
     }
-}
-
-/// Why a job finds no place here.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Blocker {
-    Room(Shortage),
-    Proofs(UnprovenGpus),
 }

@@ -185,7 +185,7 @@ impl CapacityIndex {
     }
 
     /// The rest of those GPUs of a node, each as it could be taken.
-    pub(crate) fn left_of(&self, node: NodeIndex, gpus: GpuMask) -> Vec<TakenPart> {
+    pub(crate) fn free_parts(&self, node: NodeIndex, gpus: GpuMask) -> Vec<TakenPart> {
         let Some(record) = self.records.get(at(node.0)).filter(|record| record.spot.exists())
         else {
             return Vec::new();

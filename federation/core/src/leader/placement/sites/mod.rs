@@ -115,8 +115,8 @@ pub(crate) struct SiteScores {
 
 impl SiteScores {
     /// How long the job waits at home. There is nothing to wait for if its home can never run it.
-    pub(crate) fn patience(&self, home_could: impl FnOnce() -> bool) -> Millis {
-        if self.patience > self.least && !home_could() { self.least } else { self.patience }
+    pub(crate) fn patience(&self, could_run_at_home: bool) -> Millis {
+        if self.patience > self.least && !could_run_at_home { self.least } else { self.patience }
     }
 }
 

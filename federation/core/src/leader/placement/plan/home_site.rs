@@ -1,0 +1,154 @@
+//! Placement at the home site: which pools of nodes a job may use, and in which order.
+
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, JobId, NodeId, ReservationName};
+use specs::job::JobSpec;
+
+use super::Planner;
+use crate::command::PartPlan;
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::rules::{self, fits};
+use crate::state::{Job, State};
+
+/// Selects reserved pools. In all cases, every reservation of a pool must admit the job.
+#[derive(Debug, Clone, Copy)]
+enum ReservedPools<'a> {
+    /// Pools of the named reservation.
+    Named(&'a ReservationName),
+    /// Pools with a reservation that has begun.
+    Active,
+    Any,
+}
+
+impl Planner<'_, '_> {
+    /// Allocates GPUs at the home site, without a quota check. The pools are tried in this order:
+    ///
+    /// 1. Nodes held for another job, if this job ends before they are needed.
+    /// 2. Nodes in an active reservation of the job's account.
+    /// 3. The shared pool.
+    /// 4. Reserved nodes that are not needed yet.
+    ///
+    /// A job that names a reservation uses only that reservation, once it has begun.
+    pub(crate) fn place_at_home(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let spec = &*request.pending.spec;
+        if !fits::may_be_here(self.state, spec) {
+            return None;
+        }
+        if let Some(name) = &spec.reservation {
+            self.state.reservations.get(name).filter(|named| named.is_on(self.inputs.at))?;
+            return self.take_reserved(request, key, &[], ReservedPools::Named(name));
+        }
+        let excluded = excluded_nodes(self.state, self.capacity, request, &key.closed);
+        self.take_backfill(spec, key, excluded)
+            .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
+            .or_else(|| self.take_shared(spec, key, excluded))
+            .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Any))
+    }
+
+    fn take_backfill(
+        &mut self,
+        spec: &JobSpec,
+        key: &AskKey,
+        excluded: &[NodeId],
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        if !self.inputs.kept.as_ref()?.leaves_in_time(spec, self.inputs.at) {
+            return None;
+        }
+        self.capacity.take_from_pools(spec, key, excluded, |pool| *pool == Pool::Backfill)
+    }
+
+    fn take_reserved(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+        excluded: &[NodeId],
+        pools: ReservedPools<'_>,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let state = self.state;
+        if state.reserved.is_empty() {
+            return None;
+        }
+        let spec = &*request.pending.spec;
+        let account = request.job.account();
+        let at = self.inputs.at;
+        self.capacity.take_from_pools(spec, key, excluded, |pool| {
+            let Pool::Reserved(names) = pool else { return false };
+            let mut reservations = names.iter().filter_map(|name| state.reservations.get(name));
+            let is_selected = match pools {
+                ReservedPools::Named(name) => names.contains(name),
+                ReservedPools::Active => reservations.clone().any(|it| it.is_on(at)),
+                ReservedPools::Any => true,
+            };
+            is_selected && reservations.all(|it| !it.bars(&account, spec, at))
+        })
+    }
+
+    fn take_shared(
+        &mut self,
+        spec: &JobSpec,
+        key: &AskKey,
+        excluded: &[NodeId],
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        if self.full.contains(key) {
+            return None;
+        }
+        let filter = NodeFilter { closed: &key.closed, excluded };
+        let place = self.capacity.take(spec, filter, self.inputs.at);
+        if place.is_none() && !self.capacity.is_any_shared(excluded) {
+            self.full.insert(key.clone());
+        }
+        place
+    }
+}
+
+/// Removes the nodes that are held for a waiting job from the shared pool. Such a job comes first
+/// in the queue, so the plan has allocated nothing on them yet.
+pub(crate) fn hold_nodes(
+    state: &State,
+    inputs: &FairShareInputs,
+    capacity: &mut PlanView<'_>,
+    job: JobId,
+) {
+    if let Some(claim) = inputs.claims.iter().find(|claim| claim.job == job) {
+        capacity.move_to(state, Pool::Withheld, &claim.nodes);
+    } else if let Some(hold) = inputs.kept.as_ref().filter(|hold| hold.job == job) {
+        capacity.move_to(state, Pool::Backfill, &hold.nodes);
+    }
+}
+
+/// The nodes that lack the job's working directory, provided that other nodes could ever hold it.
+pub(super) fn excluded_nodes<'a>(
+    state: &State,
+    capacity: &mut PlanView<'_>,
+    request: Request<'a>,
+    closed: &[GpuClass],
+) -> &'a [NodeId] {
+    let avoided = request.job.avoided();
+    if avoided.is_empty() {
+        return &[];
+    }
+    let spec = &*request.pending.spec;
+    let never =
+        if closed.is_empty() { Vec::new() } else { rules::quota::never(state, request.job, spec) };
+    if capacity.could_hold_elsewhere(avoided, spec, &never) { avoided } else { &[] }
+}
+
+/// True if the home site could ever run the job. `closed` are the classes that quota excludes now.
+pub(crate) fn could_run_at_home(
+    state: &State,
+    capacity: &Capacity,
+    job: &Job,
+    spec: &JobSpec,
+    closed: &[GpuClass],
+) -> bool {
+    let never = if closed.is_empty() { Vec::new() } else { rules::quota::never(state, job, spec) };
+    fits::may_be_here(state, spec) && capacity.could_hold_except(spec, &never)
+}

@@ -1,0 +1,187 @@
+//! Placement at peers: when a job may spill, and from which peer's grants it draws its loan.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+
+use specs::id::{GpuClass, SiteId};
+use specs::unit::{Millis, Timestamp};
+
+use super::home_site::could_run_at_home;
+use crate::command::LoanPlan;
+use crate::leader::placement::borrowed_gpus::BorrowedGpus;
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::capacity::plan_view::AskKey;
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::placement::sites::{GRANT_AWAITED, REFUSAL_AVOIDED, SiteScores, Sites};
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
+use crate::state::{Job, State};
+
+/// A job is about to start if a peer has room and its [`SpillTimer`] is this close to expiry.
+const STARTS_SOON: Millis = Millis(5_000);
+/// Nodes at a peer are held for a job once its [`SpillTimer`] has been expired for this long.
+const HOLD_AFTER: Millis = Millis(10_000);
+
+/// How long a job waits at home before it may spill to a peer.
+pub(crate) struct SpillTimer {
+    pub scores: Arc<SiteScores>,
+    pub waited: Millis,
+    /// The waiting time at which the timer expires.
+    pub patience: Millis,
+}
+
+impl SpillTimer {
+    pub(crate) fn new(scores: Arc<SiteScores>, waited: Millis, could_run_at_home: bool) -> Self {
+        Self { patience: scores.patience(could_run_at_home), scores, waited }
+    }
+
+    /// For how long the job has been allowed to spill; none while it has to wait at home.
+    pub(crate) fn expired_for(&self) -> Option<Millis> {
+        (self.waited >= self.patience).then(|| self.waited.minus(self.patience))
+    }
+
+    pub(crate) fn remaining(&self) -> Millis {
+        self.patience.minus(self.waited)
+    }
+
+    /// True if the job is about to start at a peer.
+    pub(super) fn starts_soon(&self, job: &Job, at: Timestamp) -> bool {
+        let is_near_expiry = match self.expired_for() {
+            None => self.remaining() <= STARTS_SOON,
+            Some(expired_for) => expired_for < STARTS_SOON,
+        };
+        let mut candidates = self.scores.candidates.iter();
+        is_near_expiry
+            && candidates.any(|it| it.has_room && job.avoids(&it.site, at) == Millis::ZERO)
+    }
+}
+
+/// The decision for a job that does not fit at home.
+pub(super) enum PeerDecision {
+    Loan(GpuClass, LoanPlan),
+    Wait(SpillTimer),
+    /// The job is bound to its home, which could run it.
+    StayHome,
+}
+
+/// The part of a plan that draws loans on the grants of peers.
+pub(super) struct PeerPlanner<'a> {
+    state: &'a State,
+    inputs: &'a FairShareInputs,
+    sites: &'a Sites<'a>,
+    /// GPUs that become free at home soon, less those that earlier jobs wait for.
+    free_soon: FreeSoon,
+    /// The unused GPUs of each peer's grants, counted when the first job needs them.
+    borrowed: BTreeMap<SiteId, BorrowedGpus<'a>>,
+    /// Requests that fit at no peer. They will not fit later in the same plan either.
+    full: BTreeSet<AskKey>,
+    /// Peers at which nodes are held. Only the first job that waits at a peer holds nodes there.
+    holding: BTreeSet<SiteId>,
+    /// Requests that have tried to hold nodes.
+    hold_tried: BTreeSet<AskKey>,
+}
+
+impl<'a> PeerPlanner<'a> {
+    pub(super) fn new(state: &'a State, inputs: &'a FairShareInputs, sites: &'a Sites<'a>) -> Self {
+        Self {
+            state,
+            inputs,
+            sites,
+            free_soon: inputs.soon.clone(),
+            borrowed: BTreeMap::new(),
+            full: BTreeSet::new(),
+            holding: BTreeSet::new(),
+            hold_tried: BTreeSet::new(),
+        }
+    }
+
+    /// Draws a loan for a job that does not fit into `home`, once its timer has expired.
+    pub(super) fn place(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+        home: &Capacity,
+    ) -> PeerDecision {
+        let Request { job, pending } = request;
+        let could_run = could_run_at_home(self.state, home, job, &pending.spec, &key.closed);
+        if could_run && job.is_homebound() {
+            return PeerDecision::StayHome;
+        }
+        let waited = self.inputs.now.since(pending.since);
+        let mut timer = SpillTimer::new(self.sites.weigh(job, pending), waited, could_run);
+        // A job that is forecast to start at home sooner than it could at a peer waits for that.
+        if could_run && self.free_soon.take(&pending.spec, home) && timer.expired_for().is_some() {
+            timer.patience = timer.patience.max(SPILL_DELAY);
+        }
+        let Some(expired_for) = timer.expired_for() else { return PeerDecision::Wait(timer) };
+        if let Some((class, loan)) = self.draw_loan(request, key, &timer.scores, expired_for) {
+            return PeerDecision::Loan(class, loan);
+        }
+        // Once per distinct request: this walks all borrowed GPUs.
+        if expired_for >= HOLD_AFTER && self.hold_tried.insert(key.clone()) {
+            self.hold_nodes(request, &key.closed, &timer.scores);
+        }
+        PeerDecision::Wait(timer)
+    }
+
+    /// Draws on the best site whose grants cover the job. Returns none while a better site that has
+    /// room still has time to issue a grant.
+    fn draw_loan(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+        scores: &SiteScores,
+        expired_for: Millis,
+    ) -> Option<(GpuClass, LoanPlan)> {
+        if self.full.contains(key) {
+            return None;
+        }
+        let mut best_with_room = None;
+        let mut avoids_a_site = false;
+        for candidate in scores.candidates.iter().filter(|it| !key.closed.contains(&it.class)) {
+            if request.job.avoids(&candidate.site, self.inputs.at) > Millis::ZERO {
+                avoids_a_site = true;
+                continue;
+            }
+            if let Some(best_total) = best_with_room
+                && ((best_total < candidate.total && expired_for < GRANT_AWAITED)
+                    || (candidate.has_refused && expired_for < REFUSAL_AVOIDED))
+            {
+                return None;
+            }
+            let borrowed = self.borrowed_at(&candidate.site);
+            if let Some((class, slots)) = borrowed.take(&request.pending.spec, &candidate.class) {
+                return Some((class, LoanPlan { peer: candidate.site.clone(), slots }));
+            }
+            // The first candidate is late only if all candidates that have not refused the job are.
+            if candidate.has_room {
+                best_with_room.get_or_insert(candidate.total);
+            }
+        }
+        if !avoids_a_site {
+            self.full.insert(key.clone());
+        }
+        None
+    }
+
+    /// Holds enough granted nodes at one peer for a waiting job, whether they are in use or not.
+    /// Otherwise smaller jobs of the same home could starve it.
+    fn hold_nodes(&mut self, request: Request<'_>, closed: &[GpuClass], scores: &SiteScores) {
+        for candidate in &scores.candidates {
+            let site = &candidate.site;
+            if !closed.contains(&candidate.class)
+                && !self.holding.contains(site)
+                && request.job.avoids(site, self.inputs.at) == Millis::ZERO
+                && self.borrowed_at(site).hold(&request.pending.spec, &candidate.class)
+            {
+                self.holding.insert(site.clone());
+                return;
+            }
+        }
+    }
+
+    fn borrowed_at(&mut self, site: &SiteId) -> &mut BorrowedGpus<'a> {
+        let entry = self.borrowed.entry(site.clone());
+        entry.or_insert_with(|| BorrowedGpus::of(self.state, site, self.inputs.at))
+    }
+}
