@@ -1,6 +1,7 @@
-//! Finds leases whose end would make room for a job: few of them, on as few nodes as the job needs.
+//! Finds a small set of leases whose end would make room for a job, on as few nodes as it needs.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,23 +13,26 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Outcome};
 
 use super::messages::{list, span};
 use crate::apply::effect::Effects;
-use crate::apply::{node, peering};
+use crate::apply::node;
 use crate::command::RecordParts;
-use crate::leader::placement::feasibility::{self, NodeView};
+use crate::leader::placement::feasibility::{NodeView, feasible_in_class, matching_classes};
 use crate::rules::fits;
 use crate::state::{Lease, Node, State};
 
-/// For larger gangs nobody could follow the answer.
+/// For larger gangs the answer would be too long to read.
 const NODES_MAX: u32 = 64;
-/// Nodes that are looked at beyond those that the job needs: those with the fewest leases.
-const FURTHER_MAX: usize = 64;
+/// How many more nodes are examined than the job needs. Nodes with the fewest leases come first.
+const EXTRA_NODES_MAX: usize = 64;
 
-/// A node, and the leases that would have to end there.
-type Offer<'a> = (usize, &'a NodeId, BTreeSet<LeaseId>);
+/// A node, and the leases that would have to end on it.
+struct NodeToClear<'a> {
+    node: &'a NodeId,
+    leases: BTreeSet<LeaseId>,
+}
 
-/// The leases whose end would make room on the nodes; those on classes that quota closes to the job only
-/// if others would not do.
-pub(crate) fn find(
+/// The leases whose end would make room on `nodes`. Classes in `closed` are used only if no other
+/// class would do.
+pub(super) fn find(
     state: &State,
     spec: &JobSpec,
     nodes: &[&Node],
@@ -38,129 +42,123 @@ pub(crate) fn find(
         return None;
     }
     let (closed, open): (Vec<GpuClass>, Vec<GpuClass>) =
-        feasibility::classes(spec, nodes).into_iter().partition(|class| closed.contains(class));
-    let best = |classes: &[GpuClass]| {
-        let found = classes.iter().filter_map(|class| of_class(state, spec, class, nodes));
+        matching_classes(spec, nodes).into_iter().partition(|class| closed.contains(class));
+    [open, closed].iter().find_map(|classes| {
+        let found = classes.iter().filter_map(|class| find_in_class(state, spec, class, nodes));
         found.min_by_key(BTreeSet::len)
-    };
-    best(&open).or_else(|| best(&closed))
+    })
 }
 
-fn of_class(
+fn find_in_class(
     state: &State,
     spec: &JobSpec,
     class: &GpuClass,
     nodes: &[&Node],
 ) -> Option<BTreeSet<LeaseId>> {
-    let able = feasibility::of_class(spec, class, nodes, NodeView::Sound).ok()?;
-    let counted = able.into_iter().map(|node| (state.leases_of(&node.id).count(), node));
-    let mut able: Vec<(usize, &Node)> = counted.collect();
-    able.sort_by_key(|(leases, node)| (*leases, &node.id));
+    let mut feasible = feasible_in_class(spec, class, nodes, NodeView::EmptyAndFit).ok()?;
+    feasible.sort_by_cached_key(|node| (state.leases_of(&node.id).count(), &node.id));
     let together = spec.needs.together.as_ref().filter(|it| it.required && spec.nodes > 1);
-    let nodes = usize::try_from(spec.nodes).ok()?;
+    let wanted = usize::try_from(spec.nodes).ok()?;
     if together.is_none() {
-        able.truncate(nodes + FURTHER_MAX);
+        feasible.truncate(wanted + EXTRA_NODES_MAX);
     }
-    let mut one = spec.clone();
-    (one.nodes, one.needs.0.together) = (1, None);
-    let mut places: BTreeMap<Option<(&str, &str)>, Vec<Offer<'_>>> = BTreeMap::new();
-    for (_, node) in able {
-        let place = together.map(|it| fits::place_of(&node.facts, it.level));
-        if let (Some(gone), false) = (on_node(state, &one, class, node), place == Some(None)) {
-            places.entry(place.flatten()).or_default().push((gone.len(), &node.id, gone));
+    let mut one_node = JobSpec { nodes: 1, ..spec.clone() };
+    one_node.needs.0.together = None;
+    let mut places: BTreeMap<Option<(&str, &str)>, Vec<NodeToClear<'_>>> = BTreeMap::new();
+    for node in feasible {
+        let place = together.and_then(|together| fits::place_of(&node.facts, together.level));
+        if (together.is_none() || place.is_some())
+            && let Some(leases) = find_on_node(state, &one_node, class, node)
+        {
+            places.entry(place).or_default().push(NodeToClear { node: &node.id, leases });
         }
     }
-    places.values_mut().for_each(|offers| offers.sort());
-    let group = together.map_or(0, |it| it.group_nodes);
-    let group = if group == 0 { nodes } else { usize::try_from(group).ok()? };
+    places.values_mut().for_each(|nodes| nodes.sort_by_key(|it| (it.leases.len(), it.node)));
+    let group = together.map_or(0, |together| together.group_nodes);
+    let group = if group == 0 { wanted } else { usize::try_from(group).ok()? };
     let mut chosen = BTreeSet::new();
-    let mut left = nodes;
+    let mut left = wanted;
     while left > 0 {
         let size = group.min(left);
-        let able = places.values_mut().filter(|offers| offers.len() >= size);
-        let cost = |offers: &Vec<Offer<'_>>| offers[..size].iter().map(|it| it.0).sum::<usize>();
-        let best = able.min_by_key(|offers| cost(offers))?;
-        chosen.extend(best.drain(..size).flat_map(|(_, _, gone)| gone));
+        let cheapest = places
+            .values_mut()
+            .filter(|nodes| nodes.len() >= size)
+            .min_by_key(|nodes| nodes[..size].iter().map(|it| it.leases.len()).sum::<usize>())?;
+        chosen.extend(cheapest.drain(..size).flat_map(|node| node.leases));
         left -= size;
     }
     Some(chosen)
 }
 
-/// The leases that would have to end for a part of the job to have room on the node.
-fn on_node(
+/// The leases that would have to end for a single-node job to fit on `node`.
+fn find_on_node(
     state: &State,
-    one: &JobSpec,
+    spec: &JobSpec,
     class: &GpuClass,
     node: &Node,
 ) -> Option<BTreeSet<LeaseId>> {
-    let fits = |gone: &BTreeSet<LeaseId>| {
-        feasibility::of_class(one, class, &[node], NodeView::After(state, gone)).is_ok()
+    let fits_without = |ended: &BTreeSet<LeaseId>| {
+        feasible_in_class(spec, class, &[node], NodeView::After(state, ended)).is_ok()
     };
-    let mut gone = BTreeSet::new();
-    if fits(&gone) {
-        return Some(gone);
+    let mut ended = BTreeSet::new();
+    if fits_without(&ended) {
+        return Some(ended);
     }
-    let mut users: Vec<&Lease> = state.leases_of(&node.id).collect();
-    users.sort_by_key(|lease| {
+    let mut leases: Vec<&Lease> = state.leases_of(&node.id).collect();
+    leases.sort_by_key(|lease| {
         let gpus = lease.part(&node.id).map_or(0, |part| part.gpus.len());
         (Reverse(gpus), lease.id)
     });
-    let enough = users.iter().filter(|lease| fits(&[lease.id].into()));
-    if let Some(one) = enough.min_by_key(|lease| latest(lease, Timestamp(0))) {
-        return Some([one.id].into());
+    let sufficient = leases.iter().filter(|lease| fits_without(&[lease.id].into()));
+    if let Some(first) = sufficient.min_by_key(|lease| latest_end(lease, Timestamp(0))) {
+        return Some([first.id].into());
     }
-    for lease in &users {
-        gone.insert(lease.id);
-        if fits(&gone) {
+    for lease in &leases {
+        ended.insert(lease.id);
+        if fits_without(&ended) {
             break;
         }
     }
-    if !fits(&gone) {
+    if !fits_without(&ended) {
         return None;
     }
-    for lease in users {
-        if gone.remove(&lease.id) && !fits(&gone) {
-            gone.insert(lease.id);
+    for lease in leases {
+        if ended.remove(&lease.id) && !fits_without(&ended) {
+            ended.insert(lease.id);
         }
     }
-    Some(gone)
+    Some(ended)
 }
 
-/// When its time limit ends the lease, if it has one.
-fn latest(lease: &Lease, at: Timestamp) -> u64 {
+/// When the time limit ends the lease; `u64::MAX` if it has none.
+fn latest_end(lease: &Lease, at: Timestamp) -> u64 {
     if lease.spec.time_limit == Millis::ZERO {
         return u64::MAX;
     }
     let starts = lease.parts.iter().map(|part| part.started_at);
-    let started_at = starts.filter(|it| *it != Timestamp(0)).min().unwrap_or(at);
+    let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
     started_at.0.saturating_add(lease.spec.time_limit.0).saturating_add(lease.spec.grace.0)
 }
 
 /// `the end of job_1, job_2 (in 55 s at the latest)`.
-pub(crate) fn in_words(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) -> String {
+pub(super) fn describe(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) -> String {
     let leases: Vec<&Lease> = leases.iter().filter_map(|id| state.leases.get(id)).collect();
-    let name = |lease: &&Lease| {
-        if state.is_own(&lease.home) {
-            alloc::format!("{}", lease.job)
-        } else {
-            alloc::format!("{} of {}", lease.job, lease.home)
-        }
-    };
-    let names: Vec<String> = leases.iter().map(name).collect();
-    let when = match leases.iter().map(|lease| latest(lease, at)).max() {
+    let mut names = Vec::new();
+    for Lease { job, home, .. } in &leases {
+        names.push(if state.is_own(home) { format!("{job}") } else { format!("{job} of {home}") });
+    }
+    let when = match leases.iter().map(|lease| latest_end(lease, at)).max() {
         None | Some(u64::MAX) => String::new(),
-        Some(end) => {
-            alloc::format!(" (in {} at the latest)", span(Millis(end.saturating_sub(at.0))))
-        }
+        Some(end) => format!(" (in {} at the latest)", span(Millis(end.saturating_sub(at.0)))),
     };
-    alloc::format!("the end of {}{when}", list(&names))
+    format!("the end of {}{when}", list(&names))
 }
 
-/// The state once the leases have ended. GPUs that are granted and idle come back only for a job that needs
-/// them, and later: see [`idle_back`].
-pub(crate) fn ended(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) -> State {
+/// The state after the leases have ended. Granted GPUs stay granted: they are reclaimed later, and
+/// only for a job that needs them.
+pub(super) fn without(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) -> State {
     let mut after = state.clone();
-    let fx = &mut Effects::default();
+    let effects = &mut Effects::default();
     for lease in leases.iter().filter_map(|id| state.leases.get(id)) {
         for part in lease.parts.iter().filter(|part| part.outcome.is_none()) {
             let report = AttemptReport {
@@ -170,20 +168,14 @@ pub(crate) fn ended(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) ->
                 started_at: at,
                 ended_at: at,
             };
-            let node = part.node.clone();
-            let incarnation = part.incarnation;
-            let attempts = [report].into();
-            node::record_parts(&mut after, fx, &RecordParts { node, incarnation, attempts, at });
+            let record = RecordParts {
+                node: part.node.clone(),
+                incarnation: part.incarnation,
+                attempts: [report].into(),
+                at,
+            };
+            node::record_parts(&mut after, effects, &record);
         }
     }
     after
-}
-
-/// The state once what was granted and is idle is back.
-pub(crate) fn idle_back(state: &State) -> State {
-    if state.version >= peering::reclaim::SINCE {
-        peering::reclaim::without_idle(state)
-    } else {
-        state.clone()
-    }
 }

@@ -1,7 +1,8 @@
-//! Why there is no room for a job at its home: no node would do, those that would are out of use, or others
-//! are there.
+//! Why the home site lacks the resources for a job: no node is suitable, the suitable nodes are out
+//! of service, or other jobs occupy them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -10,294 +11,325 @@ use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
 use super::blocking_leases;
-use super::home_site::BindingRule;
+use super::home_site::Hint;
 use super::messages::{self, Reason};
-use crate::leader::placement::feasibility::{self, NodeView, UnmetRule, able, told};
+use crate::apply::peering::reclaim;
+use crate::leader::placement::feasibility::{
+    NodeView, UnmetRule, feasible_in_class, feasible_nodes, matching_classes, registered_nodes,
+};
 use crate::rules::health::Availability;
-use crate::state::{Gpu, Node, State};
+use crate::state::{Node, State};
 
-/// Most nodes whose return is told.
-const RETURNS_MAX: usize = 8;
+/// The maximum number of out-of-service nodes that a message names.
+const NAMED_MAX: usize = 8;
 
-/// Tells why there is no room for the job, whatever its account. The job avoids some nodes, and quota closes
-/// classes to it.
-pub(crate) fn why(
+/// Explains the shortage, which is the same for every account. The hint prefers nodes that are not
+/// `avoided` and classes that are not `closed`.
+pub(super) fn why(
     state: &State,
     at: Timestamp,
     spec: &JobSpec,
-    (avoided, closed): (&[NodeId], &[GpuClass]),
-) -> BindingRule {
-    let all = told(state);
-    let would_do = match able(spec, &all, NodeView::Whole) {
+    avoided: &[NodeId],
+    closed: &[GpuClass],
+) -> Hint {
+    let all = registered_nodes(state);
+    let suitable = match feasible_nodes(spec, &all, NodeView::Empty) {
         Ok(nodes) => nodes,
-        Err(lack) => return BindingRule::last(never(state, spec, &lack)),
+        Err(rule) => return Hint::last(never(state, spec, &rule)),
     };
-    let usable: Vec<&Node> = all.iter().copied().filter(|node| node.is_usable()).collect();
-    let Ok(sound) = able(spec, &usable, NodeView::Sound) else {
-        return out_of_use(state, spec, &all, &would_do);
+    let Ok(in_service) = feasible_in_service(state, spec) else {
+        return too_few_in_service(state, spec, &all, &suitable);
     };
-    // Unless no others could hold it, a job does not return to nodes that lack its directory.
-    let others = sound.iter().copied().filter(|node| !avoided.contains(&node.id));
-    let open = able(spec, &others.collect::<Vec<_>>(), NodeView::Sound).unwrap_or(sound);
-    let Some(lack) = shortage(state, spec, &open) else {
-        if state.grants.is_empty() {
-            return BindingRule::last(("no place was found for it".into(), String::new()));
+    // A job returns to nodes that lack its working directory only if no others could hold it.
+    let others: Vec<&Node> =
+        in_service.iter().copied().filter(|node| !avoided.contains(&node.id)).collect();
+    let nodes = feasible_nodes(spec, &others, NodeView::EmptyAndFit).unwrap_or(in_service);
+    let Some(rule) = shortage(state, spec, &nodes) else { return waits_for_reclaim(state) };
+    let unusable = degraded(suitable.iter().copied().filter(|node| !node.is_usable()));
+    let mut constraint = messages::not_met_now(&rule, spec);
+    constraint += &describe_use(state, spec, &nodes, matches!(rule, UnmetRule::Gpus { .. }));
+    constraint += &describe_unusable(&unusable);
+    let Some(leases) = blocking_leases::find(state, spec, &nodes, closed) else {
+        return Hint::last(Reason::new(constraint, "more room"));
+    };
+    let mut change = blocking_leases::describe(state, &leases, at);
+    if let Some(node) = unusable.iter().take(NAMED_MAX).find(|it| would_fit(state, spec, it.node)) {
+        change += &format!(", or {}", node.remedy());
+    }
+    Hint::new(Reason::new(constraint, change), blocking_leases::without(state, &leases, at))
+}
+
+/// Describes the rule that the site's nodes would not meet even if they were empty. Silent nodes
+/// count as they last reported.
+pub(super) fn never(state: &State, spec: &JobSpec, rule: &UnmetRule) -> Reason {
+    let Reason { mut constraint, change } = messages::never_met(rule, spec);
+    let mut silent = registered_nodes(state);
+    silent.retain(|node| node.suspicion.is_some());
+    match silent.as_slice() {
+        [] => {}
+        [one] => constraint += &format!(" ({} is silent; what it last told counts)", one.id),
+        several => {
+            let nodes = messages::nodes(u32::try_from(several.len()).unwrap_or(u32::MAX));
+            constraint += &format!(" ({nodes} are silent; what they last told counts)");
         }
-        let constraint = "its GPUs are granted and idle, and are being taken back for it";
-        return BindingRule::new(
-            (constraint.into(), String::new()),
-            blocking_leases::idle_back(state),
-        );
+    }
+    let unregistered =
+        state.nodes.values().filter(|node| node.incarnation == Incarnation(0)).count();
+    if unregistered > 0 {
+        constraint += &format!("; {unregistered} more have not told yet what they have");
+    }
+    Reason { constraint, change }
+}
+
+/// Why no job starts on a node, regardless of its GPUs. Empty if the node is usable.
+pub(crate) fn out_of_service(node: &Node) -> String {
+    let Some(cause) = DegradedBy::of(node).filter(|_| !node.is_usable()) else {
+        return String::new();
     };
-    let mut constraint = messages::busy(&lack, spec);
-    constraint += &tally(state, spec, &open, matches!(lack, UnmetRule::Gpus { .. }));
-    let (others, other) = unused(state, spec, &would_do);
-    constraint += &others;
-    match blocking_leases::find(state, spec, &open, closed) {
-        Some(leases) => {
-            let change = blocking_leases::in_words(state, &leases, at) + &other;
-            BindingRule::new((constraint, change), blocking_leases::ended(state, &leases, at))
-        }
-        None => BindingRule::last((constraint, "more room".into())),
+    match node.trouble.as_ref().filter(|_| !node.draining) {
+        Some(trouble) => format!("its node is {}: {}", cause.as_str(), trouble.why),
+        None => format!("its node is {}", cause.as_str()),
     }
 }
 
-fn none<T: Ord>() -> BTreeSet<T> {
-    BTreeSet::new()
+/// The usable nodes that could hold the job if they were empty.
+fn feasible_in_service<'a>(state: &'a State, spec: &JobSpec) -> Result<Vec<&'a Node>, UnmetRule> {
+    let mut usable = registered_nodes(state);
+    usable.retain(|node| node.is_usable());
+    feasible_nodes(spec, &usable, NodeView::EmptyAndFit)
 }
 
-/// The rule that leaves too few of the nodes as they are; of several classes, the one that comes nearest.
+/// The job would fit if idle granted GPUs counted as free.
+fn waits_for_reclaim(state: &State) -> Hint {
+    if state.grants.is_empty() {
+        return Hint::last(Reason::new("no place was found for it", ""));
+    }
+    let after =
+        if state.version >= reclaim::SINCE { reclaim::without_idle(state) } else { state.clone() };
+    Hint::new(
+        Reason::new("its GPUs are granted and idle, and are being taken back for it", ""),
+        after,
+    )
+}
+
+/// The rule that too few of the nodes meet now, in the class that comes closest to fitting.
 fn shortage(state: &State, spec: &JobSpec, nodes: &[&Node]) -> Option<UnmetRule> {
-    let none = none();
-    let sight = NodeView::After(state, &none);
-    let mut nearest = UnmetRule::Class { nodes: 0 };
-    for class in feasibility::classes(spec, nodes) {
-        let Ok(able) = feasibility::of_class(spec, &class, nodes, NodeView::Sound) else {
+    let no_leases = BTreeSet::new();
+    let view = NodeView::After(state, &no_leases);
+    let mut closest = UnmetRule::Class { nodes: 0 };
+    for class in matching_classes(spec, nodes) {
+        let Ok(feasible) = feasible_in_class(spec, &class, nodes, NodeView::EmptyAndFit) else {
             continue;
         };
-        let free = |node: &&&Node| {
-            let of_class = node.gpus.iter().filter(|gpu| gpu.info.class == class);
-            of_class.filter(|gpu| sight.has(spec, node, gpu)).count()
-        };
-        let each = usize::try_from(spec.gpus_per_node.0).unwrap_or(usize::MAX);
-        let nodes = able.iter().filter(|node| free(node) >= each).count();
-        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        let lack = if nodes < spec.nodes {
-            UnmetRule::Gpus { nodes, most: 0, is_mixed: false }
+        let with_gpus = feasible
+            .iter()
+            .filter(|node| view.count_gpus(spec, node, &class) >= spec.gpus_per_node.0);
+        let with_gpus = u32::try_from(with_gpus.count()).unwrap_or(u32::MAX);
+        let rule = if with_gpus < spec.nodes {
+            UnmetRule::Gpus { nodes: with_gpus, most: 0, is_mixed: false }
         } else {
-            feasibility::of_class(spec, &class, &able, sight).err()?
+            feasible_in_class(spec, &class, &feasible, view).err()?
         };
-        nearest = nearest.max(lack);
+        closest = closest.max(rule);
     }
-    Some(nearest)
+    Some(closest)
 }
 
-/// Tells which nodes would do and are out of use, and one whose return would be enough.
-fn unused(state: &State, spec: &JobSpec, would_do: &[&Node]) -> (String, String) {
-    let off = would_do.iter().filter(|node| !node.is_usable());
-    let off: Vec<(UnusableNode, &Node)> =
-        off.filter_map(|node| Some((UnusableNode::of(node)?, *node))).collect();
-    let named = off.iter().take(RETURNS_MAX);
-    let mut said: String =
-        named.map(|(off, node)| alloc::format!("; {} is {}", node.id, off.as_str())).collect();
-    if let Some(more @ 1..) = off.len().checked_sub(RETURNS_MAX) {
-        said += &alloc::format!("; {more} more are out of use");
-    }
-    let is_enough = |(_, node): &&(UnusableNode, &Node)| {
-        let mut back = (*node).clone();
-        restore(&mut back);
-        able(spec, &[&back], NodeView::Sound).is_ok() && shortage(state, spec, &[&back]).is_none()
-    };
-    let enough = off.iter().take(RETURNS_MAX).find(is_enough);
-    let change = enough.map(|(off, node)| alloc::format!(", or {}", off.end(node)));
-    (said, change.unwrap_or_default())
+/// True if the job would fit on this node alone once it is back in service.
+fn would_fit(state: &State, spec: &JobSpec, node: &Node) -> bool {
+    let mut restored = node.clone();
+    restore(&mut restored);
+    feasible_nodes(spec, &[&restored], NodeView::EmptyAndFit).is_ok()
+        && shortage(state, spec, &[&restored]).is_none()
 }
 
-/// Counts the GPUs of the nodes by their users. Guests keep theirs until they end.
-fn tally(state: &State, spec: &JobSpec, nodes: &[&Node], tells_free: bool) -> String {
+fn describe_unusable(nodes: &[DegradedNode<'_>]) -> String {
+    let mut text = String::new();
+    for DegradedNode { cause, node } in nodes.iter().take(NAMED_MAX) {
+        text += &format!("; {} is {}", node.id, cause.as_str());
+    }
+    if nodes.len() > NAMED_MAX {
+        text += &format!("; {} more are out of use", nodes.len() - NAMED_MAX);
+    }
+    text
+}
+
+/// Counts the GPUs of the nodes by their use. Guests hold their GPUs until they end.
+fn describe_use(state: &State, spec: &JobSpec, nodes: &[&Node], with_free: bool) -> String {
     let mut total = 0u32;
     let mut free = 0u32;
     let mut guests: BTreeMap<&SiteId, u32> = BTreeMap::new();
     let mut idle: BTreeMap<&SiteId, u32> = BTreeMap::new();
-    let classes = feasibility::classes(spec, nodes);
+    let classes = matching_classes(spec, nodes);
     for node in nodes {
-        let will_do = |gpu: &&Gpu| gpu.is_fit() && classes.contains(&gpu.info.class);
-        for gpu in node.gpus.iter().filter(will_do) {
+        for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit() && classes.contains(&gpu.info.class))
+        {
             total += 1;
             free += u32::from(gpu.is_free() && node.alone.is_none());
-            let grant = gpu.grant.and_then(|id| state.grants.get(&id));
-            if let Some(grant) = grant {
-                let of = if gpu.is_leased() { &mut guests } else { &mut idle };
-                *of.entry(&grant.home).or_default() += 1;
+            if let Some(grant) = gpu.grant.and_then(|id| state.grants.get(&id)) {
+                let by_home = if gpu.is_leased() { &mut guests } else { &mut idle };
+                *by_home.entry(&grant.home).or_default() += 1;
             }
         }
     }
-    let mut said = String::new();
-    if tells_free {
+    let mut text = String::new();
+    if with_free {
         let are = if free == 1 { "is" } else { "are" };
-        said +=
-            &alloc::format!("; {free} of {} that would do {are} free", messages::gpus(total, spec));
+        text += &format!("; {free} of {} that would do {are} free", messages::gpus(total, spec));
     }
     for (home, gpus) in guests {
-        said += &match gpus {
-            1 => alloc::format!("; a guest of {home} uses 1 until it ends"),
-            _ => alloc::format!("; guests of {home} use {gpus} until they end"),
+        text += &match gpus {
+            1 => format!("; a guest of {home} uses 1 until it ends"),
+            _ => format!("; guests of {home} use {gpus} until they end"),
         };
     }
     for (home, gpus) in idle {
-        said += &alloc::format!("; {gpus} granted to {home} and idle");
+        text += &format!("; {gpus} granted to {home} and idle");
     }
-    said
+    text
 }
 
-/// The rule that keeps the job from the site's nodes whatever becomes free. Silent nodes count as they
-/// last reported.
-pub(crate) fn never(state: &State, spec: &JobSpec, lack: &UnmetRule) -> Reason {
-    let (mut constraint, change) = messages::lack(lack, spec);
-    let silent: Vec<&Node> = told(state).into_iter().filter(|it| it.suspicion.is_some()).collect();
-    match silent.as_slice() {
-        [] => {}
-        [one] => constraint += &alloc::format!(" ({} is silent; what it last told counts)", one.id),
-        more => {
-            let silent = messages::nodes(u32::try_from(more.len()).unwrap_or(u32::MAX));
-            constraint += &alloc::format!(" ({silent} are silent; what they last told counts)");
+/// Enough nodes are suitable for the job, but too few of them are in service.
+fn too_few_in_service(state: &State, spec: &JobSpec, all: &[&Node], suitable: &[&Node]) -> Hint {
+    let degraded = degraded(suitable.iter().copied());
+    let mut counts: BTreeMap<DegradedBy, usize> = BTreeMap::new();
+    for node in &degraded {
+        *counts.entry(node.cause).or_default() += 1;
+    }
+    let which = if suitable.len() == all.len() { "its nodes" } else { "its nodes that would do" };
+    let mut parts = Vec::new();
+    for cause in DegradedBy::ALL {
+        if let Some(&count) = counts.get(&cause) {
+            let are = if count == 1 { "is" } else { "are" };
+            parts.push(format!("{count} {are} {}", cause.as_str()));
         }
     }
-    let unheard = state.nodes.values().filter(|node| node.incarnation == Incarnation(0)).count();
-    if unheard > 0 {
-        constraint += &alloc::format!("; {unheard} more have not told yet what they have");
+    let constraint = match counts.iter().find(|(_, count)| **count == suitable.len()) {
+        Some((cause, _)) => format!("all of {which} are {}", cause.as_str()),
+        None => format!("of {} of {which}, {}", suitable.len(), parts.join(", ")),
+    };
+    let Some(needed) = nodes_to_restore(state, spec, degraded) else {
+        return Hint::last(Reason::new(constraint, "more of them in use"));
+    };
+    let remedies: Vec<String> = needed.iter().map(DegradedNode::remedy).collect();
+    Hint::new(Reason::new(constraint, remedies.join(" and ")), with_restored(state, &needed))
+}
+
+/// A minimal set of nodes that have to return to service. None if too many would have to.
+fn nodes_to_restore<'a>(
+    state: &State,
+    spec: &JobSpec,
+    mut degraded: Vec<DegradedNode<'a>>,
+) -> Option<Vec<DegradedNode<'a>>> {
+    degraded.sort_by_key(|it| (it.cause, &it.node.id));
+    let count = (1..=degraded.len().min(NAMED_MAX)).find(|count| {
+        feasible_in_service(&with_restored(state, &degraded[..*count]), spec).is_ok()
+    })?;
+    let mut needed = degraded[..count].to_vec();
+    for candidate in &degraded[..count] {
+        let others: Vec<_> =
+            needed.iter().copied().filter(|other| other.node.id != candidate.node.id).collect();
+        if feasible_in_service(&with_restored(state, &others), spec).is_ok() {
+            needed = others;
+        }
     }
-    (constraint, change)
+    Some(needed)
 }
 
-/// Why nothing new may start on a node, or less than it has.
+fn with_restored(state: &State, nodes: &[DegradedNode<'_>]) -> State {
+    let mut after = state.clone();
+    for degraded in nodes {
+        if let Some(node) = after.agreed.nodes.get_mut(&degraded.node.id) {
+            restore(node);
+        }
+    }
+    after
+}
+
+fn restore(node: &mut Node) {
+    node.draining = false;
+    node.suspicion = None;
+    node.trouble = None;
+    for gpu in &mut node.gpus {
+        gpu.condition = None;
+        gpu.withheld = None;
+        gpu.burn_in_request = None;
+        gpu.permit = None;
+    }
+}
+
+fn degraded<'a>(nodes: impl Iterator<Item = &'a Node>) -> Vec<DegradedNode<'a>> {
+    nodes.filter_map(|node| Some(DegradedNode { cause: DegradedBy::of(node)?, node })).collect()
+}
+
+/// A node that is unusable, or that has GPUs out of service.
+#[derive(Debug, Clone, Copy)]
+struct DegradedNode<'a> {
+    cause: DegradedBy,
+    node: &'a Node,
+}
+
+impl DegradedNode<'_> {
+    /// The command or event that returns the node to service.
+    fn remedy(&self) -> String {
+        let Node { id, trouble, .. } = self.node;
+        match self.cause {
+            DegradedBy::Drain => format!("`federation node drain {id} --undo`"),
+            DegradedBy::Silence if trouble.is_some() => {
+                format!("the agent of {id}, which was stopped")
+            }
+            DegradedBy::Silence => format!("a word of the agent of {id}"),
+            DegradedBy::Trouble => {
+                let why = trouble.as_ref().map_or("", |trouble| trouble.why.as_str());
+                format!("{id} in order again: {why}")
+            }
+            DegradedBy::BurnIn => format!("the end of the burn-ins on {id}"),
+            DegradedBy::UnfitGpus => {
+                format!("the GPUs of {id} in service; see `federation gpu ls --unfit`")
+            }
+        }
+    }
+}
+
+/// Ordered by which nodes a hint restores first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum UnusableNode {
-    Drained,
-    BurnsIn,
-    Silent,
-    Unsound,
-    Unfit,
+enum DegradedBy {
+    Drain,
+    BurnIn,
+    Silence,
+    Trouble,
+    UnfitGpus,
 }
 
-impl UnusableNode {
-    const ALL: [Self; 5] = [Self::Drained, Self::Silent, Self::Unsound, Self::BurnsIn, Self::Unfit];
+impl DegradedBy {
+    /// In the order of messages.
+    const ALL: [Self; 5] =
+        [Self::Drain, Self::Silence, Self::Trouble, Self::BurnIn, Self::UnfitGpus];
 
-    /// None for a node that is in use with all of its GPUs.
+    /// None if the node and all of its GPUs are in service.
     fn of(node: &Node) -> Option<Self> {
         if node.draining {
-            return Some(Self::Drained);
+            return Some(Self::Drain);
         }
         if node.suspicion.is_some() {
-            return Some(Self::Silent);
+            return Some(Self::Silence);
         }
         if node.trouble.is_some() {
-            return Some(Self::Unsound);
+            return Some(Self::Trouble);
         }
         let mut unfit = node.gpus.iter().filter(|gpu| !gpu.is_fit()).peekable();
         unfit.peek()?;
-        let burns_in = |gpu: &Gpu| gpu.availability() == Availability::BurnIn;
-        Some(if unfit.all(burns_in) { Self::BurnsIn } else { Self::Unfit })
+        let all_burn_in = unfit.all(|gpu| gpu.availability() == Availability::BurnIn);
+        Some(if all_burn_in { Self::BurnIn } else { Self::UnfitGpus })
     }
 
     fn as_str(self) -> &'static str {
         match self {
-            Self::Drained => "drained",
-            Self::Silent => "silent",
-            Self::Unsound => "unsound",
-            Self::BurnsIn => "short of GPUs that are being burnt in",
-            Self::Unfit => "short of GPUs that are out of service",
+            Self::Drain => "drained",
+            Self::Silence => "silent",
+            Self::Trouble => "unsound",
+            Self::BurnIn => "short of GPUs that are being burnt in",
+            Self::UnfitGpus => "short of GPUs that are out of service",
         }
-    }
-
-    /// The command or the event that brings the node back.
-    fn end(self, node: &Node) -> String {
-        let id = &node.id;
-        match self {
-            Self::Drained => alloc::format!("`federation node drain {id} --undo`"),
-            Self::Silent if node.trouble.is_some() => {
-                alloc::format!("the agent of {id}, which was stopped")
-            }
-            Self::Silent => alloc::format!("a word of the agent of {id}"),
-            Self::Unsound => {
-                let why = node.trouble.as_ref().map_or("", |it| it.why.as_str());
-                alloc::format!("{id} in order again: {why}")
-            }
-            Self::BurnsIn => alloc::format!("the end of the burn-ins on {id}"),
-            Self::Unfit => {
-                alloc::format!("the GPUs of {id} in service; see `federation gpu ls --unfit`")
-            }
-        }
-    }
-}
-
-/// Why nothing new runs on a node, whatever its GPUs are; empty if it may.
-pub(crate) fn out_of_service(node: &Node) -> String {
-    let off = UnusableNode::of(node).filter(|_| !node.is_usable());
-    let said = node.trouble.as_ref().filter(|_| !node.draining);
-    let said = said.map(|it| alloc::format!(": {}", it.why)).unwrap_or_default();
-    off.map(|off| alloc::format!("its node is {}{said}", off.as_str())).unwrap_or_default()
-}
-
-/// The job could run on nodes that are not in use. Those in use are not enough.
-fn out_of_use(state: &State, spec: &JobSpec, all: &[&Node], would_do: &[&Node]) -> BindingRule {
-    let mut counts: BTreeMap<UnusableNode, usize> = BTreeMap::new();
-    for off in would_do.iter().filter_map(|node| UnusableNode::of(node)) {
-        *counts.entry(off).or_default() += 1;
-    }
-    let which = if would_do.len() == all.len() { "its nodes" } else { "its nodes that would do" };
-    let found = UnusableNode::ALL.into_iter().filter_map(|off| Some((off, *counts.get(&off)?)));
-    let parts: Vec<String> = found
-        .map(|(off, count)| {
-            let are = if count == 1 { "is" } else { "are" };
-            alloc::format!("{count} {are} {}", off.as_str())
-        })
-        .collect();
-    let whole = counts.iter().find(|(_, count)| **count == would_do.len());
-    let constraint = match whole {
-        Some((off, _)) => alloc::format!("all of {which} are {}", off.as_str()),
-        None => alloc::format!("of {} of {which}, {}", would_do.len(), parts.join(", ")),
-    };
-    match returned(state, spec, would_do) {
-        Some((change, after)) => BindingRule::new((constraint, change), after),
-        None => BindingRule::last((constraint, "more of them in use".into())),
-    }
-}
-
-/// The nodes that have to return, and the state once they have; none if it takes too many.
-fn returned(state: &State, spec: &JobSpec, would_do: &[&Node]) -> Option<(String, State)> {
-    let mut off: Vec<(UnusableNode, &Node)> =
-        would_do.iter().filter_map(|node| Some((UnusableNode::of(node)?, *node))).collect();
-    off.sort_by_key(|(off, node)| (*off, &node.id));
-    let is_enough = |state: &State| {
-        let usable: Vec<&Node> = told(state).into_iter().filter(|it| it.is_usable()).collect();
-        able(spec, &usable, NodeView::Sound).is_ok()
-    };
-    let after = |nodes: &[(UnusableNode, &Node)]| {
-        let mut after = state.clone();
-        for (_, node) in nodes {
-            if let Some(node) = after.agreed.nodes.get_mut(&node.id) {
-                restore(node);
-            }
-        }
-        after
-    };
-    let most = off.len().min(RETURNS_MAX);
-    let count = (1..=most).find(|count| is_enough(&after(&off[..*count])))?;
-    let mut needed = off[..count].to_vec();
-    for (_, node) in &off[..count] {
-        let without: Vec<_> = needed.iter().copied().filter(|it| it.1.id != node.id).collect();
-        if is_enough(&after(&without)) {
-            needed = without;
-        }
-    }
-    let changes: Vec<String> = needed.iter().map(|(off, node)| off.end(node)).collect();
-    Some((changes.join(" and "), after(&needed)))
-}
-
-fn restore(node: &mut Node) {
-    (node.draining, node.suspicion, node.trouble) = (false, None, None);
-    for gpu in &mut node.gpus {
-        (gpu.condition, gpu.withheld, gpu.burn_in_request, gpu.permit) = (None, None, None, None);
     }
 }

@@ -1,67 +1,66 @@
-//! Why a job does not run at a peer whose GPUs have no proofs that will do, in numbers.
+//! Why a job does not run at a peer whose GPUs lack the required proofs.
 
-use alloc::string::String;
+use alloc::format;
 
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
-use specs::wire::peer::{ClassCapacity, Slot, SlotGpu};
+use specs::wire::peer::ClassCapacity;
 
-use super::proof_words;
+use super::messages::{Reason, proof};
+use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::rules::{fits, peer_proofs};
 use crate::state::{Peer, State};
 
-/// GPUs that are granted to this site and that no loan names, and how many of them have no proof that
-/// will do.
-fn granted(state: &State, spec: &JobSpec, peer: &Peer, at: Timestamp) -> (u32, u32) {
-    let need = spec.needs.proof.as_ref();
-    let mut all = 0;
-    let mut lacking = 0;
-    for (grant, held) in state.held_at(&peer.site).filter(|(_, it)| !it.recalled && !it.returned) {
-        let is_open = |slot: &Slot, gpu: &SlotGpu| {
-            !peer_proofs::is_named(state, &peer.site, grant, &slot.node, gpu.index)
-        };
-        for slot in held.slots.iter().filter(|slot| fits::class_will_do(spec, &slot.class)) {
-            for gpu in slot.which.iter().filter(|gpu| is_open(slot, gpu)) {
-                let proof = peer_proofs::of(held, slot, gpu);
-                all += 1;
-                lacking += u32::from(!proof.is_some_and(|proof| proof.will_do(need, at)));
-            }
-        }
-    }
-    (all, lacking)
-}
-
-/// The constraint and the change that would lift it, if it is proofs.
-pub(crate) fn why(
+/// None if proofs are not the reason.
+pub(super) fn why(
     state: &State,
     spec: &JobSpec,
-    (peer, capacity): (&Peer, &[ClassCapacity]),
+    peer: &Peer,
+    capacity: &[ClassCapacity],
     at: Timestamp,
-) -> Option<(String, String)> {
+) -> Option<Reason> {
     let need = spec.needs.proof.as_ref();
     if need.is_none() && !peer_proofs::are_required(state, &peer.site) {
         return None;
     }
     if !peer_proofs::are_shown(state, &peer.site) {
         let constraint = "it shows no proofs of its GPUs: its version is older";
-        return Some((constraint.into(), "no spec.health, or version 8 there".into()));
+        return Some(Reason::new(constraint, "no spec.health, or version 8 there"));
     }
-    let words = need.map_or_else(|| "proof".into(), proof_words);
-    let (all, lacking) = granted(state, spec, peer, at);
-    if lacking > 0 && all - lacking < spec.gpus().0 {
+    let asked = spec.gpus();
+    let UnprovenGpus { lacking, free } = unproven_in_grants(state, spec, peer, at);
+    if lacking > 0 && free - lacking < asked.0 {
+        let proof = need.map_or_else(|| "proof".into(), proof);
         let constraint =
-            alloc::format!("{lacking} of {all} GPUs granted there have no {words} that holds here");
-        return Some((constraint, "burn-ins there, or another spec.health".into()));
+            format!("{lacking} of {free} GPUs granted there have no {proof} that holds here");
+        return Some(Reason::new(constraint, "burn-ins there, or another spec.health"));
     }
-    let fitting = || capacity.iter().filter(|it| fits::class_will_do(spec, &it.class));
-    let total: u32 = fitting().map(|it| it.total.0).sum();
-    let proven: u32 = fitting().map(|it| it.proven.0).sum();
-    let is_short = fitting().all(|it| it.proven < spec.gpus()) && total >= spec.gpus().0;
-    is_short.then(|| {
-        let constraint = alloc::format!(
-            "{proven} of {total} GPUs there have a proof to show, the job asks {}",
-            spec.gpus()
-        );
-        (constraint, "burn-ins there".into())
-    })
+    let mut classes = capacity.iter().filter(|it| fits::class_will_do(spec, &it.class));
+    let total: u32 = classes.clone().map(|class| class.total.0).sum();
+    let proven: u32 = classes.clone().map(|class| class.proven.0).sum();
+    if total < asked.0 || classes.any(|class| class.proven >= asked) {
+        return None;
+    }
+    let constraint =
+        format!("{proven} of {total} GPUs there have a proof to show, the job asks {asked}");
+    Some(Reason::new(constraint, "burn-ins there"))
+}
+
+/// Counts the granted GPUs that no loan names, and how many of them lack the required proof.
+fn unproven_in_grants(state: &State, spec: &JobSpec, peer: &Peer, at: Timestamp) -> UnprovenGpus {
+    let need = spec.needs.proof.as_ref();
+    let mut unproven = UnprovenGpus { lacking: 0, free: 0 };
+    for (id, grant) in state.held_at(&peer.site).filter(|(_, it)| !it.recalled && !it.returned) {
+        for slot in grant.slots.iter().filter(|slot| fits::class_will_do(spec, &slot.class)) {
+            for gpu in &slot.which {
+                if peer_proofs::is_named(state, &peer.site, id, &slot.node, gpu.index) {
+                    continue;
+                }
+                let proof = peer_proofs::of(grant, slot, gpu);
+                unproven.free += 1;
+                unproven.lacking += u32::from(!proof.is_some_and(|proof| proof.will_do(need, at)));
+            }
+        }
+    }
+    unproven
 }

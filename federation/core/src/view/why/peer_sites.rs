@@ -1,92 +1,169 @@
-//! Why a job does not run at a peer that could hold it: what weighs against it, in numbers.
+//! Why a queued job does not run at each peer, and what it would cost there.
+//!
+//! The planner stops at the first site that fits, but this answer covers every peer. It therefore
+//! reads the planner's site scores and [`SpillTimer`] rather than one decision.
 
+use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 
+use specs::id::GpuClass;
 use specs::job::JobSpec;
-use specs::unit::Millis;
+use specs::unit::{Instant, Millis};
 use specs::wire::client::{SiteCost, SiteWhy};
 
-use super::messages::{bytes, money, span};
-use super::one_site;
+use super::messages::{Reason, bytes, money, span};
+use super::{peer_capacity, peer_proofs, policy, quota};
+use crate::leader::Leader;
+use crate::leader::placement::plan::home_site::could_run_at_home;
+use crate::leader::placement::plan::peer_sites::SpillTimer;
 use crate::leader::placement::sites::forecast::{nodes_with, wait_for};
-use crate::leader::placement::sites::{PeerStatus, SiteCandidate, SiteScores};
+use crate::leader::placement::sites::{PeerStatus, SiteCandidate};
+use crate::rules::quota::{PlannedUse, QuotaExceeded, check};
+use crate::state::charge::Charge;
+use crate::state::{Job, Peer, State};
 
-/// Why the job is not at a site that was weighed.
-pub(crate) fn why(
-    spec: &JobSpec,
-    weighed: &SiteScores,
-    it: &SiteCandidate,
-    (waited, patience): (Millis, Millis),
-    told: Option<&PeerStatus>,
-) -> SiteWhy {
-    let of = |constraint: String, change: String| one_site(&it.site, constraint, change);
-    if !it.has_room {
-        let (constraint, change) = no_room(spec, it, told);
-        return of(constraint, change);
+/// One answer per peer.
+pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
+    let spec = &job.spec();
+    let quota = PlannedUse::default().closed(state, job, spec);
+    let closed = quota.as_deref().unwrap_or_default();
+    let could_run = could_run_at_home(state, leader.capacity(state), job, spec, closed);
+    let waited = leader.seen_since(job.id).map_or(Millis::ZERO, |since| now.since(since));
+    let sites = leader.sites(now, state);
+    let timer = SpillTimer::new(Arc::new(sites.weigh_anew(job, spec)), waited, could_run);
+    let mut answers = Vec::new();
+    for peer in state.peers.values() {
+        let capacity = leader.peer_capacity(&peer.site);
+        let mut candidates = timer.scores.candidates.iter().filter(|it| it.site == peer.site);
+        let open = candidates.clone().find(|it| !closed.contains(&it.class));
+        let candidate = open.or_else(|| candidates.next());
+        let reason = not_considered(state, leader, now, spec, peer)
+            .or_else(|| over_quota(state, job, spec, &quota, candidate))
+            .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))
+            .unwrap_or_else(|| match candidate {
+                Some(candidate) if peer_capacity::could_grant(capacity, spec) => {
+                    not_chosen(spec, &timer, candidate, sites.told(&peer.site))
+                }
+                // Existing grants may carry the job, but no new grant will.
+                Some(_) | None => peer_capacity::why(capacity, spec),
+            });
+        let cost = candidate.map(|candidate| cost(&timer, candidate));
+        answers.push(SiteWhy { cost, ..reason.at(&peer.site) });
     }
-    if waited < patience {
-        let waits_for_data = it.bring > Millis::ZERO && it.bring.times(2) >= patience;
-        let left = span(patience.minus(waited));
-        let patience = span(patience);
-        let waited = span(waited);
-        if waits_for_data {
-            let constraint = alloc::format!(
-                "data: {} would take {}; it waits {patience} at home first, and has for {waited}",
-                bytes(it.missing),
-                span(it.bring)
-            );
-            return of(constraint, alloc::format!("{left} more, its data there, or a faster link"));
-        }
-        let constraint = alloc::format!(
-            "{} a GPU-hour, at home {}; it waits {patience} at home first, and has for {waited}",
-            money(it.rate),
-            money(weighed.home)
-        );
-        return of(constraint, alloc::format!("{left} more, or a lower price"));
-    }
-    if let Some(best) = weighed.candidates.first().filter(|best| best.site != it.site) {
-        let here = money(it.total);
-        let there = money(best.total);
-        let constraint = alloc::format!("{here} for each GPU, {} {there}", best.site);
-        let less = money(it.total.minus(best.total));
-        return of(constraint, alloc::format!("{less} less, or no grant from {}", best.site));
-    }
-    let change = "a grant, which it is being asked for; its lend rules may be against it";
-    of("has room; no grant covers the job yet".into(), change.into())
+    answers
 }
 
-fn no_room(spec: &JobSpec, it: &SiteCandidate, told: Option<&PeerStatus>) -> (String, String) {
-    let each = spec.gpus_per_node;
-    let class = &it.class;
-    let Some(outlook) = told.and_then(|told| told.outlook_of(class)) else {
-        let constraint = alloc::format!("has not {} {class} free", spec.gpus());
-        return (constraint, "more free GPUs".into());
+/// Why the planner does not score the peer at all.
+fn not_considered(
+    state: &State,
+    leader: &Leader,
+    now: Instant,
+    spec: &JobSpec,
+    peer: &Peer,
+) -> Option<Reason> {
+    if let Some(reason) = policy::forbids_peer(state, spec, peer) {
+        return Some(reason);
+    }
+    if peer.suspicion.is_some() {
+        let constraint = match leader.peer_silence(now, &peer.site) {
+            Some(silence) => format!("not heard for {} s", silence.0 / 1_000),
+            None => "not heard".into(),
+        };
+        return Some(Reason::new(constraint, "the link to it"));
+    }
+    let has_reported = !leader.peer_capacity(&peer.site).is_empty();
+    (!has_reported).then(|| Reason::new("has not said yet what it has", "its first report"))
+}
+
+/// The quota that excludes all of the job's classes, or the class of the peer's best candidate.
+fn over_quota(
+    state: &State,
+    job: &Job,
+    spec: &JobSpec,
+    quota: &Result<Vec<GpuClass>, QuotaExceeded>,
+    candidate: Option<&SiteCandidate>,
+) -> Option<Reason> {
+    let closed = match quota {
+        Ok(closed) => closed,
+        Err(limit) => return Some(quota::for_site(state, limit, spec)),
     };
-    let nodes = nodes_with(outlook, each);
-    let wait = match wait_for(outlook, spec.nodes) {
-        Some(wait) => alloc::format!("; such jobs wait {} there", span(wait)),
+    let class = &candidate.filter(|candidate| closed.contains(&candidate.class))?.class;
+    let limit = check(state, &Charge::new(job, spec, Some(class.clone()))).err()?;
+    Some(quota::for_site(state, &limit, spec))
+}
+
+/// Why the job is not at a peer that the planner has scored.
+fn not_chosen(
+    spec: &JobSpec,
+    timer: &SpillTimer,
+    candidate: &SiteCandidate,
+    status: Option<&PeerStatus>,
+) -> Reason {
+    if !candidate.has_room {
+        return no_room(spec, candidate, status);
+    }
+    if timer.expired_for().is_none() {
+        return waits_at_home(timer, candidate);
+    }
+    if let Some(best) = timer.scores.candidates.first().filter(|best| best.site != candidate.site) {
+        let constraint =
+            format!("{} for each GPU, {} {}", money(candidate.total), best.site, money(best.total));
+        let less = money(candidate.total.minus(best.total));
+        return Reason::new(constraint, format!("{less} less, or no grant from {}", best.site));
+    }
+    Reason::new(
+        "has room; no grant covers the job yet",
+        "a grant, which it is being asked for; its lend rules may be against it",
+    )
+}
+
+fn waits_at_home(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {
+    let left = span(timer.remaining());
+    let waits = format!(
+        "it waits {} at home first, and has for {}",
+        span(timer.patience),
+        span(timer.waited)
+    );
+    if candidate.bring > Millis::ZERO && candidate.bring.times(2) >= timer.patience {
+        let data = bytes(candidate.missing);
+        let constraint = format!("data: {data} would take {}; {waits}", span(candidate.bring));
+        return Reason::new(constraint, format!("{left} more, its data there, or a faster link"));
+    }
+    let rate = money(candidate.rate);
+    let constraint = format!("{rate} a GPU-hour, at home {}; {waits}", money(timer.scores.home));
+    Reason::new(constraint, format!("{left} more, or a lower price"))
+}
+
+fn no_room(spec: &JobSpec, candidate: &SiteCandidate, status: Option<&PeerStatus>) -> Reason {
+    let each = spec.gpus_per_node;
+    let class = &candidate.class;
+    let Some(forecast) = status.and_then(|status| status.outlook_of(class)) else {
+        return Reason::new(format!("has not {} {class} free", spec.gpus()), "more free GPUs");
+    };
+    let nodes = nodes_with(forecast, each);
+    let wait = match wait_for(forecast, spec.nodes) {
+        Some(wait) => format!("; such jobs wait {} there", span(wait)),
         None => String::new(),
     };
-    let constraint = alloc::format!(
-        "{nodes} nodes with {each} free {class}, the job needs {}{wait}",
-        spec.nodes
-    );
+    let constraint =
+        format!("{nodes} nodes with {each} free {class}, the job needs {}{wait}", spec.nodes);
     let more = spec.nodes.saturating_sub(nodes);
-    (constraint, alloc::format!("{more} more nodes with {each} free {class}"))
+    Reason::new(constraint, format!("{more} more nodes with {each} free {class}"))
 }
 
-/// The costs of the site for the job, in numbers.
-pub(crate) fn cost(weighed: &SiteScores, it: &SiteCandidate, patience: Millis) -> SiteCost {
+fn cost(timer: &SpillTimer, candidate: &SiteCandidate) -> SiteCost {
     SiteCost {
-        wait: it.wait,
-        bring: it.bring,
-        missing_bytes: it.missing,
-        run: weighed.run,
-        rate: it.rate,
-        total: it.total,
-        stale: it.stale.clone(),
-        late: it.is_late,
-        best: weighed.candidates.first() == Some(it),
-        patience,
+        wait: candidate.wait,
+        bring: candidate.bring,
+        missing_bytes: candidate.missing,
+        run: timer.scores.run,
+        rate: candidate.rate,
+        total: candidate.total,
+        stale: candidate.stale.clone(),
+        late: candidate.is_late,
+        best: timer.scores.candidates.first() == Some(candidate),
+        patience: timer.patience,
     }
 }

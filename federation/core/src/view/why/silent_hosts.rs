@@ -1,6 +1,6 @@
-//! Why nothing is heard of a job that has its place: the host, or one of its nodes, is silent. And when
-//! the job would begin anew.
+//! Explains a placed job whose host site or node is silent, and when it would be restarted.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -8,97 +8,78 @@ use specs::job::OnPartition;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::SiteWhy;
 
-use super::messages::span;
-use super::one_site;
+use super::messages::{Reason, span};
 use crate::leader::Leader;
 use crate::leader::nodes::reclaim;
-use crate::state::{Job, JobPhase, Node, State};
+use crate::state::{Job, JobPhase, State};
 
-/// Most nodes of a gang that are named.
+/// The maximum number of silent nodes of a gang that are listed.
 const NAMED_MAX: usize = 8;
 
-pub(crate) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
+pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
     let terms = state.longest_terms();
-    let spec = job.spec();
-    let after = match spec.on_partition {
-        OnPartition::Restart if job.cancel => Afterwards::Over,
-        OnPartition::Wait if job.cancel => Afterwards::Ends,
-        OnPartition::Restart => Afterwards::Anew,
-        OnPartition::Wait => Afterwards::Waits,
-    };
     match &job.phase {
         JobPhase::Loaned(loan) => {
-            let peer = state.peers.get(&loan.peer).filter(|peer| peer.suspicion.is_some());
+            if state.peers.get(&loan.peer).is_none_or(|peer| peer.suspicion.is_none()) {
+                return Vec::new();
+            }
             let silence = leader.peer_silence(now, &loan.peer);
-            let over = terms.suspect_peer_after.plus(terms.release_peer_after());
-            let why =
-                |_| one_site(&loan.peer, of("the site", silence), after.change(silence, over));
-            peer.map(why).into_iter().collect()
+            let timeout = terms.suspect_peer_after.plus(terms.release_peer_after());
+            let reason = Reason::new(describe("the site", silence), remedy(job, silence, timeout));
+            alloc::vec![reason.at(&loan.peer)]
         }
         JobPhase::Leased(leased) => {
             let Some(own) = state.own() else { return Vec::new() };
             let Some(lease) = state.leases.get(&leased.lease) else { return Vec::new() };
             let nodes = lease.parts.iter().filter_map(|part| state.nodes.get(&part.node));
-            let over = terms.suspect_node_after.plus(reclaim::after(state, lease));
-            let why = |node: &Node| {
+            let timeout = terms.suspect_node_after.plus(reclaim::after(state, lease));
+            let mut answers = Vec::new();
+            for node in nodes.filter(|node| node.suspicion.is_some()).take(NAMED_MAX) {
                 let silence = leader.node_silence(now, &node.id);
-                let who = alloc::format!("its node {}", node.id);
-                // What it said last is the reason for its silence.
-                let said = node.trouble.as_ref().map(|it| alloc::format!(": {}", it.why));
-                let constraint = of(&who, silence) + &said.unwrap_or_default();
-                one_site(own, constraint, after.change(silence, over))
-            };
-            nodes.filter(|node| node.suspicion.is_some()).take(NAMED_MAX).map(why).collect()
+                let mut constraint = describe(&format!("its node {}", node.id), silence);
+                // The trouble that the node reported last explains its silence.
+                if let Some(trouble) = &node.trouble {
+                    constraint += &format!(": {}", trouble.why);
+                }
+                answers.push(Reason::new(constraint, remedy(job, silence, timeout)).at(own));
+            }
+            answers
         }
         JobPhase::Queued(_) | JobPhase::Ended(_) => Vec::new(),
     }
 }
 
-/// The first of those who have the job and are silent.
+/// Names the job's host site or its first node that is silent.
 pub(super) fn first(state: &State, job: &Job) -> Option<String> {
     match &job.phase {
         JobPhase::Loaned(loan) => {
-            let peer = state.peers.get(&loan.peer).filter(|peer| peer.suspicion.is_some());
-            peer.map(|_| alloc::format!("site {}", loan.peer))
+            state.peers.get(&loan.peer)?.suspicion.map(|_| format!("site {}", loan.peer))
         }
         JobPhase::Leased(leased) => {
-            let parts = state.leases.get(&leased.lease).map(|lease| lease.parts.iter());
-            let mut nodes =
-                parts.into_iter().flatten().filter_map(|part| state.nodes.get(&part.node));
-            let silent = nodes.find(|node| node.suspicion.is_some());
-            silent.map(|node| alloc::format!("node {}", node.id))
+            let parts = &state.leases.get(&leased.lease)?.parts;
+            let mut nodes = parts.iter().filter_map(|part| state.nodes.get(&part.node));
+            nodes.find(|node| node.suspicion.is_some()).map(|node| format!("node {}", node.id))
         }
         JobPhase::Queued(_) | JobPhase::Ended(_) => None,
     }
 }
 
-fn of(who: &str, silence: Option<Millis>) -> String {
+fn describe(host: &str, silence: Option<Millis>) -> String {
     match silence {
-        Some(silence) => alloc::format!("{who} has not been heard for {}", span(silence)),
-        None => alloc::format!("{who} has not been heard by this leader"),
+        Some(silence) => format!("{host} has not been heard for {}", span(silence)),
+        None => format!("{host} has not been heard by this leader"),
     }
 }
 
-/// What becomes of a job if who is silent is not heard again.
-#[derive(Debug, Clone, Copy)]
-enum Afterwards {
-    Anew,
-    Waits,
-    /// It was cancelled, and ends with its term.
-    Over,
-    /// It was cancelled, and no clock ends it.
-    Ends,
-}
-
-impl Afterwards {
-    /// What changes the job's state.
-    fn change(self, silence: Option<Millis>, over: Millis) -> String {
-        let left = span(over.minus(silence.unwrap_or_default()));
-        match self {
-            Self::Anew => alloc::format!("the link; else it begins anew elsewhere in {left}"),
-            Self::Over => alloc::format!("the link; else it is over in {left}"),
-            Self::Ends => "the link; until then it may run on, as spec.onPartition says".into(),
-            Self::Waits => "the link; the job waits for it, as spec.onPartition says".into(),
+/// The change that would help, and what happens to the job if the silence lasts for `timeout`.
+fn remedy(job: &Job, silence: Option<Millis>, timeout: Millis) -> String {
+    let left = span(timeout.minus(silence.unwrap_or_default()));
+    match job.spec().on_partition {
+        OnPartition::Restart if job.cancel => format!("the link; else it is over in {left}"),
+        OnPartition::Restart => format!("the link; else it begins anew elsewhere in {left}"),
+        OnPartition::Wait if job.cancel => {
+            "the link; until then it may run on, as spec.onPartition says".into()
         }
+        OnPartition::Wait => "the link; the job waits for it, as spec.onPartition says".into(),
     }
 }

@@ -1,0 +1,80 @@
+//! The policies that exclude a site for a job, regardless of the site's capacity.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use specs::id::{Country, SiteId};
+use specs::job::JobSpec;
+use specs::version::ClusterVersion;
+
+use super::messages::{Reason, join};
+use crate::rules::{fits, residency};
+use crate::state::{Peer, State};
+
+/// The placement or residency policy that excludes the site, if any.
+pub(super) fn forbids_site(
+    state: &State,
+    spec: &JobSpec,
+    site: &SiteId,
+    country: Country,
+) -> Option<Reason> {
+    let placement = &spec.placement;
+    if !placement.sites.is_empty() && !placement.sites.contains(site) {
+        let constraint = format!("the job may only run at {}", join(&placement.sites, ", "));
+        return Some(Reason::new(constraint, "spec.placement.sites"));
+    }
+    if !fits::may_run_at(spec, site, country) {
+        let countries = join(&placement.residency, ", ");
+        let constraint = format!("is in {country}, the job may only run in {countries}");
+        return Some(Reason::new(constraint, "spec.placement.dataResidency"));
+    }
+    let (name, data_set) = residency::forbidden(state, spec, site, country)?;
+    let mut allowed = Vec::new();
+    if !data_set.countries.is_empty() {
+        allowed.push(format!("in {}", join(&data_set.countries, ", ")));
+    }
+    if !data_set.sites.is_empty() {
+        allowed.push(format!("at {}", join(&data_set.sites, ", ")));
+    }
+    let constraint = format!("data: {name} may only be used {}", allowed.join(", "));
+    Some(Reason::new(constraint, format!("federation site data add {name}")))
+}
+
+/// Like [`forbids_site`], including the policies that apply only to loans.
+pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
+    if spec.reservation.is_some() {
+        return Some(Reason::new("the job names a reservation of its home", ""));
+    }
+    if !spec.placement.spill {
+        return Some(Reason::new("the job may not spill", "spec.placement.spill: true"));
+    }
+    if !fits::may_leave(state, spec) {
+        return Some(unsupported_by_loans(state, spec));
+    }
+    forbids_site(state, spec, &peer.site, peer.country)
+}
+
+/// The job's requirement that this site's loans cannot carry.
+fn unsupported_by_loans(state: &State, spec: &JobSpec) -> Reason {
+    let needs = &spec.needs;
+    if needs.gpu_milli > 0 {
+        return Reason::new(
+            "the job asks for a part of a GPU, which no loan carries",
+            "whole GPUs",
+        );
+    }
+    if needs.proof.is_some() {
+        return Reason::new(
+            "a loan demands proofs from version 8 of this site on",
+            "federation upgrade finalize, or no spec.health",
+        );
+    }
+    let constraint = if needs.exclusive {
+        "a loan has nodes for itself from version 7 of this site on"
+    } else if needs.ask_beside_gpus() && state.version < ClusterVersion::DEMANDS {
+        "a loan carries CPU and memory from version 7 of this site on"
+    } else {
+        "a loan carries places and attributes from version 6 of this site on"
+    };
+    Reason::new(constraint, "federation upgrade finalize")
+}

@@ -1,0 +1,57 @@
+//! Describes the quota limit that blocks a job, and how to raise it.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use specs::job::JobSpec;
+
+use super::messages::Reason;
+use crate::rules::quota::QuotaExceeded;
+use crate::state::State;
+
+/// Like [`describe`], labelled as a quota for the line of a site.
+pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {
+    let reason = describe(state, limit, spec);
+    match limit {
+        QuotaExceeded::Account { .. } | QuotaExceeded::Closed { .. } => {
+            Reason { constraint: format!("quota: {}", reason.constraint), ..reason }
+        }
+        QuotaExceeded::Array { .. } => reason,
+    }
+}
+
+pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {
+    let (account, class, max, used) = match limit {
+        QuotaExceeded::Account { account, class, max, used, .. } => (account, class, max, used),
+        QuotaExceeded::Array { .. } => {
+            return Reason::new(limit.to_string(), "the end of one of them");
+        }
+        QuotaExceeded::Closed { account } => {
+            let change =
+                format!("`federation quota set {account} --weight 1`, which sets it up again");
+            return Reason::new(limit.to_string(), change);
+        }
+    };
+    let asked = u64::from(spec.gpus().0);
+    let max = u64::from(max.0);
+    let needed = u64::from(used.0) + asked;
+    // `quota set` replaces the whole limit, so the command has to repeat the guarantee.
+    let limits = state.quotas.get(account).into_iter().flat_map(|quota| &quota.limits);
+    let guaranteed = limits.filter(|limit| limit.class == *class).map(|limit| limit.guaranteed.0);
+    let guaranteed = guaranteed.filter(|gpus| *gpus > 0).max();
+    let guaranteed = guaranteed.map(|gpus| format!(" --guaranteed {gpus}")).unwrap_or_default();
+    let class = class.as_ref().map(|class| format!(" --class {class}")).unwrap_or_default();
+    let command = format!("`federation quota set {account}{class} --max {needed}{guaranteed}`");
+    let change = if asked <= max {
+        format!("{command}, or {} less in use by {account}", gpus(needed.saturating_sub(max)))
+    } else if max == 0 {
+        command
+    } else {
+        format!("{command}, or a job of at most {}", gpus(max))
+    };
+    Reason::new(format!("{limit}; the job asks {asked}"), change)
+}
+
+fn gpus(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "GPU" } else { "GPUs" })
+}
