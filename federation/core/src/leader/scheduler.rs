@@ -86,7 +86,7 @@ impl Scheduler {
         }
         self.preemption.review(at, state);
         let barred = BarredNodes { jobs: &self.pending_jobs, claims: self.preemption.claims() };
-        self.backfill.review((now, at), state, &barred);
+        self.backfill.review(now, at, state, &barred);
 
         let inputs = self.fair_share_inputs(clock, indexes, peers);
         let (mut capacity, groups) = indexes.for_plan(state);
@@ -245,7 +245,7 @@ impl Scheduler {
         let mut backfill = self.backfill.clone();
         preemption.review(clock.at, view);
         let barred = BarredNodes { jobs: &self.pending_jobs, claims: preemption.claims() };
-        backfill.review((clock.now, clock.at), view, &barred);
+        backfill.review(clock.now, clock.at, view, &barred);
         let inputs = FairShareInputs {
             claims: preemption.claims().to_vec(),
             kept: backfill.kept().cloned(),

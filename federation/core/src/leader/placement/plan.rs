@@ -85,7 +85,7 @@ pub(crate) fn plan(
             Decision::Start { place, charge } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
                 plan.assign(job, pending.spec.nodes, place);
-                queue.took(&charge);
+                queue.placed(&charge);
             }
             // These jobs do not wait for shared capacity, so no node is held, cleared or withheld
             // from peers for them.

@@ -1,27 +1,25 @@
-//! Backfill: nodes are reserved for a job that others would pass over for ever; only jobs that end
-//! in time start there.
+//! Backfill holds nodes for a job that smaller jobs would otherwise starve.
 //!
-//! The first job in the order of turns that waits for room here gets nodes of its own: those that
-//! are forecast to be free for it soonest. Until then only jobs start there that their time limit
-//! ends before the forecast start (Lifka, *The ANL/IBM SP Scheduling System*, 1995). Nobody has to
-//! say how long a job runs: without a limit the forecast is what jobs of the account usually ran,
-//! and a job without one is never let onto nodes that are kept.
+//! The first job in the queue that waits for capacity here holds the nodes that are forecast to be
+//! free soonest. Until then, only jobs whose time limit ends before the forecast start run on them
+//! (Lifka, *The ANL/IBM SP Scheduling System*, 1995). Time limits are optional. Without one, the
+//! forecast uses the account's usual run time, and the job itself never starts on held nodes.
 //!
-//! A job whose start nobody can forecast is passed over until it has waited longer than the site's
-//! patience. Then nodes are kept for it all the same, one job at a time, who waited longest first. Nodes
-//! with a service or an interactive job of which no end is forecast are never reserved.
+//! A job without a forecast start is skipped until it has waited longer than the site's patience.
+//! Then it holds nodes anyway: one job at a time, the longest wait first. Nodes with a service or an
+//! interactive job that has no forecast end are never held.
 //!
 //! # Invariants
-//! * Outside the log: a lost or wrong reservation costs time, and nothing else.
-//! * A job that starts on reserved nodes is over before the forecast start, as far as limits are
-//!   kept.
-//! * Nodes are walked only to choose, which begins at most once in [`CHOSEN_EVERY`], and no more than
-//!   [`WALKED_MAX`] of them in one look: a choice at a large site takes several looks.
+//! * Holds are not in the log. A lost or wrong hold costs only time.
+//! * A job that starts on held nodes ends before the forecast start, if it obeys its time limit.
+//! * Nodes are scanned only to choose a hold, which begins at most once per [`CHOICE_INTERVAL`]. One
+//!   poll scans at most [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
 
 mod node_scan;
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::task::Poll;
 
 use specs::id::{JobId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -31,37 +29,29 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
-use crate::state::{Gpu, Job, State};
-use node_scan::NodeWalk;
+use crate::state::{Job, State};
+use node_scan::NodeScan;
 
-/// How long a job may be passed over, unless the site says otherwise.
+/// The default for how long a job may be skipped.
 pub(crate) const PATIENCE: Millis = Millis(600_000);
-/// Nodes are not chosen more often: it costs as much as there are nodes.
-const CHOSEN_EVERY: Millis = Millis(1_000);
-/// Nodes that are looked at in one look of the leader: some milliseconds.
-const WALKED_MAX: usize = 2_048;
-/// Jobs for which nodes are sought at a time; the first for which there are some gets them.
+/// The minimum time between two choices, each of which is linear in the nodes.
+const CHOICE_INTERVAL: Millis = Millis(1_000);
+/// The maximum number of nodes that one poll of the leader scans. That takes a few milliseconds.
+const SCANNED_MAX: usize = 2_048;
+/// The maximum number of candidates of each kind. The first for which nodes are found holds them.
 const CANDIDATES_MAX: usize = 4;
 
-/// True if the nodes may still come to have what the job asks for: proofs grow old, GPUs fail and
-/// machines change.
-fn may_start(kept: &BackfillHold, at: Timestamp, state: &State, barred: &BarredNodes<'_>) -> bool {
-    let job = state.jobs.get(&kept.job);
-    job.and_then(|job| NodeWalk::new(state, job, barred.of(job.id)))
-        .is_some_and(|walk| walk.finds(state, at, &kept.nodes))
+/// The time by which time limits free the held nodes; none if a job that has to end first has no
+/// limit. Unlike [`BackfillHold::starts_at`], this is not an estimate.
+pub(crate) fn latest_start(state: &State, hold: &BackfillHold, at: Timestamp) -> Option<Timestamp> {
+    let scan = NodeScan::new(state, state.jobs.get(&hold.job)?, BTreeSet::new())?;
+    scan.latest_start(state, at, &hold.nodes)
 }
 
-/// When the time limits of the jobs on the kept nodes free them at the latest; none if a job that has
-/// to end first has no limit. Unlike [`BackfillHold::starts_at`], this is no estimate.
-pub(crate) fn latest_start(state: &State, kept: &BackfillHold, at: Timestamp) -> Option<Timestamp> {
-    let walk = NodeWalk::new(state, state.jobs.get(&kept.job)?, BTreeSet::new())?;
-    walk.latest_start(state, at, &kept.nodes)
-}
-
-/// Nodes on which nothing can be kept for a job.
+/// The nodes that a job cannot hold.
 pub(crate) struct BarredNodes<'a> {
     pub jobs: &'a PendingJobs,
-    /// Where others are stopped for a job: what they free is for that one.
+    /// GPUs that a preemption frees belong to the job that claimed them.
     pub claims: &'a [PendingPreemption],
 }
 
@@ -72,19 +62,19 @@ impl BarredNodes<'_> {
     }
 }
 
-/// The leader's memory of what is kept.
+/// The leader's current hold, and the candidates for the next one.
 #[derive(Debug, Clone)]
 pub(crate) struct Backfill {
     pub(crate) patience: Millis,
-    kept: Option<BackfillHold>,
-    /// Jobs that wait for capacity here, as the last plan saw them: those that have waited too long,
-    /// the longest first; then the next one, and those after it that ask for something else.
+    hold: Option<BackfillHold>,
+    /// Candidates from the last plan that have waited longer than `patience`, the longest first.
     overdue: Vec<JobId>,
+    /// Candidates from the last plan in queue order, one per distinct request.
     next: Vec<JobId>,
-    /// Jobs that wait for capacity, in the order of their turns.
+    /// All jobs that wait for capacity, in queue order.
     waiting: Vec<JobId>,
     chosen_at: Option<Instant>,
-    /// The choice that is being made.
+    /// The choice in progress.
     choice: Option<NodeChoice>,
 }
 
@@ -92,7 +82,7 @@ impl Default for Backfill {
     fn default() -> Self {
         Self {
             patience: PATIENCE,
-            kept: None,
+            hold: None,
             overdue: Vec::new(),
             next: Vec::new(),
             waiting: Vec::new(),
@@ -104,97 +94,84 @@ impl Default for Backfill {
 
 impl Backfill {
     pub(crate) fn kept(&self) -> Option<&BackfillHold> {
-        self.kept.as_ref()
+        self.hold.as_ref()
     }
 
-    /// How many have their turn before the job; none if it does not wait for room.
+    /// The job's position among the jobs that wait for capacity; none if it is not one of them.
     pub(crate) fn before(&self, job: JobId) -> Option<usize> {
         self.waiting.iter().position(|id| *id == job)
     }
 
-    /// Keeps nothing for who has room made for him.
+    /// Drops the jobs for which a preemption is in progress. They need no hold.
     pub(crate) fn leave(&mut self, claims: &[PendingPreemption]) {
-        let is_claimed = |id: &JobId| claims.iter().any(|claim| claim.job == *id);
-        self.kept = self.kept.take().filter(|kept| !is_claimed(&kept.job));
-        self.overdue.retain(|id| !is_claimed(id));
-        self.next.retain(|id| !is_claimed(id));
+        for claim in claims {
+            self.hold.take_if(|hold| hold.job == claim.job);
+            self.overdue.retain(|id| *id != claim.job);
+            self.next.retain(|id| *id != claim.job);
+        }
     }
 
-    /// Before a plan: what is kept, and for whom.
+    /// Before a plan, confirms the current hold or continues to choose another.
     pub(crate) fn review(
         &mut self,
-        (now, at): (Instant, Timestamp),
+        now: Instant,
+        at: Timestamp,
         state: &State,
         barred: &BarredNodes<'_>,
     ) {
-        self.drop_done(at, state);
-        // Access to nodes that an operator reserved meanwhile is decided elsewhere.
-        let is_reserved = |kept: &BackfillHold| {
-            kept.nodes.iter().any(|id| rules::reservation::is_reserved(state, id))
-        };
-        self.kept = self.kept.take().filter(|kept| !is_reserved(kept));
-        let stands = self.kept.as_ref().is_some_and(|kept| {
-            kept.starts_at.is_none_or(|starts_at| at <= starts_at)
-                && may_start(kept, at, state, barred)
-                && (kept.is_overdue || (self.overdue.is_empty() && !self.is_outranked(state, kept)))
+        self.hold.take_if(|hold| !is_needed(hold, at, state));
+        // The rules of reservations decide about nodes that an operator has reserved meanwhile.
+        self.hold
+            .take_if(|hold| hold.nodes.iter().any(|id| rules::reservation::is_reserved(state, id)));
+        let is_valid = self.hold.as_ref().is_some_and(|hold| {
+            hold.starts_at.is_none_or(|starts_at| at <= starts_at)
+                && may_start(hold, at, state, barred)
+                && (hold.is_overdue || (self.overdue.is_empty() && !self.is_outranked(state, hold)))
         });
-        if stands {
+        if is_valid {
             self.choice = None;
             return;
         }
         if self.choice.is_none() {
-            self.choice = self.begin(now, at, state);
+            self.choice = self.begin_choice(now, at, state);
         }
         if let Some(choice) = &mut self.choice
-            && let Some(chosen) = choice.go_on(state, barred, WALKED_MAX)
+            && let Poll::Ready(chosen) = choice.resume(state, barred, SCANNED_MAX)
         {
-            self.kept = chosen;
+            self.hold = chosen;
             self.choice = None;
         }
     }
 
-    /// For whom nodes are to be sought; none if it is too early, or for nobody.
-    fn begin(&mut self, now: Instant, at: Timestamp, state: &State) -> Option<NodeChoice> {
-        if self.chosen_at.is_some_and(|chosen| now.since(chosen) < CHOSEN_EVERY) {
+    /// None if the last choice was too recent, or if there is no candidate.
+    fn begin_choice(&mut self, now: Instant, at: Timestamp, state: &State) -> Option<NodeChoice> {
+        if self.chosen_at.is_some_and(|chosen| now.since(chosen) < CHOICE_INTERVAL) {
             return None;
         }
-        // A job keeps its reserved nodes, unless another has waited too long.
-        let held = self.kept.as_ref().filter(|kept| !self.is_outranked(state, kept));
-        let held = held.map(|kept| (kept.job, kept.is_overdue));
-        let overdue = self.overdue.iter().map(|job| (*job, true));
-        let mut candidates: VecDeque<(JobId, bool)> =
-            held.filter(|(_, overdue)| *overdue).into_iter().collect();
-        candidates.extend(overdue);
-        candidates.extend(held);
-        candidates.extend(self.next.iter().map(|job| (*job, false)));
+        // The current holder comes first, unless another job is overdue and the holder is not.
+        let holder = self.hold.as_ref().filter(|hold| !self.is_outranked(state, hold));
+        let holder = holder.map(|hold| Candidate { job: hold.job, is_overdue: hold.is_overdue });
+        let mut candidates = VecDeque::new();
+        candidates.extend(holder.filter(|holder| holder.is_overdue));
+        candidates.extend(self.overdue.iter().map(|&job| Candidate { job, is_overdue: true }));
+        candidates.extend(holder);
+        candidates.extend(self.next.iter().map(|&job| Candidate { job, is_overdue: false }));
         if candidates.is_empty() {
-            self.kept = None;
+            self.hold = None;
             return None;
         }
         self.chosen_at = Some(now);
-        Some(NodeChoice { at, candidates, walk: None })
+        Some(NodeChoice { at, candidates, scan: None })
     }
 
-    /// Another waits that goes before it whatever it is due.
-    fn is_outranked(&self, state: &State, kept: &BackfillHold) -> bool {
-        let priority = |id: &JobId| state.jobs.get(id).map(|job| job.queue_key().rank);
-        let next = self.next.first().and_then(priority);
-        !kept.is_overdue && next.is_some_and(|next| Some(next) < priority(&kept.job))
+    /// True if a job of higher priority waits, and the holder is not overdue.
+    fn is_outranked(&self, state: &State, hold: &BackfillHold) -> bool {
+        let next = self.next.first().and_then(|id| state.jobs.get(id));
+        let (Some(next), Some(holder)) = (next, state.jobs.get(&hold.job)) else { return false };
+        !hold.is_overdue && next.queue_key().rank < holder.queue_key().rank
     }
 
-    /// Forgets a reservation that is not needed any more.
-    fn drop_done(&mut self, at: Timestamp, state: &State) {
-        let Some(kept) = &self.kept else { return };
-        let job = state.jobs.get(&kept.job);
-        let waits = job.filter(|job| has_turns(job, at));
-        let open = |job: &Job| PlannedUse::default().closed(state, job, &job.spec()).is_ok();
-        if waits.is_some_and(open) {
-            return;
-        }
-        self.kept = None;
-    }
-
-    /// After a plan: who waits for room here.
+    /// After a plan, records the jobs that wait for capacity and picks the candidates.
     pub(crate) fn see(
         &mut self,
         now: Instant,
@@ -203,74 +180,94 @@ impl Backfill {
         waiting: Vec<JobId>,
         pending_jobs: &PendingJobs,
     ) {
-        let kept = self.kept.as_ref().map(|kept| kept.job);
-        let others = || {
-            let others = waiting.iter().filter(|id| Some(**id) != kept);
-            others.filter_map(|id| pending_jobs.get(*id).map(|seen| (*id, seen)))
-        };
-        let could_stand = |(_, PendingJob { spec, .. }): &(JobId, &PendingJob)| {
-            fits::may_be_here(state, spec) && capacity.could_hold(spec)
-        };
+        let holder = self.hold.as_ref().map(|hold| hold.job);
+        let others = waiting.iter().filter(|id| Some(**id) != holder);
+        let others = others.filter_map(|id| Some((*id, pending_jobs.get(*id)?)));
         let mut asks = BTreeSet::new();
-        let first = others().filter(|(_, seen)| asks.insert(seen.ask.clone()));
-        let able = first.filter(could_stand).take(CANDIDATES_MAX);
-        self.next = able.map(|(id, _)| id).collect();
-        let mut late: Vec<(JobId, &PendingJob)> =
-            others().filter(|(_, seen)| now.since(seen.since) >= self.patience).collect();
-        late.sort_unstable_by_key(|(id, seen)| (seen.since, *id));
-        let late = late.into_iter().filter(could_stand).map(|(id, _)| id);
-        self.overdue = late.take(CANDIDATES_MAX).collect();
+        let distinct = others.clone().filter(|(_, pending)| asks.insert(&pending.ask));
+        self.next = first_candidates(state, capacity, distinct);
+        let mut overdue: Vec<(JobId, &PendingJob)> =
+            others.filter(|(_, pending)| now.since(pending.since) >= self.patience).collect();
+        overdue.sort_unstable_by_key(|(id, pending)| (pending.since, *id));
+        self.overdue = first_candidates(state, capacity, overdue.into_iter());
         self.waiting = waiting;
     }
 }
 
-/// True if the job is queued and does not rest: without a turn nothing could be left to it.
-fn has_turns(job: &Job, at: Timestamp) -> bool {
+/// The first few of the jobs that this site could ever run.
+fn first_candidates<'a>(
+    state: &State,
+    capacity: &Capacity,
+    jobs: impl Iterator<Item = (JobId, &'a PendingJob)>,
+) -> Vec<JobId> {
+    jobs.filter(|(_, job)| fits::may_be_here(state, &job.spec) && capacity.could_hold(&job.spec))
+        .map(|(id, _)| id)
+        .take(CANDIDATES_MAX)
+        .collect()
+}
+
+/// True if the holder still waits for capacity, rather than for its quota or its next attempt.
+fn is_needed(hold: &BackfillHold, at: Timestamp, state: &State) -> bool {
+    state.jobs.get(&hold.job).is_some_and(|job| {
+        is_schedulable(job, at) && PlannedUse::default().closed(state, job, &job.spec()).is_ok()
+    })
+}
+
+/// True if the held nodes can still meet the job's request: proofs expire, GPUs fail and machines
+/// change.
+fn may_start(hold: &BackfillHold, at: Timestamp, state: &State, barred: &BarredNodes<'_>) -> bool {
+    let Some(job) = state.jobs.get(&hold.job) else { return false };
+    NodeScan::new(state, job, barred.of(job.id))
+        .is_some_and(|scan| scan.fits_on(state, at, &hold.nodes))
+}
+
+/// True if the job is queued and not backing off. A plan holds nodes only for jobs that it visits.
+fn is_schedulable(job: &Job, at: Timestamp) -> bool {
     job.is_queued() && job.rests(at) == Millis::ZERO
 }
 
-fn may_come_free(gpu: &Gpu) -> bool {
-    gpu.grant.is_none() && gpu.is_fit()
+/// A job that might hold nodes.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    job: JobId,
+    is_overdue: bool,
 }
 
-/// A choice of nodes that may take several looks.
+/// A choice of nodes, which may take several polls.
 #[derive(Debug, Clone)]
 struct NodeChoice {
-    /// When it began; what ends is forecast from then.
+    /// When the choice began. All forecasts are made for this time.
     at: Timestamp,
-    /// For whom nodes are sought, and whether each has waited too long. The first for whom there are
-    /// some gets them.
-    candidates: VecDeque<(JobId, bool)>,
-    /// Through the nodes, for the first of them.
-    walk: Option<NodeWalk>,
+    /// The first candidate for which nodes are found holds them.
+    candidates: VecDeque<Candidate>,
+    /// The unfinished scan for the first candidate.
+    scan: Option<NodeScan>,
 }
 
 impl NodeChoice {
-    /// Looks at no more than so many nodes. None until it is made.
-    #[expect(clippy::option_option, reason = "it may be made, and for nobody")]
-    fn go_on(
+    /// Scans at most `budget` nodes. The result is none if no candidate can hold nodes.
+    fn resume(
         &mut self,
         state: &State,
         barred: &BarredNodes<'_>,
-        mut nodes: usize,
-    ) -> Option<Option<BackfillHold>> {
-        while let Some((id, is_overdue)) = self.candidates.front().copied() {
-            // The last plan may be older than what was agreed since.
-            let job = state.jobs.get(&id).filter(|job| has_turns(job, self.at));
-            let walk = self.walk.take();
-            let walk = walk.or_else(|| NodeWalk::new(state, job?, barred.of(id)));
-            if let (Some(job), Some(mut walk)) = (job, walk) {
-                if !walk.go_on(state, self.at, &mut nodes) {
-                    self.walk = Some(walk);
-                    return None;
+        mut budget: usize,
+    ) -> Poll<Option<BackfillHold>> {
+        while let Some(Candidate { job: id, is_overdue }) = self.candidates.front().copied() {
+            // The state may have changed since the last plan.
+            let job = state.jobs.get(&id).filter(|job| is_schedulable(job, self.at));
+            let scan = self.scan.take().or_else(|| NodeScan::new(state, job?, barred.of(id)));
+            if let (Some(job), Some(mut scan)) = (job, scan) {
+                if !scan.resume(state, self.at, &mut budget) {
+                    self.scan = Some(scan);
+                    return Poll::Pending;
                 }
-                if let Some(kept) = walk.kept(job.id, is_overdue) {
-                    return Some(Some(kept));
+                if let Some(hold) = scan.into_hold(job.id, is_overdue) {
+                    return Poll::Ready(Some(hold));
                 }
             }
             self.candidates.pop_front();
         }
-        Some(None)
+        Poll::Ready(None)
     }
 }
 

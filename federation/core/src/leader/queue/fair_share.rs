@@ -1,21 +1,21 @@
-//! The order of turns: the higher priority; then the account furthest below its fair share; then
-//! the earlier admission.
+//! The queue order: higher priority first, then the account furthest below its fair share, then the
+//! earlier admission.
 //!
-//! An account's share is the largest share of any class that it holds (Ghodsi et al., *Dominant
-//! Resource Fairness*, NSDI 2011), here and at peers, together with its recent use, by its weight.
-//! Accounts are compared level by level, organisations first, so that no organisation gets more by
-//! having more projects. Below its guarantee an account goes before all that are above theirs.
+//! An account's share is its largest share of any GPU class (Ghodsi et al., *Dominant Resource
+//! Fairness*, NSDI 2011), here and at peers, including recent use, divided by its weight. Accounts
+//! are compared level by level, organisations first, so that more projects do not gain an
+//! organisation more GPUs. An account below its guarantee comes before all that have reached theirs.
 //!
-//! Jobs that are alike are looked at as a group ([`crate::leader::queue::job_groups`]). Once a job has found no place, so
-//! many more of its group have turns as are needed to tell how much is wanted; then the group is left
-//! out, and the account's other jobs have theirs. A group that quota or its array holds back is left
-//! out at once.
+//! Equal jobs are visited as a group ([`super::job_groups`]). After one of them did not fit, the plan
+//! visits enough further jobs of the group to measure the demand. Then it skips the group and
+//! continues with the account's other jobs. A group that is over its quota or its array's limit is
+//! skipped at once.
 //!
 //! # Invariants
-//! * A turn costs the logarithm of the number of accounts and of jobs, however many wait.
-//! * An account that is given GPUs stands further back at once, within the same plan.
-//! * A plan looks at a bounded number of jobs. If there are more groups than that, each plan looks at
-//!   some of the others, so that every group has its turn.
+//! * A visit takes time logarithmic in the number of accounts and jobs.
+//! * An account that receives GPUs moves back at once, within the same plan.
+//! * A plan visits a bounded number of jobs. If there are more groups, each plan also visits some of
+//!   the remaining ones, so that every group is visited eventually.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -32,48 +32,48 @@ use crate::state::charge::{Charge, GpuUse, UseKey};
 use crate::state::index::QueueKey;
 use crate::state::{Job, State};
 
-/// Shares are counted in parts of this.
+/// The fixed-point value of a share of 100 %.
 const WHOLE: u64 = 1 << 20;
-/// Misses after which an account's further jobs are left for the next plan, if others wait.
+/// The least number of misses after which an account's further jobs are deferred to the next plan.
 const MISSES_MIN: usize = 16;
-/// Most groups of one plan that quota or their arrays hold back. Each costs little.
+/// The maximum number of groups over their quota or array limit that a plan visits. Each is cheap.
 const BARRED_MAX: usize = 4_096;
-/// Groups that a plan looks at beyond the others, if it does not reach all.
-const FURTHER_MAX: usize = 64;
+/// The number of extra groups that a plan visits if it does not reach all of them.
+const EXTRA_GROUPS_MAX: usize = 64;
 
-/// The inputs of the order, beside the agreed state.
+/// The inputs of a plan other than the agreed state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FairShareInputs {
     pub now: Instant,
     pub at: Timestamp,
-    /// Since when this leader leads.
+    /// When this leader was elected.
     pub reign: Instant,
-    /// GPUs of each class, here and at peers.
+    /// The GPUs of each class, here and at peers.
     pub capacity: BTreeMap<GpuClass, u64>,
-    /// For whom room is being made; they have their turns first, in this order.
+    /// Preemptions in progress. Their jobs come first in the queue, in this order.
     pub claims: Vec<PendingPreemption>,
-    /// The nodes reserved for a job, which has its turn next.
+    /// The nodes that backfill holds. Their job comes next.
     pub kept: Option<BackfillHold>,
-    /// GPUs that come free here soon.
+    /// The GPUs that become free here soon.
     pub soon: FreeSoon,
-    /// Most groups that are looked at, and most jobs beside the first of each that found no place.
+    /// The maximum number of groups to visit, and also of further jobs from groups that did not fit.
     pub looks: usize,
 }
 
-/// How near an account is to what it is due; the least goes first.
+/// How close an account is to its entitlement. The smallest key comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ShareKey {
-    /// It has all that it is guaranteed.
+    /// True if the account has all that it is guaranteed.
     borrows: bool,
-    /// The share of its dominant class, by its weight.
+    /// Its share of its dominant class, divided by its weight.
     share: u64,
 }
 
-/// An account among its siblings, or the jobs that are its own among the accounts below it.
+/// An entry in the account tree: a sub-account, or (`is_own`) the parent account's own jobs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Child {
     standing: ShareKey,
-    /// When the job was admitted that would be next.
+    /// When its next job was admitted.
     age: Revision,
     account: AccountId,
     is_own: bool,
@@ -84,136 +84,165 @@ struct Child {
 struct AccountQueue {
     next: QueueKey,
     group: GroupId,
-    /// The last first job of a group that has, or had, its turn.
+    /// The head of the latest group that was reached.
     head: QueueKey,
-    /// Groups of which a job found no place, and jobs of such groups that had a turn as well.
+    /// The number of groups with a job that did not fit.
     misses: usize,
+    /// The number of further jobs from those groups that did not fit either.
     repeats: usize,
 }
 
-/// The result of a job's turn.
+/// The result of visiting a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TurnResult {
+enum Visit {
     Placed,
+    /// The job did not fit.
     Missed,
-    /// Quota or its array holds it back, whatever room there is.
+    /// The job is over its quota or its array's limit.
     Barred,
-    /// It had its turn before.
-    Passed,
+    /// The job was visited before, or is backing off.
+    Skipped,
 }
 
-/// Gives queued jobs, one at a time, in the order of their turns.
-pub(crate) struct FairShareQueue<'a> {
-    state: &'a State,
-    order: &'a FairShareInputs,
-    groups: &'a JobGroups,
-    /// For whom something is kept, and how many of them had their turns.
-    ahead: Vec<JobId>,
-    had: usize,
-    /// How many more turns there are: for groups, for jobs like one that found no place, and for those
-    /// that quota holds back.
-    left: usize,
+/// The visits that a plan has left.
+#[derive(Debug, Clone, Copy)]
+struct VisitBudget {
+    /// For placed jobs, and for the first miss of each group.
+    jobs: usize,
+    /// For further misses of those groups.
     repeats: usize,
     barred: usize,
-    /// Groups that had a turn, and whether a job of each found no place.
-    looked: BTreeMap<GroupId, bool>,
-    /// The next job of each group that goes on.
-    more: BTreeMap<QueueKey, GroupId>,
-    /// Some jobs are left for the next plan.
-    leaves: bool,
-    /// So are whole groups. A few of them have a turn, from this key on.
-    leaves_groups: bool,
-    from: Option<QueueKey>,
-    walked: usize,
-    further: usize,
-    /// Where the next priority begins.
-    rest: Option<(&'a QueueKey, GroupId)>,
-    own: BTreeMap<AccountId, AccountQueue>,
-    /// For each account, none for the root, those below it that have jobs.
-    below: BTreeMap<Option<AccountId>, BTreeSet<Child>>,
-    /// The entry of each in its parent's set.
+    /// For groups beyond the regular order.
+    extra_groups: usize,
+}
+
+/// The part of the queue that a plan leaves to the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Deferred {
+    Nothing,
+    /// Further jobs of visited groups.
+    Jobs,
+    Groups,
+}
+
+/// Yields the queued jobs in queue order, for one plan.
+pub(crate) struct FairShareQueue<'a> {
+    state: &'a State,
+    inputs: &'a FairShareInputs,
+    groups: &'a JobGroups,
+    /// The jobs that hold or claim nodes. They come first.
+    holders: Vec<JobId>,
+    holders_visited: usize,
+    budget: VisitBudget,
+    /// The visited groups, and whether a job of each did not fit.
+    visited: BTreeMap<GroupId, bool>,
+    /// The next job of each group that continues.
+    continued: BTreeMap<QueueKey, GroupId>,
+    deferred: Deferred,
+    /// Extra groups are visited after this key, wrapping around.
+    cursor: Option<QueueKey>,
+    cursor_steps: usize,
+    /// The first job of the next priority.
+    next_priority: Option<(&'a QueueKey, GroupId)>,
+    accounts: BTreeMap<AccountId, AccountQueue>,
+    /// For each account, and `None` for the root, its children that have jobs.
+    children: BTreeMap<Option<AccountId>, BTreeSet<Child>>,
+    /// Each entry of `children`, by account and `is_own`.
     entries: BTreeMap<(AccountId, bool), Child>,
-    /// GPUs that the plan has given so far.
+    /// The GPUs that the plan has allocated so far.
     taken: BTreeMap<UseKey, GpuUse>,
+    /// The account of the last job, until the result of its visit is known.
     last: Option<AccountId>,
 }
 
 impl<'a> FairShareQueue<'a> {
-    /// `from` is where the last plan's turns ended ([`FairShareQueue::end`]).
+    /// `cursor` is the last plan's [`FairShareQueue::end`].
     pub(crate) fn new(
         state: &'a State,
-        order: &'a FairShareInputs,
+        inputs: &'a FairShareInputs,
         groups: &'a JobGroups,
-        from: Option<QueueKey>,
+        cursor: Option<QueueKey>,
     ) -> Self {
-        let claims = order.claims.iter().map(|claim| claim.job);
-        let mut ahead: Vec<JobId> = claims.collect();
-        ahead.extend(order.kept.as_ref().map(|kept| kept.job).filter(|id| !ahead.contains(id)));
+        let mut holders: Vec<JobId> = inputs.claims.iter().map(|claim| claim.job).collect();
+        holders
+            .extend(inputs.kept.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
         Self {
             state,
-            order,
+            inputs,
             groups,
-            ahead,
-            had: 0,
-            left: order.looks,
-            repeats: order.looks,
-            barred: BARRED_MAX,
-            looked: BTreeMap::new(),
-            more: BTreeMap::new(),
-            leaves: false,
-            leaves_groups: false,
-            from,
-            walked: 0,
-            further: FURTHER_MAX,
-            rest: groups.first_head(),
-            own: BTreeMap::new(),
-            below: BTreeMap::new(),
+            holders,
+            holders_visited: 0,
+            budget: VisitBudget {
+                jobs: inputs.looks,
+                repeats: inputs.looks,
+                barred: BARRED_MAX,
+                extra_groups: EXTRA_GROUPS_MAX,
+            },
+            visited: BTreeMap::new(),
+            continued: BTreeMap::new(),
+            deferred: Deferred::Nothing,
+            cursor,
+            cursor_steps: 0,
+            next_priority: groups.first_head(),
+            accounts: BTreeMap::new(),
+            children: BTreeMap::new(),
             entries: BTreeMap::new(),
             taken: BTreeMap::new(),
             last: None,
         }
     }
 
-    /// The next job. That it is asked for again tells that the last one was not placed.
+    /// The next job. The previous one counts as a miss, unless [`Self::placed`] or [`Self::bar`] was
+    /// called for it.
     pub(crate) fn next(&mut self) -> Option<&'a Job> {
         if let Some(last) = self.last.take() {
-            self.step(&last, TurnResult::Missed);
+            self.advance(&last, Visit::Missed);
         }
-        while let Some(id) = self.ahead.get(self.had) {
-            self.had += 1;
-            let job = self.state.jobs.get(id);
-            let has_turn =
-                |job: &&Job| self.state.queue.contains(&job.queue_key()) && !self.rests(job);
-            if let Some(job) = job.filter(has_turn) {
+        while let Some(id) = self.holders.get(self.holders_visited) {
+            self.holders_visited += 1;
+            if let Some(job) = self.state.jobs.get(id)
+                && self.state.queue.contains(&job.queue_key())
+                && !self.is_backing_off(job)
+            {
                 return Some(job);
             }
         }
-        while self.left > 0 && self.barred > 0 {
-            if self.own.is_empty() && !self.open_rank() {
-                return self.next_further();
+        while self.budget.jobs > 0 && self.budget.barred > 0 {
+            if self.accounts.is_empty() && !self.load_next_priority() {
+                return self.next_extra_group();
             }
-            let Some(account) = self.first() else {
-                self.own.clear();
+            let Some(account) = self.first_account() else {
+                self.accounts.clear();
                 continue;
             };
-            let job = self.own.get(&account).and_then(|own| self.state.jobs.get(&own.next.job));
-            match job.filter(|job| !self.ahead.contains(&job.id) && !self.rests(job)) {
+            let job =
+                self.accounts.get(&account).and_then(|own| self.state.jobs.get(&own.next.job));
+            match job.filter(|job| !self.holders.contains(&job.id) && !self.is_backing_off(job)) {
                 Some(job) => {
                     self.last = Some(account);
                     return Some(job);
                 }
-                None => self.step(&account, TurnResult::Passed),
+                None => self.advance(&account, Visit::Skipped),
             }
         }
-        (self.leaves, self.leaves_groups) = (true, true);
-        self.next_further()
+        self.deferred = Deferred::Groups;
+        self.next_extra_group()
     }
 
-    /// Quota holds the last job back, whatever room there is.
-    pub(crate) fn bar(&mut self, bound: &QuotaExceeded) {
+    /// Reports that the last job was placed and uses `charge`.
+    pub(crate) fn placed(&mut self, charge: &Charge) {
+        take(&mut self.taken, charge);
+        if let Some(last) = self.last.take() {
+            self.advance(&last, Visit::Placed);
+        }
+        self.reorder(&charge.account, true);
+    }
+
+    /// Reports that the last job is over its quota.
+    pub(crate) fn bar(&mut self, limit: &QuotaExceeded) {
         let Some(last) = self.last.take() else { return };
-        // Every job asks for a GPU, or for a part of one.
-        let is_full = match bound {
+        // Every job requests at least a fraction of a GPU, so a full account can start none.
+        let is_full = match limit {
             QuotaExceeded::Account { class: None, max, milli, .. } => {
                 *milli >= u64::from(max.0) * 1_000
             }
@@ -222,187 +251,186 @@ impl<'a> FairShareQueue<'a> {
             | QuotaExceeded::Closed { .. } => false,
         };
         if is_full {
-            self.barred = self.barred.saturating_sub(1);
-            self.own.remove(&last);
-            self.refresh(&last, false);
+            self.budget.barred = self.budget.barred.saturating_sub(1);
+            self.accounts.remove(&last);
+            self.reorder(&last, false);
         } else {
-            self.step(&last, TurnResult::Barred);
+            self.advance(&last, Visit::Barred);
         }
     }
 
-    /// A group that this plan would not look at otherwise.
-    fn next_further(&mut self) -> Option<&'a Job> {
-        while self.leaves_groups && self.further > 0 && self.walked < self.groups.len() {
-            self.walked += 1;
-            let next = self.from.as_ref().and_then(|from| self.groups.head_after(from));
+    /// True if a queued job may not have been visited.
+    pub(crate) fn leaves_some(&self) -> bool {
+        self.deferred != Deferred::Nothing
+    }
+
+    /// The key after which the next plan visits groups that this one did not reach.
+    pub(crate) fn end(self) -> Option<QueueKey> {
+        self.cursor
+    }
+
+    /// The first job of a group that the regular order did not reach.
+    fn next_extra_group(&mut self) -> Option<&'a Job> {
+        while self.deferred == Deferred::Groups
+            && self.budget.extra_groups > 0
+            && self.cursor_steps < self.groups.len()
+        {
+            self.cursor_steps += 1;
+            let next = self.cursor.as_ref().and_then(|cursor| self.groups.head_after(cursor));
             let (key, group) = next.or_else(|| self.groups.first_head())?;
-            self.from = Some(key.clone());
-            let rests = self.state.jobs.get(&key.job).is_some_and(|job| self.rests(job));
-            if rests || self.looked.contains_key(&group) || self.ahead.contains(&key.job) {
+            self.cursor = Some(key.clone());
+            let job = self.state.jobs.get(&key.job);
+            if job.is_some_and(|job| self.is_backing_off(job))
+                || self.visited.contains_key(&group)
+                || self.holders.contains(&key.job)
+            {
                 continue;
             }
-            self.further -= 1;
-            self.looked.insert(group, true);
-            return self.state.jobs.get(&key.job);
+            self.budget.extra_groups -= 1;
+            self.visited.insert(group, true);
+            return job;
         }
         None
     }
 
-    /// True if the job's next try is not due yet.
-    fn rests(&self, job: &Job) -> bool {
-        job.rests(self.order.at) > Millis::ZERO
+    /// True if the job's next attempt is not due yet.
+    fn is_backing_off(&self, job: &Job) -> bool {
+        job.rests(self.inputs.at) > Millis::ZERO
     }
 
-    /// True if a job may wait that had no turn.
-    pub(crate) fn leaves_some(&self) -> bool {
-        self.leaves
-    }
-
-    /// From where on the next plan looks at groups that this one did not reach.
-    pub(crate) fn end(self) -> Option<QueueKey> {
-        self.from
-    }
-
-    /// The last job was placed, and holds this.
-    pub(crate) fn took(&mut self, charge: &Charge) {
-        take(&mut self.taken, charge);
-        if let Some(last) = self.last.take() {
-            self.step(&last, TurnResult::Placed);
-        }
-        self.refresh(&charge.account, true);
-    }
-
-    /// Takes in the accounts that have jobs of the next priority. False if there are none.
-    fn open_rank(&mut self) -> bool {
-        let Some(first) = self.rest.take() else { return false };
-        self.below.clear();
+    /// Loads the accounts that have jobs of the next priority. Returns false if there are none.
+    fn load_next_priority(&mut self) -> bool {
+        let Some(first) = self.next_priority.take() else { return false };
+        self.children.clear();
         self.entries.clear();
         let rank = first.0.rank;
         let mut next = Some(first);
         while let Some((key, group)) = next.take() {
             if key.rank != rank {
-                self.rest = Some((key, group));
+                self.next_priority = Some((key, group));
                 break;
             }
             next = self.groups.head_after(&key.last_of_account());
-            let account = key.account.clone();
-            let key = key.clone();
-            let own = AccountQueue { next: key.clone(), group, head: key, misses: 0, repeats: 0 };
-            self.own.insert(account, own);
+            let own =
+                AccountQueue { next: key.clone(), group, head: key.clone(), misses: 0, repeats: 0 };
+            self.accounts.insert(key.account.clone(), own);
         }
-        let accounts: Vec<AccountId> = self.own.keys().cloned().collect();
+        let accounts: Vec<AccountId> = self.accounts.keys().cloned().collect();
         for account in accounts {
-            self.refresh(&account, false);
+            self.reorder(&account, false);
         }
         true
     }
 
-    /// The account whose turn it is.
-    fn first(&self) -> Option<AccountId> {
-        let mut at = None;
+    /// The account whose job comes next.
+    fn first_account(&self) -> Option<AccountId> {
+        let mut parent = None;
         loop {
-            let child = self.below.get(&at)?.first()?;
+            let child = self.children.get(&parent)?.first()?;
             if child.is_own {
                 return Some(child.account.clone());
             }
-            at = Some(child.account.clone());
+            parent = Some(child.account.clone());
         }
     }
 
-    /// The account's next job has had its turn.
-    fn step(&mut self, account: &AccountId, came: TurnResult) {
-        let most = (self.order.looks / self.own.len().max(1)).max(MISSES_MIN);
-        let Some(mut own) = self.own.remove(account) else { return };
-        if self.more.remove(&own.next).is_none() {
+    /// Moves on to the account's next job.
+    fn advance(&mut self, account: &AccountId, visit: Visit) {
+        let misses_max = (self.inputs.looks / self.accounts.len().max(1)).max(MISSES_MIN);
+        let Some(mut own) = self.accounts.remove(account) else { return };
+        if self.continued.remove(&own.next).is_none() {
             own.head = own.next.clone();
         }
-        if self.count(&mut own, came, most)
+        if self.count(&mut own, visit, misses_max)
             && let Some(alike) = self.groups.next_alike(&own.next, own.group)
         {
-            self.more.insert(alike.clone(), own.group);
+            self.continued.insert(alike.clone(), own.group);
         }
         if let Some((next, group)) = self.next_of(&own) {
-            if own.misses < most {
-                (own.next, own.group) = (next, group);
-                self.own.insert(account.clone(), own);
+            if own.misses < misses_max {
+                self.accounts.insert(account.clone(), AccountQueue { next, group, ..own });
             } else {
-                (self.leaves, self.leaves_groups) = (true, true);
+                self.deferred = Deferred::Groups;
             }
         }
-        self.refresh(account, false);
+        self.reorder(account, false);
     }
 
-    /// Counts a turn. Returns true if the next job of the same group has a turn, too.
-    fn count(&mut self, own: &mut AccountQueue, came: TurnResult, most: usize) -> bool {
-        let has_missed = self.looked.get(&own.group).copied().unwrap_or(false);
-        match came {
-            TurnResult::Passed => return true,
-            TurnResult::Barred => {
-                self.barred = self.barred.saturating_sub(1);
-                self.looked.insert(own.group, true);
+    /// Counts a visit against the budget. Returns true if the group continues with its next job.
+    fn count(&mut self, own: &mut AccountQueue, visit: Visit, misses_max: usize) -> bool {
+        let has_missed = self.visited.get(&own.group).copied().unwrap_or(false);
+        match visit {
+            Visit::Skipped => return true,
+            Visit::Barred => {
+                self.budget.barred = self.budget.barred.saturating_sub(1);
+                self.visited.insert(own.group, true);
                 return false;
             }
-            TurnResult::Placed => {
-                self.left = self.left.saturating_sub(1);
-                self.looked.insert(own.group, has_missed);
+            Visit::Placed => {
+                self.budget.jobs = self.budget.jobs.saturating_sub(1);
+                self.visited.insert(own.group, has_missed);
                 return true;
             }
-            TurnResult::Missed if has_missed => {
+            Visit::Missed if has_missed => {
                 own.repeats += 1;
-                self.repeats = self.repeats.saturating_sub(1);
+                self.budget.repeats = self.budget.repeats.saturating_sub(1);
             }
-            TurnResult::Missed => {
+            Visit::Missed => {
                 own.misses += 1;
-                self.left = self.left.saturating_sub(1);
-                self.looked.insert(own.group, true);
+                self.budget.jobs = self.budget.jobs.saturating_sub(1);
+                self.visited.insert(own.group, true);
             }
         }
-        let goes_on = own.repeats < most && self.repeats > 0;
-        self.leaves |= !goes_on;
-        goes_on
+        let continues = own.repeats < misses_max && self.budget.repeats > 0;
+        if !continues {
+            self.deferred = self.deferred.max(Deferred::Jobs);
+        }
+        continues
     }
 
-    /// The next job of the same account and priority: the first of a group, or one of a group that goes
-    /// on.
+    /// The next job of the same account and priority: the head of a new group, or the next job of a
+    /// group that continues.
     fn next_of(&self, own: &AccountQueue) -> Option<(QueueKey, GroupId)> {
         let first = own.next.first_of_account();
         let last = own.next.last_of_account();
         let head = self.groups.head_after(&own.head).filter(|(key, _)| **key <= last);
-        let more = self.more.range(first..=last).next().map(|(key, group)| (key, *group));
-        head.into_iter().chain(more).min().map(|(key, group)| (key.clone(), group))
+        let continued = self.continued.range(first..=last).next().map(|(key, group)| (key, *group));
+        head.into_iter().chain(continued).min().map(|(key, group)| (key.clone(), group))
     }
 
-    /// Puts the account, and those above it, where they stand. `has_more` tells that they hold more
-    /// than when they were last put.
-    fn refresh(&mut self, account: &AccountId, has_more: bool) {
+    /// Updates the positions of the account and its ancestors in the tree. Their shares are
+    /// recomputed only if `use_changed`.
+    fn reorder(&mut self, account: &AccountId, use_changed: bool) {
         let mut line: Vec<AccountId> = account.line().collect();
-        let age = self.own.get(account).map(|own| own.next.order);
-        self.put(Some(account.clone()), account, true, (age, has_more));
+        let age = self.accounts.get(account).map(|own| own.next.order);
+        self.update_child(Some(account.clone()), account, true, age, use_changed);
         while let Some(account) = line.pop() {
-            let first = self.below.get(&Some(account.clone())).and_then(BTreeSet::first);
+            let first = self.children.get(&Some(account.clone())).and_then(BTreeSet::first);
             let age = first.map(|child| child.age);
-            self.put(line.last().cloned(), &account, false, (age, has_more));
+            self.update_child(line.last().cloned(), &account, false, age, use_changed);
         }
     }
 
-    /// Enters a child with that age; none takes it out.
-    fn put(
+    /// Reinserts a child with a new `age`, or removes it if that is none.
+    fn update_child(
         &mut self,
         parent: Option<AccountId>,
         account: &AccountId,
         is_own: bool,
-        (age, has_more): (Option<Revision>, bool),
+        age: Option<Revision>,
+        use_changed: bool,
     ) {
         let key = (account.clone(), is_own);
-        let siblings = self.below.entry(parent).or_default();
+        let siblings = self.children.entry(parent).or_default();
         let old = self.entries.remove(&key);
         if let Some(old) = &old {
             siblings.remove(old);
         }
         let Some(age) = age else { return };
-        let known = old.filter(|_| !has_more).map(|old| old.standing);
-        let standing =
-            known.unwrap_or_else(|| standing(self.state, self.order, &self.taken, account));
+        let standing = match old {
+            Some(old) if !use_changed => old.standing,
+            Some(_) | None => standing(self.state, self.inputs, &self.taken, account),
+        };
         let child = Child { standing, age, account: account.clone(), is_own };
         siblings.insert(child.clone());
         self.entries.insert(key, child);
@@ -411,28 +439,26 @@ impl<'a> FairShareQueue<'a> {
 
 fn standing(
     state: &State,
-    order: &FairShareInputs,
+    inputs: &FairShareInputs,
     taken: &BTreeMap<UseKey, GpuUse>,
     account: &AccountId,
 ) -> ShareKey {
-    let holds = |class: Option<GpuClass>| {
-        let key = UseKey { account: account.clone(), class };
-        held_beside(state, &key, taken)
-    };
     let quota = state.quotas.get(account);
-    let is_under = |limit: &Limit| holds(limit.class.clone()) < limit.guaranteed;
-    let borrows = !quota
-        .iter()
-        .flat_map(|quota| &quota.limits)
-        .any(|limit| is_due(state, account, limit.class.as_ref(), is_under).unwrap_or(false));
+    let is_below_guarantee = quota.iter().flat_map(|quota| &quota.limits).any(|limit| {
+        let is_due = is_due(state, account, limit.class.as_ref(), |limit: &Limit| {
+            let key = UseKey { account: account.clone(), class: limit.class.clone() };
+            held_beside(state, &key, taken) < limit.guaranteed
+        });
+        is_due.unwrap_or(false)
+    });
     let recent = state.recent.get(account);
-    let share = order.capacity.iter().map(|(class, gpus)| {
-        let lately = recent.map_or(0, |it| it.lately_milli(class, order.at));
+    let shares = inputs.capacity.iter().map(|(class, gpus)| {
+        let recent_milli = recent.map_or(0, |recent| recent.lately_milli(class, inputs.at));
         let key = UseKey { account: account.clone(), class: Some(class.clone()) };
         let held = exact_use(state, &key, taken).gpus(state.version);
-        let milli = u64::from(held.0) * 1_000 + lately;
+        let milli = u64::from(held.0) * 1_000 + recent_milli;
         milli.saturating_mul(WHOLE) / gpus.saturating_mul(1_000).max(1)
     });
     let weight = u64::from(quota.map_or(Quota::WEIGHT, Quota::weight));
-    ShareKey { borrows, share: share.max().unwrap_or(0) / weight }
+    ShareKey { borrows: !is_below_guarantee, share: shares.max().unwrap_or(0) / weight }
 }

@@ -1,12 +1,11 @@
-//! Queued jobs in groups. The jobs of a group have the same account and priority and ask for the same
-//! places, so a rule that keeps one of them from starting keeps all: a plan asks once for each group,
-//! however many jobs it has.
+//! Groups of equal queued jobs. The jobs of a group have the same account, priority and placement
+//! request, so a rule that blocks one blocks all. A plan evaluates a group once, however large it is.
 //!
 //! # Invariants
-//! * The groups follow from the state's queue. Following costs as much as was written to the queue; of
-//!   what came to it only so much is taken in at a time, since a new leader finds all of it new.
+//! * The groups are derived from the state's queue, in time linear in the changes. New jobs are
+//!   added in bounded batches, because the whole queue is new to a new leader.
 //! * Every queued job is in one group. Jobs of different arrays are in different groups if their
-//!   arrays limit how many jobs run.
+//!   arrays limit the number of running jobs.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
@@ -23,9 +22,9 @@ use crate::state::index::QueueKey;
 use crate::state::table::Index;
 use crate::state::{Job, State};
 
-/// Queued jobs that are taken in at a time. While it does that, a controller does nothing else, and after a
-/// quarter of a second the others elect another leader; this takes a tenth of that.
-const TAKEN_IN_MAX: usize = 8_192;
+/// The maximum number of queued jobs that one `follow` adds. The controller does nothing else
+/// meanwhile, and its followers start an election after 250 ms. A batch takes a tenth of that.
+const BATCH_MAX: usize = 8_192;
 
 /// The number of a group. Invariant: no number is used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -33,12 +32,12 @@ pub(crate) struct GroupId(u64);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobGroups {
-    /// The queue that the groups follow from.
+    /// The queue as of the last `follow`.
     seen: Index<QueueKey, Millis>,
-    /// Newly queued jobs that are in no group yet. It may have left the queue since.
+    /// Newly queued jobs that are in no group yet. They may have left the queue since.
     new: VecDeque<QueueKey>,
     last: GroupId,
-    /// By what the jobs of a group have in common, as bytes.
+    /// By the encoded fields that the jobs of a group share.
     by_common: BTreeMap<Arc<[u8]>, GroupId>,
     group_of: BTreeMap<JobId, GroupId>,
     members: BTreeMap<GroupId, GroupMembers>,
@@ -58,7 +57,7 @@ fn common(key: &QueueKey, job: &Job) -> Vec<u8> {
     let mut bytes = key.rank.to_be_bytes().to_vec();
     bytes.extend_from_slice(key.account.as_str().as_bytes());
     bytes.push(0);
-    // An account that was removed holds back all jobs but those of its own user.
+    // A removed account blocks all jobs except those of its own user.
     bytes.push(u8::from(is_own(&key.account, &job.submitter)));
     let limit = spec.array_running_max();
     bytes.extend_from_slice(&limit.to_be_bytes());
@@ -70,8 +69,8 @@ fn common(key: &QueueKey, job: &Job) -> Vec<u8> {
 }
 
 impl JobGroups {
-    /// Takes over what was written to the queue since the last time, or a part of it. False if more is
-    /// left, which the groups know nothing of.
+    /// Applies the changes of the queue since the last call, or one batch of them. Returns false if
+    /// some queued jobs are still in no group.
     pub(crate) fn follow(&mut self, state: &State) -> bool {
         let changes = state.queue.changes(&mut self.seen);
         for key in changes.keys {
@@ -81,9 +80,9 @@ impl JobGroups {
                 self.remove(&key);
             }
         }
-        let count = self.new.len().min(TAKEN_IN_MAX);
-        let new: Vec<QueueKey> = self.new.drain(..count).collect();
-        self.take_in(state, new);
+        let count = self.new.len().min(BATCH_MAX);
+        let batch: Vec<QueueKey> = self.new.drain(..count).collect();
+        self.add_batch(state, batch);
         !self.is_behind()
     }
 
@@ -96,27 +95,30 @@ impl JobGroups {
         !self.new.is_empty()
     }
 
-    fn take_in(&mut self, state: &State, new: Vec<QueueKey>) {
-        // The jobs of an array stand one after the other and share their spec.
+    fn add_batch(&mut self, state: &State, batch: Vec<QueueKey>) {
+        // The jobs of an array are adjacent and share their spec.
         let mut last: Option<(Revision, &PackedSpec, GroupId)> = None;
-        for key in new {
-            // It may have left the queue since.
+        for key in batch {
+            // The job may have left the queue since.
             if !state.queue.contains(&key) {
                 continue;
             }
-            // Its time limit may have been changed, and with that its group.
+            // A changed time limit moves the job to another group.
             self.remove(&key);
             let Some(job) = state.jobs.get(&key.job) else { continue };
             let known = last.filter(|(order, spec, group)| {
                 *order == key.order && spec.is_same(&job.spec) && self.members.contains_key(group)
             });
-            let group = known.map_or_else(|| self.group(common(&key, job)), |known| known.2);
+            let group = match known {
+                Some((_, _, group)) => group,
+                None => self.group(common(&key, job)),
+            };
             last = Some((key.order, &job.spec, group));
             self.add(key, group);
         }
     }
 
-    /// The group of that; a new one if there is none.
+    /// Finds or creates the group with these shared fields.
     fn group(&mut self, common: Vec<u8>) -> GroupId {
         if let Some(known) = self.by_common.get(common.as_slice()) {
             return *known;
@@ -166,29 +168,32 @@ impl JobGroups {
         self.heads.first_key_value().map(|(key, group)| (key, *group))
     }
 
-    /// The next job after a key that is the first of its group.
+    /// The next job after `key` that is the first of its group.
     pub(crate) fn head_after(&self, key: &QueueKey) -> Option<(&QueueKey, GroupId)> {
         let next = self.heads.range::<QueueKey, _>((Excluded(key), Unbounded)).next();
         next.map(|(key, group)| (key, *group))
     }
 
-    /// The next job of the group after a key.
+    /// The next job of the group after `key`.
     pub(crate) fn next_alike(&self, key: &QueueKey, group: GroupId) -> Option<&QueueKey> {
         let members = self.members.get(&group)?;
         members.jobs.range::<QueueKey, _>((Excluded(key), Unbounded)).next()
     }
 
-    /// Entries that do not follow from the state. Linear in the queue: for tests and for simulation.
+    /// Lists entries that contradict the state. Linear in the queue: for tests and simulation.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow_all(state);
-        let mut again = Self::default();
-        again.follow_all(state);
-        let all = |it: &Self| -> BTreeSet<GroupMembers> { it.members.values().cloned().collect() };
-        let heads = |it: &Self| -> Vec<QueueKey> { it.heads.keys().cloned().collect() };
-        let is_same = all(self) == all(&again)
-            && heads(self) == heads(&again)
-            && self.group_of.keys().eq(again.group_of.keys())
+        let mut rebuilt = Self::default();
+        rebuilt.follow_all(state);
+        let is_same = self.member_sets() == rebuilt.member_sets()
+            && self.heads.keys().eq(rebuilt.heads.keys())
+            && self.group_of.keys().eq(rebuilt.group_of.keys())
             && self.by_common.len() == self.members.len();
         if is_same { Vec::new() } else { alloc::vec!["the groups of jobs are others".into()] }
+    }
+
+    /// The groups without their numbers, which depend on history.
+    fn member_sets(&self) -> BTreeSet<&GroupMembers> {
+        self.members.values().collect()
     }
 }

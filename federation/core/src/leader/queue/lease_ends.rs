@@ -1,7 +1,7 @@
-//! Which GPUs are forecast to come free here within what leaving costs a job: who would have them has no
-//! reason to leave. Wrong forecasts cost no more than that time.
+//! Forecasts when leases end, and which GPUs become free here within [`SPILL_DELAY`].
 //!
-//! Follows the leases: a look costs as much as has changed since the last one.
+//! A job that would receive those GPUs has no reason to spill to a peer. A wrong forecast costs at
+//! most that delay. The index is derived from the leases, in time linear in the changes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,13 +15,13 @@ use crate::rules::fits;
 use crate::state::table::Table;
 use crate::state::{JobPhase, Lease, State};
 
-/// To be granted something, to be heard of there and to begin, as far as a job notices.
+/// The delay that a job sees when it spills: the grant, the orders to the host, and the start.
 pub(crate) const SPILL_DELAY: Millis = Millis(3_000);
 
-/// When each lease of an own job is forecast to end.
+/// The forecast end of each lease of this site's own jobs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseEnds {
-    /// The leases that this follows.
+    /// The leases as of the last `follow`.
     seen: Table<LeaseId, Lease>,
     ends: BTreeMap<LeaseId, u64>,
     by_end: BTreeMap<(u64, LeaseId), (GpuClass, GpuCount)>,
@@ -37,8 +37,8 @@ impl LeaseEnds {
             let lease = state.leases.get(&id).filter(|lease| state.is_own(&lease.home));
             let Some(lease) = lease else { continue };
             let Some(job) = state.jobs.get(&lease.job) else { continue };
-            if let JobPhase::Leased(it) = &job.phase
-                && let Some(class) = &it.class
+            if let JobPhase::Leased(leased) = &job.phase
+                && let Some(class) = &leased.class
             {
                 let end = end_of(state, lease, at);
                 self.ends.insert(id, end);
@@ -47,15 +47,12 @@ impl LeaseEnds {
         }
     }
 
-    /// GPUs of each class that come free before a job that leaves now would have begun elsewhere.
+    /// The GPUs that become free before a job that spills now would have started.
     pub(crate) fn soon(&self, at: Timestamp) -> FreeSoon {
         let until = at.0.saturating_add(SPILL_DELAY.0);
         let mut soon = BTreeMap::<GpuClass, GpuCount>::new();
-        for (class, gpus) in self
-            .by_end
-            .range((at.0, LeaseId(0))..)
-            .map_while(|((end, _), it)| (*end <= until).then_some(it))
-        {
+        let upcoming = self.by_end.range((at.0, LeaseId(0))..);
+        for (_, (class, gpus)) in upcoming.take_while(|((end, _), _)| *end <= until) {
             let sum = soon.entry(class.clone()).or_default();
             *sum = sum.plus(*gpus);
         }
@@ -63,12 +60,12 @@ impl LeaseEnds {
     }
 }
 
-/// GPUs that come free soon, less what is left to jobs that wait for them.
+/// GPUs that become free soon, less those that waiting jobs already count on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FreeSoon(BTreeMap<GpuClass, GpuCount>);
 
 impl FreeSoon {
-    /// Leaves to a waiting job what it needs, beside what is free, if that is enough.
+    /// Sets GPUs aside for a waiting job, if they are enough together with those that are free now.
     pub(crate) fn take(&mut self, spec: &JobSpec, capacity: &Capacity) -> bool {
         let gpus = spec.gpus();
         let enough = self.0.iter_mut().find(|(class, soon)| {
@@ -80,12 +77,12 @@ impl FreeSoon {
     }
 }
 
-/// It ends some time, and nobody knows when.
+/// The end of a lease that will end by itself, at an unknown time.
 pub(crate) const UNKNOWN: u64 = u64::MAX - 1;
-/// It ends when somebody has had enough of it.
+/// The end of a lease that runs until it is cancelled.
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// When the lease is forecast to be over.
+/// The forecast end of the lease.
 pub(crate) fn end_of(state: &State, lease: &Lease, at: Timestamp) -> u64 {
     let spec = &lease.spec;
     if lease.stop.is_some() {
@@ -94,7 +91,7 @@ pub(crate) fn end_of(state: &State, lease: &Lease, at: Timestamp) -> u64 {
     let started_at = start_of(lease, at);
     let limit = limit_of(lease, at);
     let ran = at.0.saturating_sub(started_at.0);
-    // A job that has lasted longer than usual is taken to last as long again.
+    // A job that has run longer than usual is assumed to run as long again.
     let usual = usual(state, lease).map(|usual| {
         if ran < usual.0 { started_at.0.saturating_add(usual.0) } else { at.0.saturating_add(ran) }
     });
@@ -109,7 +106,7 @@ pub(crate) fn end_of(state: &State, lease: &Lease, at: Timestamp) -> u64 {
     forecast.max(at.0)
 }
 
-/// When the lease is over at the latest; none without a time limit, or if it has outlived its limit.
+/// The latest possible end; none if the lease has no time limit or has outlived it.
 pub(crate) fn latest_end_of(lease: &Lease, at: Timestamp) -> Option<u64> {
     if lease.stop.is_some() {
         return Some(at.0.saturating_add(lease.spec.grace.0));
@@ -130,7 +127,7 @@ fn start_of(lease: &Lease, at: Timestamp) -> Timestamp {
     starts.filter(|it| *it != Timestamp(0)).min().unwrap_or(at).min(at)
 }
 
-/// How long jobs like this one ran, of the nearest account that has run some.
+/// The usual run time of jobs of this class, in the nearest account that has run any.
 fn usual(state: &State, lease: &Lease) -> Option<Millis> {
     if state.recent.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! The queue: order, backfill and preemption, proposed by the leader outside the log.
+//! Queue order, backfill and preemption. The leader computes them outside the log.
 
 pub(crate) mod backfill;
 pub(crate) mod fair_share;

@@ -1,55 +1,55 @@
-//! Makes room for jobs that wait: who is to be stopped for them, and which nodes are kept until they
-//! have what they need. The log decides whether anybody is stopped.
+//! Proposes which jobs to preempt for waiting jobs, and claims their nodes until the GPUs are free.
+//! The log decides whether a job is stopped.
 //!
-//! A claim is made anew each time from what is free and what is being stopped, so that it does not
-//! matter who led when the stops were decided.
+//! Claims are recomputed each time from the free GPUs and the stopping leases, so it does not matter
+//! which leader proposed the stops.
 //!
 //! # Invariants
-//! * Outside the log: a lost or wrong claim costs time, or another stop, and nothing else.
-//! * GPUs that are being freed for one job count for no job whose turn comes later.
-//! * Nodes and leases are walked at most once in [`LOOKED_EVERY`], and only if a job waits that goes
-//!   before one that runs, or is due something.
+//! * Claims are not in the log. A lost or wrong claim costs only time or another preemption.
+//! * GPUs that are being freed for one job do not count for any job later in the queue.
+//! * Nodes and leases are walked at most once per [`SEARCH_INTERVAL`], and only if a waiting job
+//!   outranks a running one or may be owed a guarantee.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
-use specs::job::{JobSpec, NodeRequirements};
+use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
 use super::held_nodes::{BackfillHold, PendingPreemption};
-use super::victims::{VictimSearch, VictimSet, WantedRoom};
+use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
 use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX};
 use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
-use crate::leader::placement::pending_jobs::PendingJobs;
+use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::rules::fits;
 use crate::state::table::Table;
 use crate::state::{Job, Lease, State, StopReason};
 
-const LOOKED_EVERY: Millis = Millis(1_000);
-/// By then nodes that are heard have told a new leader what is saved.
-const TOLD_AFTER: Millis = Millis(2_000);
-/// Jobs for which room is made at a time.
+const SEARCH_INTERVAL: Millis = Millis(1_000);
+/// After this time, the reachable nodes have reported their checkpoints to a new leader.
+const CHECKPOINTS_KNOWN_AFTER: Millis = Millis(2_000);
+/// The maximum number of waiting jobs in one search.
 const CANDIDATES_MAX: usize = 64;
-/// How often another set is tried if those chosen may not all be stopped together.
+/// How many sets of victims are tried if the rules forbid stopping a whole set together.
 const TRIES_MAX: usize = 8;
 
-/// The leader's memory of the room that is being made.
+/// The leader's record of the preemptions in progress.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PreemptionPlanner {
-    /// In the order of the jobs' turns.
+    /// In queue order.
     claims: Vec<PendingPreemption>,
-    looked_at: Option<Instant>,
-    rivals: PreemptibleJobs,
+    searched_at: Option<Instant>,
+    preemptible: PreemptibleJobs,
 }
 
-/// How many own jobs of each priority run here and might be stopped for another. Follows from the
-/// leases: a look costs as much as was written since the last one.
+/// Counts this site's own preemptible jobs that run here, by priority. Derived from the leases, in
+/// time linear in the changes.
 #[derive(Debug, Clone, Default)]
 struct PreemptibleJobs {
-    /// The leases that this follows.
+    /// The leases as of the last `follow`.
     seen: Table<LeaseId, Lease>,
     /// Invariant: no entry is zero.
     counts: BTreeMap<u32, usize>,
@@ -58,30 +58,32 @@ struct PreemptibleJobs {
 impl PreemptibleJobs {
     fn follow(&mut self, state: &State) {
         let changes = state.leases.changes(&mut self.seen);
-        let counts = |lease: &&Lease| lease.spec.is_preemptible() && state.is_own(&lease.home);
         for id in changes.keys {
-            if let Some(lease) = changes.before.get(&id).filter(counts) {
+            if let Some(lease) = changes.before.get(&id).filter(|it| is_preemptible(state, it)) {
                 let count = self.counts.entry(lease.spec.priority).or_default();
                 *count = count.saturating_sub(1);
                 if *count == 0 {
                     self.counts.remove(&lease.spec.priority);
                 }
             }
-            if let Some(lease) = state.leases.get(&id).filter(counts) {
+            if let Some(lease) = state.leases.get(&id).filter(|it| is_preemptible(state, it)) {
                 *self.counts.entry(lease.spec.priority).or_default() += 1;
             }
         }
     }
 
-    /// The least of their priorities; none if there is nobody.
-    fn least(&self) -> Option<u32> {
+    fn lowest_priority(&self) -> Option<u32> {
         self.counts.keys().next().copied()
     }
 }
 
+fn is_preemptible(state: &State, lease: &Lease) -> bool {
+    lease.spec.is_preemptible() && state.is_own(&lease.home)
+}
+
 /// The results of the last plan.
 pub(crate) struct PlanResult<'a> {
-    /// Jobs that found no place, in the order of their turns.
+    /// Jobs that wait for capacity, in queue order.
     pub waiting: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
     pub asking: &'a [JobId],
@@ -89,7 +91,7 @@ pub(crate) struct PlanResult<'a> {
     pub pending_jobs: &'a PendingJobs,
     pub kept: Option<&'a BackfillHold>,
     pub saves: &'a CheckpointTimes,
-    /// Since when this leader leads.
+    /// When this leader was elected.
     pub since: Instant,
 }
 
@@ -98,205 +100,235 @@ impl PreemptionPlanner {
         &self.claims
     }
 
-    /// Entries that do not follow from the state. Linear in the leases.
+    /// Lists entries that contradict the state. Linear in the leases.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
-        self.rivals.follow(state);
-        let mut again = PreemptibleJobs::default();
-        again.follow(state);
-        let known = &self.rivals.counts;
-        let is = &again.counts;
-        let differ =
-            || alloc::format!("by priority there are taken to be {known:?}, and are {is:?}");
-        (known != is).then(differ).into_iter().collect()
+        self.preemptible.follow(state);
+        let mut rebuilt = PreemptibleJobs::default();
+        rebuilt.follow(state);
+        let actual = &self.preemptible.counts;
+        let expected = &rebuilt.counts;
+        if actual == expected {
+            return Vec::new();
+        }
+        alloc::vec![alloc::format!(
+            "by priority there are taken to be {actual:?}, and are {expected:?}"
+        )]
     }
 
-    /// Before a plan: drops what is not needed any more, or will not come.
+    /// Before a plan, drops the claims that are no longer needed or cannot succeed.
     pub(crate) fn review(&mut self, at: Timestamp, state: &State) {
-        self.claims.retain(|claim| claim.holds(state, at));
+        self.claims.retain(|claim| claim.is_valid(state, at));
     }
 
-    /// After a plan: who is to be stopped for whom.
+    /// After a plan, proposes preemptions for the jobs that wait.
     pub(crate) fn make(
         &mut self,
         now: Instant,
         at: Timestamp,
         state: &State,
-        seen: &PlanResult<'_>,
+        plan: &PlanResult<'_>,
     ) -> Vec<PreemptJobs> {
-        // A job that was placed, or that quota holds back, needs no room.
-        self.claims.retain(|claim| seen.waiting.contains(&claim.job));
-        if state.version < SINCE {
+        // A job that was placed, or that is over its quota, needs no claim.
+        self.claims.retain(|claim| plan.waiting.contains(&claim.job));
+        let is_early = self.searched_at.is_some_and(|last| now.since(last) < SEARCH_INTERVAL)
+            || now.since(plan.since) < CHECKPOINTS_KNOWN_AFTER;
+        if state.version < SINCE || is_early || plan.waiting.is_empty() {
             return Vec::new();
         }
-        let is_early = self.looked_at.is_some_and(|last| now.since(last) < LOOKED_EVERY)
-            || now.since(seen.since) < TOLD_AFTER;
-        if is_early || seen.waiting.is_empty() {
-            return Vec::new();
-        }
-        self.rivals.follow(state);
-        let least = self.rivals.least();
-        let candidates = least.map_or_else(Vec::new, |least| candidates(state, seen, least));
-        if candidates.is_empty() {
-            // Nobody is left who could leave for anybody: what is free is everybody's. A job that has not
-            // been placed there by now asks for more than a claim looks at.
-            self.claims.clear();
-            return Vec::new();
-        }
-        self.looked_at = Some(now);
+        self.preemptible.follow(state);
+        let lowest = self.preemptible.lowest_priority();
+        let candidates = lowest.map_or_else(Vec::new, |lowest| candidates(state, plan, lowest));
+        // Without candidates, the freed GPUs return to all jobs. A job that still does not fit on
+        // them has requirements that a claim does not check.
         self.claims.clear();
+        if candidates.is_empty() {
+            return Vec::new();
+        }
+        self.searched_at = Some(now);
+        let mut round = PreemptionRound::new(state, at, plan);
         let mut commands = Vec::new();
-        let kept = seen.kept.map(|kept| kept.nodes.as_slice()).unwrap_or_default();
-        let mut pending = StopsUnderWay::of(state);
-        let mut board = VictimSearch::of(state, (at, seen.saves), &given(seen.assignments), kept);
-        for (job, spec) in candidates {
-            let on_kept = seen.kept.is_some_and(|kept| kept.job == job.id);
-            let barred = (seen.pending_jobs.left_out(job.id), on_kept);
-            let found = find((state, at), &board, &pending, (job, spec), barred);
-            let Some((class, room)) = found else { continue };
-            pending.promise(job, spec, class);
-            for lease in room.tenants.iter().map(|it| board.tenants()[*it].lease) {
-                if let Some(victim) = state.jobs.get(&lease.job) {
-                    pending.lose(victim, lease, class);
-                }
-            }
-            board.claim(&room, spec);
-            let key = |it: &usize| {
-                let lease = board.tenants()[*it].lease;
-                AttemptKey { job: lease.job, epoch: lease.epoch }
-            };
-            let victims: Vec<AttemptKey> = room.tenants.iter().map(key).collect();
+        for request in candidates {
+            let Some((class, victims)) = round.find(request) else { continue };
+            let attempts = round.claim(request, class, &victims);
+            let job = request.job;
             self.claims.push(PendingPreemption {
                 job: job.id,
-                nodes: board.nodes(&room),
+                nodes: round.search.node_ids(&victims),
                 class: class.clone(),
-                gpus: spec.gpus_per_node.0,
-                victims: victims.iter().map(|key| key.job).collect(),
+                gpus: request.pending.spec.gpus_per_node.0,
+                victims: attempts.iter().map(|attempt| attempt.job).collect(),
             });
-            if !victims.is_empty() {
-                let after = job.epoch;
-                let times = job.room_made();
-                let class = class.clone();
-                commands.push(PreemptJobs { job: job.id, after, times, class, victims, at });
+            if !attempts.is_empty() {
+                commands.push(PreemptJobs {
+                    job: job.id,
+                    after: job.epoch,
+                    times: job.room_made(),
+                    class: class.clone(),
+                    victims: attempts,
+                    at,
+                });
             }
         }
         commands
     }
 }
 
-/// GPUs that a plan gives away on each node.
-fn given(assignments: &[Assignment]) -> BTreeMap<NodeId, u32> {
-    let mut given = BTreeMap::new();
-    for it in assignments {
-        let AssignmentPlace::Here(plan) = &it.place else { continue };
-        for part in &plan.parts {
-            let gpus = u32::try_from(part.gpus.len()).unwrap_or(u32::MAX);
-            *given.entry(part.node.clone()).or_default() += gpus;
-        }
-    }
-    given
-}
-
-/// The jobs for which somebody might have to leave, the most urgent first.
-fn candidates<'a>(
-    state: &'a State,
-    seen: &'a PlanResult<'_>,
-    least: u32,
-) -> Vec<(&'a Job, &'a JobSpec)> {
-    let is_promised = || {
-        let mut limits = state.quotas.values().flat_map(|quota| &quota.limits);
-        limits.any(|limit| limit.guaranteed > GpuCount::ZERO)
-    };
-    let mut promised = None;
-    let mut goes_before = |priority: u32| {
-        priority > least || (priority == least && *promised.get_or_insert_with(is_promised))
-    };
-    let mut found: Vec<(&Job, &JobSpec)> = Vec::new();
-    for id in seen.waiting {
-        let (Some(job), Some(it)) = (state.jobs.get(id), seen.pending_jobs.get(*id)) else {
+/// The waiting jobs that might preempt a job of priority `lowest`, the most urgent first.
+fn candidates<'a>(state: &'a State, plan: &PlanResult<'a>, lowest: u32) -> Vec<Request<'a>> {
+    let mut any_guarantee = None;
+    let mut found = Vec::new();
+    for id in plan.waiting {
+        let (Some(job), Some(pending)) = (state.jobs.get(id), plan.pending_jobs.get(*id)) else {
             continue;
         };
-        let spec = &*it.spec;
-        if !seen.asking.contains(id)
-            && can_be_cleared_for(&spec.needs)
-            && goes_before(spec.priority)
-            && fits::may_be_here(state, spec)
-        {
-            found.push((job, spec));
+        let spec = &*pending.spec;
+        if plan.asking.contains(id) || !supports_preemption(&spec.needs) {
+            continue;
+        }
+        let may_preempt = spec.priority > lowest
+            || (spec.priority == lowest
+                && *any_guarantee.get_or_insert_with(|| has_guarantees(state)));
+        if may_preempt && fits::may_be_here(state, spec) {
+            found.push(Request { job, pending });
         }
     }
-    found.sort_by_key(|(job, _)| job.queue_key().rank);
+    found.sort_by_key(|request| request.job.queue_key().rank);
     found.truncate(CANDIDATES_MAX);
     found
 }
 
-/// True if it can be told which nodes would do once somebody has left. Parts of GPUs are never freed
-/// alone, of a gang in several places nobody seeks all, and which proofs will do is a matter of time.
-fn can_be_cleared_for(needs: &NodeRequirements) -> bool {
+fn has_guarantees(state: &State) -> bool {
+    let mut limits = state.quotas.values().flat_map(|quota| &quota.limits);
+    limits.any(|limit| limit.guaranteed > GpuCount::ZERO)
+}
+
+/// True if the search can predict which nodes will fit after a preemption. It never frees GPU
+/// fractions, does not search for several colocated groups, and cannot know which proofs will still
+/// be valid.
+fn supports_preemption(needs: &NodeRequirements) -> bool {
     let together = needs.together.as_ref().filter(|it| it.required);
     let is_of_whole_gpus = needs.gpu_milli == 0 && !needs.exclusive;
     is_of_whole_gpus && needs.proof.is_none() && together.is_none_or(|it| it.group_nodes == 0)
 }
 
-/// The class on which room for the job costs least, and the room.
-fn find<'a>(
-    (state, at): (&State, Timestamp),
-    board: &VictimSearch<'a>,
-    pending: &StopsUnderWay,
-    (job, spec): (&Job, &JobSpec),
-    (left_out, on_kept): (&[NodeId], bool),
-) -> Option<(&'a GpuClass, VictimSet)> {
-    let nodes = usize::try_from(spec.nodes).ok()?;
-    let mut best: Option<(&GpuClass, VictimSet)> = None;
-    for class in board.classes() {
-        let case = PreemptionCase::new(state, job, spec, class, pending.clone(), at);
-        let Some(case) = case else { continue };
-        let gpus = spec.gpus_per_node.0;
-        let needs = &spec.needs;
-        let wanted = WantedRoom { class, nodes, gpus, needs, left_out, on_kept };
-        let Some(room) = allowed(board, &case, &wanted) else { continue };
-        let is_better =
-            best.as_ref().is_none_or(|(_, known)| board.cost(&room) < board.cost(known));
-        if is_better {
-            best = Some((class, room));
+/// One pass over the candidates. Each choice accounts for all earlier ones.
+struct PreemptionRound<'a> {
+    state: &'a State,
+    at: Timestamp,
+    /// The job for which backfill holds nodes.
+    holder: Option<JobId>,
+    stops: StopsUnderWay,
+    search: VictimSearch<'a>,
+}
+
+impl<'a> PreemptionRound<'a> {
+    fn new(state: &'a State, at: Timestamp, plan: &PlanResult<'_>) -> Self {
+        let held = plan.kept.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
+        Self {
+            state,
+            at,
+            holder: plan.kept.map(|hold| hold.job),
+            stops: StopsUnderWay::of(state),
+            search: VictimSearch::of(state, at, plan.saves, &assigned_gpus(plan.assignments), held),
         }
     }
-    best.filter(|(_, room)| !room.tenants.is_empty() || is_meant(state, board, job, room))
-}
 
-/// True if those who leave without being told again leave for the job, or for a less urgent one.
-fn is_meant(state: &State, board: &VictimSearch<'_>, job: &Job, room: &VictimSet) -> bool {
-    board.stopping(room).any(|id| {
-        let lease = state.leases.get(&id).filter(|it| it.stop == Some(StopReason::Preempted));
-        let other = lease.and_then(|lease| state.jobs.get(&lease.job));
-        let attempt = other.and_then(|other| other.attempt(other.epoch));
-        let by = attempt.and_then(|attempt| attempt.preempted.as_ref()).map(|it| it.by);
-        let by = by.and_then(|by| state.jobs.get(&by));
-        by.is_some_and(|by| by.id == job.id || job.queue_key().rank < by.queue_key().rank)
-    })
-}
-
-/// The cheapest room whose tenants may all be stopped together.
-fn allowed(
-    board: &VictimSearch<'_>,
-    case: &PreemptionCase<'_>,
-    wanted: &WantedRoom<'_>,
-) -> Option<VictimSet> {
-    let mut open: Vec<bool> =
-        board.tenants().iter().map(|tenant| case.may_stop(tenant.lease)).collect();
-    for _ in 0..TRIES_MAX {
-        let room = board.make_room(wanted, &open)?;
-        let mut case = case.clone();
-        let refused = room.tenants.iter().find(|tenant| {
-            let lease = board.tenants()[**tenant].lease;
-            let may = case.may_stop(lease);
-            case.stop(lease);
-            !may
+    /// The cheapest victims for the job, and the class of their GPUs.
+    fn find(&self, request: Request<'_>) -> Option<(&'a GpuClass, VictimSet)> {
+        let Request { job, pending } = request;
+        let spec = &*pending.spec;
+        let nodes = usize::try_from(spec.nodes).ok()?;
+        let options = self.search.classes().filter_map(|class| {
+            let case =
+                PreemptionCase::new(self.state, job, spec, class, self.stops.clone(), self.at)?;
+            let goal = PreemptionGoal {
+                class,
+                nodes,
+                gpus: spec.gpus_per_node.0,
+                needs: &spec.needs,
+                excluded: &pending.left_out,
+                may_use_held: self.holder == Some(job.id),
+            };
+            Some((class, self.find_allowed(&case, &goal)?))
         });
-        match refused {
-            Some(refused) => open[*refused] = false,
-            None if room.tenants.len() > VICTIMS_MAX => return None,
-            None => return Some(room),
+        let (class, victims) = options.min_by_key(|(_, victims)| self.search.cost(victims))?;
+        let is_useful = !victims.members.is_empty() || self.is_being_cleared_for(job, &victims);
+        is_useful.then_some((class, victims))
+    }
+
+    /// The cheapest victims that the rules allow to be stopped together.
+    fn find_allowed(
+        &self,
+        case: &PreemptionCase<'_>,
+        goal: &PreemptionGoal<'_>,
+    ) -> Option<VictimSet> {
+        let all = self.search.victims();
+        let mut eligible: Vec<bool> =
+            all.iter().map(|victim| case.may_stop(victim.lease)).collect();
+        for _ in 0..TRIES_MAX {
+            let victims = self.search.find(goal, &eligible)?;
+            let mut case = case.clone();
+            let refused = victims.members.iter().find(|victim| {
+                let lease = all[**victim].lease;
+                let may_stop = case.may_stop(lease);
+                case.stop(lease);
+                !may_stop
+            });
+            match refused {
+                Some(refused) => eligible[*refused] = false,
+                None if victims.members.len() > VICTIMS_MAX => return None,
+                None => return Some(victims),
+            }
+        }
+        None
+    }
+
+    /// True if a lease on the set's nodes was already preempted for the job or for a less urgent one.
+    fn is_being_cleared_for(&self, job: &Job, victims: &VictimSet) -> bool {
+        self.search
+            .stopping(victims)
+            .filter_map(|lease| preemptor(self.state, lease))
+            .any(|by| by.id == job.id || job.queue_key().rank < by.queue_key().rank)
+    }
+
+    /// Records the choice for later candidates, and returns the attempts to stop.
+    fn claim(
+        &mut self,
+        request: Request<'_>,
+        class: &GpuClass,
+        victims: &VictimSet,
+    ) -> Vec<AttemptKey> {
+        let spec = &*request.pending.spec;
+        self.stops.promise(request.job, spec, class);
+        let mut attempts = Vec::new();
+        for victim in &victims.members {
+            let lease = self.search.victims()[*victim].lease;
+            if let Some(job) = self.state.jobs.get(&lease.job) {
+                self.stops.lose(job, lease, class);
+            }
+            attempts.push(AttemptKey { job: lease.job, epoch: lease.epoch });
+        }
+        self.search.claim(victims, spec);
+        attempts
+    }
+}
+
+/// The job for which a lease is being preempted.
+fn preemptor(state: &State, lease: LeaseId) -> Option<&Job> {
+    let lease = state.leases.get(&lease).filter(|it| it.stop == Some(StopReason::Preempted))?;
+    let victim = state.jobs.get(&lease.job)?;
+    state.jobs.get(&victim.attempt(victim.epoch)?.preempted.as_ref()?.by)
+}
+
+/// The number of GPUs that a plan allocates on each node.
+fn assigned_gpus(assignments: &[Assignment]) -> BTreeMap<NodeId, u32> {
+    let mut assigned = BTreeMap::new();
+    for assignment in assignments {
+        let AssignmentPlace::Here(plan) = &assignment.place else { continue };
+        for part in &plan.parts {
+            let gpus = u32::try_from(part.gpus.len()).unwrap_or(u32::MAX);
+            *assigned.entry(part.node.clone()).or_default() += gpus;
         }
     }
-    None
+    assigned
 }

@@ -1,11 +1,11 @@
-//! Finds the jobs to stop so that a gang has room, with the least damage: the least work lost, in
-//! GPU-time, and of equal losses the fewest GPUs. A gang that is stopped is stopped as a whole, and
-//! counts as a whole.
+//! Chooses the jobs to preempt so that a gang fits, at the least cost: the least lost GPU time, and
+//! for equal losses the fewest GPUs. A gang is preempted as a whole and costs as a whole.
 //!
-//! Node by node the cheapest is taken, by a knapsack over those who run there; what a stopped gang
-//! frees elsewhere counts at once, and in the end whoever turns out not to be needed is spared. That
-//! is exact for one node and for jobs of one node, and near it for gangs of both. Where CPU or memory is
-//! short, too, those who have some leave besides, the cheapest first.
+//! The search clears the cheapest node first, solving a knapsack problem over the jobs on it. GPUs
+//! that a preempted gang frees on other nodes count at once. At the end, victims that turn out to be
+//! unnecessary are spared. The result is optimal if the waiting job or all victims have one node, and
+//! close to optimal otherwise. If CPU or memory is also short, further jobs that hold some are
+//! preempted, the cheapest first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,410 +18,448 @@ use specs::unit::{Millis, Timestamp};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::{self, fits};
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Gpu, Lease, Node, State};
+use crate::state::{Lease, Node, State};
 
-/// The loss of a victim: work that is done once more and the time to start again, in
-/// GPU-milliseconds; and its GPUs, of equal losses the fewer.
-type Cost = (u64, u64);
-
-/// How long a job takes to go on where it had saved its work.
+/// The time that a job needs to resume from its checkpoint.
 const RESTART: Millis = Millis(60_000);
 
-/// Somebody who could be stopped.
+/// The cost of a preemption. Fields are compared in order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PreemptionCost {
+    /// The work to repeat plus the time to restart, in GPU-milliseconds.
+    lost_work: u64,
+    gpus: u64,
+}
+
+impl PreemptionCost {
+    /// Work is lost since the last checkpoint, or since the start if none was reported.
+    fn of(lease: &Lease, at: Timestamp, saved_at: Option<Timestamp>) -> Self {
+        let gpus = u64::from(lease.spec.gpus().0);
+        let starts = lease.parts.iter().map(|part| part.started_at);
+        let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
+        let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
+        Self { lost_work: gpus.saturating_mul(lost.plus(RESTART).0), gpus }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            lost_work: self.lost_work.saturating_add(other.lost_work),
+            gpus: self.gpus.saturating_add(other.gpus),
+        }
+    }
+}
+
+/// A running job that could be preempted.
 #[derive(Debug, Clone)]
 pub(crate) struct Victim<'a> {
     pub lease: &'a Lease,
-    cost: Cost,
-    /// Where it has GPUs, by their numbers on the board.
-    spots: Vec<usize>,
+    cost: PreemptionCost,
+    /// The nodes on which it has GPUs, as indexes into [`VictimSearch::nodes`].
+    nodes: Vec<usize>,
 }
 
-/// GPUs of one class on a node.
+impl Victim<'_> {
+    /// The CPU and memory that it holds on each node.
+    fn cpu_memory(&self) -> CpuMemory {
+        CpuMemory::asked(&self.lease.spec.needs)
+    }
+}
+
+/// The use of a node's GPUs of one class.
 #[derive(Debug, Clone)]
 struct NodeOccupancy<'a> {
-    node: &'a Node,
+    record: &'a Node,
     class: &'a GpuClass,
     free: u32,
-    /// GPUs of leases that are being stopped.
-    coming: u32,
-    /// Leases that are being stopped.
+    /// The GPUs of leases that are being stopped.
+    freeing: u32,
     stopping: Vec<LeaseId>,
-    /// The victims here, and how many of the other GPUs each has.
-    here: Vec<(usize, u32)>,
-    /// Kept for a job that has waited long.
-    is_kept: bool,
-    /// Set aside for somebody.
+    /// The index of each victim on this node, and its GPUs here.
+    victims: Vec<(usize, u32)>,
+    /// True if backfill holds the node for a waiting job.
+    is_held: bool,
+    /// The GPUs that earlier searches have claimed.
     claimed: u32,
-    /// CPU and memory of the node that nobody has who stays if those leave who are told to.
-    room: CpuMemory,
+    /// The CPU and memory that will be free once the stopping leases have ended.
+    cpu_memory: CpuMemory,
 }
 
-/// The nodes that something may start on.
+/// The nodes on which jobs may start, and the jobs that could be preempted there.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VictimSearch<'a> {
-    spots: Vec<NodeOccupancy<'a>>,
-    tenants: Vec<Victim<'a>>,
+    nodes: Vec<NodeOccupancy<'a>>,
+    victims: Vec<Victim<'a>>,
+    victim_of: BTreeMap<LeaseId, usize>,
     by_class: BTreeMap<&'a GpuClass, Vec<usize>>,
 }
 
-/// The room that is needed.
+/// The resources that a waiting job needs.
 #[derive(Debug, Clone)]
-pub(crate) struct WantedRoom<'a> {
+pub(crate) struct PreemptionGoal<'a> {
     pub class: &'a GpuClass,
     pub nodes: usize,
     pub gpus: u32,
     pub needs: &'a NodeRequirements,
-    /// Nodes on which no place is sought for the job.
-    pub left_out: &'a [NodeId],
-    /// True if it is for the job for which nodes are kept: nothing on them counts for others.
-    pub on_kept: bool,
+    /// The nodes that the job must not use.
+    pub excluded: &'a [NodeId],
+    /// True if backfill holds nodes for this job. No other job may count on those nodes.
+    pub may_use_held: bool,
 }
 
-/// Nodes for a gang, and who has to leave them.
+/// The nodes for a gang and the victims to preempt, as indexes into the [`VictimSearch`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct VictimSet {
-    spots: Vec<usize>,
-    pub tenants: Vec<usize>,
+    nodes: Vec<usize>,
+    pub members: Vec<usize>,
 }
 
 impl<'a> VictimSearch<'a> {
-    /// `taken` is what a plan has just given away on each node.
+    /// `assigned` counts the GPUs that the last plan allocated on each node. `held` are the nodes
+    /// that backfill holds.
     pub(crate) fn of(
         state: &'a State,
-        (at, saves): (Timestamp, &CheckpointTimes),
-        taken: &BTreeMap<NodeId, u32>,
-        kept: &[NodeId],
+        at: Timestamp,
+        checkpoints: &CheckpointTimes,
+        assigned: &BTreeMap<NodeId, u32>,
+        held: &[NodeId],
     ) -> Self {
-        let mut board = Self::default();
-        let mut numbers: BTreeMap<LeaseId, usize> = BTreeMap::new();
+        let mut search = Self::default();
         let usable = state.nodes.values().filter(|node| node.is_usable());
-        // GPUs that are freed on reserved nodes would be for others.
-        let usable = usable.filter(|node| !rules::reservation::is_reserved(state, &node.id));
-        for node in usable {
-            let first = board.spots.len();
-            for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
-                board.count(state, (at, saves), &mut numbers, (first, node, gpu));
+        // GPUs that are freed on reserved nodes would benefit other accounts.
+        for record in usable.filter(|node| !rules::reservation::is_reserved(state, &node.id)) {
+            let first = search.nodes.len();
+            for gpu in record.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
+                let node = search.node_entry(state, first, record, &gpu.info.class);
+                let Some(id) = record.alone.or(gpu.lease) else {
+                    // Preempting one job does not free a shared GPU.
+                    search.nodes[node].free += u32::from(gpu.is_free());
+                    continue;
+                };
+                if let Some(lease) = state.leases.get(&id) {
+                    search.count_leased_gpu(node, lease, at, checkpoints);
+                }
             }
-            let taken = taken.get(&node.id).copied().unwrap_or_default();
-            let is_kept = kept.contains(&node.id);
-            for spot in &mut board.spots[first..] {
-                spot.free = spot.free.saturating_sub(taken);
-                spot.is_kept = is_kept;
+            let assigned = assigned.get(&record.id).copied().unwrap_or_default();
+            let is_held = held.contains(&record.id);
+            for node in &mut search.nodes[first..] {
+                node.free = node.free.saturating_sub(assigned);
+                node.is_held = is_held;
             }
         }
-        for (number, spot) in board.spots.iter().enumerate() {
-            board.by_class.entry(spot.class).or_default().push(number);
-            for (tenant, _) in &spot.here {
-                board.tenants[*tenant].spots.push(number);
+        for (index, node) in search.nodes.iter().enumerate() {
+            search.by_class.entry(node.class).or_default().push(index);
+            for (victim, _) in &node.victims {
+                search.victims[*victim].nodes.push(index);
             }
         }
-        board
+        search
     }
 
-    fn count(
+    /// Finds or adds the entry for one class of a node. The node's entries start at `first`.
+    fn node_entry(
         &mut self,
-        state: &'a State,
-        (at, saves): (Timestamp, &CheckpointTimes),
-        numbers: &mut BTreeMap<LeaseId, usize>,
-        (first, node, gpu): (usize, &'a Node, &'a Gpu),
-    ) {
-        let class = &gpu.info.class;
-        let found = self.spots[first..].iter().position(|spot| spot.class == class);
-        let number = found.map_or(self.spots.len(), |it| first + it);
-        if found.is_none() {
-            let stopping = Vec::new();
-            let here = Vec::new();
-            let room = room_of(state, node);
-            let free = 0;
-            let coming = 0;
-            let claimed = 0;
-            let is_kept = false;
-            let spot =
-                NodeOccupancy { node, class, free, coming, stopping, here, is_kept, claimed, room };
-            self.spots.push(spot);
+        state: &State,
+        first: usize,
+        record: &'a Node,
+        class: &'a GpuClass,
+    ) -> usize {
+        if let Some(offset) = self.nodes[first..].iter().position(|node| node.class == class) {
+            return first + offset;
         }
-        let Some(id) = node.alone.or(gpu.lease) else {
-            // No job has enough of a shared GPU to free it alone.
-            self.spots[number].free += u32::from(gpu.is_free());
-            return;
-        };
-        let Some(lease) = state.leases.get(&id) else { return };
-        let spot = &mut self.spots[number];
+        self.nodes.push(NodeOccupancy {
+            record,
+            class,
+            free: 0,
+            freeing: 0,
+            stopping: Vec::new(),
+            victims: Vec::new(),
+            is_held: false,
+            claimed: 0,
+            cpu_memory: free_after_stops(state, record),
+        });
+        self.nodes.len() - 1
+    }
+
+    fn count_leased_gpu(
+        &mut self,
+        node: usize,
+        lease: &'a Lease,
+        at: Timestamp,
+        checkpoints: &CheckpointTimes,
+    ) {
+        let node = &mut self.nodes[node];
         if lease.stop.is_some() {
-            spot.coming += 1;
-            if spot.stopping.last() != Some(&id) {
-                spot.stopping.push(id);
+            node.freeing += 1;
+            if node.stopping.last() != Some(&lease.id) {
+                node.stopping.push(lease.id);
             }
             return;
         }
-        let next = self.tenants.len();
-        let tenant = *numbers.entry(id).or_insert(next);
-        if tenant == next {
-            self.tenants.push(Victim {
-                lease,
-                cost: cost(lease, at, saves.of(lease)),
-                spots: Vec::new(),
-            });
-        }
-        match spot.here.iter_mut().find(|(it, _)| *it == tenant) {
+        let victim = *self.victim_of.entry(lease.id).or_insert_with(|| {
+            let cost = PreemptionCost::of(lease, at, checkpoints.of(lease));
+            self.victims.push(Victim { lease, cost, nodes: Vec::new() });
+            self.victims.len() - 1
+        });
+        match node.victims.iter_mut().find(|(other, _)| *other == victim) {
             Some((_, gpus)) => *gpus += 1,
-            None => spot.here.push((tenant, 1)),
+            None => node.victims.push((victim, 1)),
         }
     }
 
-    pub(crate) fn tenants(&self) -> &[Victim<'a>] {
-        &self.tenants
+    pub(crate) fn victims(&self) -> &[Victim<'a>] {
+        &self.victims
     }
 
     pub(crate) fn classes(&self) -> impl Iterator<Item = &'a GpuClass> {
         self.by_class.keys().copied()
     }
 
-    pub(crate) fn nodes(&self, room: &VictimSet) -> Vec<NodeId> {
-        room.spots.iter().map(|spot| self.spots[*spot].node.id.clone()).collect()
+    pub(crate) fn node_ids(&self, victims: &VictimSet) -> Vec<NodeId> {
+        victims.nodes.iter().map(|node| self.nodes[*node].record.id.clone()).collect()
     }
 
-    /// Leases on the nodes that are being stopped.
-    pub(crate) fn stopping<'b>(
-        &'b self,
-        room: &'b VictimSet,
-    ) -> impl Iterator<Item = LeaseId> + 'b {
-        room.spots.iter().flat_map(|spot| self.spots[*spot].stopping.iter().copied())
+    /// The leases that are already being stopped on the set's nodes.
+    pub(crate) fn stopping(&self, victims: &VictimSet) -> impl Iterator<Item = LeaseId> {
+        victims.nodes.iter().flat_map(|node| self.nodes[*node].stopping.iter().copied())
     }
 
-    /// The loss that it causes, for comparison.
-    pub(crate) fn cost(&self, room: &VictimSet) -> Cost {
-        room.tenants.iter().fold((0, 0), |sum, it| plus(sum, self.tenants[*it].cost))
+    pub(crate) fn cost(&self, victims: &VictimSet) -> PreemptionCost {
+        let costs = victims.members.iter().map(|victim| self.victims[*victim].cost);
+        costs.fold(PreemptionCost::default(), PreemptionCost::plus)
     }
 
-    /// Sets the room aside, for no other to be counted in.
-    pub(crate) fn claim(&mut self, room: &VictimSet, spec: &JobSpec) {
-        for tenant in &room.tenants {
-            let leaves_room = CpuMemory::asked(&self.tenants[*tenant].lease.spec.needs);
-            for spot in &self.tenants[*tenant].spots.clone() {
-                let spot = &mut self.spots[*spot];
-                let leaves = spot.here.iter().position(|(it, _)| it == tenant);
-                if let Some(leaves) = leaves {
-                    spot.coming += spot.here.swap_remove(leaves).1;
-                    spot.room = spot.room.plus(leaves_room);
+    /// Marks the victims as stopping and claims the job's resources, so that later searches do not
+    /// count on them.
+    pub(crate) fn claim(&mut self, victims: &VictimSet, spec: &JobSpec) {
+        for index in &victims.members {
+            let victim = &self.victims[*index];
+            for node in &victim.nodes {
+                let node = &mut self.nodes[*node];
+                if let Some(position) = node.victims.iter().position(|(other, _)| other == index) {
+                    node.freeing += node.victims.swap_remove(position).1;
+                    node.cpu_memory = node.cpu_memory.plus(victim.cpu_memory());
                 }
             }
         }
-        for spot in &room.spots {
-            let spot = &mut self.spots[*spot];
-            spot.claimed += spec.gpus_per_node.0;
-            spot.room = spot.room.minus(CpuMemory::asked(&spec.needs));
+        for node in &victims.nodes {
+            let node = &mut self.nodes[*node];
+            node.claimed += spec.gpus_per_node.0;
+            node.cpu_memory = node.cpu_memory.minus(CpuMemory::asked(&spec.needs));
         }
     }
 
-    /// The cheapest room of those that can be made by stopping whom `open` names.
-    pub(crate) fn make_room(&self, wanted: &WantedRoom<'_>, open: &[bool]) -> Option<VictimSet> {
-        let mut able = self.by_class.get(wanted.class)?.clone();
-        able.retain(|spot| {
-            let spot = &self.spots[*spot];
-            (wanted.on_kept || !spot.is_kept)
-                && !wanted.left_out.contains(&spot.node.id)
-                && fits::has_attributes(wanted.needs, &spot.node.facts)
+    /// The cheapest set that reaches the goal. `eligible` marks the victims that may be chosen.
+    pub(crate) fn find(&self, goal: &PreemptionGoal<'_>, eligible: &[bool]) -> Option<VictimSet> {
+        let mut nodes = self.by_class.get(goal.class)?.clone();
+        nodes.retain(|node| {
+            let node = &self.nodes[*node];
+            (goal.may_use_held || !node.is_held)
+                && !goal.excluded.contains(&node.record.id)
+                && fits::has_attributes(goal.needs, &node.record.facts)
         });
-        let together = wanted.needs.together.as_ref().filter(|it| it.required && wanted.nodes > 1);
-        let Some(together) = together else { return self.room_on(&able, wanted, open) };
-        // All of it in one hall, rack or domain: the one where that costs least.
+        let together = goal.needs.together.as_ref().filter(|it| it.required && goal.nodes > 1);
+        let Some(together) = together else { return self.find_on(&nodes, goal, eligible) };
+        // The whole gang has to be in one hall, rack or domain. Choose the cheapest.
         let mut places: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
-        for spot in able {
-            if let Some(place) = fits::place_of(&self.spots[spot].node.facts, together.level) {
-                places.entry(place).or_default().push(spot);
+        for node in nodes {
+            if let Some(place) = fits::place_of(&self.nodes[node].record.facts, together.level) {
+                places.entry(place).or_default().push(node);
             }
         }
-        let rooms = places.values().filter(|spots| spots.len() >= wanted.nodes);
-        let rooms = rooms.filter_map(|spots| self.room_on(spots, wanted, open));
-        rooms.min_by_key(|room| self.cost(room))
+        places
+            .values()
+            .filter(|nodes| nodes.len() >= goal.nodes)
+            .filter_map(|nodes| self.find_on(nodes, goal, eligible))
+            .min_by_key(|victims| self.cost(victims))
     }
 
-    fn room_on(
+    /// `nodes` must be sorted.
+    fn find_on(
         &self,
-        spots: &[usize],
-        wanted: &WantedRoom<'_>,
-        open: &[bool],
+        nodes: &[usize],
+        goal: &PreemptionGoal<'_>,
+        eligible: &[bool],
     ) -> Option<VictimSet> {
-        let beside = CpuMemory::asked(wanted.needs);
-        let gain = BTreeMap::new();
-        let gained = BTreeMap::new();
-        let mut search = OpenChoice { board: self, open, gpus: wanted.gpus, beside, gain, gained };
+        let mut selection = Selection::new(self, goal, eligible);
         let mut ready: BTreeSet<usize> =
-            spots.iter().copied().filter(|spot| search.is_ready(*spot)).collect();
-        let mut offers: BTreeSet<(Cost, usize)> = BTreeSet::new();
-        let mut known: BTreeMap<usize, (Cost, Vec<usize>)> = BTreeMap::new();
-        let mut chosen: BTreeSet<usize> = BTreeSet::new();
-        let mut changed: Vec<usize> = spots.to_vec();
-        while ready.len() < wanted.nodes {
-            for spot in changed.drain(..).filter(|it| spots.binary_search(it).is_ok()) {
-                if let Some((cost, _)) = known.remove(&spot) {
-                    offers.remove(&(cost, spot));
+            nodes.iter().copied().filter(|node| selection.is_ready(*node)).collect();
+        let mut by_cost: BTreeSet<(PreemptionCost, usize)> = BTreeSet::new();
+        let mut by_node: BTreeMap<usize, NodeVictims> = BTreeMap::new();
+        let mut changed: Vec<usize> = nodes.to_vec();
+        while ready.len() < goal.nodes {
+            for node in changed.drain(..).filter(|node| nodes.binary_search(node).is_ok()) {
+                if let Some(outdated) = by_node.remove(&node) {
+                    by_cost.remove(&(outdated.cost, node));
                 }
-                if search.is_ready(spot) {
-                    ready.insert(spot);
-                } else if let Some(offer) = search.cheapest(spot, &chosen) {
-                    offers.insert((offer.0, spot));
-                    known.insert(spot, offer);
+                if selection.is_ready(node) {
+                    ready.insert(node);
+                } else if let Some(cheapest) = selection.cheapest(node) {
+                    by_cost.insert((cheapest.cost, node));
+                    by_node.insert(node, cheapest);
                 }
             }
-            if ready.len() >= wanted.nodes {
+            if ready.len() >= goal.nodes {
                 break;
             }
-            let (_, spot) = offers.pop_first()?;
-            for tenant in known.remove(&spot)?.1 {
-                chosen.insert(tenant);
-                changed.extend(search.stop(tenant));
+            let (_, node) = by_cost.pop_first()?;
+            for victim in by_node.remove(&node)?.victims {
+                selection.add(victim);
+                changed.extend(&self.victims[victim].nodes);
             }
         }
-        search.spare(&mut chosen, &mut ready, wanted.nodes);
-        let mut spots: Vec<usize> = ready.into_iter().collect();
-        spots.sort_by_key(|spot| (Reverse(self.spots[*spot].free), *spot));
-        spots.truncate(wanted.nodes);
-        Some(VictimSet { spots, tenants: chosen.into_iter().collect() })
+        selection.spare_unneeded(&mut ready, goal.nodes);
+        let mut nodes: Vec<usize> = ready.into_iter().collect();
+        nodes.sort_by_key(|node| (Reverse(self.nodes[*node].free), *node));
+        nodes.truncate(goal.nodes);
+        Some(VictimSet { nodes, members: selection.chosen.into_iter().collect() })
     }
 }
 
-/// CPU and memory of a node beside those who stay there.
-fn room_of(state: &State, node: &Node) -> CpuMemory {
-    let left = CpuMemory::of_node(&node.facts).minus(fits::promised(state, &node.id));
-    let leave = state.leases_of(&node.id).filter(|lease| lease.stop.is_some());
-    let leave = leave.filter(|lease| state.is_own(&lease.home));
-    leave.fold(left, |room, lease| room.plus(CpuMemory::asked(&lease.spec.needs)))
+/// The CPU and memory of a node that will be free once its stopping leases have ended.
+fn free_after_stops(state: &State, node: &Node) -> CpuMemory {
+    let free = CpuMemory::of_node(&node.facts).minus(fits::promised(state, &node.id));
+    state
+        .leases_of(&node.id)
+        .filter(|lease| lease.stop.is_some() && state.is_own(&lease.home))
+        .fold(free, |free, lease| free.plus(CpuMemory::asked(&lease.spec.needs)))
 }
 
-/// Work counts from when it was last saved; from the start, if that was never said.
-fn cost(lease: &Lease, at: Timestamp, saved_at: Option<Timestamp>) -> Cost {
-    let gpus = u64::from(lease.spec.gpus().0);
-    let starts = lease.parts.iter().map(|part| part.started_at);
-    let started_at = starts.filter(|it| *it != Timestamp(0)).min().unwrap_or(at);
-    let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
-    (gpus.saturating_mul(lost.plus(RESTART).0), gpus)
+/// The victims that would clear one node.
+#[derive(Clone, Default)]
+struct NodeVictims {
+    cost: PreemptionCost,
+    victims: Vec<usize>,
 }
 
-fn plus(one: Cost, other: Cost) -> Cost {
-    (one.0.saturating_add(other.0), one.1.saturating_add(other.1))
-}
-
-/// A choice of victims that is not settled yet.
-struct OpenChoice<'b, 'a> {
-    board: &'b VictimSearch<'a>,
-    open: &'b [bool],
+/// The resources that the chosen victims free on one node.
+#[derive(Clone, Copy, Default)]
+struct Freed {
     gpus: u32,
-    beside: CpuMemory,
-    /// GPUs that the chosen victims free on each spot.
-    gain: BTreeMap<usize, u32>,
-    gained: BTreeMap<usize, CpuMemory>,
+    cpu_memory: CpuMemory,
 }
 
-impl OpenChoice<'_, '_> {
-    /// GPUs that the node is short of.
-    fn lacks(&self, spot: usize) -> u32 {
-        let gain = self.gain.get(&spot).copied().unwrap_or_default();
-        let it = &self.board.spots[spot];
-        (self.gpus + it.claimed).saturating_sub(it.free + it.coming + gain)
-    }
+/// The victims that one search has chosen so far.
+struct Selection<'s, 'a> {
+    search: &'s VictimSearch<'a>,
+    eligible: &'s [bool],
+    /// The GPUs, CPU and memory that the job needs on each node.
+    gpus: u32,
+    cpu_memory: CpuMemory,
+    chosen: BTreeSet<usize>,
+    freed: BTreeMap<usize, Freed>,
+}
 
-    fn room(&self, spot: usize) -> CpuMemory {
-        self.board.spots[spot].room.plus(self.gained.get(&spot).copied().unwrap_or_default())
-    }
-
-    fn is_ready(&self, spot: usize) -> bool {
-        self.lacks(spot) == 0 && self.room(spot).covers(self.beside)
-    }
-
-    fn has_of(&self, spot: usize, tenant: usize) -> u32 {
-        let mut here = self.board.spots[spot].here.iter();
-        here.find(|(it, _)| *it == tenant).map_or(0, |(_, gpus)| *gpus)
-    }
-
-    fn beside_of(&self, tenant: usize) -> CpuMemory {
-        CpuMemory::asked(&self.board.tenants[tenant].lease.spec.needs)
-    }
-
-    /// Counts the tenant as gone. Where that changes something.
-    fn stop(&mut self, tenant: usize) -> Vec<usize> {
-        let spots = self.board.tenants[tenant].spots.clone();
-        let beside = self.beside_of(tenant);
-        for spot in &spots {
-            let gpus = self.has_of(*spot, tenant);
-            *self.gain.entry(*spot).or_default() += gpus;
-            let gained = self.gained.entry(*spot).or_default();
-            *gained = gained.plus(beside);
+impl<'s, 'a> Selection<'s, 'a> {
+    fn new(search: &'s VictimSearch<'a>, goal: &PreemptionGoal<'_>, eligible: &'s [bool]) -> Self {
+        Self {
+            search,
+            eligible,
+            gpus: goal.gpus,
+            cpu_memory: CpuMemory::asked(goal.needs),
+            chosen: BTreeSet::new(),
+            freed: BTreeMap::new(),
         }
-        spots
     }
 
-    /// The victims that would have to leave the node, besides those chosen; none if that would not
-    /// do.
-    fn cheapest(&self, spot: usize, chosen: &BTreeSet<usize>) -> Option<(Cost, Vec<usize>)> {
-        let lacks = usize::try_from(self.lacks(spot)).ok()?;
-        let here = || {
-            let here = self.board.spots[spot].here.iter();
-            here.filter(|(it, _)| self.open[*it] && !chosen.contains(it))
-        };
-        // The best for each number of GPUs up to what is lacking, which stands for all above.
-        let mut best: Vec<Option<(Cost, Vec<usize>)>> = alloc::vec![None; lacks + 1];
-        best[0] = Some(((0, 0), Vec::new()));
-        for (tenant, gpus) in here() {
+    fn missing_gpus(&self, node: usize) -> u32 {
+        let freed = self.freed.get(&node).map_or(0, |freed| freed.gpus);
+        let node = &self.search.nodes[node];
+        (self.gpus + node.claimed).saturating_sub(node.free + node.freeing + freed)
+    }
+
+    fn free_cpu_memory(&self, node: usize) -> CpuMemory {
+        let freed = self.freed.get(&node).copied().unwrap_or_default();
+        self.search.nodes[node].cpu_memory.plus(freed.cpu_memory)
+    }
+
+    fn is_ready(&self, node: usize) -> bool {
+        self.missing_gpus(node) == 0 && self.free_cpu_memory(node).covers(self.cpu_memory)
+    }
+
+    fn gpus_of(&self, victim: usize, node: usize) -> u32 {
+        let mut victims = self.search.nodes[node].victims.iter();
+        victims.find(|(other, _)| *other == victim).map_or(0, |(_, gpus)| *gpus)
+    }
+
+    fn add(&mut self, index: usize) {
+        self.chosen.insert(index);
+        let victim = &self.search.victims[index];
+        for node in &victim.nodes {
+            let gpus = self.gpus_of(index, *node);
+            let freed = self.freed.entry(*node).or_default();
+            freed.gpus += gpus;
+            freed.cpu_memory = freed.cpu_memory.plus(victim.cpu_memory());
+        }
+    }
+
+    fn remove(&mut self, index: usize) {
+        self.chosen.remove(&index);
+        let victim = &self.search.victims[index];
+        for node in &victim.nodes {
+            let gpus = self.gpus_of(index, *node);
+            let freed = self.freed.entry(*node).or_default();
+            freed.gpus = freed.gpus.saturating_sub(gpus);
+            freed.cpu_memory = freed.cpu_memory.minus(victim.cpu_memory());
+        }
+    }
+
+    /// The cheapest additional victims with which the job fits on the node, if there are any.
+    fn cheapest(&self, node: usize) -> Option<NodeVictims> {
+        let all = &self.search.victims;
+        let candidates = self.search.nodes[node].victims.iter();
+        let candidates = candidates
+            .filter(|(victim, _)| self.eligible[*victim] && !self.chosen.contains(victim));
+        // `best[n]` is the cheapest way to free `n` GPUs. The last entry also covers more than that.
+        let missing = usize::try_from(self.missing_gpus(node)).ok()?;
+        let mut best: Vec<Option<NodeVictims>> = alloc::vec![None; missing + 1];
+        best[0] = Some(NodeVictims::default());
+        for (victim, gpus) in candidates.clone() {
             let gpus = usize::try_from(*gpus).ok()?;
-            for before in (0..lacks).rev() {
-                let Some((cost, who)) = &best[before] else { continue };
-                let cost = plus(*cost, self.board.tenants[*tenant].cost);
-                let after = (before + gpus).min(lacks);
-                if best[after].as_ref().is_none_or(|(known, _)| cost < *known) {
-                    let mut who = who.clone();
-                    who.push(*tenant);
-                    best[after] = Some((cost, who));
+            for before in (0..missing).rev() {
+                let Some(base) = &best[before] else { continue };
+                let cost = base.cost.plus(all[*victim].cost);
+                let after = (before + gpus).min(missing);
+                if best[after].as_ref().is_none_or(|known| cost < known.cost) {
+                    let victims = [base.victims.as_slice(), &[*victim]].concat();
+                    best[after] = Some(NodeVictims { cost, victims });
                 }
             }
         }
-        let (mut cost, mut who) = best.pop().flatten()?;
-        let mut room = who.iter().fold(self.room(spot), |room, it| room.plus(self.beside_of(*it)));
-        let mut others: Vec<usize> = here().map(|(it, _)| *it).collect();
-        others.retain(|it| !who.contains(it) && self.beside_of(*it) != CpuMemory::default());
-        others.sort_by_key(|it| (self.board.tenants[*it].cost, *it));
+        let NodeVictims { mut cost, mut victims } = best.pop().flatten()?;
+        let freed = victims.iter().map(|victim| all[*victim].cpu_memory());
+        let mut free = freed.fold(self.free_cpu_memory(node), CpuMemory::plus);
+        let mut others: Vec<usize> = candidates
+            .map(|(victim, _)| *victim)
+            .filter(|it| !victims.contains(it) && all[*it].cpu_memory() != CpuMemory::default())
+            .collect();
+        others.sort_by_key(|victim| (all[*victim].cost, *victim));
         for other in others {
-            if room.covers(self.beside) {
+            if free.covers(self.cpu_memory) {
                 break;
             }
-            room = room.plus(self.beside_of(other));
-            cost = plus(cost, self.board.tenants[other].cost);
-            who.push(other);
+            free = free.plus(all[other].cpu_memory());
+            cost = cost.plus(all[other].cost);
+            victims.push(other);
         }
-        room.covers(self.beside).then_some((cost, who))
+        free.covers(self.cpu_memory).then_some(NodeVictims { cost, victims })
     }
 
-    /// Lets those stay who are not needed, the costliest first.
-    fn spare(&mut self, chosen: &mut BTreeSet<usize>, ready: &mut BTreeSet<usize>, nodes: usize) {
-        let mut costly: Vec<usize> = chosen.iter().copied().collect();
-        costly.sort_by_key(|it| Reverse((self.board.tenants[*it].cost, *it)));
-        for tenant in costly {
-            let spots = &self.board.tenants[tenant].spots;
-            let mut gain = self.gain.clone();
-            let mut gained = self.gained.clone();
-            let beside = self.beside_of(tenant);
-            for spot in spots {
-                let gpus = self.has_of(*spot, tenant);
-                gain.entry(*spot).and_modify(|it| *it = it.saturating_sub(gpus));
-                gained.entry(*spot).and_modify(|it| *it = it.minus(beside));
+    /// Removes victims, the most costly first, as long as `wanted` nodes stay ready.
+    fn spare_unneeded(&mut self, ready: &mut BTreeSet<usize>, wanted: usize) {
+        let all = &self.search.victims;
+        let mut by_cost: Vec<usize> = self.chosen.iter().copied().collect();
+        by_cost.sort_by_key(|victim| Reverse((all[*victim].cost, *victim)));
+        for victim in by_cost {
+            self.remove(victim);
+            let nodes = all[victim].nodes.iter();
+            let lost: Vec<&usize> =
+                nodes.filter(|node| ready.contains(node) && !self.is_ready(**node)).collect();
+            if ready.len() - lost.len() < wanted {
+                self.add(victim);
+                continue;
             }
-            let before = (
-                core::mem::replace(&mut self.gain, gain),
-                core::mem::replace(&mut self.gained, gained),
-            );
-            let lost: Vec<usize> = spots
-                .iter()
-                .copied()
-                .filter(|spot| ready.contains(spot) && !self.is_ready(*spot))
-                .collect();
-            if ready.len() - lost.len() >= nodes {
-                chosen.remove(&tenant);
-                for spot in lost {
-                    ready.remove(&spot);
-                }
-            } else {
-                (self.gain, self.gained) = before;
+            for node in lost {
+                ready.remove(node);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! When each node could hold a job that waits, and which of them could soonest.
+//! Forecasts when each node could hold a waiting job, and picks the nodes that could soonest.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -10,7 +10,6 @@ use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
-use super::may_come_free;
 use crate::leader::queue::held_nodes::BackfillHold;
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::rules::quota::PlannedUse;
@@ -18,87 +17,88 @@ use crate::rules::{self, fits, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Job, Node, State};
 
-/// A GPU, in the thousandths in which it is shared.
+/// The thousandths in one whole GPU.
 const GPU_MILLI: u32 = 1_000;
 
-/// Where a node stands; none if the job does not ask.
+/// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
 type NodePlace = Option<(String, String)>;
 
-/// A node that could hold the job from then on.
+/// The time from which a node could hold the job, and the node.
 type ReadyNode = (u64, NodeId);
 
-/// A walk through the nodes, which finds when each is free for a job.
+/// A resumable scan of the nodes that finds when each is free for a job.
 #[derive(Debug, Clone)]
-pub(crate) struct NodeWalk {
+pub(crate) struct NodeScan {
     spec: Arc<JobSpec>,
     nodes: usize,
-    /// GPUs that the job needs of each node.
+    /// GPUs per node.
     gpus: usize,
-    /// Quota leaves the job none of these.
+    /// The classes that the job's quota excludes.
     closed: Vec<GpuClass>,
-    /// Nodes on which no place is sought for it.
-    left_out: BTreeSet<NodeId>,
-    /// The node looked at last.
+    /// The nodes that the job must not use.
+    excluded: BTreeSet<NodeId>,
+    /// The last node that was scanned.
     last: Option<NodeId>,
+    /// A cache of forecast ends.
     ends: BTreeMap<LeaseId, u64>,
     ready: BTreeMap<(GpuClass, NodePlace), Vec<ReadyNode>>,
 }
 
-impl NodeWalk {
-    /// None if nothing can be kept for the job.
-    pub(super) fn new(state: &State, job: &Job, left_out: BTreeSet<NodeId>) -> Option<Self> {
+impl NodeScan {
+    /// None if the job cannot hold nodes, as when it is over its quota.
+    pub(super) fn new(state: &State, job: &Job, excluded: BTreeSet<NodeId>) -> Option<Self> {
         let spec = job.spec();
         let closed = PlannedUse::default().closed(state, job, &spec).ok()?;
         let nodes = usize::try_from(spec.nodes).ok()?;
         let gpus = usize::try_from(spec.gpus_per_node.0).ok()?;
         let ends = BTreeMap::new();
         let ready = BTreeMap::new();
-        Some(Self { spec, nodes, gpus, closed, left_out, last: None, ends, ready })
+        Some(Self { spec, nodes, gpus, closed, excluded, last: None, ends, ready })
     }
 
-    /// True once all nodes were looked at. `nodes` loses what was walked.
-    pub(super) fn go_on(&mut self, state: &State, at: Timestamp, nodes: &mut usize) -> bool {
+    /// Scans up to `budget` nodes and subtracts them from it. Returns true when all are scanned.
+    pub(super) fn resume(&mut self, state: &State, at: Timestamp, budget: &mut usize) -> bool {
         let last = self.last.clone();
         let from = last.as_ref().map_or(Unbounded, Excluded);
         for (id, node) in state.nodes.range::<NodeId, _>((from, Unbounded)) {
-            if *nodes == 0 {
+            if *budget == 0 {
                 return false;
             }
-            *nodes -= 1;
+            *budget -= 1;
             self.last = Some(id.clone());
-            self.look(state, at, node);
+            self.scan_node(state, at, node);
         }
         true
     }
 
-    /// True if the job could stand on just these nodes some time.
-    pub(super) fn finds(mut self, state: &State, at: Timestamp, nodes: &[NodeId]) -> bool {
+    /// True if the job will eventually fit on exactly these nodes.
+    pub(super) fn fits_on(mut self, state: &State, at: Timestamp, nodes: &[NodeId]) -> bool {
         for node in nodes.iter().filter_map(|id| state.nodes.get(id)) {
-            self.look(state, at, node);
+            self.scan_node(state, at, node);
         }
         self.soonest().is_some()
     }
 
-    /// When time limits make just these nodes free for the job; none if they do not.
+    /// The time by which time limits free exactly these nodes for the job; none if they do not.
     pub(super) fn latest_start(
         mut self,
         state: &State,
         at: Timestamp,
         nodes: &[NodeId],
     ) -> Option<Timestamp> {
-        // With every end filled in, the walk uses no estimate.
+        // With every end filled in, the scan uses no estimate.
         for lease in nodes.iter().flat_map(|node| state.leases_of(node)) {
             self.ends.insert(lease.id, latest_end_of(lease, at).unwrap_or(UNKNOWN));
         }
         for node in nodes.iter().filter_map(|id| state.nodes.get(id)) {
-            self.look(state, at, node);
+            self.scan_node(state, at, node);
         }
         let (_, ready) = self.soonest()?;
         (ready < UNKNOWN).then_some(Timestamp(ready))
     }
 
-    fn look(&mut self, state: &State, at: Timestamp, node: &Node) {
-        if self.left_out.contains(&node.id) {
+    fn scan_node(&mut self, state: &State, at: Timestamp, node: &Node) {
+        if self.excluded.contains(&node.id) {
             return;
         }
         // Access to reserved nodes changes with time.
@@ -108,8 +108,9 @@ impl NodeWalk {
         let spec = self.spec.clone();
         let needs = &spec.needs;
         let facts = &node.facts;
-        let is_lent = || node.gpus.iter().any(|gpu| gpu.grant.is_some());
-        if !fits::has_attributes(needs, facts) || (needs.exclusive && is_lent()) {
+        if !fits::has_attributes(needs, facts)
+            || (needs.exclusive && node.gpus.iter().any(|gpu| gpu.grant.is_some()))
+        {
             return;
         }
         let together = needs.together.as_ref().filter(|it| it.required);
@@ -118,11 +119,11 @@ impl NodeWalk {
             Some(None) => return,
             Some(Some((hall, name))) => Some((hall.into(), name.into())),
         };
-        let Some(beside) = self.beside(state, at, node) else { return };
+        let Some(rest_free_at) = self.cpu_memory_free_at(state, at, node) else { return };
         let mut times: BTreeMap<&GpuClass, Vec<u64>> = BTreeMap::new();
-        for gpu in node.gpus.iter().filter(|gpu| may_come_free(gpu)) {
+        for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
             if rules::proofs::will_do(needs, gpu, at) {
-                let time = self.free_at(state, at, (node, gpu)).max(beside);
+                let time = self.gpu_free_at(state, at, node, gpu).max(rest_free_at);
                 times.entry(&gpu.info.class).or_default().push(time);
             }
         }
@@ -143,8 +144,8 @@ impl NodeWalk {
         })
     }
 
-    /// When as much of the GPU is free as the job asks for.
-    fn free_at(&mut self, state: &State, at: Timestamp, (node, gpu): (&Node, &Gpu)) -> u64 {
+    /// When the GPU, or the requested fraction of it, becomes free.
+    fn gpu_free_at(&mut self, state: &State, at: Timestamp, node: &Node, gpu: &Gpu) -> u64 {
         let whole = gpu.lease.into_iter().chain(node.alone);
         let mut time = whole.map(|id| self.end(state, at, id)).max().unwrap_or(at.0);
         let mut shares: Vec<(u64, u32)> =
@@ -165,19 +166,18 @@ impl NodeWalk {
         time
     }
 
-    /// When the node has the CPU and memory that the job asks for, or nobody else if it asks for that;
-    /// none if never.
-    fn beside(&mut self, state: &State, at: Timestamp, node: &Node) -> Option<u64> {
+    /// When the requested CPU and memory become free, or the whole node for an exclusive job. None if
+    /// they never do.
+    fn cpu_memory_free_at(&mut self, state: &State, at: Timestamp, node: &Node) -> Option<u64> {
         let spec = self.spec.clone();
         let needs = &spec.needs;
         if !needs.ask_beside_gpus() && !needs.exclusive {
             return Some(at.0);
         }
         let own = state.leases_of(&node.id).filter(|lease| state.is_own(&lease.home));
-        let users: Vec<(LeaseId, CpuMemory)> =
-            own.map(|lease| (lease.id, CpuMemory::asked(&lease.spec.needs))).collect();
-        let mut users: Vec<(u64, CpuMemory)> =
-            users.into_iter().map(|(id, asked)| (self.end(state, at, id), asked)).collect();
+        let mut users: Vec<(u64, CpuMemory)> = own
+            .map(|lease| (self.end(state, at, lease.id), CpuMemory::asked(&lease.spec.needs)))
+            .collect();
         users.sort_unstable_by_key(|(end, _)| *end);
         if needs.exclusive {
             return Some(users.last().map_or(at.0, |(end, _)| *end));
@@ -188,25 +188,24 @@ impl NodeWalk {
             return None;
         }
         let mut time = at.0;
-        let mut left = users.as_slice();
-        let used = |left: &[(u64, CpuMemory)]| {
-            left.iter().fold(CpuMemory::default(), |sum, (_, asked)| sum.plus(*asked))
-        };
-        while !all.covers(used(left).plus(asked)) {
-            let ((end, _), rest) = left.split_first()?;
-            (time, left) = (time.max(*end), rest);
+        let mut used = users.iter().fold(CpuMemory::default(), |sum, (_, held)| sum.plus(*held));
+        for (end, held) in users {
+            if all.covers(used.plus(asked)) {
+                break;
+            }
+            time = time.max(end);
+            used = used.minus(held);
         }
         Some(time)
     }
 
-    /// The nodes that are free for the job soonest. Without a forecast none, unless it has waited
-    /// too long.
-    pub(super) fn kept(self, job: JobId, is_overdue: bool) -> Option<BackfillHold> {
+    /// Holds the nodes that become free soonest. Without a forecast, only an overdue job holds nodes.
+    pub(super) fn into_hold(self, job: JobId, is_overdue: bool) -> Option<BackfillHold> {
         let (mut nodes, ready) = self.soonest()?;
         nodes.sort();
         let starts_at = (ready < UNKNOWN).then_some(Timestamp(ready));
-        let kept = BackfillHold { job, nodes, starts_at, is_overdue };
-        (starts_at.is_some() || is_overdue).then_some(kept)
+        let hold = BackfillHold { job, nodes, starts_at, is_overdue };
+        (starts_at.is_some() || is_overdue).then_some(hold)
     }
 
     fn soonest(self) -> Option<(Vec<NodeId>, u64)> {
@@ -222,7 +221,8 @@ impl NodeWalk {
     }
 }
 
-/// So many nodes, each group of them from one of the sorted lists, and when the last is ready.
+/// Picks `nodes` nodes in groups of `group`, each group from one of the sorted lists. Also returns
+/// when the last of them is ready.
 fn soonest(
     mut places: Vec<Vec<ReadyNode>>,
     mut nodes: usize,
@@ -232,8 +232,8 @@ fn soonest(
     let mut last = 0;
     while nodes > 0 {
         let size = group.min(nodes);
-        let able = places.iter_mut().filter(|ready| ready.len() >= size);
-        let first = able.min_by_key(|ready| ready[size - 1].0)?;
+        let large_enough = places.iter_mut().filter(|ready| ready.len() >= size);
+        let first = large_enough.min_by_key(|ready| ready[size - 1].0)?;
         last = last.max(first[size - 1].0);
         chosen.extend(first.drain(..size).map(|(_, node)| node));
         nodes -= size;

@@ -1,14 +1,11 @@
-//! A choice that takes several looks beside one made at once, and beside a sort of all nodes.
+//! Compares a choice over several polls with a choice in one poll, and with a sort of all nodes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use proptest::prelude::*;
-use specs::codec::OrDefault;
 use specs::gpu::{BurnInTier, GpuInfo, ProofNeed};
 use specs::id::{Epoch, GpuIndex, Incarnation, LeaseId, Revision, SiteId};
-use specs::job::{JobClass, OnPartition, PlacementSpec};
 use specs::site::{SiteSpec, Terms};
 use specs::unit::GpuCount;
 
@@ -16,7 +13,7 @@ use super::*;
 use crate::apply::apply;
 use crate::command::{AdmitJobs, Command, FoundSite};
 use crate::state::retry::RetryState;
-use crate::state::{Lease, Node, RecordedProof};
+use crate::state::{Gpu, Lease, Node, RecordedProof};
 use specs::id::NodeId;
 use specs::job::JobSpec;
 use specs::packed::PackedSpec;
@@ -25,30 +22,15 @@ const AT: Timestamp = Timestamp(1_000_000);
 const GPUS: u16 = 2;
 
 fn spec(nodes: u32, time_limit: Millis) -> JobSpec {
-    JobSpec {
-        class: JobClass::Training,
-        nodes,
-        gpus_per_node: GpuCount(GPUS.into()),
-        gpu_classes: alloc::vec!["b200".parse().unwrap()],
-        command: alloc::vec!["true".into()],
-        env: BTreeMap::new(),
-        grace: Millis(0),
-        retries: 0,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: Vec::new(), residency: Vec::new(), spill: false },
-        time_limit,
-        labels: BTreeMap::new(),
-        needs: OrDefault::default(),
-        ..JobSpec::named(&"train".parse().unwrap())
-    }
+    JobSpec { nodes, gpus_per_node: GpuCount(GPUS.into()), time_limit, ..JobSpec::sample() }
 }
 
 fn node(n: usize) -> NodeId {
     alloc::format!("n{n:03}").parse().unwrap()
 }
 
-/// A site on whose nodes leases end after so many seconds, those that have one; and a job that
-/// waits for some of the nodes.
+/// A site with one node per entry of `ends`, whose lease, if any, ends after that many seconds. One
+/// job waits for `wanted` nodes.
 fn site(ends: &[Option<u16>], wanted: u32) -> State {
     site_for(spec(wanted, Millis(0)), ends)
 }
@@ -70,23 +52,16 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
         let lease = end.map(|seconds| {
             let id = LeaseId(n as u64 + 1);
             let spec = PackedSpec::from(&spec(1, Millis(u64::from(seconds) * 1_000))).into();
-            let home = own.clone();
-            let parts = Vec::new();
-            let job = JobId(0);
-            let epoch = Epoch(1);
-            let array_index = 0;
-            let stop = None;
-            let verdict = None;
             let lease = Lease {
                 id,
-                home,
-                job,
-                epoch,
+                home: own.clone(),
+                job: JobId(0),
+                epoch: Epoch(1),
                 spec,
-                array_index,
-                parts,
-                stop,
-                verdict,
+                array_index: 0,
+                parts: Vec::new(),
+                stop: None,
+                verdict: None,
                 first_port: 0,
                 hosts: Vec::new(),
             };
@@ -120,20 +95,20 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
     state
 }
 
-fn chosen(state: &State, walked: usize) -> Option<BackfillHold> {
-    let candidates = [(JobId(7), false), (JobId(1), false)].into();
-    let mut choice = NodeChoice { at: AT, candidates, walk: None };
+fn chosen(state: &State, budget: usize) -> Option<BackfillHold> {
+    let candidates = [JobId(7), JobId(1)].map(|job| Candidate { job, is_overdue: false }).into();
+    let mut choice = NodeChoice { at: AT, candidates, scan: None };
     let jobs = PendingJobs::default();
     let nothing = BarredNodes { jobs: &jobs, claims: &[] };
     loop {
-        if let Some(chosen) = choice.go_on(state, &nothing, walked) {
+        if let Poll::Ready(chosen) = choice.resume(state, &nothing, budget) {
             return chosen;
         }
     }
 }
 
 #[test]
-fn nodes_are_kept_as_long_as_the_job_could_start_there() {
+fn nodes_stay_held_while_the_job_could_start_on_them() {
     let need = ProofNeed { tier: BurnInTier::T3, age_max: Millis(60_000) };
     let mut wanted = spec(2, Millis(0));
     wanted.needs.0.proof = Some(need);
@@ -144,22 +119,22 @@ fn nodes_are_kept_as_long_as_the_job_could_start_there() {
         let gpus = &mut state.agreed.nodes.get_mut(&node).unwrap().gpus;
         gpus.iter_mut().for_each(|gpu| gpu.proven = Some(proven.clone()));
     }
-    let kept = chosen(&state, usize::MAX).unwrap();
-    assert_eq!(kept.nodes, [node(0), node(2)]);
+    let hold = chosen(&state, usize::MAX).unwrap();
+    assert_eq!(hold.nodes, [node(0), node(2)]);
     let jobs = PendingJobs::default();
     let nothing = BarredNodes { jobs: &jobs, claims: &[] };
-    assert!(may_start(&kept, AT, &state, &nothing));
+    assert!(may_start(&hold, AT, &state, &nothing));
     assert!(
-        !may_start(&kept, Timestamp(AT.0 + 60_001), &state, &nothing),
+        !may_start(&hold, Timestamp(AT.0 + 60_001), &state, &nothing),
         "the proofs are too old"
     );
     let gpu = &mut state.agreed.nodes.get_mut(&node(2)).unwrap().gpus[1];
     gpu.proven = Some(RecordedProof { tier: BurnInTier::T2, ..proven });
-    assert!(!may_start(&kept, AT, &state, &nothing), "a shorter burn-in followed");
+    assert!(!may_start(&hold, AT, &state, &nothing), "a shorter burn-in followed");
 }
 
 #[test]
-fn nothing_is_kept_for_a_job_that_rests() {
+fn a_job_that_backs_off_holds_no_nodes() {
     let mut state = site(&[None, None], 1);
     assert!(chosen(&state, usize::MAX).is_some());
     let tries = RetryState { not_before: Timestamp(AT.0 + 1), ..RetryState::default() };
@@ -169,10 +144,10 @@ fn nothing_is_kept_for_a_job_that_rests() {
 
 proptest! {
     #[test]
-    fn a_choice_in_many_looks_is_that_of_one(
+    fn a_choice_over_many_polls_equals_a_choice_in_one(
         ends in prop::collection::vec(prop::option::of(1..2_000u16), 0..40),
         wanted in 1..6u32,
-        walked in 1..12usize,
+        budget in 1..12usize,
     ) {
         let state = site(&ends, wanted);
         let mut all: Vec<(u64, NodeId)> = ends
@@ -188,8 +163,8 @@ proptest! {
             nodes.sort();
             (nodes, starts_at)
         });
-        for walked in [walked, usize::MAX] {
-            let found = chosen(&state, walked).map(|kept| (kept.nodes, kept.starts_at));
+        for budget in [budget, usize::MAX] {
+            let found = chosen(&state, budget).map(|hold| (hold.nodes, hold.starts_at));
             prop_assert_eq!(&found, &expected);
         }
     }
