@@ -1,23 +1,23 @@
-//! The index of capacity: which node has what free, kept so that one decision costs about the same
-//! on a thousand nodes and on a hundred thousand.
+//! The capacity index: the free resources of each node, organised so that a decision costs about the
+//! same on a thousand nodes and on a hundred thousand.
 //!
 //! ```text
-//!  site ─ hall ─ rack, NVLink domain ─ node ─ GPU ─ fraction        what there is
+//!  site ─ hall ─ rack, NVLink domain ─ node ─ GPU ─ fraction        the hardware
 //!                  │                     │
-//!                rolls                 shapes                       what is indexed
-//!   groups by how many of       nodes with the same things free,
+//!           topology groups            shapes                       the index
+//!   groups by how many of       nodes with equal free resources,
 //!   their nodes have ≥ g free   in the order in which they fill up
 //! ```
 //!
-//! Nodes in the same state share a *shape*: class, kind, free whole GPUs, CPU, memory and the
-//! fractions left of shared GPUs. A decision looks at shapes, not at nodes, and at no more than
-//! [`LOOKED_AT_MAX`] of them; of a shape it takes the nodes that come first. A gang that must stand
-//! together looks at racks or domains by how many of their nodes would do.
+//! Nodes in the same state share a *shape*: class, kind, free whole GPUs, CPU, memory and the free
+//! fractions of shared GPUs. A decision examines shapes instead of nodes, at most [`LOOKED_AT_MAX`]
+//! of them, and picks the lowest-numbered nodes of a shape. A colocated gang examines racks or
+//! domains in the order of their number of suitable nodes.
 //!
 //! # Invariants
 //! * The index equals a recount of the nodes ([`CapacityIndex::violations`]).
-//! * A GPU, or a thousandth of one, is taken once. A gang is taken whole or not at all.
-//! * Equal asks on equal fleets are answered alike: ties go to the node that was added first.
+//! * No GPU or fraction is allocated twice. A gang is allocated completely or not at all.
+//! * Equal requests on equal indexes have equal results: ties go to the node that was added first.
 //!
 //! Deliberately absent: names, jobs, time. The index's owner knows what its numbers stand for.
 
@@ -35,7 +35,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bitset::at;
-use node_record::{NO_GROUP, NodeRecord, PlaceAndMarks, Topology};
+use node_record::{NO_GROUP, NodeRecord, NodeStatus, Topology};
 use shape::{Class, Key, Kind};
 use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
@@ -46,25 +46,26 @@ pub use types::{
     NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart, Together,
 };
 
-/// Most shapes that one decision looks at. Fewer than this many distinct shapes of a class are
-/// judged exactly; among more, a decision may say *no* although the last ones would do.
+/// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
+/// decision may fail although one of the last shapes would fit.
 pub const LOOKED_AT_MAX: u32 = 4_096;
-/// Most racks or domains that one group of a gang looks at.
+/// The maximum number of racks or domains that are examined for one group of a gang.
 pub const GROUPS_LOOKED_AT_MAX: u32 = 256;
-/// Most GPUs of a node; more are not seen.
+/// The maximum number of GPUs per node. Further GPUs are ignored.
 pub const NODE_GPUS_MAX: u32 = 128;
 /// Thousandths of a GPU.
 pub const GPU_MILLI: u16 = 1_000;
 
-/// The nodes of a site and what is free on them.
+/// The nodes of a site and their free resources.
 #[derive(Debug, Clone, Default)]
 pub struct CapacityIndex {
     records: Vec<NodeRecord>,
-    /// Places of removed nodes, taken up again.
+    /// The numbers of removed nodes, for reuse.
     spare: Vec<u32>,
     kinds: Vec<Kind>,
-    kind_of: BTreeMap<KindKey, u32>,
-    /// Where nodes stand, each place once.
+    /// By the shape of an empty node without its topology.
+    kind_of: BTreeMap<NodeShape, u32>,
+    /// The distinct topologies of the nodes.
     places: Vec<Topology>,
     place_of: BTreeMap<Topology, u32>,
     /// By class.
@@ -75,15 +76,13 @@ pub struct CapacityIndex {
     unusable: u32,
 }
 
-type KindKey = (ClassIndex, u32, u32, u32, u32, Vec<AttributeIndex>);
-
 impl CapacityIndex {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a node with nothing taken. The numbers of removed nodes are used again.
+    /// Adds a node without allocations. The numbers of removed nodes are reused.
     pub fn add(&mut self, shape: &NodeShape) -> NodeIndex {
         let node = self.spare.pop().unwrap_or_else(|| {
             self.records.push(NodeRecord::default());
@@ -93,13 +92,13 @@ impl CapacityIndex {
         let groups = [shape.hall, shape.rack, shape.domain];
         let mut groups = groups.map(|group| group.map_or(NO_GROUP, |group| group.0));
         for (group, lists) in groups.iter_mut().zip(&self.groups) {
-            let is_full = |list: &Vec<u32>| list.len() >= usize::from(GROUP_NODES_MAX);
-            if lists.get(at(*group)).is_some_and(is_full) {
+            if lists.get(at(*group)).is_some_and(|list| list.len() >= usize::from(GROUP_NODES_MAX))
+            {
                 *group = NO_GROUP;
             }
         }
-        let spot = PlaceAndMarks::new(self.place_number(groups));
-        self.records[at(node)] = NodeRecord { free: self.kinds[at(kind)].empty(), kind, spot };
+        let status = NodeStatus::new(self.place_number(groups));
+        self.records[at(node)] = NodeRecord { free: self.kinds[at(kind)].empty(), kind, status };
         for (level, group) in groups.into_iter().enumerate() {
             if group == NO_GROUP {
                 continue;
@@ -117,7 +116,7 @@ impl CapacityIndex {
         NodeIndex(node)
     }
 
-    /// Forgets a node and what was taken of it.
+    /// Removes a node and its allocations.
     pub fn remove(&mut self, node: NodeIndex) {
         if !self.exists(node) {
             return;
@@ -125,8 +124,8 @@ impl CapacityIndex {
         self.set_usable(node, false);
         self.unusable -= 1;
         let record = &mut self.records[at(node.0)];
-        record.spot.remove();
-        let groups = self.places[at(record.spot.place())];
+        record.status.remove();
+        let groups = self.places[at(record.status.place())];
         for (level, group) in groups.into_iter().enumerate() {
             let Some(list) = self.groups[level].get_mut(at(group)) else { continue };
             if let Ok(place) = list.binary_search(&node.0) {
@@ -136,21 +135,21 @@ impl CapacityIndex {
         self.spare.push(node.0);
     }
 
-    /// True if anything may be placed on the node: false for one that is drained or not heard.
+    /// Sets whether jobs may be placed on the node. A drained or silent node is not usable.
     pub fn set_usable(&mut self, node: NodeIndex, usable: bool) {
-        if !self.exists(node) || self.records[at(node.0)].spot.is_usable() == usable {
+        if !self.exists(node) || self.records[at(node.0)].status.is_usable() == usable {
             return;
         }
-        self.change(node.0, |record| record.spot.set_usable(usable));
+        self.change(node.0, |record| record.status.set_usable(usable));
         let record = &self.records[at(node.0)];
         let kind = &mut self.kinds[at(record.kind)];
         let class = &mut self.classes[at(kind.class.0.into())];
         let (from, to) = if usable { (None, Some(kind.gpus)) } else { (Some(kind.gpus), None) };
-        let groups = self.places[at(record.spot.place())];
-        for (roll, group) in class.totals.iter_mut().zip(groups) {
+        let groups = self.places[at(record.status.place())];
+        for (counts, group) in class.totals.iter_mut().zip(groups) {
             if group != NO_GROUP {
-                roll.shift(group, from, to);
-                roll.settle();
+                counts.shift(group, from, to);
+                counts.settle();
             }
         }
         if usable {
@@ -162,8 +161,8 @@ impl CapacityIndex {
         }
     }
 
-    /// Says anew all that is taken of a node. Anything that does not fit the node is taken as far
-    /// as it goes: it runs there already.
+    /// Replaces the node's allocations. Allocations that exceed the node are clamped, not rejected,
+    /// because their jobs are already running.
     pub fn set_busy(&mut self, node: NodeIndex, busy: &Busy) {
         if !self.exists(node) {
             return;
@@ -176,15 +175,15 @@ impl CapacityIndex {
         free.cpu = free.cpu.saturating_sub(busy.cpu_milli);
         free.memory = free.memory.saturating_sub(busy.memory_mib);
         let record = &self.records[at(node.0)];
-        if record.free != free || record.spot.is_alone() != busy.exclusive {
+        if record.free != free || record.status.is_alone() != busy.exclusive {
             self.change(node.0, |record| {
                 record.free = free;
-                record.spot.set_alone(busy.exclusive);
+                record.status.set_alone(busy.exclusive);
             });
         }
     }
 
-    /// Takes just this; false, and nothing taken, if it is not free.
+    /// Allocates exactly this part. Returns false, and allocates nothing, if it is not free.
     pub fn take(&mut self, part: &TakenPart) -> bool {
         if !self.exists(part.node) {
             return false;
@@ -196,27 +195,27 @@ impl CapacityIndex {
             None => part.gpus.is_within(free.whole()),
         };
         let fits = has_gpus
-            && !record.spot.is_alone()
+            && !record.status.is_alone()
             && free.cpu >= part.cpu_milli
             && free.memory >= part.memory_mib
             && (!part.exclusive || *free == self.kinds[at(record.kind)].empty());
         if fits {
             self.change(part.node.0, |record| {
-                record.spot.set_alone(part.exclusive);
+                record.status.set_alone(part.exclusive);
                 record.free.take(part);
             });
         }
         fits
     }
 
-    /// Gives back what was taken.
+    /// Releases an allocation.
     pub fn free(&mut self, placement: &Placement) {
         for part in placement.parts.iter() {
             self.free_part(part);
         }
     }
 
-    /// Gives back one node's part of what was taken. More than the node has is not made of it.
+    /// Releases the part of an allocation on one node. Free resources never exceed the node's size.
     pub fn free_part(&mut self, part: &TakenPart) {
         if !self.exists(part.node) {
             return;
@@ -224,14 +223,14 @@ impl CapacityIndex {
         let empty = self.kinds[at(self.records[at(part.node.0)].kind)].empty();
         self.change(part.node.0, |record| {
             if part.exclusive {
-                record.spot.set_alone(false);
+                record.status.set_alone(false);
             }
-            record.free.give(part, &empty);
+            record.free.release(part, &empty);
         });
     }
 
     fn exists(&self, node: NodeIndex) -> bool {
-        self.records.get(at(node.0)).is_some_and(|record| record.spot.exists())
+        self.record(node).is_some()
     }
 
     fn place_number(&mut self, place: Topology) -> u32 {
@@ -243,25 +242,23 @@ impl CapacityIndex {
         known
     }
 
-    /// The number of a kind: nodes that are alike when empty.
+    /// Finds or adds the node's kind. Nodes of one kind are equal when empty.
     fn kind(&mut self, shape: &NodeShape) -> u32 {
-        let mut attributes = shape.attributes.clone();
-        attributes.sort_unstable();
-        attributes.dedup();
         let gpus = shape.gpus.min(NODE_GPUS_MAX);
-        let machine = shape.machine_gpus;
-        let key = (shape.class, gpus, shape.cpu_milli, shape.memory_mib, machine, attributes);
+        let mut key = NodeShape { gpus, hall: None, rack: None, domain: None, ..shape.clone() };
+        key.attributes.sort_unstable();
+        key.attributes.dedup();
         if let Some(known) = self.kind_of.get(&key) {
             return *known;
         }
         let kind = number(self.kinds.len());
         self.kinds.push(Kind {
-            class: key.0,
+            class: key.class,
             gpus,
-            cpu: key.2,
-            memory: key.3,
-            machine_gpus: key.4,
-            attributes: key.5.clone(),
+            cpu: key.cpu_milli,
+            memory: key.memory_mib,
+            machine_gpus: key.machine_gpus,
+            attributes: key.attributes.clone(),
             usable: 0,
             free: 0,
             at_level: alloc::vec![0; at(gpus) + 1],
@@ -275,7 +272,7 @@ impl CapacityIndex {
         kind
     }
 
-    /// Changes a node and all that is kept of it.
+    /// Changes a node's record and updates everything that is derived from it.
     fn change(&mut self, node: u32, how: impl FnOnce(&mut NodeRecord)) {
         let record = &mut self.records[at(node)];
         let kind = &mut self.kinds[at(record.kind)];
@@ -300,53 +297,56 @@ impl CapacityIndex {
             kind.at_level[at(level)] += 1;
             kind.free += level;
         }
-        for (roll, group) in class.rolls.iter_mut().zip(self.places[at(record.spot.place())]) {
+        for (counts, group) in
+            class.free_groups.iter_mut().zip(self.places[at(record.status.place())])
+        {
             if group != NO_GROUP {
-                roll.shift(group, before, after);
+                counts.shift(group, before, after);
             }
         }
     }
 
-    /// Entries that do not equal a recount. Linear in the nodes: for tests and for simulation.
+    /// Lists entries that differ from a recount. Linear in the nodes: for tests and simulation.
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
         let kinds = self.kinds.clone();
         let places = self.places.clone();
-        let mut again = Self { kinds, places, ..Self::default() };
-        again.classes.resize_with(self.classes.len(), Class::default);
-        for (class, known) in again.classes.iter_mut().zip(&self.classes) {
+        let mut recount = Self { kinds, places, ..Self::default() };
+        recount.classes.resize_with(self.classes.len(), Class::default);
+        for (class, known) in recount.classes.iter_mut().zip(&self.classes) {
             class.kinds.clone_from(&known.kinds);
         }
-        for kind in &mut again.kinds {
-            (kind.usable, kind.free) = (0, 0);
+        for kind in &mut recount.kinds {
+            kind.usable = 0;
+            kind.free = 0;
             kind.at_level.fill(0);
         }
         for (node, record) in self.records.iter().enumerate() {
             let mut unusable = record.clone();
-            unusable.spot.set_usable(false);
-            again.records.push(unusable);
-            if record.spot.exists() {
-                again.unusable += 1;
-                again.set_usable(NodeIndex(number(node)), record.spot.is_usable());
+            unusable.status.set_usable(false);
+            recount.records.push(unusable);
+            if record.status.exists() {
+                recount.unusable += 1;
+                recount.set_usable(NodeIndex(number(node)), record.status.is_usable());
             }
         }
-        let mut found = Vec::new();
-        let mut compare = |same: bool, what: &str| {
-            if !same {
-                found.push(alloc::format!("{what} differ from a recount"));
-            }
-        };
-        compare(again.unusable == self.unusable, "unusable nodes");
-        compare(again.kinds == self.kinds, "totals of kinds");
-        for (again, class) in again.classes.iter().zip(&self.classes) {
-            compare(again.shapes == class.shapes, "shapes");
-            compare(again.shared == class.shared, "shared GPUs");
-            compare(again.rolls.iter().zip(&class.rolls).all(TopologyGroups::are_alike), "groups");
-            compare(
-                again.totals.iter().zip(&class.totals).all(TopologyGroups::are_alike),
-                "whole groups",
-            );
+        let mut checks = alloc::vec![
+            ("unusable nodes", recount.unusable == self.unusable),
+            ("totals of kinds", recount.kinds == self.kinds),
+        ];
+        for (recount, class) in recount.classes.iter().zip(&self.classes) {
+            checks.extend([
+                ("shapes", recount.shapes == class.shapes),
+                ("shared GPUs", recount.shared == class.shared),
+                ("groups", are_equivalent(&recount.free_groups, &class.free_groups)),
+                ("whole groups", are_equivalent(&recount.totals, &class.totals)),
+            ]);
         }
-        found
+        let failed = checks.into_iter().filter(|(_, is_same)| !is_same);
+        failed.map(|(what, _)| alloc::format!("{what} differ from a recount")).collect()
     }
+}
+
+fn are_equivalent(one: &[TopologyGroups], other: &[TopologyGroups]) -> bool {
+    one.iter().zip(other).all(|(one, other)| one.is_equivalent(other))
 }

@@ -1,6 +1,6 @@
-//! A site's capacity, class by class, as its peers are told: sums that follow from the nodes, so that
-//! a report costs as much as was written since the last one. Free GPUs count here also where their nodes
-//! are reserved; the forecasts that peers are told leave those nodes out.
+//! The site's capacity per class, as reported to peers. The sums are updated incrementally, so a
+//! report costs time linear in the changes since the last one. Free GPUs on reserved nodes count
+//! here, but not in the forecasts that peers receive.
 //!
 //! # Invariant
 //! Equal to [`crate::leader::orders::capacity`] of the same state, which walks all nodes.
@@ -24,14 +24,14 @@ use crate::state::{Node, State};
 /// Sums over all usable nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Summary {
-    /// The nodes that this follows.
+    /// The nodes as of the last `follow`.
     seen: Table<NodeId, Node>,
-    /// CPU and memory that were left on each node when it was last looked at.
+    /// The free CPU and memory of each node as of the last `follow`.
     left: BTreeMap<NodeId, CpuMemory>,
     classes: BTreeMap<GpuClass, Sums>,
 }
 
-/// GPUs of one class; of them that are fit.
+/// Counts of the fit GPUs of one class.
 #[derive(Debug, Clone, Copy, Default)]
 struct GpuSums {
     total: GpuCount,
@@ -43,22 +43,22 @@ struct GpuSums {
 #[derive(Debug, Clone, Default)]
 struct Sums {
     gpus: GpuSums,
-    /// How many nodes have so many. Invariant: no entry is zero.
+    /// The number of nodes by their GPUs. Invariant: no entry is zero, here and in the maps below.
     nodes: BTreeMap<GpuCount, u32>,
-    /// How many nodes have GPUs that carry so much CPU, and so much memory. Likewise.
+    /// The number of nodes by the CPU, and by the memory, that comes with each GPU.
     cpu: BTreeMap<u64, u32>,
     memory: BTreeMap<u64, u32>,
-    /// CPU and memory of the nodes, and what is left of it.
+    /// The total and the free CPU and memory of the nodes.
     all: CpuMemory,
     left: CpuMemory,
-    /// How many nodes have so much of each. Likewise.
+    /// The number of nodes by their total CPU, and by their total memory.
     node_cpu: BTreeMap<u32, u32>,
     node_memory: BTreeMap<u32, u32>,
-    /// How many nodes have each attribute. Likewise.
+    /// The number of nodes with each attribute.
     attributes: BTreeMap<String, u32>,
 }
 
-/// CPU and memory of a node: for each GPU, and in all.
+/// The CPU and memory of a node: per GPU, in total, and free.
 #[derive(Debug, Clone, Copy)]
 struct CpuMemorySums<'a> {
     share: CpuMemory,
@@ -72,7 +72,7 @@ fn attributes(node: Option<&Node>) -> Option<&Attributes> {
     node.map(|node| &node.facts.attributes)
 }
 
-/// One node less has that.
+/// Decrements a count, and removes it at zero.
 fn drop_one<K: Ord>(nodes: &mut BTreeMap<K, u32>, what: &K) {
     let Some(count) = nodes.get_mut(what) else { return };
     *count = count.saturating_sub(1);
@@ -82,7 +82,7 @@ fn drop_one<K: Ord>(nodes: &mut BTreeMap<K, u32>, what: &K) {
 }
 
 impl Summary {
-    /// Takes over what was written since the last time.
+    /// Applies the changes since the last call.
     pub(crate) fn follow(&mut self, state: &State) {
         let changes = state.nodes.changes(&mut self.seen);
         for id in changes.keys {
@@ -121,7 +121,8 @@ impl Summary {
         let CpuMemorySums { share, facts, left } = beside;
         *sums.cpu.entry(share.cpu_milli).or_default() += 1;
         *sums.memory.entry(share.memory_mib).or_default() += 1;
-        (sums.all, sums.left) = (sums.all.plus(CpuMemory::of_node(facts)), sums.left.plus(left));
+        sums.all = sums.all.plus(CpuMemory::of_node(facts));
+        sums.left = sums.left.plus(left);
         *sums.node_cpu.entry(facts.cpu_milli).or_default() += 1;
         *sums.node_memory.entry(facts.memory_mib).or_default() += 1;
     }
@@ -136,12 +137,13 @@ impl Summary {
         let CpuMemorySums { share, facts, left } = beside;
         drop_one(&mut sums.cpu, &share.cpu_milli);
         drop_one(&mut sums.memory, &share.memory_mib);
-        (sums.all, sums.left) = (sums.all.minus(CpuMemory::of_node(facts)), sums.left.minus(left));
+        sums.all = sums.all.minus(CpuMemory::of_node(facts));
+        sums.left = sums.left.minus(left);
         drop_one(&mut sums.node_cpu, &facts.cpu_milli);
         drop_one(&mut sums.node_memory, &facts.memory_mib);
     }
 
-    /// Counts the attributes of a node of the class, or counts them no longer.
+    /// Adds a node's attributes to the counts of the class, or subtracts them.
     fn count(&mut self, class: &GpuClass, attributes: Option<&Attributes>, is_there: bool) {
         let Some(sums) = self.classes.get_mut(class) else { return };
         for (name, value) in attributes.into_iter().flatten() {
@@ -155,49 +157,57 @@ impl Summary {
     }
 
     pub(crate) fn classes(&self, version: ClusterVersion) -> Vec<ClassCapacity> {
-        let told = |(class, sums): (&GpuClass, &Sums)| {
-            let (node_gpus_max, nodes) = sums.nodes.last_key_value()?;
-            let most = |of: &BTreeMap<u64, u32>| of.last_key_value().map_or(0, |(most, _)| *most);
-            let most = CpuMemory { cpu_milli: most(&sums.cpu), memory_mib: most(&sums.memory) };
-            let carries = version >= ClusterVersion::DEMANDS;
-            let shows = version >= ClusterVersion::PEER_PROOFS;
-            let (gpu_cpu_milli, gpu_memory_mib) = if carries { most.numbers() } else { (0, 0) };
-            let mut told = ClassCapacity {
-                total: sums.gpus.total,
-                free: sums.gpus.free,
-                granted: sums.gpus.granted,
-                node_gpus_max: *node_gpus_max,
-                nodes: *nodes,
-                gpu_cpu_milli,
-                gpu_memory_mib,
-                proven: if shows { sums.gpus.proven } else { GpuCount::ZERO },
-                cpu_milli: sums.all.cpu_milli,
-                cpu_milli_free: sums.left.cpu_milli,
-                memory_mib: sums.all.memory_mib,
-                memory_mib_free: sums.left.memory_mib,
-                node_cpu_milli_max: sums.node_cpu.last_key_value().map_or(0, |(most, _)| *most),
-                node_memory_mib_max: sums.node_memory.last_key_value().map_or(0, |(most, _)| *most),
-                ..orders::nothing_of(class)
-            };
-            orders::tell(&mut told, sums.attributes.keys().cloned());
-            Some(told)
-        };
-        self.classes.iter().filter_map(told).collect()
+        self.classes.iter().filter_map(|(class, sums)| sums.report(class, version)).collect()
     }
 
-    /// Sums that do not follow from the state. Linear in the nodes: for tests and for simulation.
+    /// Lists sums that contradict the state. Linear in the nodes: for tests and simulation.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
-        let told = self.classes(state.version);
-        let is = orders::capacity(state);
-        if told == is {
+        let actual = self.classes(state.version);
+        let expected = orders::capacity(state);
+        if actual == expected {
             return Vec::new();
         }
-        alloc::vec![alloc::format!("a peer is told {told:?}, and there is {is:?}")]
+        alloc::vec![alloc::format!("a peer is told {actual:?}, and there is {expected:?}")]
     }
 }
 
-/// The node's part of the sums; nothing if nothing may start there.
+impl Sums {
+    fn report(&self, class: &GpuClass, version: ClusterVersion) -> Option<ClassCapacity> {
+        let (node_gpus_max, nodes) = self.nodes.last_key_value()?;
+        let per_gpu =
+            CpuMemory { cpu_milli: largest(&self.cpu), memory_mib: largest(&self.memory) };
+        let (gpu_cpu_milli, gpu_memory_mib) =
+            if version >= ClusterVersion::DEMANDS { per_gpu.numbers() } else { (0, 0) };
+        let reports_proofs = version >= ClusterVersion::PEER_PROOFS;
+        let mut report = ClassCapacity {
+            total: self.gpus.total,
+            free: self.gpus.free,
+            granted: self.gpus.granted,
+            node_gpus_max: *node_gpus_max,
+            nodes: *nodes,
+            gpu_cpu_milli,
+            gpu_memory_mib,
+            proven: if reports_proofs { self.gpus.proven } else { GpuCount::ZERO },
+            cpu_milli: self.all.cpu_milli,
+            cpu_milli_free: self.left.cpu_milli,
+            memory_mib: self.all.memory_mib,
+            memory_mib_free: self.left.memory_mib,
+            node_cpu_milli_max: largest(&self.node_cpu),
+            node_memory_mib_max: largest(&self.node_memory),
+            ..orders::nothing_of(class)
+        };
+        orders::tell(&mut report, self.attributes.keys().cloned());
+        Some(report)
+    }
+}
+
+/// The largest key, or zero.
+fn largest<K: Ord + Copy + Default>(counts: &BTreeMap<K, u32>) -> K {
+    counts.last_key_value().map_or_else(K::default, |(key, _)| *key)
+}
+
+/// The node's contribution to the sums; empty if the node is not usable.
 fn of_node(node: &Node) -> BTreeMap<&GpuClass, GpuSums> {
     let mut classes: BTreeMap<&GpuClass, GpuSums> = BTreeMap::new();
     if !node.is_usable() {

@@ -1,31 +1,32 @@
-//! How good a place is: what of a node's GPUs will be of no use once it is taken.
+//! Scores a placement by how much of the node's GPUs it would leave unusable.
 //!
-//! Two things are added up, in shares of a GPU; of all places the one is best at which the sum
-//! grows least, and of near equals the node that has least left.
-//! * *Unusable next*: what a pod of the usual mix could not use, on average. This is the fragment
-//!   of FGD (Weng et al., *Beware of Fragmentation*, USENIX ATC 2023). It looks one pod ahead.
-//! * *Lost in the end*: pods of the mix come to a GPU, each as likely as the shares that its kind
-//!   asks for in all, until none fits; what is left then, on average. A recurrence over what a GPU
-//!   has left and the CPU that goes with it, solved once for a mix. Alone it opens whole GPUs too
-//!   gladly, since it does not see who else waits for them; the first term does.
+//! The score is the sum of two terms, in GPU shares. The best placement is the one that increases
+//! the sum least. Among nearly equal placements, the fullest node wins.
+//! * *Unusable next*: the shares that a pod of the usual mix could not use, on average. This is the
+//!   fragmentation of FGD (Weng et al., *Beware of Fragmentation*, USENIX ATC 2023). It looks one
+//!   pod ahead.
+//! * *Lost in the end*: the expected remainder of a GPU after pods of the mix have arrived until
+//!   none fits. Each kind of pod is as likely as the total shares that it requests. This is a
+//!   recurrence over the GPU's free shares and CPU, solved once per mix. On its own it would open
+//!   whole GPUs too readily, because it ignores other pods that need them. The first term does not.
 
 use alloc::vec::Vec;
 
 /// Shares of one whole GPU.
 pub const WHOLE_GPU: u32 = 1_000;
 
-/// Shares are told apart to a hundredth of a GPU.
+/// The resolution of shares: a hundredth of a GPU.
 const SHARE_STEP: usize = 10;
 const SHARES: usize = WHOLE_GPU as usize / SHARE_STEP + 1;
-/// CPU is told apart to a quarter of a core.
+/// The resolution of CPU: a quarter of a core.
 const CPU_STEP_MILLI: u64 = 250;
-/// With 40 cores for one GPU there are enough.
+/// More than 40 cores per GPU make no difference.
 const CPUS: usize = 161;
-/// How much a GPU share that stays free on the node weighs against one that is of no use. From 0.02
-/// to 0.04 the outcome hardly differs; below, free nodes are opened too soon.
+/// The weight of a share that stays free on the node, relative to an unusable one. Results hardly
+/// differ between 0.02 and 0.04. Below that, empty nodes are opened too early.
 const FREE_WEIGHT: f64 = 0.02;
 
-/// A kind of pod: what it asks for, and how many of them come.
+/// A kind of pod: its request, and how often it occurs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shape {
     pub cpu_milli: u64,
@@ -33,7 +34,7 @@ pub struct Shape {
     pub gpus: u32,
     /// Thousandths of each GPU, at most [`WHOLE_GPU`].
     pub gpu_milli: u32,
-    /// GPU models that will do, by number; `None` for any.
+    /// The acceptable GPU models, by number; `None` for any.
     pub models: Option<Vec<u32>>,
     pub count: u64,
 }
@@ -48,12 +49,30 @@ pub struct NodeRemainder<'a> {
 }
 
 impl NodeRemainder<'_> {
+    /// The free shares that a pod of this shape could not use. `all` is [`Self::shares`].
+    fn unusable_by(&self, shape: &Shape, all: u64) -> u64 {
+        let is_accessible = shape.models.as_ref().is_none_or(|models| models.contains(&self.model));
+        if shape.gpus == 0 || shape.cpu_milli > self.cpu_milli || !is_accessible {
+            return all;
+        }
+        let mut large_enough = 0;
+        let mut too_small = 0;
+        for &shares in self.gpus {
+            if shares >= shape.gpu_milli {
+                large_enough += 1;
+            } else {
+                too_small += u64::from(shares);
+            }
+        }
+        if large_enough >= shape.gpus { too_small } else { all }
+    }
+
     fn shares(&self) -> u64 {
         self.gpus.iter().map(|&left| u64::from(left)).sum()
     }
 }
 
-/// The usual mix of pods, and what it makes of nodes.
+/// The usual mix of pods, with the waste that it is expected to cause.
 #[derive(Debug, Clone)]
 pub struct Mix {
     shapes: Vec<Shape>,
@@ -86,42 +105,29 @@ impl Mix {
         if all == 0 || self.shapes.is_empty() {
             return all as f64;
         }
-        let of_shape = |shape: &Shape| {
-            let is_accessible =
-                shape.models.as_ref().is_none_or(|models| models.contains(&left.model));
-            if shape.gpus == 0 || shape.cpu_milli > left.cpu_milli || !is_accessible {
-                return all as f64;
-            }
-            let mut able = 0;
-            let mut small = 0;
-            for &shares in left.gpus {
-                if shares >= shape.gpu_milli {
-                    able += 1;
-                } else {
-                    small += u64::from(shares);
-                }
-            }
-            (if able >= shape.gpus { small } else { all }) as f64
-        };
-        let sum: f64 = self.shapes.iter().map(|it| it.count as f64 * of_shape(it)).sum();
+        let sum: f64 = self
+            .shapes
+            .iter()
+            .map(|shape| shape.count as f64 * left.unusable_by(shape, all) as f64)
+            .sum();
         sum / self.count.max(1.0)
     }
 
-    /// Free shares that are likely lost in the end. Each GPU counts on the CPU that falls to its
-    /// part of what is free.
+    /// The free shares that are expected to be lost in the end. The free CPU is divided among the
+    /// GPUs in proportion to their free shares.
     #[must_use]
     pub fn lost(&self, left: &NodeRemainder<'_>) -> f64 {
         let all = left.shares();
         if all == 0 {
             return 0.0;
         }
-        let of_gpu = |&shares: &u32| {
+        let losses = left.gpus.iter().filter(|&&shares| shares > 0).map(|&shares| {
             let cpu = left.cpu_milli.saturating_mul(u64::from(shares)) / all;
             let cpu = usize::try_from(cpu / CPU_STEP_MILLI).map_or(CPUS - 1, |at| at.min(CPUS - 1));
             let at = (shares as usize).div_ceil(SHARE_STEP).min(SHARES - 1);
             self.lost[at][cpu]
-        };
-        left.gpus.iter().filter(|&&shares| shares > 0).map(of_gpu).sum()
+        });
+        losses.sum()
     }
 
     /// The waste on a node, in GPU shares.
@@ -130,7 +136,7 @@ impl Mix {
         self.unusable(left) + self.lost(left)
     }
 
-    /// The cost of a place, from the burden of its node before and what would be left of it.
+    /// The cost of a placement, from the node's burden before it and its free resources after it.
     #[must_use]
     pub fn cost(&self, burden_before: f64, after: &NodeRemainder<'_>) -> f64 {
         let free = after.shares() as f64 + after.cpu_milli as f64 / self.cpu_per_share.max(1.0);
@@ -138,7 +144,7 @@ impl Mix {
     }
 }
 
-/// The loss that the mix causes on a GPU with that much left, from the loss on one with less.
+/// The expected loss on a GPU with these free shares and CPU, from the losses on GPUs with less.
 fn expected(lost: &[[f64; CPUS]], mix: &[Shape], shares: usize, cpu: usize) -> f64 {
     let mut weights = 0.0;
     let mut sum = 0.0;
@@ -174,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_pod_of_the_mix_fits_is_lost_and_unusable() {
+    fn shares_that_fit_no_pod_are_lost_and_unusable() {
         let mix = mix(&[shape(1, 500, 3), shape(1, 800, 1)]);
         for (cpu, gpus, shares) in [(96_000, [490, 0], 490.0), (3_000, [1_000, 0], 1_000.0)] {
             assert_eq!(mix.lost(&left(cpu, &gpus)), shares);
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn in_the_end_kinds_weigh_by_the_shares_that_they_ask_for() {
+    fn final_loss_weights_shapes_by_requested_shares() {
         let mix = mix(&[shape(1, 500, 3), shape(1, 800, 1)]);
         // Three halves leave nothing, one of 800 leaves 200.
         let lost = mix.lost(&left(96_000, &[1_000]));
@@ -203,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_model_that_will_not_do_is_unusable() {
+    fn an_unaccepted_model_is_unusable() {
         let picky = Shape { models: Some(alloc::vec![7]), ..shape(1, 1_000, 1) };
         let mix = mix(&[picky]);
         assert_eq!(mix.unusable(&left(96_000, &[1_000])), 1_000.0);

@@ -1,15 +1,15 @@
-//! Ordered sets of small numbers: three levels of bits, where a bit says that a word below has one.
-//! To find the next member costs a few words, however many there could be.
+//! Ordered sets of small numbers, as three levels of bits. A bit marks a non-empty word on the level
+//! below, so finding the next member reads only a few words, however large the range is.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// A member's place in a list. Numbers of nodes fit into 32 bits, and so do their places.
+/// Converts a 32-bit number to a position in a list.
 pub(crate) fn at(n: u32) -> usize {
     n as usize
 }
 
-/// A length as a number; more than 32 bits count as the largest.
+/// Converts a length to 32 bits, saturating.
 pub(crate) fn number(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
@@ -18,8 +18,8 @@ const fn bit(n: u32) -> u64 {
     1 << (n & 63)
 }
 
-/// Invariant: a bit of `sums` is set when its word of `words` has one, and one of `tops` when its
-/// word of `sums` has one.
+/// Invariant: a bit of `sums` is set if its word of `words` is not zero, and a bit of `tops` if its
+/// word of `sums` is not zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Bits {
     words: Vec<u64>,
@@ -38,7 +38,7 @@ fn set(words: &mut Vec<u64>, n: u32) -> bool {
     before == 0
 }
 
-/// True if the word is empty then.
+/// True if the word is empty afterwards.
 fn clear(words: &mut [u64], n: u32) -> bool {
     words.get_mut(at(n >> 6)).is_none_or(|word| {
         *word &= !bit(n);
@@ -46,7 +46,7 @@ fn clear(words: &mut [u64], n: u32) -> bool {
     })
 }
 
-/// The first that is set, from `from` on.
+/// The first set bit at or after `from`, within the same word.
 fn next_in(words: &[u64], from: u32) -> Option<u32> {
     let word = words.get(at(from >> 6))? & (u64::MAX << (from & 63));
     (word != 0).then(|| (from & !63) | word.trailing_zeros())
@@ -80,10 +80,6 @@ impl Bits {
     /// The greatest member.
     pub(super) fn last(&self) -> Option<u32> {
         let top = self.tops.iter().rposition(|word| *word != 0)?;
-        let last_in = |words: &[u64], place: usize| -> Option<usize> {
-            let word = words.get(place).filter(|word| **word != 0)?;
-            Some(place * 64 + at(word.ilog2()))
-        };
         let sum = last_in(&self.tops, top)?;
         let word = last_in(&self.sums, sum)?;
         last_in(&self.words, word).map(number)
@@ -95,7 +91,13 @@ impl Bits {
     }
 }
 
-/// As [`next_in`], on through the words that follow: one bit of `tops` stands for 4,096 members.
+/// The highest set bit of one word.
+fn last_in(words: &[u64], index: usize) -> Option<usize> {
+    let word = words.get(index).filter(|word| **word != 0)?;
+    Some(index * 64 + at(word.ilog2()))
+}
+
+/// Like [`next_in`], continuing through the following words. A bit of `tops` covers 4,096 members.
 fn next_in_any(words: &[u64], from: u32) -> Option<u32> {
     let mut from = from;
     while at(from >> 6) < words.len() {
@@ -107,9 +109,9 @@ fn next_in_any(words: &[u64], from: u32) -> Option<u32> {
     None
 }
 
-/// More members than this are kept as bits.
+/// Larger sets are stored as bits.
 const FEW_MAX: usize = 32;
-/// Bits become a list again with so few; less than [`FEW_MAX`], so that a set does not swing.
+/// At this size a set becomes a list again. The gap to [`FEW_MAX`] prevents oscillation.
 const FEW_AGAIN: u32 = 8;
 
 /// An ordered set that is small while it has few members.
@@ -134,7 +136,7 @@ impl Default for NodeSet {
 }
 
 impl NodeSet {
-    /// The caller knows that it is not a member.
+    /// `n` must not be a member.
     pub(super) fn insert(&mut self, n: u32) {
         match self {
             Self::Few(list) if list.len() < FEW_MAX => {
@@ -156,7 +158,7 @@ impl NodeSet {
         }
     }
 
-    /// The caller knows that it is a member. True if none is left.
+    /// `n` must be a member. Returns true if the set is empty afterwards.
     pub(super) fn remove(&mut self, n: u32) -> bool {
         match self {
             Self::Few(list) => {
@@ -220,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_holds_what_an_ordered_set_would(
+        fn a_node_set_behaves_like_a_btree_set(
             steps in prop::collection::vec((any::<bool>(), 0u32..300_000, 0u32..90), 1..400)
         ) {
             let mut members = NodeSet::default();

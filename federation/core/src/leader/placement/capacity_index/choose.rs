@@ -1,4 +1,4 @@
-//! Which nodes an ask gets.
+//! Chooses the nodes for a request.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -7,25 +7,37 @@ use core::ops::ControlFlow;
 
 use super::bitset::{NodeSet, at, number};
 use super::node_record::FreeResources;
-use super::shape::{Class, Key, each_shared, each_whole};
-use super::types::{Ask, ClassIndex, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
+use super::shape::{Class, Key, Kind, each_shared, each_whole};
+use super::types::{Ask, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, LOOKED_AT_MAX};
 
-/// A node that will do, and what is left of the GPU that it would share; none for whole GPUs.
-pub(crate) type ChosenNode = (u32, Option<u16>);
+/// A node that fits the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChosenNode {
+    pub node: u32,
+    /// The free thousandths of the GPU that the request would share; none for whole GPUs.
+    pub shared: Option<u16>,
+}
 
-/// A shape that will do, by its score and its first node.
-type RankedShape<'a> = (Reverse<i64>, u32, Option<u16>, &'a NodeSet);
+/// Orders shapes by score, highest first, and then by their first node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ShapeRank {
+    score: Reverse<i64>,
+    first: ChosenNode,
+}
+
+/// Receives a fitting shape, its nodes, and [`ChosenNode::shared`].
+type ShapeVisitor<'a, 'v> = dyn FnMut(&'a Key, &'a NodeSet, Option<u16>) -> ControlFlow<()> + 'v;
 
 impl CapacityIndex {
-    /// Takes a place for the ask, the fullest nodes or the emptiest as it says; none, and nothing
-    /// taken, if there is none.
+    /// Allocates the request on the fullest or the emptiest nodes, as its [`Fill`] specifies. Returns
+    /// none, and allocates nothing, if it does not fit.
     pub fn place(&mut self, ask: &Ask) -> Option<Placement> {
         self.place_by(ask, None)
     }
 
-    /// Takes the place that the scorer likes best. Where a gang stands together, the groups are
-    /// chosen as without a scorer, and the nodes in them.
+    /// Allocates the request on the nodes with the best score. A colocated gang is placed as if there
+    /// were no scorer.
     pub fn place_scored(&mut self, ask: &Ask, scorer: &mut dyn Scorer) -> Option<Placement> {
         self.place_by(ask, Some(scorer))
     }
@@ -34,22 +46,16 @@ impl CapacityIndex {
         if !ask.is_sound() {
             return None;
         }
-        let named = ask.classes.len();
-        let classes = if named == 0 { self.classes.len() } else { named };
-        let class = |place: usize| match ask.classes.get(place) {
-            Some(ClassIndex(class)) => at((*class).into()),
-            None => place,
-        };
+        let count = if ask.classes.is_empty() { self.classes.len() } else { ask.classes.len() };
+        let mut classes =
+            (0..count).map(|nth| ask.classes.get(nth).map_or(nth, |class| usize::from(class.0)));
         if let Some(scorer) = scorer.as_deref_mut().filter(|_| ask.unordered && ask.nodes == 1) {
-            let all = (0..classes).filter_map(|place| {
-                self.ranked(class(place), ask, scorer).first().map(|it| (it.0, it.1, it.2))
-            });
-            let (_, node, shared) = all.min()?;
-            return Some(Placement {
-                parts: [self.commit(ask, (node, shared))].into_iter().collect(),
-            });
+            let best = classes
+                .filter_map(|class| Some(self.ranked(class, ask, scorer).first()?.0))
+                .min()?;
+            return Some(Placement { parts: [self.commit(ask, best.first)].into_iter().collect() });
         }
-        (0..classes).find_map(|place| self.place_in(class(place), ask, &mut scorer))
+        classes.find_map(|class| self.place_in(class, ask, &mut scorer))
     }
 
     fn place_in(
@@ -69,24 +75,23 @@ impl CapacityIndex {
             }
             None => self.first(class, ask, ask.nodes)?,
         };
-        let parts = chosen.into_iter().map(|it| self.commit(ask, it)).collect();
+        let parts = chosen.into_iter().map(|node| self.commit(ask, node)).collect();
         Some(Placement { parts })
     }
 
-    /// Takes what the ask wants of one node.
-    pub(super) fn commit(&mut self, ask: &Ask, (node, shared): ChosenNode) -> TakenPart {
-        let record = &self.records[at(node)];
-        let beside = self.kinds[at(record.kind)].beside(ask);
-        let part = taken(ask, node, (&record.free, beside), shared);
-        self.change(node, |record| {
-            record.spot.set_alone(part.exclusive);
+    /// Allocates the request's part on one node.
+    pub(super) fn commit(&mut self, ask: &Ask, chosen: ChosenNode) -> TakenPart {
+        let record = &self.records[at(chosen.node)];
+        let part = allocation(ask, chosen, &self.kinds[at(record.kind)], &record.free);
+        self.change(chosen.node, |record| {
+            record.status.set_alone(part.exclusive);
             record.free.take(&part);
         });
         part
     }
 
-    /// The first nodes that will do, in the order of the index of each class: for a share of a GPU
-    /// the tightest GPU; then by free whole GPUs, by kind, and in a kind the least CPU and memory.
+    /// The first nodes that fit, in index order. For a GPU fraction the tightest GPU comes first.
+    /// Then shapes are ordered by free whole GPUs, by kind, and by the least CPU and memory.
     pub(super) fn first(&self, class: usize, ask: &Ask, nodes: u32) -> Option<Vec<ChosenNode>> {
         let class = self.classes.get(class)?;
         if self.listed(class, ask) < nodes {
@@ -97,99 +102,106 @@ impl CapacityIndex {
         (number(found.chosen.len()) == nodes).then_some(found.chosen)
     }
 
-    /// As [`CapacityIndex::first`], for one node.
+    /// Like [`CapacityIndex::first`], for one node.
     fn one(&self, class: usize, ask: &Ask) -> Option<ChosenNode> {
         let class = self.classes.get(class)?;
         let mut found = None;
         let _ = self.each(class, ask, &mut |_, members, shared| {
-            found = members.first().map(|node| (node, shared));
+            found = members.first().map(|node| ChosenNode { node, shared });
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         found
     }
 
-    /// Listed nodes of the class that have the whole GPUs.
+    /// The number of listed nodes of the class that have enough whole GPUs free.
     fn listed(&self, class: &Class, ask: &Ask) -> u32 {
-        let kinds = class.kinds.iter().map(|kind| &self.kinds[at(*kind)]);
+        let kinds = self.kinds_of(class);
         kinds.filter_map(|kind| kind.at_level.get(at(ask.whole_gpus())..)).flatten().sum()
     }
 
-    /// Shows the shapes that will do, each GPU that could be shared by itself, in order.
+    /// Visits the fitting shapes in order. For a fraction, a shape is visited once per GPU that the
+    /// request could share.
     pub(super) fn each<'a>(
         &'a self,
         class: &'a Class,
         ask: &Ask,
-        visit: &mut dyn FnMut(&'a Key, &'a NodeSet, Option<u16>) -> ControlFlow<()>,
+        visit: &mut ShapeVisitor<'a, '_>,
     ) -> ControlFlow<()> {
         let mut left = LOOKED_AT_MAX;
-        let highest = class.kinds.iter().map(|kind| self.kinds[at(*kind)].gpus).max().unwrap_or(0);
-        let has_level = |level: u32| {
-            let mut kinds = class.kinds.iter().map(|kind| &self.kinds[at(*kind)]);
-            kinds.any(|kind| kind.at_level.get(at(level)).is_some_and(|nodes| *nodes > 0))
-        };
-        let mut whole = |least: u32, left: &mut u32, shared: Option<u16>| {
-            for step in least..=highest {
-                let level = match ask.fill {
-                    Fill::Pack => step,
-                    Fill::Spread => least + (highest - step),
-                };
-                if has_level(level) {
-                    let mut show = |key, members| visit(key, members, shared);
-                    each_whole(self, class, ask, level, left, &mut show)?;
-                }
-            }
-            ControlFlow::Continue(())
-        };
-        let milli = match ask.gpus {
-            GpuAsk::Whole(gpus) => return whole(gpus, &mut left, None),
-            GpuAsk::Milli(milli) => milli,
+        let GpuAsk::Milli(milli) = ask.gpus else {
+            return self.each_with_whole_gpus(class, ask, &mut left, visit);
         };
         if ask.fill == Fill::Spread {
-            whole(1, &mut left, Some(GPU_MILLI))?;
+            self.each_with_whole_gpus(class, ask, &mut left, visit)?;
         }
-        each_shared(self, class, ask, milli, &mut left, &mut |there, key, members| {
-            visit(key, members, Some(there))
+        each_shared(self, class, ask, milli, &mut left, &mut |free, key, members| {
+            visit(key, members, Some(free))
         })?;
         if ask.fill == Fill::Pack {
-            let mut show = |key, members| visit(key, members, Some(GPU_MILLI));
-            for level in (1..=highest).filter(|level| has_level(*level)) {
-                each_whole(self, class, ask, level, &mut left, &mut show)?;
+            self.each_with_whole_gpus(class, ask, &mut left, visit)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Visits the shapes on which whole free GPUs meet the request, in the order of its [`Fill`].
+    fn each_with_whole_gpus<'a>(
+        &'a self,
+        class: &'a Class,
+        ask: &Ask,
+        left: &mut u32,
+        visit: &mut ShapeVisitor<'a, '_>,
+    ) -> ControlFlow<()> {
+        let (least, shared) = match ask.gpus {
+            GpuAsk::Whole(gpus) => (gpus, None),
+            GpuAsk::Milli(_) => (1, Some(GPU_MILLI)),
+        };
+        let highest = self.kinds_of(class).map(|kind| kind.gpus).max().unwrap_or(0);
+        for step in least..=highest {
+            let level = match ask.fill {
+                Fill::Pack => step,
+                Fill::Spread => least + (highest - step),
+            };
+            let mut kinds = self.kinds_of(class);
+            if kinds.any(|kind| kind.at_level.get(at(level)).is_some_and(|nodes| *nodes > 0)) {
+                each_whole(self, class, ask, level, left, &mut |key, members| {
+                    visit(key, members, shared)
+                })?;
             }
         }
         ControlFlow::Continue(())
     }
 
-    /// The nodes of the shapes with the best scores; of equal ones, the shape whose first node is
-    /// the first.
+    /// The nodes of the shapes with the best ranks.
     fn best(&self, class: usize, ask: &Ask, scorer: &mut dyn Scorer) -> Option<Vec<ChosenNode>> {
         let mut found = FoundNodes::for_nodes(ask.nodes, ask);
-        for (_, _, shared, members) in self.ranked(class, ask, scorer) {
-            if found.add(members, shared).is_break() {
+        for (rank, members) in self.ranked(class, ask, scorer) {
+            if found.add(members, rank.first.shared).is_break() {
                 break;
             }
         }
         (number(found.chosen.len()) == ask.nodes).then_some(found.chosen)
     }
 
-    /// The shapes of a class that will do, those with the best scores first; the best alone for one
-    /// node.
-    fn ranked(&self, class: usize, ask: &Ask, scorer: &mut dyn Scorer) -> Vec<RankedShape<'_>> {
-        let mut ranked: Vec<RankedShape<'_>> = Vec::new();
+    /// The fitting shapes of a class, best first. For a single node, returns only the best.
+    fn ranked(
+        &self,
+        class: usize,
+        ask: &Ask,
+        scorer: &mut dyn Scorer,
+    ) -> Vec<(ShapeRank, &NodeSet)> {
+        let mut ranked: Vec<(ShapeRank, &NodeSet)> = Vec::new();
         let Some(class) = self.classes.get(class) else { return ranked };
         if self.listed(class, ask) < ask.nodes {
             return ranked;
         }
         let mut left = scorer.most();
         let _ = self.each(class, ask, &mut |key, members, shared| {
-            if let Some(first) = members.first() {
-                let score = self.score(ask, key, first, shared, scorer);
-                let entry = (Reverse(score), first, shared, members);
-                // For one node, the best so far is all that matters.
+            if let Some(node) = members.first() {
+                let first = ChosenNode { node, shared };
+                let rank = ShapeRank { score: Reverse(self.score(ask, key, first, scorer)), first };
                 match ranked.first_mut().filter(|_| ask.nodes == 1) {
-                    None => ranked.push(entry),
-                    Some(best) if (entry.0, entry.1, entry.2) < (best.0, best.1, best.2) => {
-                        *best = entry;
-                    }
+                    None => ranked.push((rank, members)),
+                    Some(best) if rank < best.0 => *best = (rank, members),
                     Some(_) => {}
                 }
                 left = left.saturating_sub(1);
@@ -200,57 +212,42 @@ impl CapacityIndex {
                 ControlFlow::Continue(())
             }
         });
-        ranked.sort_unstable_by_key(|(score, first, shared, _)| (*score, *first, *shared));
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
         ranked
     }
 
-    fn score(
-        &self,
-        ask: &Ask,
-        key: &Key,
-        node: u32,
-        shared: Option<u16>,
-        scorer: &mut dyn Scorer,
-    ) -> i64 {
+    fn score(&self, ask: &Ask, key: &Key, chosen: ChosenNode, scorer: &mut dyn Scorer) -> i64 {
         let kind = &self.kinds[at(key.kind())];
-        let before = &self.records[at(node)].free;
+        let before = &self.records[at(chosen.node)].free;
         let mut after = before.clone();
-        after.take(&taken(ask, node, (before, kind.beside(ask)), shared));
+        after.take(&allocation(ask, chosen, kind, before));
         let lefts = after.lefts();
         scorer.score(&kind.shape(before, key.shared()), &kind.shape(&after, &lefts))
     }
 }
 
-/// The resources that the request takes of a node that has them.
-pub(super) fn taken(
-    ask: &Ask,
-    node: u32,
-    (free, (cpu_milli, memory_mib)): (&FreeResources, (u32, u32)),
-    shared: Option<u16>,
-) -> TakenPart {
+/// The resources that the request would allocate on a node that fits.
+fn allocation(ask: &Ask, chosen: ChosenNode, kind: &Kind, free: &FreeResources) -> TakenPart {
     let (gpus, share) = match ask.gpus {
         GpuAsk::Whole(gpus) => (free.whole().lowest(gpus), None),
         GpuAsk::Milli(milli) => {
-            let on_shared = free.shared().iter().find(|(left, _)| Some(*left) == shared);
-            let whole = || free.whole().iter().next().unwrap_or(0);
-            (GpuMask(0), Some((on_shared.map_or_else(whole, |(_, gpu)| *gpu), milli)))
+            let gpu = match free.shared().iter().find(|(left, _)| Some(*left) == chosen.shared) {
+                Some((_, gpu)) => *gpu,
+                None => free.whole().iter().next().unwrap_or(0),
+            };
+            (GpuMask(0), Some((gpu, milli)))
         }
     };
-    TakenPart {
-        node: NodeIndex(node),
-        gpus,
-        share,
-        cpu_milli,
-        memory_mib,
-        exclusive: ask.exclusive,
-    }
+    let (cpu_milli, memory_mib) = kind.cpu_memory(ask);
+    let node = NodeIndex(chosen.node);
+    TakenPart { node, gpus, share, cpu_milli, memory_mib, exclusive: ask.exclusive }
 }
 
 /// Nodes found so far, each once.
 pub(crate) struct FoundNodes {
     pub chosen: Vec<ChosenNode>,
     wanted: usize,
-    /// A node with several shared GPUs is met under each; kept only where that matters.
+    /// A node with several shared GPUs is visited once for each. None if that cannot matter.
     seen: Option<BTreeSet<u32>>,
 }
 
@@ -271,7 +268,7 @@ impl FoundNodes {
                 return ControlFlow::Break(());
             }
             if self.seen.as_mut().is_none_or(|seen| seen.insert(node)) {
-                self.chosen.push((node, shared));
+                self.chosen.push(ChosenNode { node, shared });
             }
         }
         if self.chosen.len() == self.wanted {
@@ -283,7 +280,7 @@ impl FoundNodes {
 }
 
 impl Ask {
-    /// It asks for something that can be counted.
+    /// True if the request has at least one node and, for a fraction, a valid size.
     pub(super) fn is_sound(&self) -> bool {
         let milli = match self.gpus {
             GpuAsk::Whole(_) => true,

@@ -1,4 +1,4 @@
-//! Gangs whose nodes stand together: in one hall, one rack, one NVLink domain.
+//! Places gangs whose nodes are colocated in one hall, rack or NVLink domain.
 
 use alloc::vec::Vec;
 
@@ -8,34 +8,34 @@ use super::types::{Ask, Fill, Placement, TakenPart};
 use super::{CapacityIndex, GROUPS_LOOKED_AT_MAX};
 
 impl CapacityIndex {
-    /// Group after group, taken as they are found; all is given back if one is not.
+    /// Allocates one group after the other, and releases all of them if one does not fit.
     pub(super) fn place_together(&mut self, class: usize, ask: &Ask) -> Option<Placement> {
         let mut parts: Vec<TakenPart> = Vec::new();
         let mut left = ask.nodes;
         while left > 0 {
             let Some(chosen) = self.next_group(class, ask, left) else {
-                self.let_in(&parts);
+                self.readmit_nodes(&parts);
                 for part in &parts {
                     self.free_part(part);
                 }
                 return None;
             };
-            for it in chosen {
-                parts.push(self.commit(ask, it));
+            for node in chosen {
+                parts.push(self.commit(ask, node));
                 left -= 1;
             }
             if left > 0 {
-                self.keep_out(&parts);
+                self.exclude_nodes(&parts);
             }
         }
-        self.let_in(&parts);
+        self.readmit_nodes(&parts);
         Some(Placement { parts: parts.into() })
     }
 
     fn next_group(&mut self, class: usize, ask: &Ask, left: u32) -> Option<Vec<ChosenNode>> {
-        self.classes.get_mut(class)?.rolls[ask.together?.level.place()].settle();
+        self.classes.get_mut(class)?.free_groups[ask.together?.level.place()].settle();
         let wanted = ask.group_nodes().min(left);
-        // A node is together with itself wherever it stands.
+        // A single node is always colocated with itself.
         let chosen = if wanted == 1 {
             self.first(class, ask, 1)
         } else {
@@ -44,28 +44,28 @@ impl CapacityIndex {
         chosen.or_else(|| self.in_few_groups(class, ask, left))
     }
 
-    /// The gang's next group must not take the same nodes again.
-    fn keep_out(&mut self, parts: &[TakenPart]) {
+    /// Unlists the nodes, so that the gang's next group does not use them again.
+    fn exclude_nodes(&mut self, parts: &[TakenPart]) {
         for part in parts {
-            if !self.records[at(part.node.0)].spot.is_alone() {
-                self.change(part.node.0, |record| record.spot.set_alone(true));
+            if !self.records[at(part.node.0)].status.is_alone() {
+                self.change(part.node.0, |record| record.status.set_alone(true));
             }
         }
     }
 
-    fn let_in(&mut self, parts: &[TakenPart]) {
+    fn readmit_nodes(&mut self, parts: &[TakenPart]) {
         for part in parts {
-            if self.records[at(part.node.0)].spot.is_alone() != part.exclusive {
-                self.change(part.node.0, |record| record.spot.set_alone(part.exclusive));
+            if self.records[at(part.node.0)].status.is_alone() != part.exclusive {
+                self.change(part.node.0, |record| record.status.set_alone(part.exclusive));
             }
         }
     }
 
-    /// So many nodes of one group: of the groups that will do, the one with the fewest.
+    /// Picks `nodes` nodes from one group: the suitable group with the fewest nodes that fit.
     fn in_one_group(&self, class: usize, ask: &Ask, nodes: u32) -> Option<Vec<ChosenNode>> {
         let level = ask.together?.level.place();
-        let roll = self.classes.get(class)?.rolls.get(level)?;
-        let groups = roll.with_nodes(ask.whole_gpus(), nodes);
+        let counts = self.classes.get(class)?.free_groups.get(level)?;
+        let groups = counts.with_nodes(ask.whole_gpus(), nodes);
         groups.take(at(GROUPS_LOOKED_AT_MAX)).find_map(|group| {
             let mut fitting = self.fitting(class, ask, level, group);
             if fitting.len() < at(nodes) {
@@ -77,13 +77,13 @@ impl CapacityIndex {
         })
     }
 
-    /// For those who would rather stand together: as many nodes as the largest group has, and
-    /// nodes from anywhere when no group has any that will do.
+    /// For a preferred colocation: picks all suitable nodes of the largest group, or nodes from
+    /// anywhere if that group has none.
     fn in_few_groups(&self, class: usize, ask: &Ask, left: u32) -> Option<Vec<ChosenNode>> {
         let together = ask.together.filter(|together| !together.required)?;
         let level = together.level.place();
-        let roll = self.classes.get(class)?.rolls.get(level)?;
-        let mut fitting = match roll.largest(ask.whole_gpus()) {
+        let counts = self.classes.get(class)?.free_groups.get(level)?;
+        let mut fitting = match counts.largest(ask.whole_gpus()) {
             Some((group, _)) => self.fitting(class, ask, level, group),
             None => Vec::new(),
         };
@@ -92,18 +92,18 @@ impl CapacityIndex {
         if fitting.is_empty() { self.first(class, ask, left) } else { Some(fitting) }
     }
 
-    /// The nodes of a group that will do, the fullest or the emptiest first, as the ask says.
+    /// The suitable nodes of a group, in the order of the request's [`Fill`].
     fn fitting(&self, class: usize, ask: &Ask, level: usize, group: u32) -> Vec<ChosenNode> {
         let members = self.groups[level].get(at(group)).map_or(&[][..], Vec::as_slice);
         let mut fitting: Vec<(u32, ChosenNode)> = Vec::new();
         for &node in members {
-            if let Some(shared) = self.would_do(class, ask, node) {
+            if let Some(chosen) = self.try_node(class, ask, node) {
                 let whole = self.records[at(node)].free.count();
                 let rank = match ask.fill {
                     Fill::Pack => whole,
                     Fill::Spread => u32::MAX - whole,
                 };
-                fitting.push((rank, (node, shared)));
+                fitting.push((rank, chosen));
             }
         }
         fitting.sort_unstable();

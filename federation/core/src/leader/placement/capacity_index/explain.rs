@@ -1,14 +1,15 @@
-//! Why an ask finds no place: the constraint that binds, and the numbers.
+//! Read-only queries of the index: why a request does not fit, and the totals of a class.
 
 use alloc::vec::Vec;
 
 use super::bitset::{at, number};
-use super::choose::FoundNodes;
-use super::shape::Class;
+use super::choose::{ChosenNode, FoundNodes};
+use super::node_record::NodeRecord;
+use super::shape::{Class, Kind};
 use super::types::{Ask, ClassIndex, GpuAsk, Level};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, NodeIndex, TakenPart};
 
-/// The shortage that keeps a request from a place, in the class that comes nearest.
+/// Why a request does not fit, in the class that comes closest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shortage {
     /// No usable node is of the classes asked for, or none has the attributes.
@@ -21,10 +22,10 @@ pub enum Shortage {
     GroupTooSmall { level: Level, nodes: u32, wanted: u32 },
     /// Too few nodes have the GPUs free; `free` GPUs of `total` are.
     Gpus { nodes: u32, free: u32, total: u32 },
-    /// Enough nodes have the GPUs free, but on all but so many the CPU or the memory is taken, or
-    /// something else runs there.
+    /// Enough nodes have the GPUs free, but only `nodes` of them also have the CPU and memory, or are
+    /// empty for an exclusive request.
     Rest { nodes: u32 },
-    /// Enough nodes have all that is asked, but no hall, rack or domain has so many of them.
+    /// Enough nodes meet the request, but no hall, rack or domain has enough of them.
     Group { level: Level, nodes: u32, wanted: u32, free: u32 },
 }
 
@@ -44,15 +45,14 @@ pub struct ClassTotals {
 }
 
 impl CapacityIndex {
-    /// True if the gang could stand here if nothing were taken. Goes by the nodes that are usable.
+    /// True if the gang would fit on the usable nodes if nothing were allocated.
     #[must_use]
     pub fn could_hold(&self, ask: &Ask) -> bool {
         ask.is_sound() && self.asked(ask).any(|class| self.never(class, ask).is_none())
     }
 
-    /// The shortage that keeps the request from a place; none if there is room, as far as can be
-    /// said without taking it. Linear in racks for a gang that must stand together: to explain, not
-    /// to decide.
+    /// Why the request does not fit; none if it appears to fit without trying to allocate it. Linear
+    /// in the racks for a colocated gang, so it is used for explanations, not for decisions.
     #[must_use]
     pub fn shortage(&self, ask: &Ask) -> Option<Shortage> {
         let mut nearest = Shortage::NoNode { of_class: 0 };
@@ -70,7 +70,7 @@ impl CapacityIndex {
     pub fn totals(&self, class: ClassIndex) -> ClassTotals {
         let mut totals = ClassTotals::default();
         let Some(class) = self.classes.get(at(class.0.into())) else { return totals };
-        for kind in class.kinds.iter().map(|kind| &self.kinds[at(*kind)]) {
+        for kind in self.kinds_of(class) {
             if kind.usable == 0 {
                 continue;
             }
@@ -78,7 +78,8 @@ impl CapacityIndex {
             totals.free += kind.free;
             totals.nodes += kind.usable;
             if kind.gpus > totals.node_gpus_max {
-                (totals.node_gpus_max, totals.largest_nodes) = (kind.gpus, 0);
+                totals.node_gpus_max = kind.gpus;
+                totals.largest_nodes = 0;
             }
             if kind.gpus == totals.node_gpus_max {
                 totals.largest_nodes += kind.usable;
@@ -105,17 +106,25 @@ impl CapacityIndex {
         named.chain(self.classes.iter().take(any))
     }
 
-    /// The shortage that would remain if nothing were taken.
+    pub(super) fn kinds_of(&self, class: &Class) -> impl Iterator<Item = &Kind> + Clone {
+        class.kinds.iter().map(|kind| &self.kinds[at(*kind)])
+    }
+
+    /// The record of a node that exists.
+    pub(super) fn record(&self, node: NodeIndex) -> Option<&NodeRecord> {
+        self.records.get(at(node.0)).filter(|record| record.status.exists())
+    }
+
+    /// The shortage that would remain if nothing were allocated.
     fn never(&self, class: &Class, ask: &Ask) -> Option<Shortage> {
-        let kinds = || class.kinds.iter().map(|kind| &self.kinds[at(*kind)]);
-        let of_class = kinds().map(|kind| kind.usable).sum();
-        let fitting = || kinds().filter(|kind| kind.usable > 0 && kind.will_do(ask));
-        let largest = fitting().map(|it| (it.gpus, it.cpu, it.memory)).max();
+        let of_class = self.kinds_of(class).map(|kind| kind.usable).sum();
+        let fitting = self.kinds_of(class).filter(|kind| kind.usable > 0 && kind.will_do(ask));
+        let largest = fitting.clone().map(|kind| (kind.gpus, kind.cpu, kind.memory)).max();
         let Some((gpus, cpu_milli, memory_mib)) = largest else {
             return Some(Shortage::NoNode { of_class });
         };
         let least = ask.gpus_of_node();
-        let large = fitting().filter(|kind| {
+        let large = fitting.filter(|kind| {
             kind.gpus >= least && kind.cpu >= ask.cpu_milli && kind.memory >= ask.memory_mib
         });
         let nodes: u32 = large.map(|kind| kind.usable).sum();
@@ -131,107 +140,106 @@ impl CapacityIndex {
     }
 
     fn at_present(&self, class: &Class, ask: &Ask) -> Option<Shortage> {
-        let kinds = || class.kinds.iter().map(|kind| &self.kinds[at(*kind)]);
-        let fitting = || kinds().filter(|kind| kind.will_do(ask));
+        let fitting = self.kinds_of(class).filter(|kind| kind.will_do(ask));
         let least = ask.whole_gpus();
-        let levels = fitting().filter_map(|kind| kind.at_level.get(at(least)..));
+        let levels = fitting.clone().filter_map(|kind| kind.at_level.get(at(least)..));
         let with_gpus: u32 = levels.flatten().sum();
         let nodes = self.with_all(class, ask);
         let is_shared = matches!(ask.gpus, GpuAsk::Milli(_));
         if with_gpus < ask.nodes || (is_shared && nodes < ask.nodes) {
-            let free = fitting().map(|kind| kind.free).sum();
-            let total = fitting().map(|kind| kind.gpus * kind.usable).sum();
+            let free = fitting.clone().map(|kind| kind.free).sum();
+            let total = fitting.map(|kind| kind.gpus * kind.usable).sum();
             return Some(Shortage::Gpus { nodes: with_gpus.min(nodes), free, total });
         }
         if nodes < ask.nodes {
             return Some(Shortage::Rest { nodes });
         }
         let (level, wanted) = ask.must_stand_together()?;
-        let roll = &class.rolls[level.place()];
-        if roll.has_room(least, ask.nodes, wanted) {
+        let counts = &class.free_groups[level.place()];
+        if counts.has_room(least, ask.nodes, wanted) {
             return None;
         }
-        let nodes = roll.each(least).max().unwrap_or(0);
-        Some(Shortage::Group { level, nodes, wanted, free: roll.most_gpus() })
+        let nodes = counts.each(least).max().unwrap_or(0);
+        Some(Shortage::Group { level, nodes, wanted, free: counts.most_gpus() })
     }
 
-    /// Nodes that have all that is asked of one, as far as it matters.
+    /// Counts the nodes that meet the request, up to the number that it needs.
     fn with_all(&self, class: &Class, ask: &Ask) -> u32 {
         let mut found = FoundNodes::for_nodes(ask.nodes, ask);
         let _ = self.each(class, ask, &mut |_, members, shared| found.add(members, shared));
         number(found.chosen.len())
     }
 
-    /// Tests this very node; returns the rest of the GPU that would be shared.
-    pub(super) fn would_do(&self, class: usize, ask: &Ask, node: u32) -> Option<Option<u16>> {
+    /// Checks whether one particular node meets the request.
+    pub(super) fn try_node(&self, class: usize, ask: &Ask, node: u32) -> Option<ChosenNode> {
         let record = self.records.get(at(node)).filter(|record| record.is_listed())?;
         let kind = &self.kinds[at(record.kind)];
         let free = &record.free;
         let fits = at(kind.class.0.into()) == class
             && kind.will_do(ask)
-            && free.cpu >= kind.beside(ask).0
-            && free.memory >= kind.beside(ask).1
+            && free.cpu >= kind.cpu_memory(ask).0
+            && free.memory >= kind.cpu_memory(ask).1
             && (!ask.exclusive || *free == kind.empty());
         if !fits {
             return None;
         }
         match ask.gpus {
-            GpuAsk::Whole(gpus) => (free.count() >= gpus).then_some(None),
+            GpuAsk::Whole(gpus) => {
+                (free.count() >= gpus).then_some(ChosenNode { node, shared: None })
+            }
             GpuAsk::Milli(milli) => {
                 let shared = free.shared().iter().map(|(left, _)| *left).find(|it| *it >= milli);
-                shared.or((free.count() > 0).then_some(GPU_MILLI)).map(Some)
+                let shared = shared.or((free.count() > 0).then_some(GPU_MILLI))?;
+                Some(ChosenNode { node, shared: Some(shared) })
             }
         }
     }
 
-    /// The rest of those GPUs of a node, each as it could be taken.
+    /// The free part of these GPUs of a node, as allocations that would use it up.
     pub(crate) fn free_parts(&self, node: NodeIndex, gpus: GpuMask) -> Vec<TakenPart> {
-        let Some(record) = self.records.get(at(node.0)).filter(|record| record.spot.exists())
-        else {
-            return Vec::new();
-        };
-        let part = |gpus, share| TakenPart {
+        let Some(record) = self.record(node) else { return Vec::new() };
+        let empty = TakenPart {
             node,
-            gpus,
-            share,
+            gpus: GpuMask(0),
+            share: None,
             cpu_milli: 0,
             memory_mib: 0,
             exclusive: false,
         };
+        let mut parts = Vec::new();
         let whole = record.free.whole().both(gpus);
-        let whole = (whole != GpuMask(0)).then(|| part(whole, None));
-        let shared = record.free.shared().iter();
-        let shared = shared.filter(|(_, gpu)| GpuMask::one(*gpu).is_within(gpus));
-        let shared = shared.map(|(left, gpu)| part(GpuMask(0), Some((*gpu, *left))));
-        whole.into_iter().chain(shared).collect()
+        if whole != GpuMask(0) {
+            parts.push(TakenPart { gpus: whole, ..empty });
+        }
+        for &(left, gpu) in record.free.shared() {
+            if GpuMask::one(gpu).is_within(gpus) {
+                parts.push(TakenPart { share: Some((gpu, left)), ..empty });
+            }
+        }
+        parts
     }
 
-    /// The node's free whole GPUs, by their places.
+    /// The node's free whole GPUs, by their positions.
     #[must_use]
     pub fn free_gpus(&self, node: NodeIndex) -> GpuMask {
-        let record = self.records.get(at(node.0)).filter(|record| record.spot.exists());
-        record.map_or(GpuMask(0), |record| record.free.whole())
+        self.record(node).map_or(GpuMask(0), |record| record.free.whole())
     }
 
-    /// All that is free on a node, and whether somebody has it for himself.
+    /// The node's free resources, and whether an exclusive job holds it.
     pub(crate) fn free_of(&self, node: NodeIndex) -> impl core::fmt::Debug {
-        let record = self.records.get(at(node.0)).filter(|record| record.spot.exists());
-        record.map(|record| (&record.free, record.spot.is_alone()))
+        self.record(node).map(|record| (&record.free, record.status.is_alone()))
     }
 
-    /// True if anything may be placed on the node.
+    /// True if jobs may be placed on the node.
     #[must_use]
     pub fn is_usable(&self, node: NodeIndex) -> bool {
-        self.records
-            .get(at(node.0))
-            .is_some_and(|record| record.spot.exists() && record.spot.is_usable())
+        self.record(node).is_some_and(|record| record.status.is_usable())
     }
 
     /// The class of a node that exists.
     #[must_use]
     pub fn class(&self, node: NodeIndex) -> Option<ClassIndex> {
-        let record = self.records.get(at(node.0)).filter(|record| record.spot.exists())?;
-        Some(self.kinds[at(record.kind)].class)
+        Some(self.kinds[at(self.record(node)?.kind)].class)
     }
 
     /// Nodes that were ever added, less those removed.
@@ -250,7 +258,7 @@ impl Ask {
         }
     }
 
-    /// Where so many nodes have to stand together.
+    /// The level at which the gang must be colocated, and the size of its groups.
     fn must_stand_together(&self) -> Option<(Level, u32)> {
         let together = self.together.filter(|together| together.required)?;
         let nodes = self.group_nodes();

@@ -1,5 +1,5 @@
-//! The record of each node. A departure may be of any node of a site, so that a record is seldom in a
-//! near cache: two of them share one line of it.
+//! The record of a node. A job may end on any node of the site, so its record is rarely in a CPU
+//! cache. Two records therefore fit into one cache line.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -13,37 +13,37 @@ use super::{GPU_MILLI, GpuMask, NODE_GPUS_MAX};
 pub(crate) struct NodeRecord {
     pub free: FreeResources,
     pub kind: u32,
-    pub spot: PlaceAndMarks,
+    pub status: NodeStatus,
 }
 
 const _: () = assert!(size_of::<NodeRecord>() == 32, "a site has a hundred thousand of them");
 
 impl NodeRecord {
-    /// Something may be placed here.
+    /// True if jobs may be placed on the node: it exists, is usable and has no exclusive job.
     pub(super) fn is_listed(&self) -> bool {
-        self.spot.0 & PlaceAndMarks::MARKS == PlaceAndMarks::EXISTS | PlaceAndMarks::USABLE
+        self.status.0 & NodeStatus::FLAGS == NodeStatus::EXISTS | NodeStatus::USABLE
     }
 }
 
-/// Where a node stands, as the number of a [`Topology`], and its marks: in one word.
+/// The number of a node's [`Topology`] and its flags, in one word.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct PlaceAndMarks(u32);
+pub(crate) struct NodeStatus(u32);
 
 /// Hall, rack and domain of a node; [`NO_GROUP`] for none. Nodes of one rack share it.
 pub(crate) type Topology = [u32; 3];
 
 pub(crate) const NO_GROUP: u32 = u32::MAX;
 
-impl PlaceAndMarks {
-    /// Not there once it was removed.
+impl NodeStatus {
+    /// Cleared when the node is removed.
     const EXISTS: u32 = 1;
     const USABLE: u32 = 2;
-    /// Taken by one who wants no other there.
+    /// Allocated to an exclusive job.
     const ALONE: u32 = 4;
-    const MARKS: u32 = Self::EXISTS | Self::USABLE | Self::ALONE;
+    const FLAGS: u32 = Self::EXISTS | Self::USABLE | Self::ALONE;
 
-    /// A node that exists, and is not usable yet. There are no more places than nodes, and far
-    /// fewer than fit beside the marks.
+    /// A node that exists and is not usable yet. There are no more topologies than nodes, which is
+    /// far fewer than the bits next to the flags can number.
     pub(super) fn new(place: u32) -> Self {
         Self((place << 3) | Self::EXISTS)
     }
@@ -85,7 +85,7 @@ pub(crate) struct FreeResources {
     pub memory: u32,
 }
 
-/// Equal things are written alike: what `Whole` can say is never said by `PartlyFreeGpus`.
+/// The representation is canonical: `Mixed` never holds a value that `Whole` can represent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum FreeGpus {
     /// Whole GPUs, one bit each, of a node that shares none.
@@ -119,7 +119,7 @@ impl FreeResources {
         Self { gpus: FreeGpus::of(GpuMask::first(gpus), Vec::new()), cpu, memory }
     }
 
-    /// GPUs of which nothing is taken.
+    /// The completely free GPUs.
     pub(super) fn whole(&self) -> GpuMask {
         match &self.gpus {
             FreeGpus::Whole(bits) => GpuMask((*bits).into()),
@@ -127,7 +127,7 @@ impl FreeResources {
         }
     }
 
-    /// How many of which nothing is taken.
+    /// The number of completely free GPUs.
     pub(super) fn count(&self) -> u32 {
         match &self.gpus {
             FreeGpus::Whole(bits) => bits.count_ones(),
@@ -135,7 +135,7 @@ impl FreeResources {
         }
     }
 
-    /// The rest of shared GPUs: thousandths and the GPU, the least first.
+    /// The free thousandths and the position of each shared GPU, the fullest first.
     pub(super) fn shared(&self) -> &[(u16, u8)] {
         match &self.gpus {
             FreeGpus::Whole(_) => &[],
@@ -169,7 +169,7 @@ impl FreeResources {
         self.gpus = FreeGpus::of(whole, shared);
     }
 
-    /// The caller sets the GPUs anew.
+    /// Moves the list out. The caller must assign `gpus` afterwards.
     fn take_shared(&mut self) -> Vec<(u16, u8)> {
         match &mut self.gpus {
             FreeGpus::Whole(_) => Vec::new(),
@@ -177,7 +177,7 @@ impl FreeResources {
         }
     }
 
-    /// Whole GPUs that are taken, or not to be used.
+    /// Marks whole GPUs as allocated or unavailable.
     pub(super) fn take_whole(&mut self, gpus: GpuMask) {
         match (&mut self.gpus, u64::try_from(gpus.0)) {
             (FreeGpus::Whole(bits), Ok(taken)) => *bits &= !taken,
@@ -187,12 +187,12 @@ impl FreeResources {
         }
     }
 
-    /// The caller knows that it is there.
+    /// The resources must be free.
     pub(super) fn take_share(&mut self, gpu: u8, milli: u16) {
         self.set_left(gpu, self.left_of(gpu).saturating_sub(milli));
     }
 
-    /// The caller knows that it is there.
+    /// The resources must be free.
     pub(super) fn take(&mut self, part: &TakenPart) {
         self.take_whole(part.gpus);
         if let Some((gpu, milli)) = part.share {
@@ -202,7 +202,7 @@ impl FreeResources {
         self.memory = self.memory.saturating_sub(part.memory_mib);
     }
 
-    pub(super) fn give(&mut self, part: &TakenPart, empty: &Self) {
+    pub(super) fn release(&mut self, part: &TakenPart, empty: &Self) {
         match (&mut self.gpus, &empty.gpus, u64::try_from(part.gpus.0)) {
             (FreeGpus::Whole(bits), FreeGpus::Whole(all), Ok(given)) => *bits |= given & all,
             (
@@ -238,9 +238,9 @@ mod tests {
     }
 
     proptest! {
-        /// Below and above 64 GPUs, which are written differently.
+        /// Covers nodes below and above 64 GPUs, which have different representations.
         #[test]
-        fn what_is_left_of_a_node_is_what_a_list_of_its_gpus_says(
+        fn free_resources_match_a_plain_list_of_gpus(
             gpus in prop::sample::select(vec![1u8, 8, 63, 64, 65, 127]),
             steps in prop::collection::vec((any::<bool>(), any::<bool>(), any::<u8>(), 1u16..=999), 0..60),
         ) {
@@ -257,7 +257,7 @@ mod tests {
                     free.take(&part);
                     left[usize::from(gpu)] -= milli;
                 } else if !take && there + milli <= GPU_MILLI {
-                    free.give(&part, &empty);
+                    free.release(&part, &empty);
                     left[usize::from(gpu)] += milli;
                 }
                 for (gpu, left) in (0..gpus).zip(&left) {
@@ -267,7 +267,7 @@ mod tests {
                 prop_assert_eq!(free.count() as usize, whole);
                 prop_assert_eq!(free.whole().count() as usize, whole);
             }
-            // However it came to be, the same is equal.
+            // Equal resources compare equal, whatever their history.
             let mut again = FreeResources::whole_node(gpus.into(), 0, 0);
             for (gpu, left) in (0..gpus).zip(left) {
                 match GPU_MILLI - left {

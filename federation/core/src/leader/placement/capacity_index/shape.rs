@@ -11,14 +11,14 @@ use super::node_record::FreeResources;
 use super::topology_groups::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
 
-/// Nodes that are alike when empty.
+/// Nodes that are equal when empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub class: ClassIndex,
     pub gpus: u32,
     pub cpu: u32,
     pub memory: u32,
-    /// Among which its CPU and memory are divided when some are lent.
+    /// The number of GPUs among which its CPU and memory are divided when GPUs are lent.
     pub machine_gpus: u32,
     /// In order.
     pub attributes: Vec<AttributeIndex>,
@@ -37,8 +37,8 @@ pub(crate) struct Class {
     /// For each shape and each shared GPU of it: thousandths left, and the shape.
     pub shared: BTreeSet<(u16, Key)>,
     /// Free nodes of halls, racks and domains.
-    pub rolls: [TopologyGroups; 3],
-    /// The same if nothing were taken.
+    pub free_groups: [TopologyGroups; 3],
+    /// The same if nothing were allocated.
     pub totals: [TopologyGroups; 3],
 }
 
@@ -50,8 +50,8 @@ pub(crate) struct Key {
     shared: Box<[u16]>,
 }
 
-/// CPU in steps of a quarter of its size: within a bin, shapes are in the order of their memory,
-/// so that a search misses on CPU only in the first bin.
+/// Bins CPU logarithmically, with four bins per power of two. Within a bin, shapes are ordered by
+/// memory, so a search skips shapes for lack of CPU only in the first bin.
 fn bin(cpu: u32) -> u8 {
     let Some(log) = cpu.checked_ilog2() else { return 0 };
     let quarter = if log >= 2 { (cpu >> (log - 2)) & 3 } else { 0 };
@@ -72,7 +72,7 @@ impl Key {
         Self { packed, shared: free.lefts() }
     }
 
-    /// No greater than any shape with so much or more.
+    /// A lower bound for the shapes that have at least these resources.
     fn floor(whole: u32, kind: u32, bin: u8, memory: u32) -> Self {
         Self { packed: Self::packed(whole, kind, bin, memory, 0), shared: Box::default() }
     }
@@ -106,24 +106,24 @@ impl Key {
     }
 }
 
-/// The judgement of a shape for a request.
+/// The result of checking a shape against a request.
 enum Verdict {
     Fits,
     Not,
-    /// Nothing before this fits.
+    /// No shape before this key fits.
     NotBefore(Key),
 }
 
-fn judge(fleet: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
+fn judge(index: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
     let whole = key.whole();
     let kind = key.kind();
-    let Some(known) = fleet.kinds.get(bitset::at(kind)) else {
+    let Some(known) = index.kinds.get(bitset::at(kind)) else {
         return Verdict::Not;
     };
     if !known.will_do(ask) {
         return Verdict::NotBefore(Key::floor(whole, kind.saturating_add(1), 0, 0));
     }
-    let (cpu, memory) = known.beside(ask);
+    let (cpu, memory) = known.cpu_memory(ask);
     let least = bin(cpu);
     if key.bin() < least {
         return Verdict::NotBefore(Key::floor(whole, kind, least, memory));
@@ -137,10 +137,10 @@ fn judge(fleet: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
     Verdict::Fits
 }
 
-/// Shows the shapes of one level that fit, in order, and counts those looked at against `left`.
-/// Breaks when the visitor does, or when nothing is left to look at.
+/// Visits the fitting shapes with `level` free whole GPUs, in order. Each examined shape costs one
+/// unit of `left`. Breaks when the visitor does, or when `left` is used up.
 pub(crate) fn each_whole<'a>(
-    fleet: &'a CapacityIndex,
+    index: &'a CapacityIndex,
     class: &'a Class,
     ask: &Ask,
     level: u32,
@@ -153,7 +153,7 @@ pub(crate) fn each_whole<'a>(
         for (key, members) in class.shapes.range(&from..&end) {
             let Some(fewer) = left.checked_sub(1) else { return ControlFlow::Break(()) };
             *left = fewer;
-            match judge(fleet, ask, key) {
+            match judge(index, ask, key) {
                 Verdict::Fits => visit(key, members)?,
                 Verdict::Not => {}
                 Verdict::NotBefore(next) => {
@@ -166,9 +166,9 @@ pub(crate) fn each_whole<'a>(
     }
 }
 
-/// As [`each_whole`], for shared GPUs that have so many thousandths left, the tightest first.
+/// Like [`each_whole`], for shared GPUs with at least `milli` thousandths free, the tightest first.
 pub(crate) fn each_shared<'a>(
-    fleet: &'a CapacityIndex,
+    index: &'a CapacityIndex,
     class: &'a Class,
     ask: &Ask,
     milli: u16,
@@ -180,7 +180,7 @@ pub(crate) fn each_shared<'a>(
         for (there, key) in class.shared.range(&from..) {
             let Some(fewer) = left.checked_sub(1) else { return ControlFlow::Break(()) };
             *left = fewer;
-            match judge(fleet, ask, key) {
+            match judge(index, ask, key) {
                 Verdict::Fits => {
                     if let Some(members) = class.shapes.get(key) {
                         visit(*there, key, members)?;
@@ -228,30 +228,30 @@ impl Kind {
         FreeResources::whole_node(self.gpus, self.cpu, self.memory)
     }
 
-    /// Nothing is taken of a node of that shape.
+    /// True if a node of that shape has no allocations.
     fn is_empty(&self, key: &Key) -> bool {
         key.whole() == self.gpus && key.cpu() == self.cpu && key.memory() == self.memory
     }
 
-    /// Its attributes are those asked for, its size too, and what is lent carries as much.
+    /// True if the kind has the requested attributes and size, and lent GPUs come with enough CPU and
+    /// memory.
     pub(super) fn will_do(&self, ask: &Ask) -> bool {
-        let (cpu, memory) = self.beside(ask);
+        let (cpu, memory) = self.cpu_memory(ask);
         ask.attributes.iter().all(|it| self.attributes.binary_search(it).is_ok())
             && cpu >= ask.cpu_milli
             && memory >= ask.memory_mib
             && (!ask.entire || self.machine_gpus == ask.whole_gpus())
     }
 
-    /// CPU and memory that an ask takes of a node.
-    pub(super) fn beside(&self, ask: &Ask) -> (u32, u32) {
+    /// The CPU and memory that the request allocates on a node.
+    pub(super) fn cpu_memory(&self, ask: &Ask) -> (u32, u32) {
         if !ask.lent {
             return (ask.cpu_milli, ask.memory_mib);
         }
-        let part = |all: u32| {
-            let each = all.checked_div(self.machine_gpus).unwrap_or(0);
-            each.saturating_mul(ask.whole_gpus())
-        };
-        (part(self.cpu), part(self.memory))
+        let cpu_per_gpu = self.cpu.checked_div(self.machine_gpus).unwrap_or(0);
+        let memory_per_gpu = self.memory.checked_div(self.machine_gpus).unwrap_or(0);
+        let gpus = ask.whole_gpus();
+        (cpu_per_gpu.saturating_mul(gpus), memory_per_gpu.saturating_mul(gpus))
     }
 
     pub(super) fn shape<'a>(&self, free: &FreeResources, shared: &'a [u16]) -> FreeShape<'a> {

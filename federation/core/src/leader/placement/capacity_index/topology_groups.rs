@@ -1,39 +1,38 @@
-//! Roll-ups of groups of nodes: how many nodes of each rack have at least so many GPUs free, and
-//! which racks have just so many such nodes.
+//! Counts per hall, rack or domain: how many nodes of each group have at least `g` GPUs free, and
+//! which groups have exactly `n` such nodes.
 //!
-//! A change of a node only counts it elsewhere in its group. Which groups come first is put right
-//! when it is asked for, group by group that changed since: a gang that fills a rack moves it once.
+//! A change of a node only updates the counts of its group. The order of the changed groups is
+//! updated lazily, by `settle`, so a gang that fills a rack moves that rack once.
 
 use alloc::vec::Vec;
 
 use super::bitset::{Bits, NodeSet, at, number};
 
-/// Most nodes of one group; more belong to none.
+/// The maximum number of nodes in a group. Further nodes belong to no group.
 pub(crate) const GROUP_NODES_MAX: u16 = u16::MAX;
 
 /// The groups of one level, for the nodes of one class.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TopologyGroups {
-    /// The nodes of each group in turn, by how many GPUs they have free. Each change of a node writes
-    /// here, and nowhere else of a roll as a rule.
+    /// One row per group: its nodes, counted by free GPUs. A change of a node usually writes only
+    /// here.
     counts: Vec<u16>,
-    /// For each group in turn: how many had at least so many when its place in `with` was last put
-    /// right.
+    /// One row per group: its nodes with at least that many free GPUs, as of the last `settle`.
     ordered: Vec<u16>,
-    /// Entries of both for each group: one more than the most GPUs of a node.
+    /// The length of a row: one more than the most GPUs of a node.
     width: u32,
     /// Groups whose place in `with` is not up to date.
     changed: Vec<u32>,
     is_changed: Vec<bool>,
-    /// By GPUs: groups by how many of their nodes have at least so many.
+    /// For each number of GPUs, the groups by how many of their nodes have at least that many free.
     with: Vec<Step>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Step {
-    /// By number of nodes: the groups that have just so many.
+    /// For each number of nodes, the groups that have exactly that many.
     groups: Vec<NodeSet>,
-    /// Invariant: a number of nodes is in here when a group has it.
+    /// Invariant: contains exactly the positions of the non-empty sets in `groups`.
     numbers: Bits,
 }
 
@@ -62,19 +61,12 @@ impl TopologyGroups {
         number(self.is_changed.len())
     }
 
-    /// Makes room for a group and for nodes with so many GPUs.
+    /// Grows the tables to include `group` and nodes with `gpus` GPUs.
     fn grow(&mut self, group: u32, gpus: u32) {
         if gpus >= self.width {
             let width = gpus + 1;
-            let wider = |rows: &[u16]| {
-                let mut wider = alloc::vec![0; self.is_changed.len() * at(width)];
-                let from = rows.chunks_exact(at(self.width).max(1));
-                for (row, to) in from.zip(wider.chunks_exact_mut(at(width))) {
-                    to[..row.len()].copy_from_slice(row);
-                }
-                wider
-            };
-            (self.counts, self.ordered) = (wider(&self.counts), wider(&self.ordered));
+            self.counts = self.widened(&self.counts, width);
+            self.ordered = self.widened(&self.ordered, width);
             self.width = width;
         }
         if group >= self.groups() {
@@ -84,7 +76,16 @@ impl TopologyGroups {
         }
     }
 
-    /// A node of the group has `to` GPUs and had `from`; none if it was, or is, not listed.
+    fn widened(&self, rows: &[u16], width: u32) -> Vec<u16> {
+        let mut wider = alloc::vec![0; self.is_changed.len() * at(width)];
+        let from = rows.chunks_exact(at(self.width).max(1));
+        for (row, to) in from.zip(wider.chunks_exact_mut(at(width))) {
+            to[..row.len()].copy_from_slice(row);
+        }
+        wider
+    }
+
+    /// Records that the free GPUs of a node changed. `None` stands for a node that is not listed.
     pub(super) fn shift(&mut self, group: u32, from: Option<u32>, to: Option<u32>) {
         let most = from.max(to).unwrap_or(0);
         if most >= self.width || group >= self.groups() {
@@ -102,7 +103,7 @@ impl TopologyGroups {
         }
     }
 
-    /// Puts the order of the groups right.
+    /// Updates the order of the groups that have changed.
     pub(super) fn settle(&mut self) {
         if self.with.len() < at(self.width) {
             self.with.resize_with(at(self.width), Step::default);
@@ -121,71 +122,58 @@ impl TopologyGroups {
         }
     }
 
-    /// Groups with at least so many nodes that have so many GPUs, those with the fewest first. As
-    /// of when the order was last put right.
+    /// The groups in which at least `nodes` nodes have `gpus` GPUs free, the fewest nodes first. As
+    /// of the last `settle`.
     pub(super) fn with_nodes(&self, gpus: u32, nodes: u32) -> impl Iterator<Item = u32> {
         let step = self.with.get(at(gpus));
-        let next = move |from| step.and_then(|step| step.numbers.next(from));
-        let numbers = core::iter::successors(next(nodes), move |last| next(last + 1));
-        let groups = move |nodes| step.and_then(|step| step.groups.get(at(nodes)));
-        numbers.filter_map(groups).flat_map(NodeSet::iter)
+        let first = step.and_then(|step| step.numbers.next(nodes));
+        let numbers = core::iter::successors(first, move |last| step?.numbers.next(last + 1));
+        numbers.filter_map(move |nodes| step?.groups.get(at(nodes))).flat_map(NodeSet::iter)
     }
 
-    /// The group with most nodes that have so many GPUs, and how many. As of when the order was
-    /// last put right.
+    /// The group with the most nodes that have `gpus` GPUs free, and their number. As of the last
+    /// `settle`.
     pub(super) fn largest(&self, gpus: u32) -> Option<(u32, u32)> {
         let step = self.with.get(at(gpus))?;
         let nodes = step.numbers.last()?;
         Some((step.groups.get(at(nodes))?.first()?, nodes))
     }
 
-    /// Nodes that have so many GPUs, group by group. Linear in the groups: to explain, not to
-    /// decide.
+    /// For each group, the number of nodes that have `gpus` GPUs free. Linear in the groups, so it
+    /// is used for explanations, not for decisions.
     pub(super) fn each(&self, gpus: u32) -> impl Iterator<Item = u32> {
-        let nodes = move |row: &[u16]| {
-            let there = row.get(at(gpus)..).unwrap_or(&[]).iter();
-            there.map(|nodes| u32::from(*nodes)).sum()
-        };
-        (0..self.groups()).map(move |group| nodes(self.row(group)))
+        (0..self.groups()).map(move |group| {
+            self.row(group).iter().skip(at(gpus)).map(|nodes| u32::from(*nodes)).sum()
+        })
     }
 
-    /// True if a gang of so many nodes finds groups for its parts of `wanted` nodes. Linear in the
-    /// groups: to explain, not to decide.
+    /// True if a gang of `nodes` nodes fits in colocated parts of `wanted` nodes. Linear in the
+    /// groups.
     pub(super) fn has_room(&self, gpus: u32, nodes: u32, wanted: u32) -> bool {
         let parts: u32 = self.each(gpus).map(|nodes| nodes / wanted).sum();
         let whole = nodes / wanted;
         let rest = nodes % wanted;
-        let rest_fits = || parts > whole || self.each(gpus).any(|nodes| nodes % wanted >= rest);
-        parts >= whole && (rest == 0 || rest_fits())
+        parts >= whole
+            && (rest == 0 || parts > whole || self.each(gpus).any(|nodes| nodes % wanted >= rest))
     }
 
-    /// Free GPUs in the group that has most of them. Linear in the groups: to explain, not to
-    /// decide.
+    /// The most free GPUs in any group. Linear in the groups.
     pub(super) fn most_gpus(&self) -> u32 {
-        let gpus =
-            |row: &[u16]| row.iter().zip(0..).map(|(nodes, gpus)| u32::from(*nodes) * gpus).sum();
-        (0..self.groups()).map(|group| gpus(self.row(group))).max().unwrap_or(0)
+        let free = (0..self.groups()).map(|group| {
+            self.row(group).iter().zip(0..).map(|(nodes, gpus)| u32::from(*nodes) * gpus).sum()
+        });
+        free.max().unwrap_or(0)
     }
 
-    /// True if both say the same, though one may know of groups that are empty by now.
-    pub(super) fn are_alike((one, other): (&Self, &Self)) -> bool {
-        let width = one.width.max(other.width);
-        let ordered = |roll: &Self| {
-            let mut roll = roll.clone();
-            roll.settle();
-            roll
-        };
-        let one = ordered(one);
-        let other = ordered(other);
-        (0..width).all(|gpus| {
-            let nodes = |roll: &Self| -> Vec<u32> {
-                let mut nodes: Vec<u32> = roll.each(gpus).collect();
-                while nodes.last() == Some(&0) {
-                    nodes.pop();
-                }
-                nodes
-            };
-            nodes(&one) == nodes(&other)
+    /// True if both have the same counts, ignoring groups that have become empty.
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
+        let mut one = self.clone();
+        let mut other = other.clone();
+        one.settle();
+        other.settle();
+        (0..one.width.max(other.width)).all(|gpus| {
+            let of_one = one.each(gpus).enumerate().filter(|(_, nodes)| *nodes > 0);
+            of_one.eq(other.each(gpus).enumerate().filter(|(_, nodes)| *nodes > 0))
                 && one.with_nodes(gpus, 1).eq(other.with_nodes(gpus, 1))
                 && one.largest(gpus) == other.largest(gpus)
         })

@@ -1,4 +1,4 @@
-//! Types of the capacity index: nodes, requests and answers.
+//! The types of the capacity index: nodes, requests and allocations.
 
 use alloc::vec::Vec;
 
@@ -13,24 +13,24 @@ macro_rules! indexes {
 }
 
 indexes! {
-    /// A node of a fleet. Ties go to the smaller.
+    /// A node of an index. Ties go to the smaller number.
     NodeIndex(u32);
-    /// A GPU class, numbered by the caller from zero on.
+    /// A GPU class, numbered by the caller from zero.
     ClassIndex(u16);
-    /// A hall, a rack or a domain, numbered by the caller from zero on, each kind by itself.
+    /// A hall, a rack or a domain, numbered by the caller from zero, separately for each level.
     GroupIndex(u32);
     /// A `key=value` of nodes, numbered by the caller.
     AttributeIndex(u32);
 }
 
-/// GPUs of one node, by their place on it. Packed, so that what holds one takes less room: a site
-/// has many.
+/// GPUs of one node, by their position on it. Packed to reduce the size of the many values that
+/// contain one.
 #[repr(Rust, packed(8))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct GpuMask(pub u128);
 
 impl GpuMask {
-    /// The first so many.
+    /// The first `gpus` positions.
     #[must_use]
     pub fn first(gpus: u32) -> Self {
         Self(u128::MAX.checked_shl(gpus).map_or(u128::MAX, |rest| !rest))
@@ -67,7 +67,7 @@ impl GpuMask {
         self.0 & !other.0 == 0
     }
 
-    /// The places, in order.
+    /// The positions, in ascending order.
     pub fn iter(self) -> impl Iterator<Item = u8> {
         let mut rest = self.0;
         core::iter::from_fn(move || {
@@ -77,7 +77,7 @@ impl GpuMask {
         })
     }
 
-    /// The lowest so many of these.
+    /// The lowest `gpus` positions of this mask.
     pub(super) fn lowest(self, gpus: u32) -> Self {
         let mut rest = self.0;
         for _ in 0..gpus {
@@ -87,11 +87,11 @@ impl GpuMask {
     }
 }
 
-/// The shape of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// The resources, topology and attributes of an empty node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct NodeShape {
     pub class: ClassIndex,
-    /// At most [`NODE_GPUS_MAX`](super::NODE_GPUS_MAX) are seen.
+    /// GPUs beyond [`NODE_GPUS_MAX`](super::NODE_GPUS_MAX) are ignored.
     pub gpus: u32,
     pub cpu_milli: u32,
     pub memory_mib: u32,
@@ -100,14 +100,14 @@ pub struct NodeShape {
     /// Nodes whose GPUs share one NVLink fabric. A node without is a domain by itself.
     pub domain: Option<GroupIndex>,
     pub attributes: Vec<AttributeIndex>,
-    /// All GPUs of the machine, of whatever class and state; zero if nobody lends it.
+    /// All GPUs of the machine, of any class and state. May be zero if the node is never lent.
     pub machine_gpus: u32,
 }
 
-/// All that is taken of a node.
+/// All allocations on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Busy {
-    /// Taken whole, or not to be used.
+    /// GPUs that are allocated as a whole or are unavailable.
     pub gpus: GpuMask,
     /// GPU and thousandths; a GPU may be named more than once.
     pub shares: Vec<(u8, u16)>,
@@ -116,26 +116,26 @@ pub struct Busy {
     pub exclusive: bool,
 }
 
-/// GPUs of each node of an ask.
+/// The GPUs that a request needs on each node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GpuAsk {
-    /// So many whole ones; none for work without a GPU.
+    /// A number of whole GPUs; zero for work without a GPU.
     Whole(u32),
-    /// So many thousandths of one, between 1 and 999.
+    /// Thousandths of one GPU, between 1 and 999.
     Milli(u16),
 }
 
-/// Which nodes of those that will do.
+/// The order in which suitable nodes are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fill {
-    /// The fullest, so that large holes stay.
+    /// The fullest first, which leaves room for large jobs.
     #[default]
     Pack,
     /// The emptiest.
     Spread,
 }
 
-/// Among which nodes a gang stays together.
+/// A level of the topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Hall,
@@ -154,13 +154,13 @@ impl Level {
     }
 }
 
-/// That nodes of a gang stand together.
+/// A request to colocate the nodes of a gang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Together {
     pub level: Level,
-    /// If they cannot, the gang waits; otherwise it takes as few groups as it finds.
+    /// If true, the gang waits for colocated nodes. Otherwise it uses as few groups as it can find.
     pub required: bool,
-    /// Nodes of the gang that stand together, one such group after the other; zero for all.
+    /// The gang is colocated in consecutive groups of this many nodes; zero for one group.
     pub group: u32,
 }
 
@@ -173,9 +173,9 @@ pub struct Ask {
     pub cpu_milli: u32,
     /// On each node.
     pub memory_mib: u32,
-    /// Classes that will do, the preferred first; any if empty. A gang is of one class.
+    /// The acceptable classes in order of preference; any if empty. A gang uses one class.
     pub classes: Vec<ClassIndex>,
-    /// None of them is preferred: a scorer may choose among them, for one node.
+    /// If true, no class is preferred, and a scorer may choose among them for a single node.
     pub unordered: bool,
     /// Each node has all of these.
     pub attributes: Vec<AttributeIndex>,
@@ -183,10 +183,10 @@ pub struct Ask {
     pub exclusive: bool,
     pub together: Option<Together>,
     pub fill: Fill,
-    /// Whole GPUs, each with just its part of its machine's CPU and memory: a node where that is less
-    /// than the request has no place.
+    /// If true, each whole GPU comes with exactly its share of the machine's CPU and memory. A node
+    /// on which that is less than the request does not fit.
     pub lent: bool,
-    /// Machines that have just as many GPUs.
+    /// If true, only machines with exactly the requested number of GPUs fit.
     pub entire: bool,
 }
 
@@ -231,25 +231,25 @@ impl Ask {
     }
 }
 
-/// The resources taken of one node.
+/// An allocation on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakenPart {
     pub node: NodeIndex,
     pub gpus: GpuMask,
-    /// A shared GPU: its place, and thousandths. `gpus` is empty then.
+    /// The position of a shared GPU, and the thousandths of it. `gpus` is then empty.
     pub share: Option<(u8, u16)>,
     pub cpu_milli: u32,
     pub memory_mib: u32,
     pub exclusive: bool,
 }
 
-/// The resources taken for a gang, node by node.
+/// The allocation of a gang, node by node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Placement {
     pub parts: Parts,
 }
 
-/// A list that needs no memory of its own for one part: most asks are for one node.
+/// A list that stores a single part inline, because most requests are for one node.
 #[derive(Debug, Clone)]
 pub struct Parts(PartList);
 
@@ -326,13 +326,13 @@ pub struct FreeShape<'a> {
     pub memory_mib: u32,
 }
 
-/// Says how good it is to turn one shape into another: the largest wins. Asked once for each
-/// distinct shape, not for each node.
+/// Scores the change of one shape into another. The highest score wins. It is called once per
+/// distinct shape, not per node.
 pub trait Scorer {
     fn score(&mut self, before: &FreeShape<'_>, after: &FreeShape<'_>) -> i64;
 
-    /// Most shapes of a class that it is asked about for one decision: those that an unscored search
-    /// meets first.
+    /// The maximum number of shapes per class that one decision scores, in the order of an unscored
+    /// search.
     fn most(&self) -> u32 {
         crate::leader::placement::capacity_index::LOOKED_AT_MAX
     }

@@ -1,10 +1,10 @@
 //! The cost of running at a site, in money, from the sites' own figures.
 //!
-//! A figure that a site does not tell counts as the middle of the others' figures: it makes the
-//! site neither better nor worse. So does what was said too long ago.
+//! A figure that is missing or outdated is replaced by the median of the other sites' figures, so
+//! that it counts neither for nor against the site.
 //!
 //! # Invariants
-//! * Whole numbers, and no sum that overflows: whoever reckons, reckons the same.
+//! * All arithmetic is on integers and cannot overflow, so every machine computes the same result.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,11 +17,11 @@ use specs::unit::{MicroEuro, Millis, Timestamp};
 
 const HOUR: u128 = 3_600_000;
 
-/// The signals of a site, and for how long it has not said them again.
+/// A site's cost figures, and the age of the report that contained them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AgedSignals<'a> {
     pub signals: Option<&'a SiteCosts>,
-    /// Since the report that they came in.
+    /// The time since that report arrived.
     pub since: Millis,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct SiteRates {
     pub pue: Option<u64>,
     pub carbon: Option<u64>,
     pub water: Option<u64>,
-    /// Names of figures that are too old to be believed.
+    /// Describes the figures that are outdated.
     pub stale: Vec<String>,
 }
 
@@ -45,31 +45,34 @@ pub(crate) fn signals_of(signals: &mut SiteCosts) -> impl Iterator<Item = &mut C
 }
 
 /// A site's figures, with their age by the site's own clock.
-pub(crate) fn aged(said: &SiteCosts, at: Timestamp) -> SiteCosts {
-    let mut signals = said.clone();
-    let age = |signal: &mut CostFigure| signal.age = Millis(at.0.saturating_sub(signal.said_at.0));
-    signals_of(&mut signals).for_each(age);
+pub(crate) fn aged(costs: &SiteCosts, at: Timestamp) -> SiteCosts {
+    let mut signals = costs.clone();
+    for signal in signals_of(&mut signals) {
+        signal.age = Millis(at.0.saturating_sub(signal.said_at.0));
+    }
     signals
 }
 
 impl AgedSignals<'_> {
-    /// A price and the building are set up for long; the others are measured, and grow old.
+    /// Prices and PUE are long-lived settings. The other figures are measurements, which expire.
     pub(crate) fn known(self, class: &GpuClass, weights: &Weights) -> SiteRates {
         let Some(signals) = self.signals else { return SiteRates::default() };
         let mut stale = Vec::new();
-        let mut fresh = |name: &str, signal: Option<CostFigure>, max: u64| {
+        let measurements = [
+            ("energy", signals.energy, PRICE_MAX.0),
+            ("carbon", signals.carbon, CARBON_MAX),
+            ("water", signals.water, WATER_MAX),
+        ];
+        let [energy, carbon, water] = measurements.map(|(name, signal, max)| {
             let signal = signal?;
             let age = signal.age.plus(self.since);
             if weights.stale_after > Millis::ZERO && age > weights.stale_after {
                 stale.push(alloc::format!("{name}, said {} min ago", age.0 / 60_000));
                 return None;
             }
-            // Nothing that a peer says is believed beyond what anything can be.
+            // A peer's figures are clamped to plausible values.
             Some(signal.value.min(max))
-        };
-        let energy = fresh("energy", signals.energy, PRICE_MAX.0);
-        let carbon = fresh("carbon", signals.carbon, CARBON_MAX);
-        let water = fresh("water", signals.water, WATER_MAX);
+        });
         let of_class = signals.prices.iter().find(|price| price.class.as_ref() == Some(class));
         let of_class = of_class.or_else(|| {
             let mut prices = signals.prices.iter();
@@ -87,53 +90,48 @@ impl AgedSignals<'_> {
     }
 }
 
-/// The middle of what is known; `none` if nothing is.
-fn middle(mut values: Vec<u64>, none: u64) -> u64 {
+/// The median of a figure over the sites that report it.
+fn median(sites: &[SiteRates], figure: impl Fn(&SiteRates) -> Option<u64>) -> Option<u64> {
+    let mut values: Vec<u64> = sites.iter().filter_map(figure).collect();
     values.sort_unstable();
-    let lower = values.len().saturating_sub(1) / 2;
-    let upper = values.len() / 2;
-    match (values.get(lower), values.get(upper)) {
-        (Some(lower), Some(upper)) => lower.midpoint(*upper),
-        _ => none,
-    }
+    let lower = values.get(values.len().saturating_sub(1) / 2)?;
+    Some(lower.midpoint(values[values.len() / 2]))
 }
 
 /// The rate of a GPU-hour at each site, all costs included.
 pub(crate) fn rates(sites: &[SiteRates], weights: &Weights) -> Vec<MicroEuro> {
-    let usual = |one: fn(&SiteRates) -> Option<u64>, none| {
-        middle(sites.iter().filter_map(one).collect(), none)
-    };
-    let price = usual(|it| it.price, 0);
-    let energy = usual(|it| it.energy, 0);
-    let carbon = usual(|it| it.carbon, 0);
-    let water = usual(|it| it.water, 0);
-    let pue = usual(|it| it.pue, PUE_MIN);
-    let rate = |site: &SiteRates| {
+    let price = median(sites, |site| site.price).unwrap_or(0);
+    let energy = median(sites, |site| site.energy).unwrap_or(0);
+    let carbon = median(sites, |site| site.carbon).unwrap_or(0);
+    let water = median(sites, |site| site.water).unwrap_or(0);
+    let pue = median(sites, |site| site.pue).unwrap_or(PUE_MIN);
+    let rates = sites.iter().map(|site| {
         let price = u128::from(site.price.unwrap_or(price)) * u128::from(weights.price_permille);
         // Watts times thousandths: millionths of a kilowatt-hour in an hour.
         let drawn = u128::from(weights.gpu_watts) * u128::from(site.pue.unwrap_or(pue));
-        let energy = u128::from(site.energy.unwrap_or(energy)) * drawn / 1_000_000;
-        let energy = energy * u128::from(weights.energy_permille);
-        let weighed = |value: u64, weight: MicroEuro| {
-            u128::from(value) * drawn / 1_000_000 * u128::from(weight.0) / 1_000
-        };
-        let carbon = weighed(site.carbon.unwrap_or(carbon), weights.carbon);
-        let water = weighed(site.water.unwrap_or(water), weights.water);
-        money((price + energy) / 1_000 + carbon + water)
-    };
-    sites.iter().map(rate).collect()
+        let energy = weighted(site.energy.unwrap_or(energy), drawn, weights.energy_permille.into());
+        let carbon = weighted(site.carbon.unwrap_or(carbon), drawn, weights.carbon.0);
+        let water = weighted(site.water.unwrap_or(water), drawn, weights.water.0);
+        money((price + energy) / 1_000 + carbon / 1_000 + water / 1_000)
+    });
+    rates.collect()
+}
+
+/// Multiplies a figure per kilowatt-hour by `drawn` millionths of a kilowatt-hour, and by a weight.
+fn weighted(figure: u64, drawn: u128, weight: u64) -> u128 {
+    u128::from(figure) * drawn / 1_000_000 * u128::from(weight)
 }
 
 fn money(micro: u128) -> MicroEuro {
     MicroEuro(u64::try_from(micro).unwrap_or(u64::MAX))
 }
 
-/// The cost of a span at a rate for each hour.
+/// The cost of a duration at an hourly rate.
 pub(crate) fn over(rate: MicroEuro, span: Millis) -> MicroEuro {
     money(u128::from(rate.0) * u128::from(span.0) / HOUR)
 }
 
-/// For how long a rate for each hour comes to so much; for ever if it is nothing.
+/// The time after which an hourly rate adds up to `sum`; unlimited if the rate is zero.
 pub(crate) fn until(rate: MicroEuro, sum: MicroEuro) -> Millis {
     let span = (u128::from(sum.0) * HOUR).checked_div(u128::from(rate.0));
     match span {
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_weighed_is_in_the_rate() {
+    fn the_rate_includes_all_weighted_costs() {
         let site = SiteRates {
             price: Some(2_000_000),
             energy: Some(100_000),
@@ -178,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_counts_as_the_middle_of_what_is() {
+    fn a_missing_figure_counts_as_the_median() {
         let price = |price| SiteRates { price, ..SiteRates::default() };
         let sites = [price(Some(1)), price(None), price(Some(3)), price(Some(9))];
         let weights = Weights::default();
@@ -189,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_too_long_ago_is_not_known_and_a_price_does_not_grow_old() {
+    fn measurements_expire_but_prices_do_not() {
         let signals = SiteCosts {
             prices: vec![Price { class: None, signal: signal(7, 9_000_000) }],
             carbon: Some(signal(300, 7_000_000)),
@@ -213,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_of_its_own_price_has_that() {
+    fn a_class_price_overrides_the_default_price() {
         let price = |class: Option<GpuClass>, value| Price { class, signal: signal(value, 0) };
         let signals = SiteCosts {
             prices: vec![price(None, 2), price(Some(class()), 5)],

@@ -1,4 +1,4 @@
-//! A host's forecast: how many nodes have how much free, and how long jobs wait there.
+//! A host's forecast: its nodes by free GPUs, and how long jobs wait there.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -11,27 +11,27 @@ use specs::unit::{GpuCount, Millis};
 use crate::rules::fits;
 use crate::state::{Grant, State};
 
-/// Starts that are remembered of each class and size.
+/// The number of recent starts that are stored per class and size.
 const STARTS_MAX: usize = 64;
 /// Fewer starts allow no forecast.
 const STARTS_MIN: usize = 3;
-/// Most classes and sizes of which anything is remembered.
+/// The maximum number of combinations of class and size that are stored.
 const KINDS_MAX: usize = 256;
-/// Most classes that a peer is heard on.
+/// The maximum number of classes that are accepted from a peer's report.
 pub(crate) const CLASSES_MAX: usize = 256;
-/// Gangs of up to so many nodes count as of one size.
+/// The upper bounds of the size buckets, in nodes.
 const SIZES: [u32; 4] = [1, 8, 64, u32::MAX];
 
 fn size(nodes: u32) -> u32 {
     SIZES.into_iter().find(|most| nodes <= *most).unwrap_or(u32::MAX)
 }
 
-/// How long jobs waited that started lately.
+/// The waiting times of recently started jobs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WaitHistory(BTreeMap<(GpuClass, u32), VecDeque<Millis>>);
 
 impl WaitHistory {
-    /// A job has got its first place here after so long.
+    /// Records the waiting time of a job whose first attempt was placed here.
     pub(crate) fn record(&mut self, class: GpuClass, nodes: u32, waited: Millis) {
         let key = (class, size(nodes));
         if !self.0.contains_key(&key) && self.0.len() >= KINDS_MAX {
@@ -44,9 +44,9 @@ impl WaitHistory {
         starts.push_back(waited);
     }
 
-    /// Three of four waited no longer; and who still waits may have waited for longer than that.
+    /// The 75th percentile of recent waits, or the median age of the waiting jobs if that is longer.
     fn forecasts(&self, class: &GpuClass, waiting: &WaitingAges) -> Vec<WaitForecast> {
-        let forecast = |nodes_max: u32| {
+        let forecasts = SIZES.into_iter().filter_map(|nodes_max| {
             let key = (class.clone(), nodes_max);
             let starts = self.0.get(&key).filter(|starts| starts.len() >= STARTS_MIN);
             let usual = starts.and_then(|starts| quantile(starts.iter().copied().collect(), 3, 4));
@@ -54,12 +54,12 @@ impl WaitHistory {
             let wait = usual.max(present)?;
             let starts = u32::try_from(starts.map_or(0, VecDeque::len)).unwrap_or(u32::MAX);
             Some(WaitForecast { nodes_max, wait, starts })
-        };
-        SIZES.into_iter().filter_map(forecast).collect()
+        });
+        forecasts.collect()
     }
 }
 
-/// How long jobs have waited that still wait, by what they could run on.
+/// The ages of the jobs that still wait, by the classes that they accept and by size.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WaitingAges(BTreeMap<(GpuClass, u32), Vec<Millis>>);
 
@@ -77,7 +77,7 @@ fn quantile(mut spans: Vec<Millis>, part: usize, of: usize) -> Option<Millis> {
     spans.get(at).copied()
 }
 
-/// A host's forecast for each class: `free` are nodes by GPUs free on them.
+/// A host's forecast for each class. `free` counts the nodes by their free GPUs.
 pub(crate) fn outlook(
     state: &State,
     free: Vec<(GpuClass, Vec<FreeNodes>)>,
@@ -91,13 +91,13 @@ pub(crate) fn outlook(
             *sum = sum.plus(gpus);
         }
     }
-    let tell = |(class, free): (GpuClass, Vec<FreeNodes>)| ClassForecast {
+    let forecasts = free.into_iter().map(|(class, free)| ClassForecast {
         free,
         reclaimable: idle.get(&class).copied().unwrap_or_default(),
         waits: waits.forecasts(&class, waiting),
         class,
-    };
-    free.into_iter().map(tell).collect()
+    });
+    forecasts.collect()
 }
 
 /// GPUs of a grant that no guest uses.
@@ -115,13 +115,13 @@ fn idle_of<'a>(
     })
 }
 
-/// Nodes that have at least so many GPUs free.
+/// The number of nodes that have at least `gpus` GPUs free.
 pub(crate) fn nodes_with(outlook: &ClassForecast, gpus: GpuCount) -> u32 {
     let nodes = outlook.free.iter().filter(|free| free.gpus >= gpus);
     nodes.fold(0, |sum, free| sum.saturating_add(free.nodes))
 }
 
-/// How long a gang of so many nodes is forecast to wait.
+/// The forecast wait of a gang of this size.
 pub(crate) fn wait_for(outlook: &ClassForecast, nodes: u32) -> Option<Millis> {
     let of_size = outlook.waits.iter().find(|wait| nodes <= wait.nodes_max);
     of_size.map(|wait| wait.wait)
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn three_of_four_waited_no_longer_than_is_forecast() {
+    fn the_forecast_is_the_third_quartile_of_waits() {
         let none = WaitingAges::default();
         assert_eq!(forecast(&waits(&[4, 1, 3, 2]), &none), [(1, 3, 4)]);
         assert!(forecast(&waits(&[4, 1]), &none).is_empty(), "too few");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_starts_those_who_wait_are_the_forecast() {
+    fn waiting_jobs_set_the_forecast_when_none_start() {
         let mut waiting = WaitingAges::default();
         let ages = waiting.0.entry((class(), 1)).or_default();
         ages.extend([Millis(100), Millis(700), Millis(900)]);

@@ -1,21 +1,21 @@
-//! To which site a job goes that leaves its home. Every site that may run it is weighed, whether it
-//! holds a grant or not; one is chosen.
+//! Scores the peers for a job that spills. Every site that may run the job is scored, whether it
+//! has issued a grant or not.
 //!
 //! ```text
-//!   what runs there costs  ×  how long it runs   ─┐
-//!   what an hour sooner is worth  ×  the delay   ─┴─▶  total for one GPU, the least is best
-//!        delay: until there is room, then until the data is there
+//!   the site's hourly rate    ×  the run time   ─┐
+//!   the cost of waiting 1 h   ×  the delay      ─┴─▶  total per GPU; the lowest wins
+//!        delay: the wait for room, plus the transfer of the data
 //! ```
 //!
-//! A job that finds no place at home waits there until that has cost as much as leaving would cost
-//! more. Nobody needs to know when the home has room: whoever waits so never pays more than twice
-//! what he would have paid had he known.
+//! A job that does not fit at home waits there until the wait has cost as much as spilling would
+//! add. This needs no forecast of when the home has room, and it costs at most twice as much as the
+//! best choice in hindsight.
 //!
 //! # Invariants
-//! * Outside the log: a wrong or late signal costs money or time, and nothing else.
+//! * Scores are not in the log. A wrong or late signal costs only money or time.
 //! * A site that has refused the job before comes after all others.
-//! * Equal numbers are weighed alike, and ties end the same way: the class that the job prefers,
-//!   then who has granted some, then most free GPUs, then the order of names.
+//! * Equal inputs have equal scores. Ties are broken by the job's preferred class, then by existing
+//!   grants, then by the most free GPUs, then by name.
 
 pub(crate) mod cost;
 pub(crate) mod forecast;
@@ -38,15 +38,15 @@ use super::pending_jobs::PendingJob;
 use super::spill::Spill;
 use crate::rules::capacity::could_hold;
 use crate::rules::{fits, peer_proofs, residency};
-use crate::state::{Attempt, Job, Peer, State};
+use crate::state::{Job, Peer, State};
 use cost::{AgedSignals, SiteRates};
 
-/// How long a job is taken to run of which nothing is known.
+/// The assumed run time of a job without a time limit or history.
 const RUN_UNKNOWN: Millis = Millis(3_600_000);
-/// For so long a better site that has room is given time to make a grant, before a job goes where
-/// one is held.
+/// How long a job waits for a grant from a better site that has room, before it uses an existing
+/// grant elsewhere.
 pub(crate) const GRANT_AWAITED: Millis = Millis(3_000);
-/// Likewise, before a job goes where it was refused.
+/// The same, before it returns to a site that has refused it.
 pub(crate) const REFUSAL_AVOIDED: Millis = Millis(30_000);
 const DAY: u64 = 86_400;
 
@@ -57,7 +57,7 @@ pub(crate) struct PeerStatus {
     pub signals: Option<SiteCosts>,
     pub data: BTreeSet<DataName>,
     pub outlook: Vec<ClassForecast>,
-    /// When that came in.
+    /// When the report arrived.
     pub at: Instant,
 }
 
@@ -67,47 +67,47 @@ impl PeerStatus {
     }
 }
 
-/// A class of GPUs at a site, weighed for one job.
+/// A GPU class at a site, scored for one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SiteCandidate {
     pub site: SiteId,
     pub class: GpuClass,
-    /// It could hold the gang if nothing ran there.
+    /// True if the site could hold the gang if it were empty.
     pub could_hold: bool,
-    /// A grant is held there.
+    /// True if this site holds a grant of the class there.
     is_held: bool,
-    /// It has room for the gang now, by what it told.
+    /// True if the site's last report shows room for the gang.
     pub has_room: bool,
-    /// Until there is room.
+    /// The forecast wait for room.
     pub wait: Millis,
-    /// Until the data is there.
+    /// The time to transfer the `missing` bytes of data.
     pub bring: Millis,
     pub missing: u64,
     pub run: Millis,
     /// The rate of a GPU-hour, all costs included.
     pub rate: MicroEuro,
-    /// For one GPU.
+    /// The total cost per GPU.
     pub total: MicroEuro,
-    /// It would end after its deadline.
+    /// True if the job would miss its deadline.
     pub is_late: bool,
-    /// It has refused the job before.
+    /// True if the site has refused the job before.
     pub has_refused: bool,
     pub stale: Vec<String>,
     free: GpuCount,
-    /// The place of the class among those that the job names.
+    /// The position of the class in the job's list.
     preference: usize,
 }
 
-/// A job weighed at every site.
+/// The scores of all sites for one job.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SiteScores {
     /// The best first.
     pub candidates: Vec<SiteCandidate>,
-    /// How long it waits at home before it goes to the best, if its home could ever run it.
+    /// How long the job waits at home before it spills, if its home could ever run it.
     patience: Millis,
-    /// How long it waits in any case.
+    /// The minimum wait at home.
     least: Millis,
-    /// For how long it is taken to run.
+    /// The assumed run time.
     pub run: Millis,
     /// The rate of a GPU-hour at home.
     pub home: MicroEuro,
@@ -120,13 +120,20 @@ impl SiteScores {
     }
 }
 
-/// The rates of the sites, as far as they are the same for all jobs.
+/// The part of the scores that is the same for all jobs.
 struct Rates {
     weights: Weights,
-    /// By site and class.
+    /// The rate and the outdated figures, by site and class.
     of: BTreeMap<(SiteId, GpuClass), (MicroEuro, Vec<String>)>,
     /// Classes of grants that are held at a peer.
     held: BTreeSet<(SiteId, GpuClass)>,
+}
+
+impl Rates {
+    fn held_at(&self, peer: &SiteId) -> impl Iterator<Item = &GpuClass> {
+        let from_peer = self.held.range((peer.clone(), first_class())..);
+        from_peer.take_while(move |(site, _)| site == peer).map(|(_, class)| class)
+    }
 }
 
 /// All sites, as one plan sees them.
@@ -170,18 +177,16 @@ impl<'a> Sites<'a> {
         for (key, grant) in state.held.iter().filter(|(_, it)| !it.recalled && !it.returned) {
             held.extend(grant.slots.iter().map(|slot| (key.host.clone(), slot.class.clone())));
         }
-        let told = |site: &SiteId| {
-            let told = self.told(site).into_iter();
-            told.flat_map(|told| told.capacity.iter().map(|it| it.class.clone()))
-        };
         let mut classes: BTreeSet<GpuClass> = held.iter().map(|(_, class)| class.clone()).collect();
-        classes.extend(state.peers.keys().flat_map(told));
+        for status in state.peers.keys().filter_map(|site| self.told(site)) {
+            classes.extend(status.capacity.iter().map(|capacity| capacity.class.clone()));
+        }
         let mut of = BTreeMap::new();
         for class in classes {
             let sites: Vec<SiteId> =
                 state.own().into_iter().chain(state.peers.keys()).cloned().collect();
             let known: Vec<SiteRates> =
-                sites.iter().map(|site| self.heard(site).known(&class, &weights)).collect();
+                sites.iter().map(|site| self.signals(site).known(&class, &weights)).collect();
             let rates = cost::rates(&known, &weights);
             for ((site, known), rate) in sites.into_iter().zip(known).zip(rates) {
                 of.insert((site, class.clone()), (rate, known.stale));
@@ -190,23 +195,26 @@ impl<'a> Sites<'a> {
         Rates { weights, of, held }
     }
 
-    /// The signals of a site, this one's too.
-    fn heard(&self, site: &SiteId) -> AgedSignals<'_> {
+    /// The cost figures of a peer or of this site.
+    fn signals(&self, site: &SiteId) -> AgedSignals<'_> {
         if !self.state.is_own(site) {
-            let told = self.told(site);
-            let since = told.map_or(Millis::ZERO, |told| self.now.since(told.at));
-            return AgedSignals { signals: told.and_then(|told| told.signals.as_ref()), since };
+            let status = self.told(site);
+            let since = status.map_or(Millis::ZERO, |status| self.now.since(status.at));
+            return AgedSignals {
+                signals: status.and_then(|status| status.signals.as_ref()),
+                since,
+            };
         }
         AgedSignals { signals: self.own.as_ref(), since: Millis::ZERO }
     }
 
-    /// The scores of the sites for a waiting job, best first. Jobs that are alike are weighed once.
-    pub(crate) fn weigh(&self, job: &Job, seen: &PendingJob) -> Arc<SiteScores> {
-        let key = key(job, seen);
+    /// The scores of the sites for a waiting job. Equal jobs are scored once.
+    pub(crate) fn weigh(&self, job: &Job, pending: &PendingJob) -> Arc<SiteScores> {
+        let key = key(job, pending);
         if let Some(known) = self.weighed.borrow().get(&key) {
             return known.clone();
         }
-        let weighed = Arc::new(self.weigh_anew(job, &seen.spec));
+        let weighed = Arc::new(self.weigh_anew(job, &pending.spec));
         self.weighed.borrow_mut().insert(key, weighed.clone());
         weighed
     }
@@ -217,7 +225,7 @@ impl<'a> Sites<'a> {
         let may_leave = fits::may_leave(self.state, spec);
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
             if fits::may_go(self.state, spec, &peer.site, peer.country) {
-                self.weigh_at(job, spec, (peer, run), &mut candidates);
+                self.weigh_at(job, spec, peer, run, &mut candidates);
             }
         }
         candidates.sort_by(|one, other| order_of(one).cmp(&order_of(other)));
@@ -237,28 +245,24 @@ impl<'a> Sites<'a> {
         &self,
         job: &Job,
         spec: &JobSpec,
-        (peer, run): (&Peer, Millis),
+        peer: &Peer,
+        run: Millis,
         candidates: &mut Vec<SiteCandidate>,
     ) {
-        let nothing = PeerStatus::default();
-        let demands = spec.needs.proof.is_some();
-        if demands && !peer_proofs::are_shown(self.state, &peer.site) {
+        let needs_proof = spec.needs.proof.is_some();
+        if needs_proof && !peer_proofs::are_shown(self.state, &peer.site) {
             return;
         }
-        let asks_for_proofs = demands || peer_proofs::are_required(self.state, &peer.site);
-        let told = self.told(&peer.site).unwrap_or(&nothing);
+        let asks_for_proofs = needs_proof || peer_proofs::are_required(self.state, &peer.site);
+        let no_report = PeerStatus::default();
+        let status = self.told(&peer.site).unwrap_or(&no_report);
         let rates = self.rates();
-        let mut classes: BTreeSet<&GpuClass> = rates
-            .held
-            .range((peer.site.clone(), first_class())..)
-            .take_while(|(site, _)| *site == peer.site)
-            .map(|(_, class)| class)
-            .collect();
-        classes.extend(told.capacity.iter().map(|it| &it.class));
-        let missing = residency::missing(self.state, spec, &told.data);
+        let mut classes: BTreeSet<&GpuClass> = rates.held_at(&peer.site).collect();
+        classes.extend(status.capacity.iter().map(|it| &it.class));
+        let missing = residency::missing(self.state, spec, &status.data);
         let bring = residency::time_to_bring(missing, self.state.links.get(&peer.site));
         for class in classes.into_iter().filter(|class| fits::may_take(self.state, spec, class)) {
-            let capacity = told.capacity.iter().find(|it| it.class == *class);
+            let capacity = status.capacity.iter().find(|it| it.class == *class);
             let could_hold = capacity.is_some_and(|it| {
                 could_hold(it, spec) && (!asks_for_proofs || it.proven >= spec.gpus())
             });
@@ -267,7 +271,7 @@ impl<'a> Sites<'a> {
                 continue;
             }
             let free = capacity.map_or(GpuCount::ZERO, |it| it.free);
-            let (has_room, wait) = self.room(spec, free, told.outlook_of(class));
+            let (has_room, wait) = self.room(spec, free, status.outlook_of(class));
             let wait = if is_held { Millis::ZERO } else { wait };
             let key = (peer.site.clone(), class.clone());
             let (rate, stale) = rates.of.get(&key).cloned().unwrap_or_default();
@@ -296,14 +300,14 @@ impl<'a> Sites<'a> {
         }
     }
 
-    /// True if there is room for the gang, and how long until there is.
+    /// Whether the site has room for the gang, and the forecast wait for room.
     fn room(
         &self,
         spec: &JobSpec,
         free: GpuCount,
         outlook: Option<&ClassForecast>,
     ) -> (bool, Millis) {
-        // One of an earlier version tells only how much is free.
+        // A site of an earlier version reports only its free GPUs.
         let Some(outlook) = outlook else {
             let has_room = free >= spec.gpus();
             let wait = if has_room { Millis::ZERO } else { self.rates().weights.unknown_wait };
@@ -324,7 +328,7 @@ impl<'a> Sites<'a> {
         (false, wait)
     }
 
-    /// How long the job waits at home, from when it is seen to wait.
+    /// How long the job waits at home, counted from the start of its wait.
     fn patience(
         &self,
         job: &Job,
@@ -347,21 +351,21 @@ impl<'a> Sites<'a> {
     }
 }
 
-/// By what the better of two is told.
-fn order_of(it: &SiteCandidate) -> impl Ord + '_ {
+/// The sort key of candidates. The smallest is the best.
+fn order_of(candidate: &SiteCandidate) -> impl Ord + '_ {
     (
-        it.has_refused,
-        it.is_late,
-        it.total,
-        it.preference,
-        !it.is_held,
-        Reverse(it.free),
-        &it.site,
-        &it.class,
+        candidate.has_refused,
+        candidate.is_late,
+        candidate.total,
+        candidate.preference,
+        !candidate.is_held,
+        Reverse(candidate.free),
+        &candidate.site,
+        &candidate.class,
     )
 }
 
-/// Not after any other class.
+/// A class name that sorts before or equal to every other.
 fn first_class() -> GpuClass {
     GpuClass::new("0").expect("a constant that keeps the rules of names")
 }
@@ -370,29 +374,30 @@ pub(crate) fn weights(state: &State) -> Weights {
     state.weights.as_deref().cloned().unwrap_or_default()
 }
 
-/// Bytes of such a key beside what the job asks for: numbers and an account; more if sites refused it.
+/// The bytes of a key beyond the request: numbers and an account. Refusals need more.
 const KEY_ROOM: usize = 4 * 8 + 4 + 64;
 
-/// All that a job is weighed by, as bytes: what it asks for, and how long it may run.
-fn key(job: &Job, seen: &PendingJob) -> Arc<[u8]> {
-    let mut key = Vec::with_capacity(seen.ask.len() + KEY_ROOM);
-    key.extend_from_slice(&seen.ask);
-    let due = seen.spec.due(job.submitted_at).map_or(0, |due| due.0);
-    let attained = attained(job, &seen.spec);
-    for number in [due, attained, job.submitted_at.0 * u64::from(due > 0), seen.spec.time_limit.0] {
+/// Encodes everything that a job's scores depend on.
+fn key(job: &Job, pending: &PendingJob) -> Arc<[u8]> {
+    let mut key = Vec::with_capacity(pending.ask.len() + KEY_ROOM);
+    key.extend_from_slice(&pending.ask);
+    let due = pending.spec.due(job.submitted_at).map_or(0, |due| due.0);
+    let attained = attained(job, &pending.spec);
+    for number in
+        [due, attained, job.submitted_at.0 * u64::from(due > 0), pending.spec.time_limit.0]
+    {
         key.extend_from_slice(&number.to_be_bytes());
     }
-    key.extend_from_slice(&seen.spec.class.number().to_be_bytes());
+    key.extend_from_slice(&pending.spec.class.number().to_be_bytes());
     for host in refusals(job) {
         key.extend_from_slice(host.as_str().as_bytes());
         key.push(0);
     }
-    key.extend_from_slice(seen.charge.account.as_str().as_bytes());
+    key.extend_from_slice(pending.charge.account.as_str().as_bytes());
     key.into()
 }
 
-/// For how long the job is taken to run: as long as such jobs of the account usually do, but not
-/// longer than it may.
+/// The assumed run time: the usual one for such jobs of the account, capped by the time limit.
 pub(crate) fn run_of(state: &State, job: &Job, spec: &JobSpec) -> Millis {
     let line: Vec<_> = job.account().line().collect();
     let usual = line.iter().rev().find_map(|account| state.recent.get(account)?.usual(spec.class));
@@ -404,12 +409,12 @@ pub(crate) fn run_of(state: &State, job: &Job, spec: &JobSpec) -> Millis {
     }
 }
 
-/// The sites that have refused the job: each has a reason, and none is known here.
+/// The sites that have refused the job. Their reasons are not known here.
 fn refusals(job: &Job) -> impl Iterator<Item = &SiteId> {
-    let refused = |it: &&Attempt| {
-        it.outcome.as_ref().is_some_and(|outcome| outcome.ending == Ending::Refused)
-    };
-    job.attempts.iter().filter(refused).map(|it| &it.host)
+    job.attempts
+        .iter()
+        .filter(|it| it.outcome.as_ref().is_some_and(|outcome| outcome.ending == Ending::Refused))
+        .map(|attempt| &attempt.host)
 }
 
 /// Seconds for which the job's attempts ran so far.
@@ -417,13 +422,13 @@ fn attained(job: &Job, spec: &JobSpec) -> u64 {
     let ran = job.attempts.iter().filter(|it| it.started_at != Timestamp(0));
     let ran = ran.map(|it| it.ended_at.0.saturating_sub(it.started_at.0));
     let sum = ran.fold(0, u64::saturating_add);
-    // Other machines' clocks are believed as far as a year goes.
+    // The times come from other machines' clocks, so cap them at a year or at the time limit.
     let most = spec.time_limit.0.max(366 * DAY * 1_000);
     sum.min(most) / 1_000
 }
 
-/// How long a job waits for the work it had: the stock of work for idle moments at home should be
-/// few jobs with much of it ([`Spill`]).
+/// Extra patience for the work that a job has already received. The backlog that fills idle periods
+/// at home should consist of few jobs with much work each ([`Spill`]).
 fn work_patience(weights: &Weights, job: &Job, spec: &JobSpec) -> Millis {
     if weights.work_rate_micro == 0 {
         return Millis::ZERO;
