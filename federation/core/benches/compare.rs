@@ -1,5 +1,5 @@
-//! The cost for a leader to compare the GPUs of a large site: after a failover, when all agents tell
-//! what they know of burn-ins, and then when one more result comes.
+//! The cost for a leader to compare the GPUs of a large site: after a failover, when all agents
+//! report their burn-in results, and then for each further result.
 //!
 //! `cargo bench -p federation-core --bench compare`
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
@@ -24,10 +24,10 @@ use specs::wire::agent::{Inventory, NodeReport};
 
 const NODES: u64 = 13_750;
 const GPUS: u16 = 8;
-/// As many as an admission measures.
+/// The number of measurements of an admission burn-in.
 const NUMBERS: u64 = 32;
-/// How often a leader looks around.
-const LOOK: u64 = 200;
+/// The leader's poll interval, in milliseconds.
+const POLL_MILLIS: u64 = 200;
 const AT: Timestamp = Timestamp(1_700_000_000_000);
 
 struct Site {
@@ -59,17 +59,14 @@ fn inventory() -> Inventory {
 /// Numbers that differ by up to half a per cent.
 fn numbers(seed: u64) -> impl Iterator<Item = (String, u64)> {
     let mut x = seed;
-    let mut near = move |value: u64| {
-        x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        value + value * ((x >> 33) % 1_000) / 200_000
-    };
     let cycles = (1..NUMBERS).map(|nth| (cycles_of(&format!("unit_{nth}")), nth * 1_000_000));
-    cycles
-        .chain([(MEMORY.to_owned(), 4_300_000_000_000)])
-        .map(move |(name, value)| (name, near(value)))
+    cycles.chain([(MEMORY.to_owned(), 4_300_000_000_000)]).map(move |(name, value)| {
+        x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (name, value + value * ((x >> 33) % 1_000) / 200_000)
+    })
 }
 
-/// As many as an admission gives.
+/// As many digests as an admission burn-in produces.
 fn digests() -> Digests {
     let by_kernel = (0..20).map(|nth| (format!("unit_{nth}"), nth << 40)).collect();
     Digests { recipe: 1, by_kernel }
@@ -157,14 +154,14 @@ impl Site {
         apply(&mut self.state, &command);
     }
 
-    fn tell(&mut self, report: &NodeReport) -> time::Duration {
+    fn report(&mut self, report: &NodeReport) -> time::Duration {
         let begun = time::Instant::now();
         self.leader.handle_node_report(self.now, AT, &self.state, report).unwrap();
         begun.elapsed()
     }
 
-    fn look(&mut self) -> time::Duration {
-        self.now = self.now.after(Millis(LOOK));
+    fn poll(&mut self) -> time::Duration {
+        self.now = self.now.after(Millis(POLL_MILLIS));
         let begun = time::Instant::now();
         self.leader.poll_commands(self.now, AT, &self.state);
         begun.elapsed()
@@ -173,24 +170,26 @@ impl Site {
 
 fn main() {
     let mut site = Site::new();
-    site.look();
-    let quiet = (0..20).map(|_| site.look()).max().unwrap();
+    site.poll();
+    let quiet = (0..20).map(|_| site.poll()).max().unwrap();
     println!("{} GPUs; a look without results: at most {quiet:?}", NODES * u64::from(GPUS));
 
-    let mut told = time::Duration::ZERO;
+    let mut reporting = time::Duration::ZERO;
     for n in 0..NODES {
         let report = report(n, 1);
-        told += site.tell(&report);
+        reporting += site.report(&report);
     }
-    println!("all tell: {:?} for each node's report", told / u32::try_from(NODES).unwrap());
+    println!("all tell: {:?} for each node's report", reporting / u32::try_from(NODES).unwrap());
     let mut looks = 0_u32;
     let mut spent = time::Duration::ZERO;
     let mut most = time::Duration::ZERO;
     while site.leader.compared().all < usize::try_from(NODES * u64::from(GPUS)).unwrap() {
-        let look = site.look();
-        (looks, spent, most) = (looks + 1, spent + look, most.max(look));
+        let look = site.poll();
+        looks += 1;
+        spent += look;
+        most = most.max(look);
     }
-    let seconds = u64::from(looks) * LOOK / 1_000;
+    let seconds = u64::from(looks) * POLL_MILLIS / 1_000;
     println!(
         "all compared after {looks} looks ({seconds} s): mean {:?}, most {most:?}",
         spent / looks
@@ -199,8 +198,8 @@ fn main() {
     let mut most = time::Duration::ZERO;
     for n in 0..100 {
         let report = report(n * 131, 2);
-        site.tell(&report);
-        most = most.max(site.look());
+        site.report(&report);
+        most = most.max(site.poll());
     }
     println!("a look after a node's eight results: at most {most:?}");
 }

@@ -1,6 +1,6 @@
-//! The cost of a placement decision at three sizes of a site: arrivals and departures at 95 % load,
-//! one thread. A decision is the answer to one arrival, be it a place or a *no*; the time of the
-//! departures that made room is counted with it.
+//! The cost of a placement decision at three site sizes, with arrivals and departures at 95 % load
+//! on one thread. A decision is the answer to one arrival, whether it fits or not. Its time includes
+//! the departures that made room for it.
 //!
 //! `cargo bench -p federation-core --bench placement [-- GPUS…]`
 //!
@@ -23,9 +23,9 @@ use federation_core::{
     Together,
 };
 
-/// Gangs by GPUs, in hundredths of a per cent of the jobs, and their least and most GPUs: what the
-/// public cluster traces of 2026 say of arrivals ("Gangs by GPUs" of the S1 scenario of
-/// `traces/protocol.md`, section 4). Gangs with no least share one GPU.
+/// The distribution of gang sizes: the share of jobs in hundredths of a per cent, and the least and
+/// most GPUs. It follows the arrivals in the public cluster traces of 2026 ("Gangs by GPUs" of the S1
+/// scenario of `traces/protocol.md`, section 4). A size of zero stands for a fraction of one GPU.
 const GANGS: [(u32, u32, u32); 9] = [
     (1_040, 0, 0),
     (6_370, 1, 1),
@@ -40,11 +40,10 @@ const GANGS: [(u32, u32, u32); 9] = [
 const SIZES: [u32; 3] = [10_000, 110_000, 1_000_000];
 const LOAD_PERCENT: u64 = 95;
 const DECISIONS: u32 = 100_000;
-/// Rounds of so many decisions; the least disturbed one counts.
+/// The number of rounds of `DECISIONS` decisions. The least disturbed round counts.
 const ROUNDS: u32 = 7;
-/// Arrivals and departures are drawn for so many decisions at once, outside of what is timed: the
-/// list of a million GPUs' jobs is the benchmark's, weighs as much as the index, and is nobody's to
-/// search by chance.
+/// Arrivals and departures are drawn for this many decisions at once, outside the timed section. The
+/// job list of a million GPUs is as large as the index, and only the benchmark accesses it randomly.
 const DRAWN: u32 = 250;
 /// Gangs of 1,024 GPUs that are timed, and arrivals between two of them.
 const LARGE: u32 = 2_000;
@@ -68,8 +67,8 @@ impl Rng {
     }
 }
 
-/// How long this thread could have run and had no processor: turns of others do not count. (What it
-/// had is told by the same file in whole ticks, which are longer than what is timed here.)
+/// How long this thread has waited for a processor, which is subtracted from the measured time. The
+/// same file also has the run time, but in whole ticks, which are longer than the timed sections.
 fn waited() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = stat.split(' ').nth(1).and_then(|nanos| nanos.parse().ok());
@@ -98,11 +97,16 @@ fn node(class: ClassIndex, at: u32, gpus: u32) -> NodeShape {
     }
 }
 
-type Job = (Placement, ClassIndex, u32);
+struct Job {
+    placement: Placement,
+    class: ClassIndex,
+    /// Thousandths of GPUs.
+    milli: u32,
+}
 
 /// A site under load.
 struct Site {
-    fleet: CapacityIndex,
+    index: CapacityIndex,
     rng: Rng,
     jobs: Vec<Job>,
     /// The next of `jobs` to leave.
@@ -113,43 +117,43 @@ struct Site {
     /// Thousandths of GPUs of all arrivals ever placed.
     taken: u64,
     /// The scorer that places jobs of one node; none for the tightest first.
-    taste: Option<FragmentationScorer>,
+    scorer: Option<FragmentationScorer>,
 }
 
 impl Site {
     fn loaded(gpus: u32) -> Self {
-        let mut fleet = CapacityIndex::new();
+        let mut index = CapacityIndex::new();
         let eights = gpus / 10;
         let fours = gpus / 20;
         for at in 0..eights {
-            fleet.add(&node(EIGHTS, at, 8));
+            index.add(&node(EIGHTS, at, 8));
         }
         for at in 0..fours {
-            fleet.add(&node(FOURS, at, 4));
+            index.add(&node(FOURS, at, 4));
         }
         let total = [eights * 8, fours * 4].map(|gpus| u64::from(gpus) * 1_000);
         let mut site = Self {
-            fleet,
+            index,
             rng: Rng(42),
             jobs: Vec::new(),
             leaving: Vec::new(),
             total,
             used: [0; 2],
             taken: 0,
-            taste: None,
+            scorer: None,
         };
         while site.used.iter().sum::<u64>() * 100 < total.iter().sum::<u64>() * (LOAD_PERCENT - 1) {
             let (ask, milli) = site.ask();
             site.arrive(&ask, milli);
         }
-        // Past the order in which it was filled.
+        // Run until the order of the initial fill no longer matters.
         for _ in 0..site.jobs.len() * 2 {
             site.next_step();
         }
         site
     }
 
-    /// Within a class of sizes, as many gangs have one to two times the least as two to four times.
+    /// Draws a size from a log-uniform distribution.
     fn size(&mut self, least: u32, most: u32) -> u32 {
         let share = (self.rng.next() >> 11) as f64 / (1u64 << 53) as f64;
         let span = f64::from(most + 1) / f64::from(least.max(1));
@@ -183,7 +187,7 @@ impl Site {
             };
             (ask, nodes * each * 1_000)
         };
-        // A gang of what one domain holds stays in one; larger ones keep to few racks or domains.
+        // A gang that fits into one domain requires one. Larger gangs prefer few racks or domains.
         let level = if class == FOURS { Level::Domain } else { Level::Rack };
         let required = class == FOURS && ask.nodes <= 18;
         let together = Together { level, required, group: 0 };
@@ -192,21 +196,21 @@ impl Site {
     }
 
     fn arrive(&mut self, ask: &Ask, milli: u32) -> bool {
-        let placed = match &mut self.taste {
-            Some(taste) if ask.nodes == 1 => self.fleet.place_scored(ask, taste),
-            Some(_) | None => self.fleet.place(ask),
+        let placed = match &mut self.scorer {
+            Some(scorer) if ask.nodes == 1 => self.index.place_scored(ask, scorer),
+            Some(_) | None => self.index.place(ask),
         };
         let is_placed = placed.is_some();
         if let Some(placement) = placed {
             let class = ask.classes[0];
             self.used[usize::from(class.0)] += u64::from(milli);
             self.taken += u64::from(milli);
-            self.jobs.push((placement, class, milli));
+            self.jobs.push(Job { placement, class, milli });
         }
         is_placed
     }
 
-    /// Draws who leaves next, up to so many.
+    /// Draws the next jobs to leave, until there are `jobs` of them.
     fn draw_leaving(&mut self, jobs: u32) {
         while self.leaving.len() < jobs as usize && !self.jobs.is_empty() {
             let at = self.rng.next() % self.jobs.len() as u64;
@@ -218,13 +222,13 @@ impl Site {
         if self.leaving.is_empty() {
             self.draw_leaving(1);
         }
-        let Some((placement, class, milli)) = self.leaving.pop() else { return };
-        self.fleet.free(&placement);
+        let Some(Job { placement, class, milli }) = self.leaving.pop() else { return };
+        self.index.free(&placement);
         self.used[usize::from(class.0)] -= u64::from(milli);
     }
 
-    /// Departures until its class has room under the load, then the arrival that takes it: so each size
-    /// does the same work. Returns whether it was placed, and how long that took.
+    /// Removes jobs until the arrival fits under the target load, then places it, so that every site
+    /// size does the same work. Returns whether it was placed, and how long that took.
     fn step(&mut self, ask: &Ask, milli: u32) -> (bool, Duration) {
         let class = usize::from(ask.classes[0].0);
         while (self.used[class] + u64::from(milli)) * 100 > self.total[class] * LOAD_PERCENT {
@@ -240,7 +244,7 @@ impl Site {
         self.step(&ask, milli);
     }
 
-    /// So many steps: how many arrivals were refused, and the processor time of all of them.
+    /// Runs `steps` steps. Returns the number of refused arrivals, and the total processor time.
     fn steps(&mut self, steps: u32, times: &mut Vec<Duration>) -> (u32, Duration) {
         let asks: Vec<(Ask, u32)> = (0..steps).map(|_| self.ask()).collect();
         self.draw_leaving(steps * 2);
@@ -278,11 +282,11 @@ fn large(site: &mut Site, together: Option<Together>) -> (f64, u32) {
             site.next_step();
         }
         let start = Instant::now();
-        let found = site.fleet.place(&ask);
+        let found = site.index.place(&ask);
         times.push(start.elapsed());
         if let Some(found) = found {
             placed += 1;
-            site.fleet.free(&found);
+            site.index.free(&found);
         }
     }
     (p99(&mut times), placed)
@@ -293,7 +297,7 @@ struct Round {
     ns: f64,
     p99_us: f64,
     refused: u32,
-    /// Taken for an arrival, on average.
+    /// The mean number of GPUs allocated per arrival.
     gpus: f64,
 }
 
@@ -316,14 +320,14 @@ fn round(site: &mut Site) -> Round {
     }
 }
 
-/// The memory of the index: the growth by the last of several copies, when no room that was freed
-/// before is left to take.
-fn weight(fleet: &CapacityIndex) -> f64 {
+/// The memory of the index in MiB: the growth caused by the last of several copies, after earlier
+/// copies have used up all previously freed memory.
+fn weight(index: &CapacityIndex) -> f64 {
     let mut copies = Vec::new();
     let mut last = 0.0;
     for _ in 0..8 {
         let before = resident();
-        copies.push(fleet.clone());
+        copies.push(index.clone());
         last = resident() - before;
     }
     black_box(copies);
@@ -341,8 +345,8 @@ fn gangs(site: &mut Site) {
     }
 }
 
-/// A leader's count of such jobs: the most frequent kinds on one node.
-fn taste() -> FragmentationScorer {
+/// The scorer that a leader would build for this workload, from its most frequent one-node shapes.
+fn scorer() -> FragmentationScorer {
     let kind = |cpu_milli, gpus, gpu_milli, count| Shape {
         cpu_milli,
         gpus,
@@ -360,14 +364,14 @@ fn taste() -> FragmentationScorer {
     FragmentationScorer::of(Mix::of(shapes, 16_000 * 110_000, 110_000_000))
 }
 
-/// The same decisions, jobs of one node by the score.
+/// The same decisions, with single-node jobs placed by their score.
 fn scored(site: &mut Site, gpus: u32) {
-    site.taste = Some(taste());
+    site.scorer = Some(scorer());
     let rounds: Vec<Round> = (0..ROUNDS).map(|_| round(site)).collect();
     let rate = 1e9 / least(rounds.iter().map(|round| round.ns));
     let p99 = least(rounds.iter().map(|round| round.p99_us));
     println!("scored gpus={gpus} decisions_per_second={rate:.0} p99_us={p99:.1}");
-    site.taste = None;
+    site.scorer = None;
 }
 
 fn least(of: impl Iterator<Item = f64>) -> f64 {
@@ -379,7 +383,7 @@ fn main() {
     let only: Vec<u32> = std::env::args().filter_map(|arg| arg.parse().ok()).collect();
     let sizes = if only.is_empty() { SIZES.to_vec() } else { only };
     let mut sites: Vec<Site> = sizes.iter().map(|gpus| Site::loaded(*gpus)).collect();
-    // In turns, so that what others do on the machine falls on all sizes alike.
+    // Alternate between the sizes, so that other load on the machine affects all alike.
     let mut rounds: Vec<Vec<Round>> = sites.iter().map(|_| Vec::new()).collect();
     for _ in 0..ROUNDS {
         for (site, rounds) in sites.iter_mut().zip(&mut rounds) {
@@ -399,10 +403,10 @@ fn main() {
             gangs(site);
         }
         if *gpus == 1_000_000 {
-            println!("index_mib={:.1} gpus={gpus}", weight(&site.fleet));
+            println!("index_mib={:.1} gpus={gpus}", weight(&site.index));
         }
         scored(site, *gpus);
-        assert_eq!(site.fleet.violations(), Vec::<String>::new());
+        assert_eq!(site.index.violations(), Vec::<String>::new());
     }
     if let (Some(first), Some(last)) = (rounds.first(), rounds.last()) {
         let mut ratios: Vec<f64> =
@@ -415,7 +419,7 @@ fn main() {
         );
     }
     for (gpus, rounds) in sizes.iter().zip(&rounds) {
-        // Others only add to it.
+        // Other load can only add time.
         let rate = 1e9 / least(rounds.iter().map(|round| round.ns));
         let p99 = least(rounds.iter().map(|round| round.p99_us));
         println!("gpus={gpus} decisions_per_second={rate:.0} p99_us={p99:.1}");

@@ -1,5 +1,5 @@
-//! The cost of a plan by how many jobs and accounts wait: on a site that is full, where no job gets
-//! anything, and on one with room, where a plan places as many as it may.
+//! The cost of a plan by the number of waiting jobs and accounts: on a full site, where no job fits,
+//! and on a site with room, where a plan places as many jobs as it may.
 //!
 //! `cargo bench -p federation-core --bench queue`
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
@@ -17,7 +17,7 @@ use federation_core::{
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{GpuIndex, Incarnation, JobId, TokenId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::JobSpec;
 use specs::quota::Limit;
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -29,20 +29,12 @@ const PLANS: u32 = 20;
 
 fn spec(account: &str, gpus: u32) -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
         gpus_per_node: GpuCount(gpus),
         gpu_classes: vec!["b200".parse().unwrap()],
-        command: vec!["true".into()],
-        env: [].into(),
         grace: Millis(1_000),
         retries: 3,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
-        labels: [].into(),
         account: Some(account.parse().unwrap()),
-        needs: OrDefault::default(),
-        ..JobSpec::named(&"train".parse().unwrap())
+        ..JobSpec::sample()
     }
 }
 
@@ -97,7 +89,7 @@ fn site(nodes: u32, jobs: u32, accounts: u32, quotas: bool, gpus: u32) -> State 
     for n in 0..nodes {
         add_node(&mut state, n);
     }
-    // Without a quota of theirs, accounts are what submitters are called.
+    // Without a quota, an account is named after its submitter.
     for n in 0..accounts {
         let limit = Limit { class: None, guaranteed: GpuCount(2), max: Some(GpuCount(100_000)) };
         let account = format!("a{n:04}").parse().unwrap();
@@ -122,31 +114,39 @@ fn site(nodes: u32, jobs: u32, accounts: u32, quotas: bool, gpus: u32) -> State 
     state
 }
 
-/// Jobs placed by the first plan of a leader, the time until it is made, and the longest look on the way to
-/// it. The quickest of some plans counts: other work on the machine disturbs a few.
-fn plans(state: &State, standby: &Standby) -> (usize, Duration, Duration) {
-    let mut placed = 0;
-    let mut best = (Duration::MAX, Duration::MAX);
+/// The cost of a new leader's first plan.
+struct FirstPlan {
+    placed: usize,
+    total: Duration,
+    longest_poll: Duration,
+}
+
+/// Returns the best times of several runs, because other work on the machine disturbs some.
+fn first_plan(state: &State, standby: &Standby) -> FirstPlan {
+    let mut best = FirstPlan { placed: 0, total: Duration::MAX, longest_poll: Duration::MAX };
     for _ in 0..PLANS {
         let mut leader = Leader::new(Instant(1_000), 1).prepared(standby.clone());
-        let mut sum = Duration::ZERO;
-        let mut longest = Duration::ZERO;
+        let mut total = Duration::ZERO;
+        let mut longest_poll = Duration::ZERO;
         let commands = loop {
             let start = std::time::Instant::now();
             let commands = black_box(leader.poll_commands(Instant(1_001), AT, state)).0;
             let spent = start.elapsed();
-            (sum, longest) = (sum + spent, longest.max(spent));
+            total += spent;
+            longest_poll = longest_poll.max(spent);
             if !leader.is_behind() {
                 break commands;
             }
         };
-        best = (best.0.min(sum), best.1.min(longest));
-        let of = |it: &Command| {
-            if let Command::CommitPlan(plan) = it { plan.assignments.len() } else { 0 }
-        };
-        placed = commands.iter().map(of).sum();
+        best.total = best.total.min(total);
+        best.longest_poll = best.longest_poll.min(longest_poll);
+        best.placed = commands.iter().map(assignments).sum();
     }
-    (placed, best.0, best.1)
+    best
+}
+
+fn assignments(command: &Command) -> usize {
+    if let Command::CommitPlan(plan) = command { plan.assignments.len() } else { 0 }
 }
 
 fn main() {
@@ -157,13 +157,13 @@ fn main() {
             {
                 let state = site(nodes, jobs, accounts, quotas, gpus);
                 let mut standby = Standby::default();
-                let (_, unprepared, longest) = plans(&state, &standby);
+                let unprepared = first_plan(&state, &standby);
                 (0..jobs / 8_192 + 1).for_each(|_| standby.follow(&state));
-                let (placed, best, _) = plans(&state, &standby);
+                let FirstPlan { placed, total, .. } = first_plan(&state, &standby);
                 assert_eq!(placed > 0, what == "room", "{what}: {placed} jobs are placed");
-                let micros = best.as_micros();
-                let longest = longest.as_micros();
-                let unprepared = unprepared.as_micros();
+                let micros = total.as_micros();
+                let longest = unprepared.longest_poll.as_micros();
+                let unprepared = unprepared.total.as_micros();
                 println!(
                     "site={what} queued={jobs} accounts={accounts} quotas={quotas} \
                      placed={placed} plan_us={micros} unprepared_us={unprepared} look_us={longest}"
