@@ -28,8 +28,6 @@ mod fence;
 mod files;
 mod gpu;
 mod job;
-mod job_set;
-mod logs;
 mod node;
 mod options;
 mod output;
@@ -45,9 +43,7 @@ mod settings;
 mod signals;
 mod simulate;
 mod site;
-mod submit;
 mod upgrade;
-mod wait;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;

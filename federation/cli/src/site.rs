@@ -17,12 +17,16 @@ use specs::wire::peer::ClassCapacity;
 use crate::app::App;
 use crate::client::{Client, Stale};
 use crate::error::{Failure, Outcome};
+use crate::files;
 use crate::node::heard;
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, moment_ms, note, texts};
+use crate::pages;
+use crate::probe;
+use crate::settings;
 use crate::settings::SiteSetArgs;
+use crate::signals;
 use crate::signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
-use crate::{files, pages, probe, settings, signals};
 
 /// Longest token that is read from stdin, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 << 10;

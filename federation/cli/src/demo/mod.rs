@@ -30,7 +30,7 @@ use crate::app::App;
 use crate::client::Client;
 use crate::context::{self, Config};
 use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
-use crate::logs::{self, Source};
+use crate::job::logs::{self, Source};
 use crate::options::{Format, FormatArgs, Global};
 use crate::output::{self, Item, Listed, Mood, Output, moment_ms, note, raw_note, span};
 use cluster::{Ground, LOOK_SPAN, Programs, Site, SitePlan};

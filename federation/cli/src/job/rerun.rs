@@ -13,7 +13,7 @@ use super::show::{self, Extent};
 use super::view;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::submit::{self, SubmitArgs};
+use crate::job::submit::{self, SubmitArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct JobRerunArgs {

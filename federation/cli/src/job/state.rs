@@ -11,9 +11,9 @@ use super::view::{cause_text, status_word};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::Outcome;
+use crate::job::wait;
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output};
-use crate::wait;
 
 /// The interval between the requests of `--watch`.
 const WATCH_INTERVAL: Millis = Millis(500);

@@ -17,13 +17,15 @@ use specs::wire::method::Method;
 
 use crate::app::App;
 use crate::client::Client;
+use crate::context;
 use crate::error::{Failure, Outcome};
 use crate::job::flags::JobFlags;
 use crate::job::input::{self, Input};
+use crate::job::logs;
+use crate::job::wait;
 use crate::job::{graph, warnings};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note, texts};
-use crate::{context, logs, wait};
 
 pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     let begun = app.env().clock.now();

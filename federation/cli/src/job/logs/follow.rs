@@ -17,8 +17,8 @@ use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::job::view::{self, outcome_text};
+use crate::job::wait;
 use crate::output::note;
-use crate::wait;
 
 /// How long a node may hold back an answer while there is nothing to tell.
 const FOLLOW_SPAN: Millis = Millis(5_000);
@@ -289,8 +289,8 @@ mod tests {
     use specs::wire::agent::LogStream;
 
     use super::*;
-    use crate::logs::Source;
-    use crate::logs::tap::Sink;
+    use crate::job::logs::Source;
+    use crate::job::logs::tap::Sink;
 
     /// A job that has ended, or that runs on in its second attempt.
     #[derive(Clone, Copy, PartialEq, Eq)]

@@ -9,14 +9,18 @@ pub(crate) mod flags;
 pub(crate) mod graph;
 pub(crate) mod input;
 pub(crate) mod list;
+pub(crate) mod logs;
 mod programs;
 mod rerun;
 mod script;
+mod set;
 pub(crate) mod show;
 mod spec;
 mod state;
 mod status;
+mod submit;
 pub(crate) mod view;
+mod wait;
 pub(crate) mod warnings;
 mod why;
 
@@ -25,15 +29,15 @@ use specs::jobfile;
 
 use crate::app::App;
 use crate::error::Outcome;
-use crate::job_set::{self, SetArgs};
-use crate::logs::{self, LogsArgs};
 use crate::options::FormatArgs;
-use crate::submit::{self, RunArgs};
-use crate::{output, wait};
+use crate::output;
 use args::{JobCancelArgs, JobCheckArgs, JobShowArgs};
 use list::JobListArgs;
+use logs::LogsArgs;
 use rerun::JobRerunArgs;
+use set::SetArgs;
 use state::JobStateArgs;
+use submit::RunArgs;
 
 pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
     match command {
@@ -45,7 +49,7 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
         JobCommand::State(args) => state::run(app, args).await,
         JobCommand::Logs(args) => logs::run(app, args).await,
         JobCommand::Cancel(args) => cancel::run(app, args).await,
-        JobCommand::Set(args) => job_set::run(app, args).await,
+        JobCommand::Set(args) => set::run(app, args).await,
         JobCommand::Wait { job, format } => wait::run(app, &job, app.output(format)).await,
         JobCommand::Why { job, format } => why::run(app, &job, app.output(format)).await,
         JobCommand::Schema => output::line(jobfile::SCHEMA, ""),
