@@ -54,8 +54,8 @@ pub(crate) fn init(app: &App, args: InitArgs) -> Outcome<()> {
     if !no_context {
         check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
     }
-    crate::classes::warn_of_unknown(&options.lend);
-    crate::classes::warn_of_shadowed(&options.lend);
+    crate::gpu::classes::warn_of_unknown(&options.lend);
+    crate::gpu::classes::warn_of_shadowed(&options.lend);
     if check {
         federation_controller::check_init(&options).map_err(refused)?;
         let summary = format!("site {site}, its first controller in {}", options.dir.display());

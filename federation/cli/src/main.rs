@@ -15,16 +15,12 @@
 mod app;
 mod args;
 mod backup;
-mod burn_in;
-mod classes;
 mod client;
 mod context;
 mod controller;
 mod demo;
 mod doctor;
-mod enrol;
 mod error;
-mod fence;
 mod files;
 mod gpu;
 mod job;

@@ -12,9 +12,9 @@ use specs::wire::client::{
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::classes::{ClassScope, SiteClasses};
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
+use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::options::{FormatArgs, parse_gpus};
 use crate::output::{Item, Listed, Output, note};
 

@@ -7,9 +7,9 @@ use specs::unit::Millis;
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::classes::{ClassScope, SiteClasses, warn_of_shadowed};
 use crate::controller::{TermsArgs, parse_lend};
 use crate::error::Outcome;
+use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, note, pairs};
 

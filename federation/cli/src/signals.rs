@@ -14,8 +14,8 @@ use specs::wire::client::{
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::classes::{ClassScope, SiteClasses};
 use crate::error::{Failure, Outcome};
+use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::output::{self, Item, Listed, joined, note, texts};
 use crate::site::all;
 use args::{

@@ -12,13 +12,14 @@ use specs::wire::listing::GpuList;
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::burn_in::{self, GpuLimitsArgs};
 use crate::client::Stale;
 use crate::error::{Failure, Outcome};
+use crate::node::burn_in::{self, GpuLimitsArgs};
 use crate::options::{FormatArgs, parse_gpu};
 use crate::output::{self, Item, Listed, Mood, Output, note};
 use crate::pages;
 
+pub(crate) mod classes;
 mod release;
 
 use release::ReleaseArgs;

@@ -1,5 +1,8 @@
 //! `federation node …`.
 
+pub(crate) mod burn_in;
+mod enrol;
+mod fence;
 mod outages;
 mod reboot;
 mod rename;
@@ -17,15 +20,15 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase};
 
 use crate::app::{App, unless_interrupted};
-use crate::burn_in::{self, BurnInCommand};
 use crate::client::{Client, Stale};
-use crate::enrol::{self, Enrolled, TokenCommand, parse_enrolled};
 use crate::error::{EXIT_WAITED_ENOUGH, Failure, Outcome};
-use crate::fence::{self, FenceArgs};
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
 use crate::pages;
 use crate::site::{cpus, memory};
+use burn_in::BurnInCommand;
+use enrol::{Enrolled, TokenCommand, parse_enrolled};
+use fence::FenceArgs;
 
 /// Between two looks at a node that is drained.
 const LOOK_EVERY: Millis = Millis(1_000);
