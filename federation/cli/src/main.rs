@@ -28,15 +28,12 @@ mod node;
 mod options;
 mod output;
 mod pages;
-mod probe;
 mod quota;
 #[cfg(test)]
 mod reference;
 mod renew;
 mod replay;
 mod reservation;
-mod settings;
-mod signals;
 mod simulate;
 mod site;
 mod upgrade;

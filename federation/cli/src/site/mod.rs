@@ -1,5 +1,9 @@
 //! Sites and what they lend each other: `invite`, `join`, `site`, `capacity`, `grant`, `loan`.
 
+mod probe;
+mod settings;
+mod signals;
+
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -22,11 +26,8 @@ use crate::node::heard;
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, moment_ms, note, texts};
 use crate::pages;
-use crate::probe;
-use crate::settings;
-use crate::settings::SiteSetArgs;
-use crate::signals;
-use crate::signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
+use settings::SiteSetArgs;
+use signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
 
 /// Longest token that is read from stdin, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 << 10;
