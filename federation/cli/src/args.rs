@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::backup::{BackupArgs, RestoreArgs};
 use crate::context::ContextCommand;
+use crate::controller::backup::{BackupArgs, RestoreArgs};
+use crate::controller::doctor::DoctorArgs;
+use crate::controller::upgrade::UpgradeCommand;
 use crate::controller::{ControllerCommand, InitArgs, ServeArgs};
 use crate::demo::{BenchArgs, DemoArgs};
-use crate::doctor::DoctorArgs;
 use crate::gpu::GpuCommand;
 use crate::job::JobCommand;
 use crate::node::NodeCommand;
@@ -19,7 +20,6 @@ use crate::replay::ReplayCommand;
 use crate::reservation::args::ReservationCommand;
 use crate::simulate::SimulateArgs;
 use crate::site::{InviteArgs, JoinArgs, ListCommand, SiteCommand};
-use crate::upgrade::UpgradeCommand;
 
 /// Run GPU jobs on a site and, when it is full, on the sites that lend to it.
 #[derive(Debug, Parser)]

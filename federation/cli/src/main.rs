@@ -14,12 +14,10 @@
 
 mod app;
 mod args;
-mod backup;
 mod client;
 mod context;
 mod controller;
 mod demo;
-mod doctor;
 mod error;
 mod files;
 mod gpu;
@@ -36,7 +34,6 @@ mod replay;
 mod reservation;
 mod simulate;
 mod site;
-mod upgrade;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -53,6 +50,7 @@ use tracing_subscriber::filter::Targets;
 
 use crate::app::App;
 use crate::args::{Cli, Command};
+use crate::controller::{backup, doctor, upgrade};
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::Terminal;

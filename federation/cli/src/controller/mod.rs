@@ -1,5 +1,9 @@
 //! Controllers: `init`, `serve` and `controller …`.
 
+pub(crate) mod backup;
+pub(crate) mod doctor;
+pub(crate) mod upgrade;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
