@@ -19,17 +19,15 @@ mod context;
 mod controller;
 mod demo;
 mod error;
-mod files;
 mod gpu;
+mod input_file;
 mod job;
+#[cfg(test)]
+mod manual_test;
 mod node;
 mod options;
 mod output;
-mod pages;
 mod quota;
-#[cfg(test)]
-mod reference;
-mod renew;
 mod replay;
 mod reservation;
 mod simulate;
@@ -50,6 +48,7 @@ use tracing_subscriber::filter::Targets;
 
 use crate::app::App;
 use crate::args::{Cli, Command};
+use crate::context::renewal;
 use crate::controller::{backup, doctor, upgrade};
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
@@ -157,9 +156,9 @@ fn start(app: &App, command: Command) -> Outcome<()> {
 }
 
 async fn run(app: &App, command: Command) -> Outcome<()> {
-    if renew::asks_a_site(&command) {
+    if renewal::asks_a_site(&command) {
         context::keep_all_apart(app);
-        renew::tend(app).await;
+        renewal::tend(app).await;
     }
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,

@@ -9,9 +9,9 @@ use specs::wire::client::{Empty, SiteViews};
 use specs::wire::method::Method;
 
 use crate::client::Client;
+use crate::client::pages;
 use crate::error::Outcome;
 use crate::output::note;
-use crate::pages;
 
 /// The GPU classes that exist.
 pub(crate) struct SiteClasses(BTreeSet<GpuClass>);

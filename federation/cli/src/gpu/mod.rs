@@ -13,11 +13,11 @@ use specs::wire::method::Method;
 
 use crate::app::App;
 use crate::client::Stale;
+use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::node::burn_in::{self, GpuLimitsArgs};
 use crate::options::{FormatArgs, parse_gpu};
 use crate::output::{self, Item, Listed, Mood, Output, note};
-use crate::pages;
 
 pub(crate) mod classes;
 mod release;

@@ -13,7 +13,7 @@ use super::flags::JobFlags;
 use super::script::{self, Script, is_script};
 use crate::args::Cli;
 use crate::error::{Failure, Outcome};
-use crate::files;
+use crate::input_file;
 use crate::output::note;
 
 /// Longest job file that is read: in UTF-16 it has twice the bytes that the parser takes.
@@ -37,8 +37,8 @@ pub(crate) fn protect_script_arguments(mut line: Vec<OsString>) -> Vec<OsString>
     if line[first - 1] == "--" || path == Path::new("-") || !path.is_file() {
         return line;
     }
-    let text = files::read_text(path, FILE_BYTES_MAX);
-    if text.is_ok_and(|text| is_script(&text, &files::name(path))) {
+    let text = input_file::read_text(path, FILE_BYTES_MAX);
+    if text.is_ok_and(|text| is_script(&text, &input_file::name(path))) {
         line.insert(first, "--".into());
     }
     line
@@ -49,8 +49,8 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
     let mut inputs = Vec::new();
     for (index, operand) in operands.iter().enumerate() {
         let file = PathBuf::from(operand);
-        let name = files::name(&file).into_owned();
-        let spec = match files::read_text(&file, FILE_BYTES_MAX) {
+        let name = input_file::name(&file).into_owned();
+        let spec = match input_file::read_text(&file, FILE_BYTES_MAX) {
             Ok(text) if index == 0 && is_script(&text, &name) => {
                 let spec = from_script(&file, &text, &operands[1..], flags);
                 return vec![spec.map(|spec| Input { file, spec })];

@@ -43,7 +43,7 @@ impl Script {
     /// # Errors
     /// The script has directives of a batch system, which would be ignored silently, or is too long.
     pub(crate) fn new(path: &Path, text: &str, arguments: Vec<String>) -> Outcome<Self> {
-        let name = crate::files::name(path);
+        let name = crate::input_file::name(path);
         for (number, line) in (1..).zip(text.lines()) {
             let Some(kind) = jobfile::batch_directive(line) else { continue };
             let message =

@@ -20,10 +20,10 @@ use super::status;
 use super::view::{cause_text, host_text, name, state_text};
 use crate::app::App;
 use crate::client::Client;
+use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Listed, Output, joined, moment, note, pairs};
-use crate::pages;
 
 /// Most elements of an array that are listed to people.
 const ELEMENTS_TOLD: u32 = 50;

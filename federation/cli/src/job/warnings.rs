@@ -7,7 +7,7 @@ use specs::jobfile::{self, Format};
 
 use super::programs::{self, Program};
 use super::script::Script;
-use crate::files;
+use crate::input_file;
 use crate::output::note;
 
 /// Programs and Python modules that use several GPUs from one task without being a [`LauncherKind`].
@@ -41,7 +41,7 @@ enum LauncherKind {
 /// Prints the warnings about a job file to stderr.
 pub(crate) fn print(file: &Path, spec: &JobSpec) {
     for Warning { problem, fix } in find(spec) {
-        note(&format!("warning: {}: {problem}", files::name(file)));
+        note(&format!("warning: {}: {problem}", input_file::name(file)));
         note(&format!("  hint: {fix}"));
     }
 }

@@ -12,11 +12,11 @@ use specs::wire::listing::GpuList;
 use specs::wire::method::Method;
 
 use crate::app::App;
+use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::gpu::state;
 use crate::options::{FormatArgs, parse_gpu};
 use crate::output::{self, Item, Listed, Mood, note};
-use crate::pages;
 
 pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
     match command {

@@ -18,10 +18,10 @@ use tokio::process::Command;
 
 use crate::app::App;
 use crate::client::Client;
+use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::options::parse_span;
 use crate::output::{self, note};
-use crate::pages;
 
 /// Where the command names the node.
 const NODE: &str = "{node}";

@@ -20,11 +20,11 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase};
 
 use crate::app::{App, unless_interrupted};
+use crate::client::pages;
 use crate::client::{Client, Stale};
 use crate::error::{EXIT_WAITED_ENOUGH, Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
-use crate::pages;
 use crate::site::{cpus, memory};
 use burn_in::BurnInCommand;
 use enrol::{Enrolled, TokenCommand, parse_enrolled};

@@ -14,9 +14,9 @@ use specs::wire::node::{NodeReboot, RebootPhase, RebootView};
 use super::LOOK_EVERY;
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
+use crate::client::pages;
 use crate::error::{EXIT_WAITED_ENOUGH, Failure, Outcome};
 use crate::output::{self, note};
-use crate::pages;
 
 /// `doctor` warns of a node that has not come back after this long.
 const OVERDUE_AFTER: Millis = Millis(30 * 60_000);

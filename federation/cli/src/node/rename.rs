@@ -6,9 +6,9 @@ use specs::wire::method::Method;
 use specs::wire::node::NodeRename;
 
 use crate::app::App;
+use crate::client::pages;
 use crate::error::Outcome;
 use crate::output::note;
-use crate::pages;
 
 pub(super) async fn run(app: &App, node: NodeId, name: NodeId) -> Outcome<()> {
     let mut client = app.client()?;

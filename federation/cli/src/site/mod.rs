@@ -19,13 +19,13 @@ use specs::wire::method::Method;
 use specs::wire::peer::ClassCapacity;
 
 use crate::app::App;
+use crate::client::pages;
 use crate::client::{Client, Stale};
 use crate::error::{Failure, Outcome};
-use crate::files;
+use crate::input_file;
 use crate::node::heard;
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, moment_ms, note, texts};
-use crate::pages;
 use settings::SiteSetArgs;
 use signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
 
@@ -147,7 +147,7 @@ pub(crate) fn print_token(output: Output, issued: &TokenIssued, advice: &str) ->
 pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
     let mut token = args.token;
     if token == "-" {
-        token = files::read_text(Path::new("-"), TOKEN_BYTES_MAX)?;
+        token = input_file::read_text(Path::new("-"), TOKEN_BYTES_MAX)?;
     }
     let token = token.trim().to_owned();
     if token.is_empty() {

@@ -1,8 +1,9 @@
 //! Asks a site's controllers. Any of them will do: each is tried in turn until one answers or the
 //! time is up, and a request that is repeated keeps its id, so that it takes effect once.
 
-mod asking;
-mod many;
+mod batch;
+pub(crate) mod pages;
+mod request;
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -29,7 +30,7 @@ use specs::wire::client::{StaleAnswer, StaleRead, may_be_stale};
 use specs::wire::method::Method;
 
 use crate::error::{Failure, Outcome, chain, note_change};
-use asking::{Ask, Effect, OpenConnection, put_first};
+use request::{Ask, Effect, OpenConnection, put_first};
 
 /// How long one controller may take to answer before another is asked.
 const TRY_SPAN: Millis = Millis(5_000);

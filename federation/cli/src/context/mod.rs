@@ -1,5 +1,7 @@
 //! The user's configuration: contexts, each a site's controllers and the credentials for them.
 
+pub(crate) mod renewal;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,7 +25,7 @@ use crate::app::App;
 use crate::client::Target;
 use crate::controller::refused;
 use crate::error::{Failure, Outcome, chain};
-use crate::files;
+use crate::input_file;
 use crate::options::{FormatArgs, Global};
 use crate::output::{Item, Listed, Mood, joined, note};
 
@@ -100,8 +102,8 @@ impl Config {
         if fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(Self::default());
         }
-        let text = files::read_text(path, CONFIG_BYTES_MAX)?;
-        Ok(read_settings_as(&text, FileFormat::Toml, &files::name(path), check)?)
+        let text = input_file::read_text(path, CONFIG_BYTES_MAX)?;
+        Ok(read_settings_as(&text, FileFormat::Toml, &input_file::name(path), check)?)
     }
 
     fn check_chosen(&self, global: &Global) -> Result<(), JobFileError> {

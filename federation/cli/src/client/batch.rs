@@ -3,7 +3,7 @@
 use federation_controller::SubmitLane;
 use specs::wire::client::{JobSubmit, JobSubmitted};
 
-use super::asking::Effect;
+use super::request::Effect;
 use super::{
     Arc, CallError, Client, Fault, FaultCode, Method, PAUSE, PAUSE_MAX, StreamExt, TRY_SPAN,
 };
