@@ -19,7 +19,7 @@ pub(crate) struct Global {
     /// How long to try [default: 15s]; with `job wait`, `--wait` and `--follow`, how long to wait
     #[arg(long, global = true, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) timeout: Option<Millis>,
-    /// List what any controller knows, however old, without asking the others
+    /// Answer from one controller's copy, which may be outdated
     #[arg(long, global = true)]
     pub(crate) stale: bool,
     /// The configuration [default: ~/.config/spillway/config.toml]
