@@ -1,4 +1,4 @@
-//! What every subcommand is given: the environment, the global options, the terminal.
+//! The input of every subcommand: the environment, the global options and the terminal.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -15,7 +15,7 @@ use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::options::{FormatArgs, Global};
 use crate::output::{Output, Terminal, note};
 
-/// Everything that comes from the process's surroundings.
+/// Everything that the process receives from its environment.
 pub(crate) struct App {
     env: Env,
     global: Global,
@@ -23,7 +23,7 @@ pub(crate) struct App {
     config_home: Option<PathBuf>,
     home: Option<PathBuf>,
     log: Option<Reopen>,
-    /// Credentials that were made new for this command, in place of the context's.
+    /// Credentials renewed during this command. They override those of the context.
     renewed: OnceLock<Credentials>,
 }
 
@@ -35,16 +35,14 @@ impl App {
         config_home: Option<PathBuf>,
         home: Option<PathBuf>,
     ) -> Self {
-        let log = None;
-        let renewed = OnceLock::new();
-        Self { env, global, terminal, config_home, home, log, renewed }
+        Self { env, global, terminal, config_home, home, log: None, renewed: OnceLock::new() }
     }
 
     pub(crate) fn with_log(self, log: Option<Reopen>) -> Self {
         Self { log, ..self }
     }
 
-    /// What opens the log's file again.
+    /// The handle that reopens the log file.
     pub(crate) fn log(&self) -> Option<&Reopen> {
         self.log.as_ref()
     }
@@ -53,7 +51,7 @@ impl App {
         self.renewed.get_or_init(|| credentials);
     }
 
-    /// The site to ask, and the user to ask as.
+    /// The site to connect to, and the user's credentials.
     pub(crate) fn target(&self) -> Outcome<Target> {
         let config = Config::load_for_use(&self.config_path()?, &self.global)?;
         let mut target = context::target(&self.env, &config, &self.global)?;
@@ -84,21 +82,21 @@ impl App {
         Client::new(&self.env, self.target()?)
     }
 
-    /// As [`App::client`], for a question that says by itself whether its answer may be old.
+    /// Like [`App::client`], for a request with its own field for allowing stale data.
     pub(crate) fn unstale_client(&self) -> Outcome<Client> {
         let mut target = self.target()?;
         target.is_stale = false;
         Client::new(&self.env, target)
     }
 
-    /// As [`App::client`], for a question that has another answer if this takes too long.
-    pub(crate) fn hasty_client(&self, most: Millis) -> Outcome<Client> {
+    /// Like [`App::client`] with a shorter timeout, for a request that has a fallback.
+    pub(crate) fn client_with_timeout_max(&self, timeout_max: Millis) -> Outcome<Client> {
         let mut target = self.target()?;
-        target.budget = target.budget.min(most);
+        target.budget = target.budget.min(timeout_max);
         Client::new(&self.env, target)
     }
 
-    /// As [`App::client`], for a command whose `--timeout` means something else.
+    /// Like [`App::client`], for a command whose `--timeout` means something else.
     pub(crate) fn patient_client(&self) -> Outcome<Client> {
         let mut target = self.target()?;
         target.budget = context::BUDGET;
@@ -109,13 +107,13 @@ impl App {
         Output::new(format, self.terminal, self.env.clock.wall())
     }
 
-    /// How long to wait, if the user said so.
+    /// The value of `--timeout`.
     pub(crate) fn timeout(&self) -> Option<Millis> {
         self.global.timeout
     }
 }
 
-/// Runs until done or Ctrl-C; then says what to do and ends.
+/// Runs `work` to completion. On Ctrl-C, prints `advice` and exits.
 pub(crate) async fn unless_interrupted<T>(
     work: impl Future<Output = Outcome<T>>,
     advice: impl FnOnce() -> String,

@@ -1,4 +1,4 @@
-//! The command line as clap reads it. Doc comments here are the help texts.
+//! The command line definition. Doc comments here are the help texts.
 
 use std::path::PathBuf;
 

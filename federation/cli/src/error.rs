@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well: what stderr says, and the exit code.
+//! Errors of commands: their text on stderr and their exit codes.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use specs::fault::{Fault, FaultCode};
 use specs::jobfile::JobFileError;
 
-/// A job's end that is not the job's own doing: lost, refused or cancelled.
+/// The job ended without an exit code of its own: it was lost, refused or cancelled.
 pub(crate) const EXIT_NOT_THE_JOB: u8 = 125;
 /// The time to wait for a job ran out.
 pub(crate) const EXIT_WAITED_ENOUGH: u8 = 124;
@@ -21,13 +21,13 @@ pub(crate) type Outcome<T> = Result<T, Failure>;
 pub(crate) enum Failure {
     Fault {
         fault: Fault,
-        /// What to name when asking about it, or to repeat it with; empty if nothing was asked.
+        /// The id under which to look up or repeat the request. Empty if none was sent.
         request: String,
     },
     JobFile(JobFileError),
-    /// All is said already.
+    /// The error has been printed already.
     Exit(u8),
-    /// Nobody reads the output any more.
+    /// The reader of stdout has closed the pipe.
     Closed,
 }
 
@@ -38,6 +38,16 @@ impl Failure {
 
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(FaultCode::InvalidArgument, message)
+    }
+
+    pub(crate) fn internal(message: impl Into<String>) -> Self {
+        Self::new(FaultCode::Internal, message)
+    }
+
+    /// A signal handler that cannot be installed.
+    #[expect(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+    pub(crate) fn signal(error: io::Error) -> Self {
+        Self::internal(format!("cannot wait for signals: {error}"))
     }
 
     /// A file or a directory that cannot be used.
@@ -76,7 +86,7 @@ impl Failure {
         }
     }
 
-    /// What went wrong, on one line; empty if there is nothing to say.
+    /// The first line of the message. Empty if there is nothing to print.
     pub(crate) fn message(&self) -> &str {
         match self {
             Self::Fault { fault, .. } => fault.message.lines().next().unwrap_or_default(),
@@ -94,19 +104,19 @@ impl Failure {
         }
     }
 
-    /// What stderr says, in the form that scripts may rely on; empty if there is nothing to say.
+    /// The text for stderr, in the format that scripts may rely on. Empty if there is none.
     pub(crate) fn text(&self) -> String {
-        let (code, what, hint, request) = match self {
+        let (code, message, hint, request) = match self {
             Self::Fault { fault, request } => {
                 (fault.code, fault.message.clone(), fault.hint.as_str(), request.as_str())
             }
-            // Its text has the place and the hint in it.
+            // Its text includes the location and the hint.
             Self::JobFile(error) => (FaultCode::InvalidArgument, error.to_string(), "", ""),
             Self::Exit(_) | Self::Closed => return String::new(),
         };
         let hint = if hint.is_empty() { String::new() } else { format!("  hint: {hint}\n") };
         let request = if request.is_empty() { "-" } else { request };
-        format!("error[{code}]: {what}\n{hint}  code={code} request={request}\n")
+        format!("error[{code}]: {message}\n{hint}  code={code} request={request}\n")
     }
 }
 
@@ -122,10 +132,10 @@ impl From<JobFileError> for Failure {
     }
 }
 
-/// Whether this command has changed something. Whoever repeats it should know.
+/// Whether this command has changed something, and so may be unsafe to repeat.
 static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
 
-/// A site has agreed to a change that this command asked for.
+/// Records that a site has accepted a change that this command requested.
 pub(crate) fn note_change() {
     HAS_CHANGED.store(true, Ordering::Relaxed);
 }
@@ -172,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_asked_leaves_the_request_empty() {
+    fn a_failure_without_a_request_prints_a_dash() {
         let text = "error[invalid-argument]: no\n  code=invalid-argument request=-\n";
         assert_eq!(Failure::usage("no").text(), text);
     }

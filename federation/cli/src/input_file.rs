@@ -1,4 +1,4 @@
-//! Files that people write, read alike by every command.
+//! Reads the text files that users pass to commands.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -9,28 +9,31 @@ use specs::text::decode;
 
 use crate::error::{Failure, Outcome};
 
-/// What errors call a file; `-` is stdin.
+/// The file's name in error messages. `-` is stdin.
 pub(crate) fn name(path: &Path) -> Cow<'_, str> {
     if path == Path::new("-") { "<stdin>".into() } else { path.to_string_lossy() }
 }
 
-/// The text of a file, or of stdin for `-`, in whatever encoding it marks.
+/// Reads a file, or stdin for `-`, in the encoding that its byte order mark indicates.
 pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Outcome<String> {
-    let failed = |error| Failure::file("read", path, &error);
-    let mut bytes = Vec::new();
-    let limited = |from: &mut dyn Read, into: &mut Vec<u8>| -> io::Result<usize> {
-        from.take(bytes_max + 1).read_to_end(into)
-    };
-    if path == Path::new("-") {
-        limited(&mut io::stdin().lock(), &mut bytes).map_err(failed)?;
-    } else {
-        limited(&mut File::open(path).map_err(failed)?, &mut bytes).map_err(failed)?;
-    }
-    let named = |reason: &dyn std::fmt::Display| {
-        Failure::usage(format!("cannot read {}: {reason}", name(path)))
-    };
+    let bytes =
+        read_bytes(path, bytes_max + 1).map_err(|error| Failure::file("read", path, &error))?;
     if bytes.len() as u64 > bytes_max {
-        return Err(named(&format_args!("it has more than {bytes_max} bytes")));
+        return Err(unreadable(path, &format_args!("it has more than {bytes_max} bytes")));
     }
-    decode(bytes).map_err(|fault| named(&fault).with_hint(fault.hint()))
+    decode(bytes).map_err(|fault| unreadable(path, &fault).with_hint(fault.hint()))
+}
+
+fn read_bytes(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if path == Path::new("-") {
+        io::stdin().lock().take(limit).read_to_end(&mut bytes)?;
+    } else {
+        File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::usage(format!("cannot read {}: {reason}", name(path)))
 }

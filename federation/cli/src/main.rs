@@ -1,16 +1,16 @@
-//! The `federation` command: runs controllers, and asks them.
+//! The `federation` command: runs controllers, and is their client.
 //!
 //! ```text
 //!   args ──▶ main ──▶ one function for each subcommand ──▶ client ──▶ any controller of a site
 //!                │                                                       │
-//!                └──▶ init, serve: the controller library       output ◀─┘ stdout: data; stderr: words
+//!                └──▶ init, serve: the controller library       output ◀─┘
 //! ```
 //!
 //! # Invariants
-//! * Stdout holds data only; every word for people goes to stderr.
-//! * A request that is repeated keeps its id, so that it takes effect once.
-//! * An outcome that is not known is told as unknown, with an exit code of its own.
-//! * Environment, clock and chance are made here and handed down.
+//! * Stdout carries only data. Messages for people are written to stderr.
+//! * A retried request reuses its id, so that it takes effect once.
+//! * An unknown outcome is reported as unknown, with its own exit code.
+//! * The environment, the clock and the random source are created here and passed down.
 
 mod app;
 mod args;
@@ -34,7 +34,7 @@ mod simulate;
 mod site;
 
 use std::io::{self, IsTerminal};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{env, fs};
 
@@ -54,11 +54,11 @@ use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::Terminal;
 
-/// A controller's agreed state is many small pieces, made by one thread and dropped by others.
+/// A controller's state is many small allocations, made by one thread and freed by others.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What is logged, in the words of `tracing-subscriber`.
+/// Holds the log filter, in the syntax of `tracing-subscriber`.
 const LOG_VARIABLE: &str = "SPILLWAY_LOG";
 
 fn main() -> ExitCode {
@@ -68,7 +68,6 @@ fn main() -> ExitCode {
     let has_no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_coloured = is_stdout && !has_no_color;
     let terminal = Terminal { is_stdout, is_stderr: io::stderr().is_terminal(), is_coloured };
-    let home = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(Into::into);
     make_private(&command);
     let log = match start_log(&command) {
         Ok(log) => log,
@@ -77,7 +76,8 @@ fn main() -> ExitCode {
             return ExitCode::from(failure.exit_code());
         }
     };
-    let app = App::new(Env::system(), global, terminal, home("XDG_CONFIG_HOME"), home("HOME"));
+    let config_home = env_path("XDG_CONFIG_HOME");
+    let app = App::new(Env::system(), global, terminal, config_home, env_path("HOME"));
     let app = app.with_log(log.as_ref().map(Log::reopen));
     match start(&app, command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -88,10 +88,15 @@ fn main() -> ExitCode {
     }
 }
 
-/// What a controller logs: openraft speaks of every heartbeat that a dead member misses.
+/// The path in an environment variable, unless the variable is unset or empty.
+fn env_path(name: &str) -> Option<PathBuf> {
+    env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// A controller's default log filter. Openraft logs every heartbeat that a dead member misses.
 const SERVE_LOG: &str = "info,openraft=error";
 
-/// A controller logs by itself; other commands only when they are told to.
+/// A controller always logs. Other commands log only if [`LOG_VARIABLE`] is set.
 fn start_log(command: &Command) -> Outcome<Option<Log>> {
     let file = if let Command::Serve(args) = command {
         Some(args.log_file.clone().filter(|_| !args.check))
@@ -99,11 +104,12 @@ fn start_log(command: &Command) -> Outcome<Option<Log>> {
         None
     };
     let default = if file.is_some() { SERVE_LOG } else { "off" };
-    let said = env::var(LOG_VARIABLE).ok();
-    let Some(said) = said.or_else(|| file.is_some().then(|| default.to_owned())) else {
-        return Ok(None);
+    let directives = match env::var(LOG_VARIABLE) {
+        Ok(directives) => directives,
+        Err(_) if file.is_some() => default.to_owned(),
+        Err(_) => return Ok(None),
     };
-    let filter = said.parse().or_else(|_| default.parse::<Targets>()).unwrap_or_default();
+    let filter = directives.parse().or_else(|_| default.parse::<Targets>()).unwrap_or_default();
     let file = file.flatten();
     let started = log::start(filter, file.clone());
     started.map(Some).map_err(|error| match &file {
@@ -112,8 +118,8 @@ fn start_log(command: &Command) -> Outcome<Option<Log>> {
     })
 }
 
-/// What controllers keep holds the scripts and the keys of all jobs: it is their owner's alone, whatever the
-/// umask.
+/// Restricts new files to their owner, regardless of the inherited umask. A controller's data
+/// contains the scripts and the keys of all jobs.
 fn make_private(command: &Command) {
     let writes = matches!(
         command,
@@ -129,15 +135,15 @@ fn make_private(command: &Command) {
     }
 }
 
-/// As nice as a controller is. The others elect another leader once theirs has been away for a quarter of a
-/// second, and among hundreds of agents that start on one machine each has to wait for longer.
+/// A controller's nice value. Followers start an election after a quarter of a second without their
+/// leader, and a process waits longer than that when hundreds of agents start on the same machine.
 const CONTROLLER_NICENESS: i32 = -10;
 
-/// Has the kernel let a controller go before other programs. Only root may. Under systemd its unit says so, and may
-/// end a process that tries it.
+/// Raises the controller's scheduling priority, which requires root. Under systemd the unit sets
+/// the priority, and may kill a process that tries to change it.
 fn go_first() {
     if rustix::process::geteuid().is_root() && env::var_os("NOTIFY_SOCKET").is_none() {
-        // In a container root may not either.
+        // In a container this may fail even for root.
         let _ = rustix::process::setpriority_process(None, CONTROLLER_NICENESS);
     }
 }
@@ -150,7 +156,7 @@ fn start(app: &App, command: Command) -> Outcome<()> {
         Failure::new(FaultCode::Internal, format!("cannot start the runtime: {error}"))
     })?;
     let outcome = runtime.block_on(Box::pin(run(app, command)));
-    // A thread that reads stdin must not hold up the end.
+    // A thread that reads stdin must not block the exit.
     runtime.shutdown_background();
     outcome
 }

@@ -1,4 +1,4 @@
-//! All that is printed. Data goes to stdout, everything else to stderr.
+//! Formats and prints output. Data is written to stdout, everything else to stderr.
 
 use std::io::{self, Write};
 
@@ -14,10 +14,10 @@ use crate::options::{Format, FormatArgs};
 
 /// The version of every JSON document.
 const API_VERSION: &str = "spillway/v1";
-/// Between two columns of a table.
+/// Spaces between two columns of a table.
 const GAP: u16 = 2;
 
-/// What is known of the terminal, found out once at the start.
+/// Properties of the terminal, detected once at start-up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terminal {
     pub(crate) is_stdout: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Terminal {
     pub(crate) is_coloured: bool,
 }
 
-/// Prints in the form that was asked for.
+/// Prints in the requested format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     format: Format,
@@ -35,7 +35,7 @@ pub(crate) struct Output {
     stale: Option<Stale>,
 }
 
-/// How good something is, and so its colour.
+/// Selects the colour of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mood {
     Plain,
@@ -60,15 +60,15 @@ impl Item {
         Self { mood, ..Self::of(text) }
     }
 
-    /// A dash for nothing.
+    /// A dash for `None`.
     pub(crate) fn maybe(text: Option<impl ToString>) -> Self {
         text.map_or_else(|| Self::of("-"), Self::of)
     }
 }
 
-/// Something that a listing shows, one line each.
+/// An object that a listing shows as one row.
 pub(crate) trait Listed {
-    /// The `kind` of one in JSON; a listing's adds `List`.
+    /// The `kind` of one object in JSON. A listing appends `List`.
     const KIND: &'static str;
     const HEADERS: &'static [&'static str];
     /// As many items as there are headers.
@@ -95,12 +95,12 @@ impl Output {
         Self { now, ..*self }
     }
 
-    /// Says beside the data that nobody vouched for it.
+    /// Marks the output as stale: no leader confirmed it.
     pub(crate) fn as_of(&self, stale: Option<Stale>) -> Self {
         Self { stale, ..*self }
     }
 
-    /// Tells people how old the data may be.
+    /// Prints on stderr how old stale data may be.
     fn note_age(&self, revision: Option<Revision>) {
         if let (Some(stale), Some(_)) = (self.stale, revision) {
             let heard = stale.heard.map_or_else(
@@ -111,7 +111,7 @@ impl Output {
         }
     }
 
-    /// The same for programs.
+    /// Adds the revision and the age of the data to a JSON body.
     fn put_age(&self, revision: Option<Revision>, body: &mut Value) {
         let (Some(revision), Some(body)) = (revision, body.as_object_mut()) else { return };
         body.insert("revision".into(), revision.0.into());
@@ -122,7 +122,7 @@ impl Output {
         }
     }
 
-    /// Several of a kind. `revision` numbers the state that they were read from.
+    /// Prints a listing. `revision` is that of the state from which the items were read.
     pub(crate) fn list<T: Listed>(
         &self,
         items: &[T],
@@ -146,7 +146,7 @@ impl Output {
         }
     }
 
-    /// One of a kind; as a table, with `details` line by line.
+    /// Prints one object. The table format shows `details`, one on each line.
     pub(crate) fn one<T: Listed>(
         &self,
         item: &T,
@@ -167,7 +167,7 @@ impl Output {
         }
     }
 
-    /// A JSON document with the age of what it says.
+    /// Prints a JSON document with the revision and the age of its data.
     pub(crate) fn document_as_of(
         &self,
         kind: &str,
@@ -178,12 +178,12 @@ impl Output {
         self.document(kind, body)
     }
 
-    /// A JSON document: one line if it may be followed by others, else for people to read too.
+    /// Prints an indented JSON document.
     pub(crate) fn document(&self, kind: &str, body: Value) -> Result<(), Failure> {
         line(&format!("{:#}", document(kind, body)), "\n")
     }
 
-    /// A JSON document on one line.
+    /// Prints a JSON document on one line.
     pub(crate) fn document_line(&self, kind: &str, body: Value) -> Result<(), Failure> {
         line(&document(kind, body).to_string(), "\n")
     }
@@ -192,7 +192,7 @@ impl Output {
         line(&self.table_text(items), "")
     }
 
-    /// A table as text, each line ended.
+    /// Renders a table. Every line ends with a newline.
     pub(crate) fn table_text<T: Listed>(&self, items: &[T]) -> String {
         let rows = items.iter().map(|item| item.row(self.now));
         let mut table = bare();
@@ -248,7 +248,7 @@ fn document(kind: &str, body: Value) -> Value {
     Value::Object(whole)
 }
 
-/// Names and values, one pair on each line.
+/// Prints names and values, one pair on each line.
 pub(crate) fn pairs(pairs: &[(&'static str, String)]) -> Result<(), Failure> {
     let mut table = bare();
     table.force_no_tty();
@@ -259,12 +259,12 @@ pub(crate) fn pairs(pairs: &[(&'static str, String)]) -> Result<(), Failure> {
     line(&laid_out(table), "")
 }
 
-/// Data as it is.
+/// Writes `text` and `end` to stdout unchanged.
 pub(crate) fn line(text: &str, end: &str) -> Result<(), Failure> {
     bytes(format!("{text}{end}").as_bytes())
 }
 
-/// Data as it is.
+/// Writes `data` to stdout unchanged.
 pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(data)?;
@@ -272,26 +272,26 @@ pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a job wrote to its stderr, on stderr. That it cannot be written changes nothing.
+/// Copies a job's stderr to stderr. Write errors are ignored.
 pub(crate) fn error_bytes(data: &[u8]) {
     let mut out = io::stderr().lock();
     let _ = out.write_all(data);
     let _ = out.flush();
 }
 
-/// A line for people, on stderr. That it cannot be written changes nothing.
+/// Prints a message on stderr. Write errors are ignored.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", clean_lines(text));
 }
 
-/// Text as it is, on stderr.
+/// Writes `text` to stderr unchanged.
 pub(crate) fn raw_note(text: &str) {
     let mut out = io::stderr().lock();
     let _ = out.write_all(text.as_bytes());
     let _ = out.flush();
 }
 
-/// What a command ends with, on stderr.
+/// Prints a command's error on stderr.
 pub(crate) fn failure(failure: &Failure, terminal: Terminal) {
     let text = clean_lines(&failure.text());
     let text = match text.split_once(':') {
@@ -303,7 +303,7 @@ pub(crate) fn failure(failure: &Failure, terminal: Terminal) {
     raw_note(&text);
 }
 
-/// Text from elsewhere may hold what a terminal would obey.
+/// Replaces control characters: untrusted text may contain terminal escape sequences.
 fn clean(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -324,12 +324,12 @@ pub(crate) fn span(span: Millis) -> String {
     }
 }
 
-/// How long ago something was; a dash if it never was.
+/// The time since `at`, or a dash if `at` is unset.
 pub(crate) fn age(at: Timestamp, now: Timestamp) -> String {
     if at == Timestamp::ZERO { "-".into() } else { span(Millis(now.minus(at).0)) }
 }
 
-/// A moment for people, in UTC; empty if there was none.
+/// Formats a timestamp in UTC. Empty if it is unset.
 pub(crate) fn moment(at: Timestamp) -> String {
     let millis = i64::try_from(at.0).unwrap_or(i64::MAX);
     match jiff::Timestamp::from_millisecond(millis) {
@@ -338,7 +338,7 @@ pub(crate) fn moment(at: Timestamp) -> String {
     }
 }
 
-/// A moment as clocks here show it, with their distance from UTC.
+/// Formats a timestamp in the local time zone, with its UTC offset.
 pub(crate) fn local(at: Timestamp) -> String {
     let millis = i64::try_from(at.0).unwrap_or(i64::MAX);
     let moment = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
@@ -346,17 +346,17 @@ pub(crate) fn local(at: Timestamp) -> String {
     zoned.strftime("%A, %Y-%m-%d %H:%M %:z").to_string()
 }
 
-/// A moment for programs, in milliseconds since 1970; null if there was none.
+/// A timestamp for JSON, in milliseconds since 1970. Null if it is unset.
 pub(crate) fn moment_ms(at: Timestamp) -> Value {
     if at == Timestamp::ZERO { Value::Null } else { at.0.into() }
 }
 
-/// Texts of a list, with commas between them.
+/// Joins the items with commas.
 pub(crate) fn joined<T: ToString>(items: &[T]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Texts of a list, for JSON.
+/// The items as strings, for JSON.
 pub(crate) fn texts<T: ToString>(items: &[T]) -> Vec<String> {
     items.iter().map(ToString::to_string).collect()
 }
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_told_in_its_largest_units() {
+    fn a_span_is_printed_in_its_largest_units() {
         let spans = [(0, "0s"), (999, "999ms"), (59_999, "59s"), (61_000, "1m01s")];
         for (millis, text) in spans {
             assert_eq!(span(Millis(millis)), text);
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_told_in_utc() {
+    fn a_timestamp_is_printed_in_utc() {
         assert_eq!(moment(Timestamp(1_700_000_000_123)), "2023-11-14T22:13:20.123Z");
         assert_eq!(moment(Timestamp(0)), "");
     }

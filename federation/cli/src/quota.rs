@@ -55,25 +55,27 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
     let views: QuotaViews = client.read(Method::QuotaList, &Empty {}).await?;
     let stale = client.close().await;
-    let view_of = |account: &AccountId| views.quotas.iter().find(|view| view.account == *account);
-    let view = view_of(account).ok_or_else(|| {
+    let view = find(&views, account).ok_or_else(|| {
         let failure = Failure::new(FaultCode::NotFound, format!("there is no account {account}"));
         failure.with_hint("see `federation quota ls`")
     })?;
-    let line = account.line().filter_map(|above| view_of(&above)?.quota.as_ref());
+    let line = account.line().filter_map(|above| find(&views, &above)?.quota.as_ref());
     let Priorities { max, default } = Priorities::of(line);
     output.as_of(stale).one(view, Some(views.revision), || {
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         vec![
             ("Account", view.account.to_string()),
-            ("May hold", or_none(most(view))),
-            ("Guaranteed", or_none(least(view))),
+            ("May hold", most(view).unwrap_or_else(|| "-".into())),
+            ("Guaranteed", least(view).unwrap_or_else(|| "-".into())),
             ("Weight", weight(view).to_string()),
             ("Holds", counts(&view.used)),
             ("Held lately", counts(&view.lately)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
         ]
     })
+}
+
+fn find<'a>(views: &'a QuotaViews, account: &AccountId) -> Option<&'a QuotaView> {
+    views.quotas.iter().find(|view| view.account == *account)
 }
 
 async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
@@ -119,7 +121,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     Ok(())
 }
 
-/// The class of the limit that `name` means. A limit that exists under that name can always be changed or removed.
+/// Resolves a class name. An existing limit under that name can always be changed or removed.
 async fn limit_class(
     client: &mut Client,
     account: &AccountId,
@@ -147,14 +149,14 @@ fn joined(texts: Vec<String>) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 
-/// What the account may hold at most.
+/// The account's upper limits, as text.
 fn most(view: &QuotaView) -> Option<String> {
     let limits = view.quota.iter().flat_map(|quota| &quota.limits);
     let limits = limits.filter_map(|it| it.max.map(|max| (max, &it.class)));
     joined(limits.map(|(max, class)| format!("{max} {}", of(class.as_ref()))).collect())
 }
 
-/// What is guaranteed to it.
+/// The account's guarantees, as text.
 fn least(view: &QuotaView) -> Option<String> {
     let limits = view.quota.iter().flat_map(|quota| &quota.limits);
     let limits = limits.filter(|it| it.guaranteed.0 > 0);
@@ -197,16 +199,8 @@ impl Listed for QuotaView {
     }
 
     fn json(&self) -> Value {
-        let limit = |it: &Limit| {
-            json!({
-                "class": it.class.as_ref().map(ToString::to_string),
-                "guaranteed": it.guaranteed.0,
-                "max": it.max.map(|max| max.0),
-            })
-        };
         let limits: Vec<Value> =
-            self.quota.iter().flat_map(|quota| &quota.limits).map(limit).collect();
-        let count = |it: &ClassCount| json!({ "class": it.class.as_str(), "gpus": it.gpus.0 });
+            self.quota.iter().flat_map(|quota| &quota.limits).map(limit_json).collect();
         json!({
             "account": self.account.as_str(),
             "known": self.quota.is_some(),
@@ -214,10 +208,22 @@ impl Listed for QuotaView {
             "weight": weight(self),
             "priority_max": self.quota.as_ref().and_then(|quota| quota.priority_max),
             "priority_default": self.quota.as_ref().and_then(|quota| quota.priority_default),
-            "used": self.used.iter().map(count).collect::<Vec<_>>(),
-            "lately": self.lately.iter().map(count).collect::<Vec<_>>(),
+            "used": self.used.iter().map(count_json).collect::<Vec<_>>(),
+            "lately": self.lately.iter().map(count_json).collect::<Vec<_>>(),
         })
     }
+}
+
+fn limit_json(limit: &Limit) -> Value {
+    json!({
+        "class": limit.class.as_ref().map(ToString::to_string),
+        "guaranteed": limit.guaranteed.0,
+        "max": limit.max.map(|max| max.0),
+    })
+}
+
+fn count_json(count: &ClassCount) -> Value {
+    json!({ "class": count.class.as_str(), "gpus": count.gpus.0 })
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,4 +1,4 @@
-//! Many submissions under way at a time.
+//! Submits many jobs concurrently.
 
 use federation_controller::SubmitLane;
 use specs::wire::client::{JobSubmit, JobSubmitted};
@@ -9,12 +9,12 @@ use super::{
 };
 use crate::error::{Failure, Outcome, note_change};
 
-/// Most submissions under way at a time.
+/// Maximum number of submissions in flight.
 const UNDER_WAY_MAX: usize = 1_024;
 
 impl Client {
-    /// Submits jobs over one lane, again and again until each is answered or for too long none is.
-    /// A request takes effect once, however often it is sent. One outcome for each, in order.
+    /// Submits jobs over one lane, and retries until all are answered or none was for too long.
+    /// A request takes effect once, however often it is sent. Returns the outcomes in order.
     pub(crate) async fn submit_many(
         &mut self,
         requests: &[JobSubmit],
@@ -27,21 +27,23 @@ impl Client {
         let mut limit = self.env.clock.now().after(self.budget);
         let mut pause = PAUSE;
         loop {
-            let open: Vec<usize> =
-                (0..).zip(&last).filter(|(_, it)| is_open(it)).map(|it| it.0).collect();
-            if open.is_empty() || self.env.clock.now() >= limit {
+            let pending: Vec<_> = (0..requests.len())
+                .filter(|&nth| needs_retry(&last[nth]))
+                .map(|nth| (nth, requests[nth].clone()))
+                .collect();
+            if pending.is_empty() || self.env.clock.now() >= limit {
                 break;
             }
-            let asked: Vec<_> = open.iter().map(|&nth| (nth, requests[nth].clone())).collect();
-            let mut is_further = false;
-            for (nth, outcome) in self.round(asked).await {
-                is_further |= !is_open(&outcome);
+            let mut has_progressed = false;
+            for (nth, outcome) in self.round(pending).await {
+                has_progressed |= !needs_retry(&outcome);
                 unsure[nth] |=
-                    outcome.as_ref().is_err_and(|it| it.code == FaultCode::OutcomeUnknown);
+                    outcome.as_ref().is_err_and(|fault| fault.code == FaultCode::OutcomeUnknown);
                 last[nth] = outcome;
             }
-            if is_further {
-                (limit, pause) = (self.env.clock.now().after(self.budget), PAUSE);
+            if has_progressed {
+                limit = self.env.clock.now().after(self.budget);
+                pause = PAUSE;
             } else {
                 self.env.sleep(pause).await;
                 pause = pause.times(2).min(PAUSE_MAX);
@@ -50,19 +52,22 @@ impl Client {
         if last.iter().any(Result::is_ok) {
             note_change();
         }
-        let outcome = |(outcome, is_unsure): (Result<_, Fault>, bool)| {
-            outcome.map_err(|fault| {
-                if fault.code.is_retryable() {
-                    self.gave_up(Method::JobSubmit, Effect::Changes, self.budget, fault, is_unsure)
-                } else {
-                    Failure::from(fault)
-                }
+        last.into_iter()
+            .zip(unsure)
+            .map(|(outcome, is_unsure)| match outcome {
+                Err(fault) if fault.code.is_retryable() => Err(self.gave_up(
+                    Method::JobSubmit,
+                    Effect::Changes,
+                    self.budget,
+                    fault,
+                    is_unsure,
+                )),
+                outcome => outcome.map_err(Failure::from),
             })
-        };
-        last.into_iter().zip(unsure).map(outcome).collect()
+            .collect()
     }
 
-    /// Submits each once to one controller.
+    /// Sends each submission once, all to the same controller.
     async fn round(
         &mut self,
         asked: Vec<(usize, JobSubmit)>,
@@ -82,17 +87,18 @@ impl Client {
                 return asked.into_iter().map(|(nth, _)| (nth, Err(fault.clone()))).collect();
             }
         };
-        let submit = |(nth, submit): (usize, JobSubmit)| {
-            let env = env.clone();
-            let lane = lane.clone();
-            async move {
-                let unknown = |_| Fault::new(FaultCode::OutcomeUnknown, "no answer came in time");
-                let outcome = env.timeout(TRY_SPAN, lane.submit(submit)).await;
-                (nth, outcome.map_err(unknown).and_then(|it| it))
-            }
-        };
         let outcomes: Vec<_> = futures::stream::iter(asked)
-            .map(submit)
+            .map(|(nth, submit)| {
+                let env = env.clone();
+                let lane = lane.clone();
+                async move {
+                    let outcome = env.timeout(TRY_SPAN, lane.submit(submit)).await;
+                    let outcome = outcome.unwrap_or_else(|_| {
+                        Err(Fault::new(FaultCode::OutcomeUnknown, "no answer came in time"))
+                    });
+                    (nth, outcome)
+                }
+            })
             .buffer_unordered(UNDER_WAY_MAX)
             .collect()
             .await;
@@ -103,7 +109,6 @@ impl Client {
     }
 }
 
-/// True if it must be asked again.
 fn is_open(outcome: &Result<JobSubmitted, Fault>) -> bool {
     outcome.as_ref().is_err_and(|fault| fault.code.is_retryable())
 }

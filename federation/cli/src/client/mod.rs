@@ -1,12 +1,12 @@
-//! Asks a site's controllers. Any of them will do: each is tried in turn until one answers or the
-//! time is up, and a request that is repeated keeps its id, so that it takes effect once.
+//! The client of a site's controllers. It tries each controller in turn until one responds or the
+//! timeout expires. A retried request reuses its id, so that it takes effect once.
 
 mod batch;
 pub(crate) mod pages;
 mod request;
 
 use std::collections::VecDeque;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -32,51 +32,51 @@ use specs::wire::method::Method;
 use crate::error::{Failure, Outcome, chain, note_change};
 use request::{Ask, Effect, OpenConnection, put_first};
 
-/// How long one controller may take to answer before another is asked.
+/// How long one controller may take to respond before another is tried.
 const TRY_SPAN: Millis = Millis(5_000);
-/// How much later each further controller is dialed, so that one that is down costs little.
+/// The delay between dials of successive controllers, so that one that is down costs little.
 const STAGGER: Millis = Millis(300);
-/// The first wait after a round without an answer; it doubles up to the longest.
+/// The initial backoff after a round without a response. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Millis = Millis(50);
 const PAUSE_MAX: Millis = Millis(1_000);
-/// How long the last packet may take to leave.
+/// How long to wait for the closing packet to be sent.
 const CLOSE_SPAN: Millis = Millis(5);
 
-/// The site to ask, and the user to ask as.
+/// The site to connect to, and the user's credentials.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) servers: Vec<String>,
     pub(crate) credentials: Credentials,
     /// How long to try.
     pub(crate) budget: Millis,
-    /// Take what whichever controller is asked holds, however old.
+    /// Accept the local copy of any controller, however old.
     pub(crate) is_stale: bool,
-    /// Where it is kept under which addresses names were reached.
+    /// The file that caches the addresses at which host names were reached.
     pub(crate) names: Option<PathBuf>,
 }
 
-/// What is said beside an answer that no leader vouched for.
+/// The origin and the age of a response that no leader confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stale {
     pub(crate) controller: ControllerId,
     pub(crate) revision: Revision,
-    /// Since the controller heard a leader; none if it has not since it started.
+    /// Time since the controller's last contact with a leader. `None` if it had none since it started.
     pub(crate) heard: Option<Millis>,
 }
 
-/// A user's connection to a site. Clones share it, each with one question under way at a time.
+/// A user's connection to a site. Clones share it, and each has one request in flight at a time.
 #[derive(Clone)]
 pub(crate) struct Client {
     env: Env,
     site: SiteId,
     budget: Millis,
-    /// The one to try first is in front.
+    /// In the order in which they are tried.
     servers: VecDeque<String>,
     live: Option<Arc<OpenConnection>>,
     is_stale: bool,
-    /// The state of the last answer, if nobody vouched for it.
+    /// Set if the last response was stale.
     stale: Option<Stale>,
-    /// A controller said the last fault; else there was none to ask.
+    /// The last fault was returned by a controller, and is not a failure to reach one.
     is_told: bool,
     endpoint: Endpoint,
 }
@@ -84,31 +84,22 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(env: &Env, target: Target) -> Outcome<Self> {
         let Target { servers, credentials, budget, is_stale, names } = target;
-        let internal = |message: String| Failure::new(FaultCode::Internal, message);
         let site = credentials.identity().site().cloned();
-        let site = site.ok_or_else(|| internal("the certificate names no site".into()))?;
+        let site = site.ok_or_else(|| Failure::internal("the certificate names no site"))?;
         let trust = Arc::new(TrustStore::new());
         trust
             .trust(&site, credentials.ca())
             .map_err(|error| Failure::new(FaultCode::Forbidden, chain(&error)))?;
-        let bind = |listen: SocketAddr| {
-            let credentials = Some(credentials.clone());
-            let config = EndpointConfig { listen, credentials, trust: trust.clone() };
-            Endpoint::bind(env, config, Arc::new(NoService))
-        };
-        let bound = bind((Ipv4Addr::UNSPECIFIED, 0).into());
-        let bound = bound.or_else(|_| bind((Ipv6Addr::UNSPECIFIED, 0).into()));
-        let endpoint = bound.map_err(|it| internal(chain(&it)))?;
+        let endpoint = bind(env, Ipv4Addr::UNSPECIFIED.into(), &credentials, &trust)
+            .or_else(|_| bind(env, Ipv6Addr::UNSPECIFIED.into(), &credentials, &trust))?;
         if let Some(names) = &names {
             endpoint.keep_names_in(names);
         }
-        let env = env.clone();
-        let servers = servers.into();
         Ok(Self {
-            env,
+            env: env.clone(),
             site,
             budget,
-            servers,
+            servers: servers.into(),
             live: None,
             is_stale,
             stale: None,
@@ -125,7 +116,7 @@ impl Client {
         &self.site
     }
 
-    /// Asks for something that changes nothing.
+    /// Sends a read-only request.
     pub(crate) async fn read<A: Message>(
         &mut self,
         method: Method,
@@ -145,7 +136,7 @@ impl Client {
         })
     }
 
-    /// Asks one controller, once, whatever it thinks of the others.
+    /// Sends a request to one specific controller, without retries or failover.
     pub(crate) async fn ask_at<A: Message>(
         &self,
         server: &str,
@@ -171,7 +162,7 @@ impl Client {
         })
     }
 
-    /// From here on, takes what whichever controller is asked holds.
+    /// Makes later reads accept the local copy of any controller.
     pub(crate) fn accept_stale(&mut self) {
         self.is_stale = true;
     }
@@ -180,7 +171,7 @@ impl Client {
         self.is_stale
     }
 
-    /// As [`Client::read`], of a controller that may wait for something to tell.
+    /// Like [`Client::read`], as a long poll: the controller may hold the response for `wait`.
     pub(crate) async fn poll<A: Message>(
         &mut self,
         method: Method,
@@ -190,14 +181,14 @@ impl Client {
         self.ask(method, question, Effect::Reads, wait, TRY_SPAN).await
     }
 
-    /// A client whose questions may take this long.
+    /// Sets how long each request is retried.
     #[must_use]
     pub(crate) fn within(mut self, budget: Millis) -> Self {
         self.budget = budget;
         self
     }
 
-    /// Asks for a change. Repeating it must do no harm.
+    /// Sends a request that changes state. It must be idempotent.
     pub(crate) async fn change<A: Message>(
         &mut self,
         method: Method,
@@ -207,15 +198,14 @@ impl Client {
             let failure = Failure::usage(format!("{method} changes something"));
             return Err(failure.with_hint("--stale is for listings: leave it out here"));
         }
-        // What takes longer by itself, as asking another site, must not be given up too soon.
+        // A slow method, such as one that calls another site, must not time out too early.
         let span = if method.deadline() > Millis(10_000) { method.deadline() } else { TRY_SPAN };
         let answer = self.ask(method, question, Effect::Changes, Millis::ZERO, span).await?;
         note_change();
         Ok(answer)
     }
 
-    /// Lets the controllers know that this client is gone. Says so if nobody vouched for the last
-    /// answer.
+    /// Closes the connections. Returns the staleness of the last response, if it was stale.
     pub(crate) async fn close(self) -> Option<Stale> {
         self.endpoint.close("done");
         self.env.sleep(CLOSE_SPAN).await;
@@ -233,12 +223,12 @@ impl Client {
         let call = CallId(self.env.random_u128());
         let body = Bytes::from(question.encode());
         let ask = Ask { method, body, call, effect, wait, span };
-        let named = |failure: Failure| failure.with_request(call.to_string());
         // Boxed: every command holds this future.
-        let answer = Box::pin(self.persist(&ask)).await.map_err(named)?;
+        let answer = Box::pin(self.persist(&ask)).await;
+        let answer = answer.map_err(|failure| failure.with_request(call.to_string()))?;
         A::decode(&answer).map_err(|error| {
             let message = format!("the answer to {method} cannot be read: {error}");
-            named(Failure::new(FaultCode::VersionMismatch, message))
+            Failure::new(FaultCode::VersionMismatch, message).with_request(call.to_string())
         })
     }
 
@@ -257,18 +247,15 @@ impl Client {
         Ok(connection)
     }
 
-    /// Dials all controllers, one a little after the other; the first that answers is it.
+    /// Dials all controllers at staggered times, and returns the first connection that succeeds.
     async fn dial(&self) -> Result<(String, Connection), Fault> {
-        let dial = |(nth, server): (u64, &String)| {
-            let server = server.clone();
-            let wait = STAGGER.times(nth);
-            async move {
-                self.env.sleep(wait).await;
-                let outcome = self.dial_one(&server).await;
-                outcome.map(|connection| (server, connection))
-            }
-        };
-        let mut dials: FuturesUnordered<_> = (0..).zip(&self.servers).map(dial).collect();
+        let mut dials = FuturesUnordered::new();
+        for (nth, server) in (0..).zip(&self.servers) {
+            dials.push(async move {
+                self.env.sleep(STAGGER.times(nth)).await;
+                self.dial_one(server).await.map(|connection| (server.clone(), connection))
+            });
+        }
         let mut last = Fault::new(FaultCode::Unreachable, "there is no controller to ask");
         while let Some(outcome) = dials.next().await {
             match outcome {
@@ -303,7 +290,7 @@ impl Client {
         let code = if is_unknown { FaultCode::Timeout } else { last.code };
         let spent = spent.0.div_ceil(1_000);
         if self.is_told && last.code == FaultCode::Unreachable {
-            // The site answered, and another one or a node did not.
+            // This site responded. Another site or a node did not.
             let message = format!("{}, tried for {spent} s", last.message);
             return Failure::new(code, message).with_hint(last.hint);
         }
@@ -320,6 +307,21 @@ impl Client {
         };
         Failure::new(code, message).with_hint(hint)
     }
+}
+
+fn bind(
+    env: &Env,
+    address: IpAddr,
+    credentials: &Credentials,
+    trust: &Arc<TrustStore>,
+) -> Outcome<Endpoint> {
+    let config = EndpointConfig {
+        listen: (address, 0).into(),
+        credentials: Some(credentials.clone()),
+        trust: trust.clone(),
+    };
+    Endpoint::bind(env, config, Arc::new(NoService))
+        .map_err(|error| Failure::internal(chain(&error)))
 }
 
 #[cfg(test)]

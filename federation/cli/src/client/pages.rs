@@ -1,4 +1,4 @@
-//! Reads listings to their end, page by page.
+//! Reads all pages of a listing.
 
 use specs::codec::{Blob, Message};
 use specs::wire::client::{GpuViews, GrantViews, JobViews, LoanViews, NodeViews};
@@ -8,11 +8,11 @@ use specs::wire::method::Method;
 use crate::client::Client;
 use crate::error::Outcome;
 
-/// An answer that may be one page of several.
+/// A response that may be one page of several.
 pub(crate) trait Paged: Message {
-    /// Where the next page begins; empty at the end.
+    /// The cursor of the next page. Empty on the last page.
     fn next(&self) -> &Blob;
-    /// Adds the page that follows.
+    /// Appends the next page.
     fn append(&mut self, page: Self);
 }
 
@@ -32,7 +32,7 @@ macro_rules! paged {
 }
 paged!(GpuViews.gpus, GrantViews.grants, JobViews.jobs, LoanViews.loans, NodeViews.nodes);
 
-/// All pages as one answer, with the revision of the first.
+/// Merges all pages into one response, with the revision of the first.
 pub(crate) async fn all<A: Paged, Q: Message>(
     client: &mut Client,
     method: Method,
@@ -47,17 +47,17 @@ pub(crate) async fn all<A: Paged, Q: Message>(
     Ok(all)
 }
 
-/// The GPUs that match; controllers of older releases give all of the site.
+/// The GPUs that match `filter`. Older controllers ignore it, so it is applied here as well.
 pub(crate) async fn gpus(client: &mut Client, filter: GpuList) -> Outcome<GpuViews> {
-    let ask = |page: Page| GpuList {
+    let mut views: GpuViews = all(client, Method::GpuList, |page| GpuList {
         is_paged: page.is_paged,
         after: page.after,
         node: filter.node.clone(),
         unfit: filter.unfit,
-    };
-    let mut views: GpuViews = all(client, Method::GpuList, ask).await?;
-    views.gpus.retain(|it| filter.node.as_ref().is_none_or(|node| it.node == *node));
-    views.gpus.retain(|it| !(filter.unfit && it.fit));
+    })
+    .await?;
+    views.gpus.retain(|gpu| filter.node.as_ref().is_none_or(|node| gpu.node == *node));
+    views.gpus.retain(|gpu| !(filter.unfit && gpu.fit));
     Ok(views)
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn grants(client: &mut Client) -> Outcome<GrantViews> {
     all(client, Method::GrantList, |page| page).await
 }
 
-/// All loans that the site gave or took.
+/// All loans in which the site is the home or the host.
 pub(crate) async fn loans(client: &mut Client) -> Outcome<LoanViews> {
     all(client, Method::LoanList, |page| page).await
 }

@@ -1,4 +1,4 @@
-//! One question until it is answered: to one controller, and after a short silence to all of them.
+//! Retries a request until it is answered: at one controller, and after a short silence at all.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -16,43 +16,50 @@ use specs::wire::method::Method;
 use super::{Client, PAUSE, PAUSE_MAX, TRY_SPAN};
 use crate::error::Outcome;
 
-/// How long one controller may be silent, beyond what it may hold the answer back, before the
-/// others are asked at the same time.
+/// How long a controller may be silent, beyond the wait of a long poll, before the request is also
+/// sent to the others.
 const SILENCE: Millis = Millis(500);
-/// While a site has been silent for less than this, the pauses stay short: a new leader is elected
+/// The backoff stays short for this long after the first attempt, because a new leader is elected
 /// within a second or two.
 const ELECTION_SPAN: Millis = Millis(3_000);
 const ELECTION_PAUSE_MAX: Millis = Millis(200);
 
-/// What a repetition would do.
+/// Whether a request changes state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Reads,
     Changes,
 }
 
-/// One question.
+/// One request, with all that is needed to resend it.
 pub(crate) struct Ask {
     pub(super) method: Method,
     pub(super) body: Bytes,
     pub(super) call: CallId,
     pub(super) effect: Effect,
-    /// How long the other side may hold the answer back.
+    /// How long the controller may hold the response (a long poll).
     pub(super) wait: Millis,
-    /// How long one try may take, beyond that.
+    /// How long one attempt may take in addition to `wait`.
     pub(super) span: Millis,
 }
 
-/// What came of asking once.
+/// The result of one attempt.
 struct AskResult {
     outcome: Result<Bytes, Fault>,
-    /// How long a controller had the question and could rightly hold back the answer.
+    /// How much of the attempt's duration was the wait of a long poll.
     held: Millis,
-    /// A controller said so.
+    /// The fault was returned by a controller.
     is_told: bool,
 }
 
-/// A connection that is closed when nobody needs it any more.
+/// The result of a request that was also sent to another controller.
+struct HedgedResult {
+    server: String,
+    connection: Option<OpenConnection>,
+    answer: Result<Bytes, CallError>,
+}
+
+/// A connection that is closed on drop.
 pub(crate) struct OpenConnection(pub(super) Connection);
 
 impl Drop for OpenConnection {
@@ -62,8 +69,8 @@ impl Drop for OpenConnection {
 }
 
 impl Client {
-    /// Tries until there is an answer, a refusal, or no time. Only silence takes time: a question
-    /// that was held back for long is asked again with a fresh deadline.
+    /// Retries until a response, a final fault or the timeout. The time that a controller holds a
+    /// long poll does not count against the timeout.
     pub(super) async fn persist(&mut self, ask: &Ask) -> Outcome<Bytes> {
         let begun = self.env.clock.now();
         let mut limit = begun.after(self.budget);
@@ -78,13 +85,13 @@ impl Client {
                 Err(fault) => fault,
             };
             limit = limit.after(held);
-            // That one more controller did not answer says less than what one answered.
+            // A fault from a controller is more informative than a later failure to reach another.
             let silence = [FaultCode::Unreachable, FaultCode::Timeout, FaultCode::OutcomeUnknown];
             if !silence.contains(&fault.code) {
                 told = Some(fault.clone());
             }
             is_unsure |= fault.code == FaultCode::OutcomeUnknown;
-            // A controller that asked another site in vain has tried for long enough.
+            // A controller that failed to reach another site has retried long enough itself.
             let is_of_another =
                 is_told && ask.span > TRY_SPAN && fault.code == FaultCode::Unreachable;
             if !fault.code.is_retryable() || is_of_another {
@@ -93,10 +100,9 @@ impl Client {
             let jittered = Millis(pause.0 / 2 + self.env.random_u64() % pause.0);
             let now = self.env.clock.now();
             if now.after(jittered) >= limit {
-                let method = ask.method;
-                let effect = ask.effect;
                 let spent = now.since(begun);
-                return Err(self.gave_up(method, effect, spent, told.unwrap_or(fault), is_unsure));
+                let fault = told.unwrap_or(fault);
+                return Err(self.gave_up(ask.method, ask.effect, spent, fault, is_unsure));
             }
             self.env.sleep(jittered).await;
             let is_electing = now.since(begun) < ELECTION_SPAN;
@@ -105,7 +111,7 @@ impl Client {
         }
     }
 
-    /// Asks one controller once, and the others too if it is silent.
+    /// Sends the request to one controller, and to the others too if that one is silent.
     async fn attempt(&mut self, ask: &Ask, left: Millis) -> AskResult {
         let dialed = self.env.clone().timeout(left, self.connection()).await;
         let dialed = dialed.unwrap_or_else(|_| {
@@ -119,7 +125,7 @@ impl Client {
         };
         let begun = self.env.clock.now();
         let span = ask.wait.plus(left.min(ask.span));
-        // What takes long by itself is not silence.
+        // A slow method is not hedged: its silence is expected.
         let (outcome, is_told) = if ask.span > TRY_SPAN {
             let answer = call(&connection, ask, span).await;
             let is_told = matches!(answer, Err(CallError::Fault(_)));
@@ -127,8 +133,10 @@ impl Client {
         } else {
             let env = self.env.clone();
             let asked = env.timeout(span, self.ask_widely(ask, connection, span)).await;
-            let late = || CallError::Unknown("no controller answered in time".into());
-            (asked.unwrap_or_else(|_| self.settle(Err(late()))), false)
+            let outcome = asked.unwrap_or_else(|_| {
+                self.settle(Err(CallError::Unknown("no controller answered in time".into())))
+            });
+            (outcome, false)
         };
         let held = self.env.clock.now().since(begun).min(ask.wait);
         AskResult { outcome, held, is_told }
@@ -158,16 +166,14 @@ impl Client {
                     }
                     outcome = Some(answer);
                 }
-                Some((server, connection, answer)) = others.next() => {
-                    if is_final(&answer) {
-                        self.live = connection.map(Arc::new);
-                        put_first(&mut self.servers, &server);
-                        return answer.map_err(CallError::into_fault);
+                Some(other) = others.next() => {
+                    if is_final(&other.answer) {
+                        return self.switch_to(other).map_err(CallError::into_fault);
                     }
-                    if matches!(answer, Err(CallError::Fault(_))) {
-                        told = Some((server, connection, answer));
+                    if matches!(other.answer, Err(CallError::Fault(_))) {
+                        told = Some(other);
                     }
-                    // Someone is there and cannot answer yet: the silent one need not be awaited.
+                    // A controller is up but cannot answer yet: do not wait for the silent one.
                     if others.is_empty() && told.is_some() {
                         break;
                     }
@@ -175,34 +181,38 @@ impl Client {
                 else => break,
             }
         }
-        if let Some((server, connection, answer)) = told {
-            self.live = connection.map(Arc::new);
-            put_first(&mut self.servers, &server);
-            return self.settle(answer);
-        }
-        let silent = || Err(CallError::Unknown("no controller answered".into()));
-        self.settle(outcome.unwrap_or_else(silent))
+        let answer = match told {
+            Some(other) => self.switch_to(other),
+            None => {
+                outcome.unwrap_or_else(|| Err(CallError::Unknown("no controller answered".into())))
+            }
+        };
+        self.settle(answer)
     }
 
-    /// Asks a controller over a connection of its own: one that was started again does not know
-    /// the old one.
-    async fn ask_anew(
-        &self,
-        server: String,
-        ask: &Ask,
-        span: Millis,
-    ) -> (String, Option<OpenConnection>, Result<Bytes, CallError>) {
+    /// Makes the controller that responded the preferred one, and returns its response.
+    fn switch_to(&mut self, other: HedgedResult) -> Result<Bytes, CallError> {
+        self.live = other.connection.map(Arc::new);
+        put_first(&mut self.servers, &other.server);
+        other.answer
+    }
+
+    /// Sends the request over a new connection: a restarted controller does not know the old one.
+    async fn ask_anew(&self, server: String, ask: &Ask, span: Millis) -> HedgedResult {
         match self.dial_one(&server).await {
             Ok(connection) => {
                 let connection = OpenConnection(connection);
                 let answer = call(&connection.0, ask, span).await;
-                (server, Some(connection), answer)
+                HedgedResult { server, connection: Some(connection), answer }
             }
-            Err(fault) => (server, None, Err(CallError::Unreachable(fault.message))),
+            Err(fault) => {
+                let answer = Err(CallError::Unreachable(fault.message));
+                HedgedResult { server, connection: None, answer }
+            }
         }
     }
 
-    /// Asks the leader next that a controller names, also one that the context does not know.
+    /// If a fault names a leader that the context does not list, tries that leader next.
     fn follow_leader(&mut self, fault: &Fault) {
         let named =
             fault.hint.strip_prefix("leader=").filter(|_| fault.code == FaultCode::NotLeader);
@@ -215,12 +225,12 @@ impl Client {
         }
     }
 
-    /// Goes on with another controller if this one was no help.
+    /// Switches to another controller if this one could not answer.
     fn settle(&mut self, outcome: Result<Bytes, CallError>) -> Result<Bytes, Fault> {
         self.is_told = matches!(outcome, Err(CallError::Fault(_)));
         outcome.map_err(|error| {
             let is_over = match &error {
-                // The only controller there is knows best when it will know more.
+                // With only one controller, retry on the same connection.
                 CallError::Fault(fault) => fault.code.is_retryable() && self.servers.len() > 1,
                 CallError::Unreachable(_) | CallError::Unknown(_) => true,
             };
@@ -239,7 +249,7 @@ async fn call(connection: &Connection, ask: &Ask, span: Millis) -> Result<Bytes,
     connection.call_with(ask.method, ask.body.clone(), options).await
 }
 
-/// True for what no other controller would say otherwise.
+/// True if no other controller would respond differently.
 fn is_final(outcome: &Result<Bytes, CallError>) -> bool {
     match outcome {
         Ok(_) => true,

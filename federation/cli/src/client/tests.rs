@@ -9,12 +9,12 @@ use specs::wire::client::{Empty, NodeDrain};
 
 use super::*;
 
-/// A controller that answers as it was told to, and from then on as at last.
+/// A controller that returns scripted responses, and then repeats the last.
 struct Scripted {
     answers: Mutex<VecDeque<Result<Bytes, FaultCode>>>,
     calls: Mutex<Vec<CallId>>,
     env: Env,
-    /// How long it holds back each answer.
+    /// The delay of each response.
     hold: Millis,
 }
 
@@ -49,12 +49,12 @@ impl Site {
         Self { env, authority, name, running: Vec::new() }
     }
 
-    /// One more controller; returns where it listens.
+    /// Starts another controller, and returns its address.
     fn run(&mut self, answers: Vec<Result<Bytes, FaultCode>>) -> String {
         self.run_slow(answers, Millis::ZERO)
     }
 
-    /// The same, with answers that are held back.
+    /// Like [`Site::run`], with delayed responses.
     fn run_slow(&mut self, answers: Vec<Result<Bytes, FaultCode>>, hold: Millis) -> String {
         let id = ControllerId(u64::try_from(self.running.len()).unwrap() + 1);
         let own = Identity::Controller { site: self.name.clone(), id };
@@ -98,7 +98,7 @@ const LONG: Millis = Millis(60_000);
 const SHORT: Millis = Millis(3_000);
 
 #[tokio::test]
-async fn a_request_that_is_repeated_keeps_its_id() {
+async fn a_retried_request_reuses_its_id() {
     let mut site = Site::new();
     let first = site.run(vec![Err(FaultCode::NotLeader)]);
     let second = site.run(vec![Err(FaultCode::Busy), Ok(Bytes::new())]);
@@ -110,7 +110,7 @@ async fn a_request_that_is_repeated_keeps_its_id() {
 }
 
 #[tokio::test]
-async fn a_change_that_nobody_confirms_is_of_unknown_outcome() {
+async fn an_unconfirmed_change_has_an_unknown_outcome() {
     let mut site = Site::new();
     let server = site.run(vec![Err(FaultCode::OutcomeUnknown), Err(FaultCode::NotLeader)]);
     let mut client = site.client(vec![server], SHORT);
@@ -119,7 +119,7 @@ async fn a_change_that_nobody_confirms_is_of_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_question_that_nobody_answers_may_be_asked_again() {
+async fn an_unanswered_read_is_safe_to_repeat() {
     let mut site = Site::new();
     let server = site.run(vec![Err(FaultCode::OutcomeUnknown)]);
     let mut client = site.client(vec![server], SHORT);
@@ -138,7 +138,7 @@ async fn a_refusal_is_final() {
 }
 
 #[tokio::test]
-async fn a_controller_that_is_down_is_passed_over() {
+async fn a_controller_that_is_down_is_skipped() {
     let mut site = Site::new();
     let up = site.run(vec![Ok(Bytes::new())]);
     let silent = site.env.sockets.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -148,7 +148,7 @@ async fn a_controller_that_is_down_is_passed_over() {
 }
 
 #[tokio::test]
-async fn what_a_controller_answered_outweighs_the_silence_of_another() {
+async fn a_returned_fault_is_preferred_to_a_timeout() {
     let mut site = Site::new();
     let unled = site.run(vec![Err(FaultCode::NotLeader)]);
     let lost = site.run(vec![Err(FaultCode::OutcomeUnknown)]);
@@ -160,7 +160,7 @@ async fn what_a_controller_answered_outweighs_the_silence_of_another() {
 }
 
 #[tokio::test]
-async fn the_others_are_asked_while_one_is_silent() {
+async fn a_request_is_hedged_while_a_controller_is_silent() {
     let mut site = Site::new();
     let silent = site.run_slow(vec![Ok(Bytes::new())], Millis(60_000));
     let other = site.run(vec![Ok(Bytes::new())]);
@@ -174,7 +174,7 @@ async fn the_others_are_asked_while_one_is_silent() {
 }
 
 #[tokio::test]
-async fn the_time_that_answers_are_held_back_is_not_taken_from_the_next_try() {
+async fn a_long_poll_does_not_use_up_the_timeout() {
     let mut site = Site::new();
     let hold = SHORT;
     let busy = vec![Err(FaultCode::Busy), Err(FaultCode::Busy), Ok(Bytes::new())];

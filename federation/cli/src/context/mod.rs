@@ -31,10 +31,10 @@ use crate::output::{Item, Listed, Mood, joined, note};
 
 /// Largest configuration that is read, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
-/// How long a command tries to get its answer if nothing else is said.
+/// The default of `--timeout`.
 pub(crate) const BUDGET: Millis = Millis(15_000);
 
-/// All that the file says.
+/// The contents of the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
@@ -45,11 +45,11 @@ pub(crate) struct Config {
     pub(crate) contexts: BTreeMap<String, Context>,
 }
 
-/// A site as one user reaches it.
+/// How one user connects to one site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
-    /// `host:port` of controllers; any of them will do.
+    /// `host:port` of controllers. Any one of them is enough.
     pub(crate) servers: Vec<String>,
     /// A directory with the user's certificate chain, `<user>.pem`, and key, `<user>.key`. The
     /// chain ends at the site's authority, and only that is trusted.
@@ -58,7 +58,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// The context of the administrator whose credentials lie in a new controller's directory.
+    /// The context of the administrator, with credentials in a new controller's directory.
     pub(crate) fn of_admin(addresses: &str, credentials: &Path) -> Self {
         Self {
             servers: each_address(addresses).map(str::to_owned).collect(),
@@ -68,7 +68,7 @@ impl Context {
     }
 }
 
-/// Where the configuration is: what was said, or the usual place.
+/// The path of the configuration file: the explicit one, or the default.
 pub(crate) fn path(
     said: Option<&Path>,
     config_home: Option<PathBuf>,
@@ -124,43 +124,49 @@ impl Config {
         })
     }
 
-    /// Changes the file: nobody else changes it at the same time, and a crash leaves the old one
-    /// or the new one.
+    /// Edits the file under a lock. A crash leaves either the old or the new contents.
     pub(crate) fn change(path: &Path, edit: impl FnOnce(&mut Self)) -> Outcome<()> {
-        let failed = |error: io::Error| Failure::file("write", path, &error);
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).map_err(failed)?;
-        }
-        let lock = beside(path, ".lock");
-        let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(lock);
-        let lock = lock.map_err(failed)?;
-        lock.lock().map_err(failed)?;
+        let _lock = lock(path).map_err(|error| Failure::file("write", path, &error))?;
         let mut config = Self::load(path)?;
         edit(&mut config);
         let text = toml::to_string(&config)
             .map_err(|error| Failure::new(FaultCode::Internal, error.to_string()))?;
-        replace(path, text.as_bytes()).map_err(failed)
+        replace(path, text.as_bytes()).map_err(|error| Failure::file("write", path, &error))
     }
 
     /// The context that a command uses, by name.
     pub(crate) fn pick(&self, named: Option<&str>) -> Outcome<(&str, &Context)> {
-        let known = || match self.contexts.len() {
-            0 => "make one with `federation init`".to_owned(),
-            _ => format!("known: {}", joined(&self.contexts.keys().collect::<Vec<_>>())),
-        };
         let Some(name) = named.or(self.current.as_deref()) else {
-            return Err(Failure::usage("no context is chosen").with_hint(known()));
+            return Err(Failure::usage("no context is chosen").with_hint(self.known_hint()));
         };
         let found = self.contexts.get_key_value(name).ok_or_else(|| {
             let message = format!("there is no context `{name}`");
             let hint = match closest(name, self.contexts.keys().map(String::as_str)) {
-                Some(close) => format!("did you mean `{close}`? ({})", known()),
-                None => known(),
+                Some(close) => format!("did you mean `{close}`? ({})", self.known_hint()),
+                None => self.known_hint(),
             };
             Failure::new(FaultCode::NotFound, message).with_hint(hint)
         })?;
         Ok((found.0, found.1))
     }
+
+    fn known_hint(&self) -> String {
+        if self.contexts.is_empty() {
+            return "make one with `federation init`".to_owned();
+        }
+        format!("known: {}", joined(&self.contexts.keys().collect::<Vec<_>>()))
+    }
+}
+
+/// Locks the configuration at `path` until the returned file is dropped.
+fn lock(path: &Path) -> io::Result<File> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let file =
+        OpenOptions::new().create(true).append(true).mode(0o600).open(beside(path, ".lock"))?;
+    file.lock()?;
+    Ok(file)
 }
 
 fn beside(path: &Path, ending: &str) -> PathBuf {
@@ -184,7 +190,7 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// The site to ask, and the user to ask as.
+/// Resolves the selected context and the global options to a connection target.
 pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Target> {
     let (name, context) = config.pick(global.context.as_deref())?;
     let credentials =
@@ -202,7 +208,7 @@ pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Tar
         return Err(failure.with_hint("name one with --server HOST:PORT"));
     }
     let budget = global.timeout.unwrap_or(BUDGET);
-    // Beside the credentials: who may read those may know where the site is.
+    // Stored with the credentials, so that the same users can read it.
     let names = Some(context.credentials.join("addresses"));
     let servers = servers.clone();
     let is_stale = global.stale;
@@ -216,7 +222,7 @@ fn check_servers(servers: &[String]) -> Outcome<()> {
     checked.map_err(|error| Failure::usage(error.to_string()).with_hint(address::HINT))
 }
 
-/// Keeps a renewed certificate where the context's is. Contexts may lie where nobody can write.
+/// Saves a renewed certificate in the context. Errors are ignored: a context may be read-only.
 pub(crate) fn keep(app: &App, renewed: &Credentials) {
     let config = app.config_path().and_then(|path| Config::load(&path));
     let Ok(config) = config else { return };
@@ -225,13 +231,13 @@ pub(crate) fn keep(app: &App, renewed: &Credentials) {
     }
 }
 
-/// Where the credentials of a context are kept that belong to no controller's directory.
+/// The directory for a context's credentials, outside of any controller's directory.
 fn own_credentials(config: &Path, name: &str) -> PathBuf {
     beside(config, ".credentials").join(name)
 }
 
-/// What a context needs must not end with the directory of a controller, where earlier releases left it.
-/// That it cannot be written elsewhere keeps no command from its work.
+/// Copies credentials out of controller directories, where earlier releases left them. Errors are
+/// ignored, so that they do not fail the command.
 pub(crate) fn keep_all_apart(app: &App) {
     let Ok(path) = app.config_path() else { return };
     let Ok(config) = Config::load(&path) else { return };
@@ -243,8 +249,8 @@ pub(crate) fn keep_all_apart(app: &App) {
     }
 }
 
-/// Copies the credentials of contexts that lie in a controller's directory, since that may be removed.
-/// Tells which contexts those were.
+/// Copies the credentials that are stored below `dirs` to the configuration's directory, because a
+/// controller's directory may be removed. Returns the names of the contexts that changed.
 pub(crate) fn keep_apart(env: &Env, path: &Path, dirs: &[PathBuf]) -> Outcome<Vec<String>> {
     let config = Config::load(path)?;
     let mut moved = Vec::new();
@@ -276,13 +282,13 @@ fn save(credentials: &Credentials, to: &Path, user: &str) -> Outcome<()> {
     saved.map_err(|error| Failure::new(FaultCode::Internal, chain(&error)))
 }
 
-/// Makes an administrator with what a controller's directory holds.
+/// Issues administrator credentials from the authority in a controller's directory.
 fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     let path = app.config_path()?;
     let admin = federation_controller::new_admin(app.env(), dir).map_err(refused)?;
     let name = name.unwrap_or_else(|| admin.site.to_string());
     let known = Config::load(&path)?.contexts.get(&name).cloned();
-    // The controller of that directory may be none any more.
+    // Keep the known servers: the controller of that directory may no longer be a member.
     let mut servers: Vec<String> = known.iter().flat_map(|it| it.servers.clone()).collect();
     let own = known.and_then(|it| Credentials::load(app.env(), &it.credentials, &it.user).ok());
     if own.is_some_and(|own| own.ca() != admin.credentials.ca()) {
@@ -305,7 +311,7 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Makes a context, or replaces one of that name; it becomes the current one if there is none.
+/// Creates or replaces a context. It becomes the current one if there is none.
 pub(crate) fn remember(path: &Path, name: &str, context: Context) -> Outcome<()> {
     Config::change(path, |config| {
         config.contexts.insert(name.to_owned(), context);
@@ -413,12 +419,15 @@ struct ContextRow {
 }
 
 fn rows(config: &Config) -> Vec<ContextRow> {
-    let row = |(name, context): (&String, &Context)| ContextRow {
-        name: name.clone(),
-        is_current: config.current.as_ref() == Some(name),
-        context: context.clone(),
-    };
-    config.contexts.iter().map(row).collect()
+    config
+        .contexts
+        .iter()
+        .map(|(name, context)| ContextRow {
+            name: name.clone(),
+            is_current: config.current.as_ref() == Some(name),
+            context: context.clone(),
+        })
+        .collect()
 }
 
 impl Listed for ContextRow {
@@ -496,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_made_at_the_same_time_are_all_kept() {
+    fn concurrent_changes_are_all_stored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
         std::thread::scope(|scope| {
@@ -509,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_can_read_it() {
+    fn only_the_owner_can_read_the_file() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
@@ -518,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_place_is_below_the_config_home() {
+    fn the_default_path_is_below_the_config_home() {
         let at = |said: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
             path(said.map(Path::new), config_home.map(Into::into), home.map(Into::into))
         };

@@ -1,5 +1,5 @@
-//! The certificate of the context in use: made new when half of its life is over, also a while after its
-//! end, by the first command that asks the site.
+//! Renews the certificate of the current context. The first command that connects to the site does
+//! so once half of the lifetime has passed, and also for a while after expiry.
 
 use fabric_quic::renew::{ask_late, is_due};
 use specs::unit::Millis;
@@ -9,7 +9,7 @@ use crate::args::Command;
 use crate::context;
 use crate::output::note;
 
-/// How long a command may be held up by it: while the certificate is still good, and without one.
+/// How long a renewal may delay a command, before and after the certificate expires.
 const EARLY_SPAN: Millis = Millis(2_000);
 const LATE_SPAN: Millis = Millis(10_000);
 
@@ -45,8 +45,8 @@ pub(crate) fn asks_a_site(command: &Command) -> bool {
     }
 }
 
-/// What does not work here keeps no command from its work: as long as the certificate is good all goes on,
-/// and where it cannot be kept this command uses the new one all the same.
+/// A failed renewal does not fail the command: the old certificate works until it expires. If the
+/// new certificate cannot be saved, this command still uses it.
 pub(crate) async fn tend(app: &App) {
     let Ok(target) = app.target() else { return };
     let env = app.env();

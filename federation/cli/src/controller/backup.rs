@@ -23,16 +23,16 @@ use crate::error::{Failure, Outcome, note_change};
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, moment, moment_ms, note};
 
-/// How often a backup is begun again when its controller goes away.
+/// How many times a backup is attempted if its controller becomes unavailable.
 const TRIES: u32 = 3;
-/// How long a controller of before may take to say that it is there.
+/// How long to wait for a response from a controller that the backup lists.
 const PROBE_SPAN: Millis = Millis(2_000);
 
-/// How the names of repeated backups end.
+/// The file name suffix of backups in a directory.
 const ENDING: &str = ".spillway-backup";
-/// The format of the time in the name of a backup.
+/// The length of the timestamp in the name of a backup.
 const TIME_LENGTH: usize = "2026-12-20T143000.000Z".len();
-/// More often is a slip of the pen, and pushes out all that is older.
+/// A shorter interval is probably a typo, and would rotate out all older backups.
 const EVERY_MIN: Millis = Millis(1_000);
 /// How many backups `--every` keeps without `--keep`.
 const KEEP_DEFAULT: u32 = 28;
@@ -82,7 +82,7 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
     output::line(&file.display().to_string(), "\n")
 }
 
-/// Writes backups into a directory until it is told to end, and keeps the newest.
+/// Writes backups into a directory until interrupted, and retains the newest.
 async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> {
     if every < EVERY_MIN {
         return Err(Failure::usage(format!("--every is {} at least", output::span(EVERY_MIN))));
@@ -97,7 +97,7 @@ async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> 
                     note(&format!("{}: {bytes} bytes", file.display()));
                     thin_out(&file, &site, keep);
                 }
-                // The next one may come about.
+                // The next backup may succeed.
                 Err(failure) => note(&format!("no backup: {}", failure.message())),
             }
             let spent = app.env().clock.now().since(begun);
@@ -169,7 +169,7 @@ async fn write(
     }
 }
 
-/// True if the state is no longer held where it was.
+/// True if the controller no longer holds the state that was being read.
 fn is_gone(failure: &Failure) -> bool {
     failure.code().is_some_and(|code| code.is_retryable() || code == FaultCode::NotFound)
 }
@@ -300,7 +300,8 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     output::line(&controller.to_string(), "\n")
 }
 
-/// Two groups of one site would give the same GPUs out twice.
+/// Checks that the old controllers are gone. Two Raft groups of one site would allocate the same
+/// GPUs twice.
 async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Outcome<()> {
     let servers = pending.old_addresses();
     let credentials = pending.credentials(app.env()).map_err(refused)?;
@@ -312,19 +313,16 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
         names: None,
     };
     let client = Client::new(app.env(), target)?;
-    let ask = |server: &String| {
-        let client = &client;
-        let server = server.clone();
-        async move {
-            let method = Method::ControllerStatus;
-            let asked = client.ask_at::<ControllerStatus>(&server, method, &Empty {}, PROBE_SPAN);
-            asked.await.ok().map(|status| (status.id, server))
-        }
-    };
-    let found = futures::future::join_all(servers.iter().map(ask)).await;
+    let statuses = servers.iter().map(|server| {
+        client.ask_at::<ControllerStatus>(server, Method::ControllerStatus, &Empty {}, PROBE_SPAN)
+    });
+    let statuses = futures::future::join_all(statuses).await;
     client.close().await;
-    let alive: Vec<String> =
-        found.into_iter().flatten().map(|(id, server)| format!("{id} at {server}")).collect();
+    let alive: Vec<String> = servers
+        .iter()
+        .zip(statuses)
+        .filter_map(|(server, status)| Some(format!("{} at {server}", status.ok()?.id)))
+        .collect();
     if alive.is_empty() {
         note("no controller of before answers; be sure that none can come back");
         return Ok(());
@@ -436,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn only_backups_of_the_same_site_make_room() {
+    fn only_backups_of_the_same_site_are_rotated() {
         let name = |site: &str| format!("{site}-2026-12-20T143000.000Z{ENDING}");
         assert!(is_of(&name("berlin"), "berlin") && is_of(&name("berlin-2"), "berlin-2"));
         assert!(!is_of(&name("berlin-2"), "berlin") && !is_of(&name("giga"), "berlin"));

@@ -1,4 +1,4 @@
-//! `federation doctor`: what is wrong, and what to do. Changes nothing.
+//! `federation doctor`: diagnoses problems and suggests remedies. Changes nothing.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,20 +14,20 @@ use specs::wire::method::Method;
 
 use crate::app::App;
 use crate::client::Stale;
-use crate::controller::{ControllerRow, survey};
+use crate::controller::{ControllerRow, Survey, survey};
 use crate::error::{Failure, Outcome};
 use crate::node::{self, heard};
 use crate::options::{Format, FormatArgs};
 use crate::output::{Item, Listed, Mood, joined, note, span};
 use crate::site::{is_unreached, recovery};
 
-/// A controller that lacks more entries than this is slow or was away.
+/// A controller that lags by more entries than this is slow or was down.
 const LAG_GOOD: u64 = 1_000;
-/// Clocks that differ by more confuse people; nothing else depends on it.
+/// A larger clock skew confuses people. Nothing else depends on it.
 const CLOCKS_GOOD_MILLIS: u64 = 5_000;
-/// A disk that lasts less long is somebody's work this week.
+/// A disk that will be full sooner needs attention.
 const DISK_GOOD: Millis = Millis(14 * 86_400_000);
-/// An operator who makes backups makes them at least as often.
+/// An older backup causes a warning.
 const BACKUP_GOOD: Millis = Millis(7 * 86_400_000);
 /// The check that reports the recovery of this site from a restore.
 const RECOVERY: &str = "recovery";
@@ -39,7 +39,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
     }
     if args.dirs.is_empty() || args.online {
         match survey(app).await {
-            Ok((rows, _, stale)) => {
+            Ok(Survey { rows, stale, .. }) => {
                 found.extend(group(app, &rows, stale));
                 found.extend(health(app).await);
                 found.extend(node::examine(app).await);
@@ -74,7 +74,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
     Ok(())
 }
 
-/// What is known of GPUs; nothing of a site whose controllers know nothing of limits.
+/// Checks GPU health. Reports nothing if the controllers do not support health limits.
 async fn health(app: &App) -> Vec<Finding> {
     let mut to = Findings::of("site");
     let Ok(mut client) = app.client() else { return Vec::new() };
@@ -95,7 +95,7 @@ async fn health(app: &App) -> Vec<Finding> {
     to.found
 }
 
-/// Whether this site, its peers and its nodes understand each other.
+/// Checks the communication between this site, its peers and its nodes.
 async fn exchanges(app: &App) -> Vec<Finding> {
     let mut to = Findings::of("site");
     let Ok(mut client) = app.client() else { return Vec::new() };
@@ -162,11 +162,15 @@ fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding
     found
 }
 
+/// The statuses of the controllers that responded.
+fn statuses(rows: &[ControllerRow]) -> impl Iterator<Item = &ControllerStatus> {
+    rows.iter().filter_map(|row| row.status.as_ref())
+}
+
 fn leader(to: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>) {
-    let said = || rows.iter().filter_map(|row| row.status.as_ref());
-    let term = said().map(|status| status.term).max().unwrap_or(0);
+    let term = statuses(rows).map(|status| status.term).max().unwrap_or(0);
     let leaders: BTreeSet<ControllerId> =
-        said().filter(|it| it.term == term).filter_map(|it| it.leader).collect();
+        statuses(rows).filter(|it| it.term == term).filter_map(|it| it.leader).collect();
     let name = "leader";
     match (stale, leaders.len()) {
         (Some(stale), _) => {
@@ -180,7 +184,7 @@ fn leader(to: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>) {
         }
         (None, _) => to.ok(name, format!("{} in term {term}", joined(&Vec::from_iter(&leaders)))),
     }
-    let behind: Vec<String> = said()
+    let behind: Vec<String> = statuses(rows)
         .filter(|status| status.term != term)
         .map(|status| format!("{} in {}", status.id, status.term))
         .collect();
@@ -224,13 +228,12 @@ fn majority(to: &mut Findings, rows: &[ControllerRow]) {
 }
 
 fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
-    let said = || rows.iter().filter_map(|row| row.status.as_ref());
-    let sites: BTreeSet<_> = said().map(|status| &status.site).collect();
+    let sites: BTreeSet<_> = statuses(rows).map(|status| &status.site).collect();
     if sites.len() > 1 {
         let detail = format!("controllers of several sites answer: {sites:?}");
         to.bad("site", detail, "check which directory runs at which address");
     }
-    let versions: BTreeSet<&str> = said().map(|status| status.version.as_str()).collect();
+    let versions: BTreeSet<&str> = statuses(rows).map(|status| status.version.as_str()).collect();
     match versions.len() {
         0 | 1 => to.ok("versions", joined(&Vec::from_iter(versions))),
         _ => {
@@ -238,7 +241,7 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
             to.warn("versions", detail, "finish the upgrade");
         }
     }
-    let newest = said().max_by_key(|status| status.revision);
+    let newest = statuses(rows).max_by_key(|status| status.revision);
     if let Some(newest) = newest {
         let agreed: BTreeSet<_> = newest.agreed.iter().copied().collect();
         let members: BTreeSet<_> = newest.members.iter().map(|it| it.id).collect();
@@ -253,17 +256,17 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
             to.ok("members", format!("{}, as agreed", members.len()));
         }
     }
-    let first = said().map(|it| it.at).min();
-    let last = said().map(|it| it.at).max().unwrap_or_default();
+    let first = statuses(rows).map(|it| it.at).min();
+    let last = statuses(rows).map(|it| it.at).max().unwrap_or_default();
     let apart = last.minus(first.unwrap_or_default()).0;
-    // They were asked at the same time, as far as that goes.
+    // The requests were sent at about the same time.
     if apart > CLOCKS_GOOD_MILLIS {
         let detail = format!("they differ by {apart} ms");
         to.warn("clocks", detail, "only people and tokens are confused by it; check NTP");
     } else {
         to.ok("clocks", format!("within {apart} ms"));
     }
-    if said().any(|status| status.recovering) {
+    if statuses(rows).any(|status| status.recovering) {
         let detail = "the site was restored from a backup, and places nothing yet";
         let advice = "wait for a node lease and a loan term together, as `federation site set` shows them: what ran before \
                       must surely have ended";
@@ -271,13 +274,12 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
     }
 }
 
-/// Each controller knows of those that were read from it.
+/// A controller knows only the backups that were read from it.
 fn backup(to: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
-    let said = || rows.iter().filter_map(|row| row.status.as_ref());
-    let newest = said().max_by_key(|status| status.backup_at);
+    let newest = statuses(rows).max_by_key(|status| status.backup_at);
     let last = newest.map(|status| status.backup_at).unwrap_or_default();
     let disk = newest.map(|status| status.backup_disk.as_str()).filter(|disk| !disk.is_empty());
-    let beside: Vec<ControllerId> = said()
+    let beside: Vec<ControllerId> = statuses(rows)
         .filter(|status| Some(status.disk.as_str()) == disk)
         .map(|status| status.id)
         .collect();
@@ -301,7 +303,7 @@ fn controller(to: &mut Findings, row: &ControllerRow, now: Timestamp, can_agree:
     let address = &row.view.address;
     let Some(status) = &row.status else {
         let detail = format!("{address} does not answer");
-        // To take in another one, the site has to agree on it.
+        // Replacing a controller requires a quorum.
         let advice = if can_agree {
             format!("run it, or `federation controller replace {} …`", row.view.id)
         } else {
@@ -477,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn the_margin_of_a_majority_is_told() {
+    fn the_majority_check_reports_the_margin() {
         let three = |alive: [bool; 3]| [row(1, alive[0]), row(2, alive[1]), row(3, alive[2])];
         let said = |alive| level(&three(alive), "majority", majority);
         assert_eq!(said([true, true, true]), Level::Ok);

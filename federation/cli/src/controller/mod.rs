@@ -33,9 +33,9 @@ use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, note};
 
-/// How long a listing of the controllers looks for a leader before it does without.
+/// How long a listing of the controllers waits for a leader before it accepts stale data.
 const LEADER_SPAN: Millis = Millis(4_000);
-/// How long a controller may take to say how it is.
+/// How long a controller may take to report its status.
 const STATUS_SPAN: Millis = Millis(1_500);
 
 /// `federation init`.
@@ -93,7 +93,7 @@ pub(crate) fn how_to_run(dir: &Path) -> String {
     }
 }
 
-/// Founding a second site of a name must not lose the way to the first.
+/// Refuses to overwrite the context of an existing site with the same name.
 fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
     let config = Config::load(path)?;
     match config.contexts.get(name) {
@@ -115,16 +115,13 @@ pub(crate) async fn serve(app: &App, args: ServeArgs) -> Outcome<()> {
         return output::line(&summary.map_err(refused)?, "\n");
     }
     abort_on_panic();
-    let failed = |error: std::io::Error| {
-        Failure::new(FaultCode::Internal, format!("cannot wait for signals: {error}"))
-    };
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
+    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
     let running: Arc<OnceLock<Reload>> = Arc::default();
     let reload = running.clone();
-    // Of a terminal that is gone it tells the end; of a daemon's operator, that the log was moved away, or its
-    // configuration changed.
+    // On a terminal, SIGHUP means that the terminal has closed, and stops the controller. For a
+    // daemon it means that the log was rotated or the configuration has changed.
     let log = app.log().filter(|_| !app.terminal().is_stderr).cloned();
     let shutdown = async move {
         loop {
@@ -141,18 +138,26 @@ pub(crate) async fn serve(app: &App, args: ServeArgs) -> Outcome<()> {
             }
         }
     };
-    let ready = |up: &Ready| {
-        let _ = running.set(up.reload.clone());
-        let address = up.address;
-        let metrics = up.metrics;
-        tracing::info!(site = %up.site, id = %up.id, %address, %metrics, "ready");
-        let status = format!("controller {} of {} at {address}", up.id, up.site);
-        systemd::ready(app.env(), &status);
-    };
     let cut_log = if args.accept_cut_log { CutLog::Accept } else { CutLog::Abstain };
-    let served =
-        federation_controller::serve(app.env().clone(), &args.dir, cut_log, ready, shutdown);
+    let served = federation_controller::serve(
+        app.env().clone(),
+        &args.dir,
+        cut_log,
+        |up: &Ready| {
+            let _ = running.set(up.reload.clone());
+            announce_ready(app, up);
+        },
+        shutdown,
+    );
     Box::pin(served).await.map_err(refused)
+}
+
+fn announce_ready(app: &App, up: &Ready) {
+    let address = up.address;
+    let metrics = up.metrics;
+    tracing::info!(site = %up.site, id = %up.id, %address, %metrics, "ready");
+    let status = format!("controller {} of {} at {address}", up.id, up.site);
+    systemd::ready(app.env(), &status);
 }
 
 pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
@@ -170,8 +175,8 @@ pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
 }
 
 async fn list(app: &App, output: Output) -> Outcome<()> {
-    let (rows, revision, stale) = survey(app).await?;
-    // Somebody else may have added them. That the context cannot be written is no fault of the listing.
+    let Survey { rows, revision, stale } = survey(app).await?;
+    // Another user may have added controllers. A read-only context must not fail the listing.
     if stale.is_none() && app.global().server.is_empty() {
         let addresses: Vec<String> = rows.iter().map(|row| row.view.address.clone()).collect();
         let _ = add_servers(app, &addresses);
@@ -179,9 +184,16 @@ async fn list(app: &App, output: Output) -> Outcome<()> {
     output.as_of(stale).list(&rows, Some(revision))
 }
 
-/// What the leader knows of its members, or, if there is none, what any controller does; and what
-/// each of them says of itself.
-pub(crate) async fn survey(app: &App) -> Outcome<(Vec<ControllerRow>, Revision, Option<Stale>)> {
+/// The controllers of a site, each with its own status.
+pub(crate) struct Survey {
+    pub(crate) rows: Vec<ControllerRow>,
+    pub(crate) revision: Revision,
+    pub(crate) stale: Option<Stale>,
+}
+
+/// Reads the members from the leader, or from any controller if there is no leader. Then requests
+/// the status of each member.
+pub(crate) async fn survey(app: &App) -> Outcome<Survey> {
     let mut client = app.hasty_client(LEADER_SPAN)?;
     let views: ControllerViews = match client.read(Method::ControllerList, &Empty {}).await {
         Ok(views) => views,
@@ -191,29 +203,23 @@ pub(crate) async fn survey(app: &App) -> Outcome<(Vec<ControllerRow>, Revision, 
         }
         Err(failure) => return Err(failure),
     };
-    let ask = |view: &ControllerView| {
-        let client = &client;
-        let address = view.address.clone();
-        async move {
-            let method = Method::ControllerStatus;
-            let span = STATUS_SPAN;
-            client.ask_at::<ControllerStatus>(&address, method, &Empty {}, span).await
-        }
-    };
-    let asked = futures::future::join_all(views.controllers.iter().map(ask)).await;
+    let statuses = views.controllers.iter().map(|view| {
+        let method = Method::ControllerStatus;
+        client.ask_at::<ControllerStatus>(&view.address, method, &Empty {}, STATUS_SPAN)
+    });
+    let statuses = futures::future::join_all(statuses).await;
     let stale = client.close().await;
-    let said: Vec<Option<ControllerStatus>> = asked.into_iter().map(Result::ok).collect();
-    let last = said.iter().flatten().map(|status| status.last_log).max().unwrap_or(0);
+    let last = statuses.iter().flatten().map(|status| status.last_log).max().unwrap_or(0);
     let last = last.max(views.last_log);
-    let row = |(view, status): (ControllerView, Option<ControllerStatus>)| {
+    let mut rows = Vec::new();
+    for (view, status) in views.controllers.into_iter().zip(statuses) {
         // Another process may have the address.
-        let status = status.filter(|status| status.id == view.id);
-        let has = status.as_ref().map_or(view.matched, |status| status.last_log);
-        let lag = (status.is_some() || view.matched > 0).then(|| last.saturating_sub(has));
-        ControllerRow { view, status, lag }
-    };
-    let rows = views.controllers.into_iter().zip(said).map(row).collect();
-    Ok((rows, views.revision, stale))
+        let status = status.ok().filter(|status| status.id == view.id);
+        let stored = status.as_ref().map_or(view.matched, |status| status.last_log);
+        let lag = (status.is_some() || view.matched > 0).then(|| last.saturating_sub(stored));
+        rows.push(ControllerRow { view, status, lag });
+    }
+    Ok(Survey { rows, revision: views.revision, stale })
 }
 
 /// True if the site may have no leader at present.
@@ -235,7 +241,7 @@ async fn add(
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
     let is_repeated = resume_pending(&mut client, &dir, &address).await?;
-    // A member that the site knows but whose directory cannot be written would be in the way.
+    // Write the directory first, so that the site does not register a member that cannot start.
     let joining = federation_controller::prepare_member(env, &dir, listen, advertise);
     let Joining { key, request } = joining.map_err(refused)?;
     let csr = Blob(key.csr().to_vec());
@@ -308,7 +314,7 @@ fn after_failed_add(failure: Failure, dir: &Path, is_repeated: bool) -> Failure 
     failure
 }
 
-/// The context that was asked through learns of more controllers.
+/// Adds controller addresses to the current context.
 fn add_servers(app: &App, addresses: &[String]) -> Outcome<()> {
     let path = app.config_path()?;
     let known = Config::load(&path)?;
@@ -384,7 +390,7 @@ pub(crate) fn refused(error: ControllerError) -> Failure {
 }
 
 impl TermsArgs {
-    /// The terms that were named.
+    /// The terms that were set on the command line.
     pub(crate) fn changes(&self) -> TermsChange {
         TermsChange {
             node_lease: self.node_lease,
@@ -399,12 +405,12 @@ impl TermsArgs {
     }
 }
 
-/// A controller as others see it, and as it sees itself.
+/// A controller's membership record and its own status.
 pub(crate) struct ControllerRow {
     pub(crate) view: ControllerView,
-    /// None if it did not answer.
+    /// `None` if it did not respond.
     pub(crate) status: Option<ControllerStatus>,
-    /// Entries that it lacks; none if nobody knows.
+    /// The number of log entries that it lacks. `None` if unknown.
     pub(crate) lag: Option<u64>,
 }
 
@@ -611,15 +617,16 @@ fn parse_trust(text: &str) -> Result<Trust, String> {
     })
 }
 
-/// A rule of lending: `b200=8`, `b200=8:2`, `all=16`.
+/// Parses a lending rule: `b200=8`, `b200=8:2`, `all=16`.
 pub(crate) fn parse_lend(text: &str) -> Result<LendRule, String> {
-    let wrong = || "write it as `b200=8`, `b200=8:2` or `all=16`".to_owned();
-    let (class, numbers) = text.split_once('=').ok_or_else(wrong)?;
+    const HINT: &str = "write it as `b200=8`, `b200=8:2` or `all=16`";
+    let (class, numbers) = text.split_once('=').ok_or(HINT)?;
     let (max, keep) = numbers.split_once(':').unwrap_or((numbers, "0"));
-    let count = |text: &str| text.parse().map(GpuCount).map_err(|_| wrong());
     let class = match class {
         "all" => None,
         class => Some(class.parse::<GpuClass>().map_err(|error| error.to_string())?),
     };
-    Ok(LendRule { to: None, class, gpus_max: count(max)?, keep_free: count(keep)? })
+    let gpus_max = GpuCount(max.parse().map_err(|_| HINT)?);
+    let keep_free = GpuCount(keep.parse().map_err(|_| HINT)?);
+    Ok(LendRule { to: None, class, gpus_max, keep_free })
 }

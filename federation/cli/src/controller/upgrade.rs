@@ -1,4 +1,4 @@
-//! `federation upgrade …`: which versions the controllers know, and raising that of the site.
+//! `federation upgrade …`: shows the versions that controllers support, and raises the site's.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
         note(&format!("the site has the newest version that its controllers know, {version}"));
         return print_version(output, version);
     }
-    // Named, so that a question that is repeated raises it once.
+    // The target version is explicit, so that a retried request raises the version once.
     let question = UpgradeFinalize { to: before.version.next() };
     let done: UpgradeFinalized = client.change(Method::UpgradeFinalize, &question).await?;
     client.close().await;
@@ -94,7 +94,7 @@ fn print_version(output: Output, version: ClusterVersion) -> Outcome<()> {
 struct VersionRow {
     it: ControllerVersions,
     version: ClusterVersion,
-    /// Some controller knows the next version. Nothing is hindered before that.
+    /// Some controller supports the next version. Until then, no controller counts as blocking it.
     is_next_known: bool,
 }
 

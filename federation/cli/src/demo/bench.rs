@@ -1,5 +1,5 @@
-//! `federation bench`: the demo's two sites, measured. Figures of one machine and one run; ratios
-//! between rows mean more than any of them.
+//! `federation bench`: measures the demo's two sites. The figures come from one machine and one
+//! run, so ratios between rows are more meaningful than absolute values.
 
 use std::fs;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use specs::job::JobSpec;
 use specs::jobfile::{self, Format as FileFormat};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
-    ControllerView, ControllerViews, Empty, JobSelector, JobState, JobSubmit, JobSubmitted,
-    JobView, JobViews, JobWait,
+    ControllerViews, Empty, JobSelector, JobState, JobSubmit, JobSubmitted, JobView, JobViews,
+    JobWait,
 };
 use specs::wire::method::Method;
 
@@ -25,14 +25,14 @@ use crate::error::{Failure, Outcome};
 use crate::options::Format;
 use crate::output::{line, note};
 
-/// The demo's sites, with GPUs that are declared: burn-ins would be what is measured.
+/// The demo's sites with declared GPUs. Otherwise burn-ins would dominate the measurement.
 const HOME: SitePlan = SitePlan { of_gpus: Gpus::Declared, ..crate::demo::HOME };
 const HOST: SitePlan = SitePlan { of_gpus: Gpus::Declared, nodes: 4, ..crate::demo::HOST };
 /// How long one job may take to run.
 const JOB_SPAN: Millis = Millis(60_000);
-/// How long a site may take to agree again after its leader died.
+/// How long a site may take to commit again after its leader was killed.
 const FAILOVER_SPAN: Millis = Millis(30_000);
-/// Between two tries to commit.
+/// The pause between two attempts to commit.
 const TRY_SPAN: Millis = Millis(10);
 
 /// A job of one GPU at a named site.
@@ -47,9 +47,9 @@ fn job(site: &str, command: &str) -> Outcome<JobSpec> {
     })
 }
 
-/// Ends at once.
+/// A command that exits immediately.
 const SHORT: &str = "\"true\"";
-/// Outlasts every kill.
+/// A command that outlasts all failovers.
 const LONG: &str = "sleep, \"86400\"";
 
 /// Spans in milliseconds, sorted.
@@ -93,7 +93,7 @@ struct Figures {
     first_spilled: u64,
     spilled: Spans,
     failover: Spans,
-    /// Jobs that ran through all failovers, and how many of them had another attempt or an end.
+    /// Jobs that ran during all failovers, and how many of them were restarted or ended.
     watched: usize,
     touched: usize,
     /// Name of a process and its resident memory, KiB.
@@ -135,8 +135,7 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
             line(&format!("submit to running, first spill: ms={}", figures.first_spilled), "\n")?;
             line(&figures.spilled.row("submit to running, spilled"), "\n")?;
             line(&figures.failover.row("leader killed to next commit"), "\n")?;
-            let touched = figures.touched;
-            let watched = figures.watched;
+            let Figures { touched, watched, .. } = figures;
             line(&format!("touched by the kills: jobs={touched} of={watched}"), "\n")?;
             figures.memory.iter().try_for_each(|(name, kib)| {
                 line(&format!("resident memory, {name}: kib={kib}"), "\n")
@@ -169,8 +168,8 @@ async fn figures(
     for job in &watched {
         await_running(&mut home, *job).await?;
     }
-    let processes = || sites.iter().flat_map(|site| &site.processes);
-    let memory = processes().map(|it| Ok((it.name.clone(), resident_kib(it)?)));
+    let processes = sites.iter().flat_map(|site| &site.processes);
+    let memory = processes.map(|process| Ok((process.name.clone(), resident_kib(process)?)));
     let memory = memory.collect::<Outcome<_>>()?;
     home.close().await;
     note("killing leaders");
@@ -185,8 +184,9 @@ async fn figures(
     for job in &watched {
         let selector = JobSelector { text: job.to_string() };
         let views: JobViews = home.read(Method::JobShow, &selector).await?;
-        let is_whole = |it: &JobView| it.state == JobState::Running && it.epoch == Epoch(1);
-        touched += usize::from(!views.jobs.iter().all(is_whole));
+        let is_touched =
+            views.jobs.iter().any(|view| view.state != JobState::Running || view.epoch != Epoch(1));
+        touched += usize::from(is_touched);
     }
     home.close().await;
     let watched = watched.len();
@@ -242,8 +242,8 @@ async fn latencies(client: &mut Client, spec: &JobSpec, jobs: u32) -> Outcome<Sp
     Ok(Spans::of(spans))
 }
 
-/// Kills the leader of a site, and measures until the next submission is acknowledged; then brings
-/// the controller back.
+/// Kills the leader of a site, and measures the time until the next submission is acknowledged.
+/// Then restarts the controller.
 async fn kill_leader(app: &App, ground: &Ground, site: &mut Site) -> Outcome<u64> {
     let env = app.env();
     let mut client = client_of(ground, site.plan.name)?;
@@ -270,17 +270,17 @@ async fn kill_leader(app: &App, ground: &Ground, site: &mut Site) -> Outcome<u64
     Ok(span)
 }
 
-/// Waits until the leader hears a controller that was just started again. With one more gone before
-/// that, the site could not agree, and its start would be measured.
+/// Waits until the leader has contact with a restarted controller. Killing another one earlier
+/// would lose the quorum, and the benchmark would measure this controller's start-up.
 async fn await_back(client: &mut Client, nth: usize) -> Outcome<()> {
     let clock = client.env().clock.clone();
     let started = clock.now();
     loop {
         let views: ControllerViews = client.read(Method::ControllerList, &Empty {}).await?;
         let span = clock.now().since(started);
-        let heard = |it: &ControllerView| it.leader || it.heard.is_some_and(|heard| heard < span);
-        let mut it = views.controllers.iter().filter(|it| usize::try_from(it.id.0) == Ok(nth));
-        if it.any(heard) {
+        let mut matching =
+            views.controllers.iter().filter(|view| usize::try_from(view.id.0) == Ok(nth));
+        if matching.any(|view| view.leader || view.heard.is_some_and(|heard| heard < span)) {
             return Ok(());
         }
         if span >= FAILOVER_SPAN {

@@ -26,18 +26,18 @@ use crate::error::{Failure, Outcome};
 const COMMAND_SPAN: Millis = Millis(40_000);
 /// How long a site may take to be up.
 const SITE_SPAN: Millis = Millis(120_000);
-/// How long a process may take to end after it was told to.
+/// How long a process may take to exit after SIGINT.
 const STOP_SPAN: Millis = Millis(5_000);
-/// Between two looks at something that is awaited.
+/// The poll interval of all waits.
 pub(crate) const LOOK_SPAN: Millis = Millis(100);
-/// Controllers keep their port: it lies below those that systems hand out by themselves.
+/// Controllers have fixed ports, below the range of ephemeral ports.
 const PORT_FIRST: u16 = 20_000;
 const PORTS: u16 = 12_000;
 const PORT_TRIES: usize = 200;
 /// How much of a log an error shows.
 const LOG_LINES_SHOWN: usize = 8;
 
-/// How a site of the demo is made.
+/// The configuration of one site of the demo.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SitePlan {
     pub(super) name: &'static str,
@@ -46,7 +46,7 @@ pub(crate) struct SitePlan {
     pub(super) nodes: usize,
     pub(super) gpus_per_node: u32,
     pub(super) of_gpus: Gpus,
-    /// A rule of lending; none lends nothing.
+    /// A lending rule. With `None` the site lends nothing.
     pub(super) lend: Option<&'static str>,
 }
 
@@ -55,13 +55,13 @@ impl SitePlan {
         u32::try_from(self.nodes).unwrap_or(u32::MAX).saturating_mul(self.gpus_per_node)
     }
 
-    /// What its n-th node is called.
+    /// The name of its n-th node.
     pub(super) fn node(&self, nth: usize) -> String {
         format!("{}{nth:02}", self.name.get(..1).unwrap_or("n"))
     }
 }
 
-/// A process that ends with the demo unless it is let go.
+/// A process that is killed on drop unless it was detached.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(super) name: String,
@@ -75,14 +75,14 @@ impl Process {
         self.pid
     }
 
-    /// Ends it without a word, as a crash does.
+    /// Kills the process to simulate a crash.
     pub(super) async fn crash(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill().await;
         }
     }
 
-    /// Lives on after the demo.
+    /// Leaves the process running after the demo.
     pub(super) fn let_go(&mut self) {
         self.child = None;
     }
@@ -94,7 +94,7 @@ impl Process {
         }
     }
 
-    /// Tells it to end, and ends it if it does not.
+    /// Sends SIGINT, and kills the process if it does not exit in time.
     async fn stop(&mut self, env: &Env) {
         let Some(mut child) = self.child.take() else { return };
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
@@ -125,7 +125,7 @@ pub(crate) struct Site {
     pub(super) metrics: Vec<String>,
 }
 
-/// What the demo runs.
+/// The executables that the demo runs.
 #[derive(Debug, Clone)]
 pub(crate) struct Programs {
     pub(super) federation: PathBuf,
@@ -133,7 +133,7 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// Finds them: this one, and what lies beside it.
+    /// Finds this executable, and the agent in the same directory.
     pub(super) fn find() -> Outcome<Self> {
         let federation = std::env::current_exe()
             .map_err(|error| Failure::file("find", Path::new("this program"), &error))?;
@@ -145,7 +145,7 @@ impl Programs {
     }
 }
 
-/// A part of the demo that is not there.
+/// The error for a missing executable.
 pub(super) fn not_built(path: &Path) -> Failure {
     Failure::new(FaultCode::NotFound, format!("{} is not there", path.display())).with_hint(
         "both programs belong side by side: `cargo build` builds them, `cargo install` \
@@ -153,7 +153,7 @@ pub(super) fn not_built(path: &Path) -> Failure {
     )
 }
 
-/// Where the demo stands: its directory, its configuration, the programs.
+/// The demo's directory, configuration file and executables.
 #[derive(Debug, Clone)]
 pub(crate) struct Ground {
     pub(super) env: Env,
@@ -163,7 +163,7 @@ pub(crate) struct Ground {
 }
 
 impl Ground {
-    /// Makes the directory's parts.
+    /// Creates the subdirectories.
     pub(super) fn new(env: &Env, dir: &Path, programs: Programs) -> Outcome<Self> {
         for part in ["logs", "jobs"] {
             let path = dir.join(part);
@@ -173,12 +173,12 @@ impl Ground {
         Ok(Self { env: env.clone(), dir: dir.to_owned(), config, programs })
     }
 
-    /// Runs a `federation` command to its end, and returns what it wrote to stdout.
+    /// Runs a `federation` command to completion, and returns its stdout.
     pub(super) async fn ask(&self, args: &[&str]) -> Outcome<String> {
         self.tell(args, None).await
     }
 
-    /// As [`Ground::ask`], with something on stdin: a token is a secret and no argument.
+    /// Like [`Ground::ask`], with data on stdin. A token is a secret and must not be an argument.
     pub(super) async fn tell(&self, args: &[&str], input: Option<&str>) -> Outcome<String> {
         let mut command = Command::new(&self.programs.federation);
         command
@@ -190,17 +190,16 @@ impl Ground {
             .stderr(Stdio::piped())
             .kill_on_drop(true);
         let line = format!("federation {}", args.join(" "));
-        let failed = |error| Failure::file("run", &self.programs.federation, &error);
-        let mut child = command.spawn().map_err(failed)?;
+        let mut child = command.spawn().map_err(|error| self.cannot_run(&error))?;
         if let (Some(mut pipe), Some(input)) = (child.stdin.take(), input) {
-            pipe.write_all(input.as_bytes()).await.map_err(failed)?;
+            pipe.write_all(input.as_bytes()).await.map_err(|error| self.cannot_run(&error))?;
         }
         let ended = self.env.timeout(COMMAND_SPAN, child.wait_with_output()).await;
         let ended = ended.map_err(|_| {
             let message = format!("`{line}` took longer than {} s", COMMAND_SPAN.0 / 1_000);
             Failure::new(FaultCode::Timeout, message)
         })?;
-        let output = ended.map_err(failed)?;
+        let output = ended.map_err(|error| self.cannot_run(&error))?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             let message = format!("`{line}` ended with {}:\n{}", output.status, said.trim_end());
@@ -209,14 +208,19 @@ impl Ground {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Starts a process that goes on. It gets a process group of its own, so that Ctrl-C reaches
-    /// the demo alone, which then ends it in order.
+    fn cannot_run(&self, error: &std::io::Error) -> Failure {
+        Failure::file("run", &self.programs.federation, error)
+    }
+
+    /// Starts a daemon in its own process group, so that Ctrl-C reaches only the demo, which then
+    /// stops the daemons in order.
     async fn start(
         &self,
         name: &str,
         program: &Path,
         args: &[&str],
-        (surroundings, input): (&[(&str, OsString)], Option<&str>),
+        surroundings: &[(&str, OsString)],
+        input: Option<&str>,
     ) -> Outcome<Process> {
         let log = self.dir.join("logs").join(format!("{name}.log"));
         let failed = |error| Failure::file("start", program, &error);
@@ -241,8 +245,8 @@ impl Ground {
         Ok(process)
     }
 
-    /// Founds a site, adds controllers, enrols nodes; returns when all of them are there.
-    pub(super) async fn site(&self, plan: SitePlan, client: Connects<'_>) -> Outcome<Site> {
+    /// Founds a site, adds controllers and enrols nodes. Returns when all of them are ready.
+    pub(super) async fn site(&self, plan: SitePlan, connect: Connect) -> Outcome<Site> {
         let mut processes = Vec::new();
         let mut homes = Vec::new();
         for nth in 1..=plan.controllers {
@@ -253,26 +257,23 @@ impl Ground {
         }
         let nodes = (1..=plan.nodes).map(|nth| self.node(plan, nth));
         processes.extend(try_join_all(nodes).await?);
-        let mut client = client(plan.name)?;
+        let mut client = connect(self, plan.name)?;
         self.await_site(&mut client, plan, &mut processes).await?;
         client.close().await;
-        let metrics = |home: &PathBuf| {
-            let address = fs::read_to_string(home.join(METRICS_FILE)).unwrap_or_default();
-            format!("http://{}/metrics", address.trim())
-        };
-        Ok(Site { plan, metrics: homes.iter().map(metrics).collect(), processes })
+        let metrics = homes.iter().map(|home| metrics_url(home)).collect();
+        Ok(Site { plan, metrics, processes })
     }
 
     fn controller_home(&self, plan: SitePlan, nth: usize) -> PathBuf {
         self.dir.join(plan.name).join(format!("controller-{nth}"))
     }
 
-    /// Runs the n-th controller of a site, whose directory is there.
+    /// Starts the n-th controller of a site. Its data directory must exist.
     pub(super) async fn controller(&self, plan: SitePlan, nth: usize) -> Outcome<Process> {
         let home = self.controller_home(plan, nth);
         let name = format!("{}-controller-{nth}", plan.name);
         let args = ["serve", "--dir", &home.to_string_lossy()];
-        self.start(&name, &self.programs.federation, &args, (&[], None)).await
+        self.start(&name, &self.programs.federation, &args, &[], None).await
     }
 
     async fn prepare_controller(&self, plan: SitePlan, nth: usize, home: &Path) -> Outcome<()> {
@@ -300,10 +301,10 @@ impl Ground {
         let home = home.to_string_lossy();
         let mut args = vec!["run", "--token-file", "-", "--dir", &home];
         args.extend(["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]);
-        let has = gpus::of_node(self, plan, nth)?;
-        args.extend(has.args.iter().map(String::as_str));
+        let gpus = gpus::of_node(self, plan, nth)?;
+        args.extend(gpus.args.iter().map(String::as_str));
         let name = format!("{}-{node}", plan.name);
-        self.start(&name, &self.programs.agent, &args, (&has.surroundings, Some(&token))).await
+        self.start(&name, &self.programs.agent, &args, &gpus.surroundings, Some(&token)).await
     }
 
     /// Waits until all controllers vote, one leads, and all nodes are ready.
@@ -340,8 +341,13 @@ impl Ground {
     }
 }
 
-/// Makes a client of a context.
-pub(super) type Connects<'a> = &'a dyn Fn(&str) -> Outcome<Client>;
+fn metrics_url(data_dir: &Path) -> String {
+    let address = fs::read_to_string(data_dir.join(METRICS_FILE)).unwrap_or_default();
+    format!("http://{}/metrics", address.trim())
+}
+
+/// Creates a client for the context with the given name.
+pub(super) type Connect = fn(&Ground, &str) -> Outcome<Client>;
 
 /// Stops the nodes, then the controllers, all of a kind at once.
 pub(crate) async fn stop(env: &Env, sites: &mut [Site]) {
@@ -355,7 +361,7 @@ pub(crate) async fn stop(env: &Env, sites: &mut [Site]) {
     }
 }
 
-/// The first process that ended although nobody told it to.
+/// Fails if a process has exited unexpectedly.
 pub(crate) fn check_alive(sites: &mut [Site]) -> Outcome<()> {
     let mut all = sites.iter_mut().flat_map(|site| &mut site.processes);
     all.try_for_each(Process::check_alive)
@@ -369,7 +375,7 @@ fn gone(process: &Process) -> Failure {
     Failure::new(FaultCode::Internal, message)
 }
 
-/// A UDP port of the loopback interface that nobody has.
+/// An unused port on the loopback interface.
 fn free_address(env: &Env) -> Outcome<SocketAddr> {
     for _ in 0..PORT_TRIES {
         let drawn = u16::try_from(env.random_u64() % u64::from(PORTS)).unwrap_or_default();

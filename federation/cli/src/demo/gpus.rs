@@ -1,6 +1,5 @@
-//! The demo's GPUs. There are none: an emulator stands in for the driver's libraries, the agents
-//! that are shipped run the kernels that are shipped on it, and so each GPU proves itself or does
-//! not. One is sick.
+//! The demo's GPUs. An emulator replaces the driver's libraries, and the regular agents run the
+//! regular burn-in kernels on it. One GPU has an injected fault: it is *sick*.
 
 use std::ffi::OsString;
 use std::fs;
@@ -22,45 +21,45 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::output::span;
 
-/// What the emulated GPUs say they are, and their class.
+/// The product name that the emulated GPUs report, and their class.
 const PRODUCT: &str = "NVIDIA RTX PRO 6000 Blackwell Server Edition (emulated)";
 pub(crate) const CLASS: &str = "rtx-pro-6000";
-/// As small as can be judged, so that a burn-in takes half a second of a processor.
+/// The smallest size that a burn-in can judge, so that one takes half a second of CPU time.
 const MEMORY_KIB: u32 = 128;
 const SMS: u32 = 3;
-/// What is wrong with the sick one: a tensor core of one SM has a wrong bit now and then.
+/// The injected fault: a tensor core of one SM intermittently flips a bit.
 const FAULT: &str = "[[gpu.fault]]\nkind = \"flaky-sm\"\nunit = \"tensor\"\nsm = 1\nbit = 2\n\
                      every = 20\nseed = 1\n";
-/// How long it may take until all GPUs have a verdict, on a machine that has other things to do.
+/// How long it may take until all GPUs have a verdict, on a busy machine.
 const VERDICTS_SPAN: Millis = Millis(600_000);
-/// Between two lines that tell how far it is.
+/// The minimum interval between two progress lines.
 const TOLD_SPAN: Millis = Millis(2_000);
-/// GPUs that an error names.
+/// Maximum number of GPUs that an error lists.
 const NAMED_MAX: usize = 6;
 
-/// What a site's nodes have.
+/// The kind of GPUs on a site's nodes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Gpus {
-    /// They are taken for granted.
+    /// Trusted without a burn-in.
     Declared,
-    /// They prove themselves.
+    /// Admitted by a burn-in.
     Emulated { sick: Option<Sick> },
 }
 
-/// The one that is sick: which node of its site's, and which GPU there.
+/// The position of the sick GPU: its node in the site, and its index on the node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sick {
     pub(super) node: usize,
     pub(super) index: u32,
 }
 
-/// What an agent is started with for the sake of its GPUs.
+/// The arguments and environment variables that configure an agent's GPUs.
 pub(super) struct AgentGpus {
     pub(super) args: Vec<String>,
     pub(super) surroundings: Vec<(&'static str, OsString)>,
 }
 
-/// Has the agent write the emulator's libraries, which it carries. They stay as long as the agents do.
+/// Extracts the emulator's libraries from the agent's executable. They stay while the agents run.
 pub(crate) fn stage(ground: &Ground) -> Outcome<()> {
     let agent = &ground.programs.agent;
     let folder = libraries(ground);
@@ -78,7 +77,7 @@ fn libraries(ground: &Ground) -> PathBuf {
     ground.dir.join("gpus").join("lib")
 }
 
-/// What the agent of a site's n-th node is started with.
+/// The GPU configuration of the agent on a site's n-th node.
 pub(crate) fn of_node(ground: &Ground, plan: SitePlan, nth: usize) -> Outcome<AgentGpus> {
     let sick = match plan.of_gpus {
         Gpus::Declared => {
@@ -89,7 +88,7 @@ pub(crate) fn of_node(ground: &Ground, plan: SitePlan, nth: usize) -> Outcome<Ag
     };
     let node = plan.node(nth);
     let file = ground.dir.join("gpus").join(format!("{node}.toml"));
-    // What a real driver tells the kernel is no matter of these.
+    // An empty kernel log: the events of a real driver do not apply to emulated GPUs.
     let events = ground.dir.join("gpus").join(format!("{node}.log"));
     for (path, text) in [(&file, node_file(plan, &node, sick)), (&events, String::new())] {
         fs::write(path, text).map_err(|error| Failure::file("write", path, &error))?;
@@ -106,27 +105,28 @@ pub(crate) fn of_node(ground: &Ground, plan: SitePlan, nth: usize) -> Outcome<Ag
     Ok(AgentGpus { args, surroundings })
 }
 
-/// The emulator's file of a node.
+/// The emulator's configuration file for a node.
 fn node_file(plan: SitePlan, node: &str, sick: Option<u32>) -> String {
-    let gpu = |index: u32| {
+    let mut text = String::new();
+    for index in 0..plan.gpus_per_node {
         let fault = if sick == Some(index) { FAULT } else { "" };
-        format!(
+        text += &format!(
             "[[gpu]]\nname = \"{PRODUCT}\"\nuuid = \"{}-{node}\"\nmemory_kib = {MEMORY_KIB}\n\
              sms = {SMS}\n{fault}\n",
             plan.name
-        )
-    };
-    (0..plan.gpus_per_node).map(gpu).collect()
+        );
+    }
+    text
 }
 
-/// A GPU of the demo's, and what its site says of it.
+/// A GPU as its site reports it.
 #[derive(Debug, Clone)]
 pub(crate) struct SeenGpu {
     pub(super) site: &'static str,
     pub(super) view: GpuView,
 }
 
-/// What came of a GPU's admission.
+/// The result of a GPU's admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// Not known yet.
@@ -159,7 +159,7 @@ impl SeenGpu {
         format!("{}/{}", self.view.node, self.view.index)
     }
 
-    /// What its site says of its state, and why.
+    /// Its reported state, with the reason.
     pub(super) fn state(&self) -> String {
         let it = &self.view;
         let state = it.state.map_or_else(|| "not judged".into(), |state| state.to_string());
@@ -177,7 +177,7 @@ pub(crate) struct SickGpu {
 }
 
 impl SickGpu {
-    /// The one of a plan's, if there is one.
+    /// The sick GPU of a site, if it has one.
     pub(super) fn of(plan: SitePlan) -> Option<Self> {
         let Gpus::Emulated { sick: Some(sick) } = plan.of_gpus else { return None };
         let node = NodeId::new(&plan.node(sick.node)).ok()?;
@@ -190,7 +190,7 @@ impl SickGpu {
     }
 }
 
-/// Asks both sites for their GPUs.
+/// Lists the GPUs of both sites.
 pub(crate) async fn look(clients: &mut [(&'static str, &mut Client)]) -> Outcome<Vec<SeenGpu>> {
     let mut seen = Vec::new();
     for (site, client) in clients {
@@ -200,10 +200,14 @@ pub(crate) async fn look(clients: &mut [(&'static str, &mut Client)]) -> Outcome
     Ok(seen)
 }
 
-/// As the demo's document shows them.
+/// How many of the GPUs have the standing.
+pub(crate) fn count(gpus: &[SeenGpu], standing: Standing) -> usize {
+    gpus.iter().filter(|gpu| gpu.standing() == standing).count()
+}
+
+/// The GPUs in the demo's JSON document.
 pub(crate) fn json(gpus: &[SeenGpu]) -> Value {
-    let is = |wanted| move |gpu: &&SeenGpu| gpu.standing() == wanted;
-    let out = gpus.iter().filter(is(Standing::Out)).map(|gpu| {
+    let out = gpus.iter().filter(|gpu| gpu.standing() == Standing::Out).map(|gpu| {
         json!({
             "site": gpu.site,
             "node": gpu.view.node.as_str(),
@@ -213,12 +217,12 @@ pub(crate) fn json(gpus: &[SeenGpu]) -> Value {
         })
     });
     json!({
-        "proven": gpus.iter().filter(is(Standing::Proven)).count(),
+        "proven": count(gpus, Standing::Proven),
         "out_of_service": out.collect::<Vec<_>>(),
     })
 }
 
-/// Waits until each of so many GPUs has proven itself or not; returns what came of them.
+/// Waits until every GPU has a verdict, and returns the GPUs.
 pub(crate) async fn await_verdicts(
     app: &App,
     sites: &mut [Site],
@@ -232,12 +236,11 @@ pub(crate) async fn await_verdicts(
     loop {
         check_alive(sites)?;
         let seen = look(clients).await?;
-        let count = |wanted| seen.iter().filter(|gpu| gpu.standing() == wanted).count();
-        let proven = count(Standing::Proven);
-        let out = count(Standing::Out);
+        let proven = count(&seen, Standing::Proven);
+        let out = count(&seen, Standing::Out);
         let text = format!("burning in: {proven} of {expected} proven");
         screen.show(app, if out > 0 { format!("{text}, {out} found bad") } else { text }, say);
-        if seen.len() == expected && count(Standing::Open) == 0 {
+        if seen.len() == expected && count(&seen, Standing::Open) == 0 {
             screen.end();
             return Ok(seen);
         }
@@ -248,7 +251,7 @@ pub(crate) async fn await_verdicts(
     }
 }
 
-/// What has no verdict after all the time.
+/// Describes the GPUs that have no verdict at the timeout.
 fn late(seen: &[SeenGpu], expected: usize) -> String {
     let open: Vec<&SeenGpu> = seen.iter().filter(|gpu| gpu.standing() == Standing::Open).collect();
     let mut named: Vec<String> = open
@@ -267,8 +270,8 @@ fn late(seen: &[SeenGpu], expected: usize) -> String {
     format!("{late} of {expected} GPUs have no verdict after {all}: {}", named.join(", "))
 }
 
-/// How far the burn-ins are: on a terminal a line that is kept up to date; elsewhere one now and
-/// then.
+/// Shows the progress of the burn-ins: as one updated line on a terminal, otherwise as a new line
+/// at intervals.
 struct BurnInScreen {
     bar: Option<ProgressBar>,
     told: Option<(String, specs::unit::Instant)>,

@@ -1,5 +1,5 @@
-//! The demo's jobs: files as a tenant would write them. Each computes something that can be
-//! checked, and says in its output and in a witness file who it is and when it ran.
+//! The demo's job files, as a tenant would write them. Each job computes a verifiable result, and
+//! records its identity and its start and end times in its output and in a shared witness file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ const COLLATZ_LAST: u64 = 15_000;
 /// Tasks on each node of a gang.
 const GANG_TASKS: u32 = 2;
 
-/// Says who the task is. One short line appended to a file is written whole or not at all.
+/// Records the task's identity. Appending one short line to a file is atomic.
 const STAMP: &str = r#"
       stamp() {
         line="stamp $1 at=$(cut -d' ' -f1 /proc/uptime) job=$SPILLWAY_JOB_ID epoch=$SPILLWAY_EPOCH"
@@ -43,7 +43,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// What all tasks of a job must have found together.
+    /// The expected sum of the results of all tasks of a job.
     pub(super) fn answer(self, array_index: u32) -> Option<u64> {
         match self {
             Self::Sum => Some(SUM_LAST * (SUM_LAST + 1) / 2),
@@ -89,18 +89,25 @@ impl Work {
 }
 
 fn primes(span: u64) -> u64 {
-    let is_prime =
-        |n: &u64| *n > 1 && (2..).take_while(|d| d * d <= *n).all(|d| !n.is_multiple_of(d));
     let numbers = span * PRIMES_SPAN + 1..=(span + 1) * PRIMES_SPAN;
-    numbers.filter(is_prime).fold(0, |count, _| count + 1)
+    numbers.map(|n| u64::from(is_prime(n))).sum()
+}
+
+fn is_prime(n: u64) -> bool {
+    n > 1 && (2..).take_while(|d| d * d <= n).all(|d| !n.is_multiple_of(d))
 }
 
 fn collatz() -> u64 {
-    let steps = |start: u64| {
-        let next = |n: &u64| (*n != 1).then(|| if n.is_multiple_of(2) { n / 2 } else { 3 * n + 1 });
-        std::iter::successors(Some(start), next).skip(1).fold(0, |steps, _| steps + 1)
-    };
-    (1..=COLLATZ_LAST).map(steps).max().unwrap_or_default()
+    (1..=COLLATZ_LAST).map(collatz_steps).max().unwrap_or_default()
+}
+
+fn collatz_steps(mut n: u64) -> u64 {
+    let mut steps = 0;
+    while n != 1 {
+        n = if n.is_multiple_of(2) { n / 2 } else { 3 * n + 1 };
+        steps += 1;
+    }
+    steps
 }
 
 /// A job file of the demo.
@@ -117,7 +124,7 @@ pub(super) struct JobPlan {
     may_spill: bool,
 }
 
-/// All that is submitted, in this order: more than four times what the home has.
+/// The jobs in the order of submission. They request more than four times the home's GPUs.
 pub(super) fn plans() -> Vec<JobPlan> {
     let gang = JobPlan {
         name: "",
@@ -235,7 +242,7 @@ pub(crate) async fn submit(ground: &Ground, site: &str) -> Outcome<Vec<Submitted
     Ok(all)
 }
 
-/// Where all tasks say that they ran, whichever site ran them.
+/// The file in which the tasks of both sites record their start and end.
 pub(crate) fn witness(ground: &Ground) -> PathBuf {
     ground.dir.join("witness.txt")
 }
@@ -247,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_demo_is_a_job() {
+    fn every_job_file_of_the_demo_is_valid() {
         let mut gpus = 0;
         let mut jobs = 0;
         for plan in plans() {
@@ -263,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answers_are_those_of_the_books() {
+    fn the_expected_results_match_known_values() {
         assert_eq!(Work::Sum.answer(0), Some(45_000_150_000));
         assert_eq!(Work::Primes.answer(0), Some(1_007));
         // 13,255 has the longest sequence below 15,000.

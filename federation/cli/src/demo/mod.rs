@@ -1,5 +1,5 @@
-//! `federation demo`: two real sites on this machine, emulated GPUs that prove themselves, jobs that
-//! spill from one site to the other, and a judgement of what happened.
+//! `federation demo`: runs two real sites with emulated GPUs on this machine, spills jobs from one
+//! to the other, and verifies the result.
 //!
 //! ```text
 //!   cluster: init, controller add, enroll, invite, join ──▶ jobs: submit ──▶ watch ──▶ verify
@@ -53,22 +53,22 @@ const HOST: SitePlan = SitePlan {
     name: "gigafactory",
     country: "DE",
     controllers: 3,
-    // Four of them are whole.
+    // Four of them have no sick GPU.
     nodes: 5,
     gpus_per_node: 8,
     of_gpus: Gpus::Emulated { sick: Some(Sick { node: 5, index: 3 }) },
     lend: Some("all=32"),
 };
-/// How long the sites may take to know each other.
+/// How long the sites may take to connect to each other.
 const JOIN_SPAN: Millis = Millis(60_000);
-/// How long loans may take to come back after all jobs have ended.
+/// How long loans may take to be returned after all jobs have ended.
 const RETURN_SPAN: Millis = Millis(60_000);
 
-/// What the demo has to tell at its end.
+/// The results that the demo prints at its end.
 #[derive(Default)]
 struct DemoReport {
     startup: Millis,
-    /// From then on until all GPUs had a verdict.
+    /// The time from the end of start-up until all GPUs had a verdict.
     proofs: Millis,
     seen: DemoFindings,
     checks: Vec<Check>,
@@ -112,7 +112,7 @@ pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
     if is_good { Ok(()) } else { Err(Failure::Exit(1)) }
 }
 
-/// Ends when the user or the system says so.
+/// Completes on SIGTERM or SIGINT.
 async fn told_to_stop() {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
@@ -125,7 +125,7 @@ async fn told_to_stop() {
     }
 }
 
-/// The directory, and whether it may be removed afterwards.
+/// Creates the demo's directory. Returns it, and whether it may be removed afterwards.
 fn place(app: &App, said: Option<&Path>) -> Outcome<(PathBuf, bool)> {
     let drawn = format!("spillway-demo-{:08x}", app.env().random_u64() >> 32);
     let dir = said.map_or_else(|| std::env::temp_dir().join(drawn), Path::to_owned);
@@ -192,7 +192,7 @@ fn all_gpus() -> usize {
     usize::try_from(HOME.gpus() + HOST.gpus()).unwrap_or(usize::MAX)
 }
 
-/// Starts both sites and joins them; returns when the home hears the host.
+/// Starts both sites and joins them. Returns once the home has received a report from the host.
 async fn raise(
     app: &App,
     ground: &Ground,
@@ -200,9 +200,8 @@ async fn raise(
     [home, host]: [SitePlan; 2],
 ) -> Outcome<Client> {
     let begun = app.env().clock.now();
-    let client = |name: &str| client_of(ground, name);
     let (first, second) =
-        futures::try_join!(ground.site(home, &client), ground.site(host, &client))?;
+        futures::try_join!(ground.site(home, client_of), ground.site(host, client_of))?;
     sites.extend([first, second]);
     ground.ask(&["context", "use", home.name]).await?;
     say(app, begun, "both sites are up: all controllers vote, all nodes are ready");
@@ -214,7 +213,7 @@ async fn raise(
     Ok(client)
 }
 
-/// Waits until all GPUs have proven themselves or not, and says what came of it.
+/// Waits until all GPUs have a verdict, and prints the result.
 async fn prove(
     app: &App,
     ground: &Ground,
@@ -224,10 +223,10 @@ async fn prove(
 ) -> Outcome<Vec<SeenGpu>> {
     let mut host = client_of(ground, HOST.name)?;
     let mut clients = [(HOME.name, home), (HOST.name, &mut host)];
-    let told = |text: &str| say(app, begun, text);
-    let seen = gpus::await_verdicts(app, sites, &mut clients, &told).await?;
+    let seen =
+        gpus::await_verdicts(app, sites, &mut clients, &|text| say(app, begun, text)).await?;
     host.close().await;
-    let proven = seen.iter().filter(|gpu| gpu.standing() == Standing::Proven).count();
+    let proven = gpus::count(&seen, Standing::Proven);
     say(app, begun, &format!("{proven} of {} GPUs are proven", seen.len()));
     for gpu in seen.iter().filter(|gpu| gpu.standing() == Standing::Out) {
         note(&format!("  {} of {} is {}", gpu.name(), gpu.site, gpu.state()));
@@ -252,7 +251,7 @@ async fn join(ground: &Ground) -> Outcome<()> {
     ground.tell(&["--context", HOME.name, "join", "-"], Some(&token)).await.map(drop)
 }
 
-/// Waits until the home knows what the host has.
+/// Waits until the home has received the host's capacity.
 async fn await_capacity(app: &App, home: &mut Client) -> Outcome<()> {
     let lacks = format!("{} does not hear what {} has", HOME.name, HOST.name);
     await_host(app, home, |it| !it.capacity.is_empty(), &lacks).await
@@ -278,7 +277,7 @@ async fn await_host(
     }
 }
 
-/// Fetches what the checks rest on.
+/// Fetches the data that the checks need.
 async fn gather(ground: &Ground, home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
     for (job, view) in &seen.jobs {
         for rank in 0..job.plan.world() {
@@ -345,7 +344,16 @@ impl Listed for Check {
     }
 }
 
-/// A job as the demo's document shows it.
+fn site_json(plan: SitePlan) -> Value {
+    json!({
+        "name": plan.name,
+        "controllers": plan.controllers,
+        "nodes": plan.nodes,
+        "gpus": plan.gpus(),
+    })
+}
+
+/// A job in the demo's JSON document.
 fn job_json(view: &JobView) -> Value {
     json!({
         "id": view.id.to_string(),
@@ -365,14 +373,6 @@ fn job_json(view: &JobView) -> Value {
 fn print(output: Output, report: &DemoReport, is_good: bool) -> Outcome<()> {
     let spilled = report.seen.spilled().len();
     let views = report.seen.jobs.iter().map(|(_, view)| view);
-    let site = |plan: SitePlan| {
-        json!({
-            "name": plan.name,
-            "controllers": plan.controllers,
-            "nodes": plan.nodes,
-            "gpus": plan.gpus(),
-        })
-    };
     match output.format() {
         Format::Json => output.document(
             "Demo",
@@ -380,7 +380,7 @@ fn print(output: Output, report: &DemoReport, is_good: bool) -> Outcome<()> {
                 "ok": is_good,
                 "startup_ms": report.startup.0,
                 "proofs_ms": report.proofs.0,
-                "sites": [site(HOME), site(HOST)],
+                "sites": [site_json(HOME), site_json(HOST)],
                 "gpus": gpus::json(&report.seen.gpus),
                 "jobs": views.map(job_json).collect::<Vec<_>>(),
                 "spilled": spilled,

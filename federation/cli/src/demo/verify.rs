@@ -1,8 +1,9 @@
-//! Whether the demo kept what Spillway promises, judged from what jobs and controllers said. Pure.
+//! Checks Spillway's guarantees against what the demo's jobs and controllers reported. Does no I/O.
 
 mod gpus;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
 use specs::id::{GrantId, JobId};
 use specs::wire::client::{JobState, JobView};
@@ -10,10 +11,10 @@ use specs::wire::client::{JobState, JobView};
 use super::gpus::{SeenGpu, SickGpu};
 use super::jobs::{Submitted, Work};
 
-/// Fewest jobs that must have run away from home.
+/// Minimum number of jobs that must have run at the host.
 const SPILLED_MIN: usize = 4;
 
-/// One thing that was to hold.
+/// The result of one check.
 #[derive(Debug, Clone)]
 pub(crate) struct Check {
     pub(super) name: &'static str,
@@ -21,7 +22,7 @@ pub(crate) struct Check {
     pub(super) detail: String,
 }
 
-/// A task's own word of a moment in its life.
+/// A task's record of its own start or end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stamp {
     is_start: bool,
@@ -45,22 +46,24 @@ impl Stamp {
         }
         let is_start = words.next()? == "start";
         let fields: BTreeMap<&str, &str> = words.filter_map(|word| word.split_once('=')).collect();
-        let text = |name: &str| fields.get(name).map(|value| (*value).to_owned());
-        let number = |name: &str| fields.get(name).and_then(|value| value.parse().ok());
-        let gpus: Result<Vec<u32>, _> = text("gpus")?.split(',').map(str::parse).collect();
+        let gpus: Result<Vec<u32>, _> = fields.get("gpus")?.split(',').map(str::parse).collect();
         Some(Self {
             is_start,
             at: fields.get("at")?.replace('.', "").parse().ok()?,
-            job: text("job")?,
-            epoch: number("epoch")?,
-            site: text("site")?,
-            home: text("home")?,
-            node: text("node")?,
-            rank: number("rank")?,
-            world: number("world")?,
+            job: field(&fields, "job")?,
+            epoch: field(&fields, "epoch")?,
+            site: field(&fields, "site")?,
+            home: field(&fields, "home")?,
+            node: field(&fields, "node")?,
+            rank: field(&fields, "rank")?,
+            world: field(&fields, "world")?,
             gpus: gpus.ok()?,
         })
     }
+}
+
+fn field<T: FromStr>(fields: &BTreeMap<&str, &str>, name: &str) -> Option<T> {
+    fields.get(name)?.parse().ok()
 }
 
 /// Every stamp in a text.
@@ -68,29 +71,29 @@ fn stamps(text: &str) -> Vec<Stamp> {
     text.lines().filter_map(Stamp::parse).collect()
 }
 
-/// The most GPUs of a grant that loans drew on, and whose proofs its home had verified.
+/// The peak numbers of a grant's GPUs that loans drew on, and that had proofs verified by the home.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Drawn {
     pub(super) drawn: u32,
     pub(super) verified: u32,
 }
 
-/// What was seen.
+/// The observations that the checks use.
 #[derive(Debug, Default)]
 pub(crate) struct DemoFindings {
     /// How each job ended.
     pub(super) jobs: Vec<(Submitted, JobView)>,
-    /// What each task wrote to stdout, fetched at home; the second part is the task's rank.
+    /// The stdout of each task by job and rank, fetched through the home.
     pub(super) logs: BTreeMap<(JobId, u32), String>,
-    /// The file that all tasks wrote to.
+    /// The contents of the witness file.
     pub(super) witness: String,
-    /// The most GPUs that were granted to home, that loans drew on grants, and whose proofs home had
-    /// verified, at one moment.
+    /// The peak numbers of GPUs that were granted to the home, drawn on by loans, and verified by
+    /// the home.
     pub(super) gpus_granted: u32,
     pub(super) gpus_drawn: u32,
     pub(super) gpus_verified: u32,
     pub(super) grants: BTreeMap<GrantId, Drawn>,
-    /// Both sites' GPUs before any job was there, and after all had ended; and how many there are.
+    /// Both sites' GPUs before the first job, after the last job, and their expected number.
     pub(super) admitted: Vec<SeenGpu>,
     pub(super) gpus: Vec<SeenGpu>,
     pub(super) gpus_expected: usize,
@@ -105,13 +108,17 @@ impl DemoFindings {
     pub(super) fn spilled(&self) -> Vec<&(Submitted, JobView)> {
         self.jobs.iter().filter(|(_, view)| is_away(view)).collect()
     }
+
+    pub(super) fn is_sick(&self, gpu: &SeenGpu) -> bool {
+        self.sick.as_ref().is_some_and(|sick| sick.is(gpu))
+    }
 }
 
 pub(crate) fn is_away(view: &JobView) -> bool {
     view.host.as_ref().is_some_and(|host| *host != view.home)
 }
 
-/// All checks, in the order in which they are told.
+/// Runs all checks, in the order in which they are printed.
 pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
     vec![
         gpus::sick_is_out(seen),
@@ -146,10 +153,9 @@ fn endings(seen: &DemoFindings) -> Check {
             }
         };
         if !is_good {
+            let JobView { state, exit_code, reason, .. } = view;
             let name = view.spec.name();
-            let state = view.state;
-            let code = view.exit_code;
-            faults.push(format!("{name} is {state}, exit code {code:?}, {}", view.reason));
+            faults.push(format!("{name} is {state}, exit code {exit_code:?}, {reason}"));
         }
     }
     let good = format!("{} jobs: all finished with 0, the service cancelled", seen.jobs.len());
@@ -204,7 +210,7 @@ fn results(seen: &DemoFindings) -> Check {
     )
 }
 
-/// The logs of jobs that ran away, fetched at home, are those of the attempt that counted.
+/// The logs of spilled jobs, fetched through the home, are those of the final attempt.
 fn told_at_home(seen: &DemoFindings) -> Check {
     let mut faults = Vec::new();
     let mut logs = 0;
@@ -235,26 +241,25 @@ fn told_at_home(seen: &DemoFindings) -> Check {
     check("logs came home", &faults, good)
 }
 
-/// A task's life, from its two stamps.
+/// The interval in which a task ran, from its two stamps.
 struct Life {
     stamp: Stamp,
     end: u64,
 }
 
-/// Pairs the witness's stamps. A task without an end is taken to have run until the last stamp.
+/// Pairs the witness's stamps. A task without an end is assumed to have run until the last stamp.
 fn lives(witness: &[Stamp]) -> Vec<Life> {
     let last = witness.iter().map(|stamp| stamp.at).max().unwrap_or_default();
-    let end_of = |start: &Stamp| {
-        let end = Stamp { is_start: false, at: 0, ..start.clone() };
-        witness.iter().find(|stamp| Stamp { at: 0, ..(*stamp).clone() } == end)
-    };
-    let starts = witness.iter().filter(|stamp| stamp.is_start);
-    starts
-        .map(|start| Life { stamp: start.clone(), end: end_of(start).map_or(last, |end| end.at) })
-        .collect()
+    let mut lives = Vec::new();
+    for start in witness.iter().filter(|stamp| stamp.is_start) {
+        let wanted = Stamp { is_start: false, at: 0, ..start.clone() };
+        let end = witness.iter().find(|stamp| Stamp { at: 0, ..(*stamp).clone() } == wanted);
+        lives.push(Life { stamp: start.clone(), end: end.map_or(last, |end| end.at) });
+    }
+    lives
 }
 
-/// Each task of each job started once and ended once, in one attempt, where the home says.
+/// Each task started once and ended once, in one attempt, at the site that the home reports.
 fn ran_once(seen: &DemoFindings) -> Check {
     let witness = stamps(&seen.witness);
     let mut faults = Vec::new();
@@ -264,14 +269,10 @@ fn ran_once(seen: &DemoFindings) -> Check {
         let own: Vec<&Stamp> = witness.iter().filter(|stamp| stamp.job == id).collect();
         let name = view.spec.name();
         for rank in 0..job.plan.world() {
-            let count = |is_start: bool| {
-                let same = |stamp: &&&Stamp| stamp.rank == rank && stamp.is_start == is_start;
-                own.iter().filter(same).count()
-            };
+            let starts = own.iter().filter(|stamp| stamp.rank == rank && stamp.is_start).count();
+            let ends = own.iter().filter(|stamp| stamp.rank == rank && !stamp.is_start).count();
             tasks += 1;
-            if (count(true), count(false)) != (1, 1) {
-                let starts = count(true);
-                let ends = count(false);
+            if starts != 1 || ends != 1 {
                 faults.push(format!("{name} rank {rank} started {starts}× and ended {ends}×"));
             }
         }
@@ -351,8 +352,8 @@ mod tests {
     use crate::demo::gpus::CLASS;
     use crate::demo::jobs::plans;
 
-    /// What is seen when all goes well: every job that may leave home runs away, one after the
-    /// other, each on nodes of its own.
+    /// The findings of a correct run: the jobs that may spill run at the host one after the other,
+    /// each on its own nodes.
     pub(super) fn good() -> DemoFindings {
         let mut seen = DemoFindings { home: "berlin", host: "giga", ..DemoFindings::default() };
         (seen.gpus_granted, seen.gpus_drawn, seen.gpus_verified) = (32, 16, 32);
@@ -373,7 +374,7 @@ mod tests {
                     )
                 };
                 let mut log = stamp("start", id * 10);
-                // The first task has found it all.
+                // The first task reports the whole result.
                 if let Some(answer) = plan.work.answer(0) {
                     writeln!(log, "result {}", if rank == 0 { answer } else { 0 }).unwrap();
                 }
@@ -490,7 +491,7 @@ mod tests {
         }
     }
 
-    /// The names of the checks that find something wrong.
+    /// The names of the checks that fail.
     pub(super) fn broken(seen: &DemoFindings) -> Vec<&'static str> {
         judge(seen).iter().filter(|check| !check.is_kept).map(|check| check.name).collect()
     }
@@ -506,18 +507,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_wrong_when_all_goes_well() {
+    fn a_correct_run_passes_all_checks() {
         let checks = judge(&good());
         assert!(checks.iter().all(|check| check.is_kept), "{checks:#?}");
     }
 
     #[test]
-    fn a_second_copy_is_found_whatever_it_calls_itself() {
+    fn a_second_copy_is_detected_in_any_epoch_or_site() {
         let twice = witness_with(|line| format!("{line}\n{line}"));
         assert_eq!(broken(&twice), ["no job ran twice"]);
         let again = witness_with(|line| format!("{line}\n{}", line.replace("epoch=1", "epoch=2")));
         assert_eq!(broken(&again), ["no job ran twice"]);
-        // Nor is there such a node.
+        // The node does not exist at that site either.
         let away = witness_with(|line| line.replace("site=giga", "site=berlin"));
         assert_eq!(broken(&away), ["no job ran twice", "jobs ran on proven GPUs alone"]);
     }
@@ -550,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_end_well_or_was_not_paid_for_is_found() {
+    fn failed_jobs_and_loans_without_grants_are_detected() {
         let mut seen = good();
         (seen.gpus_drawn, seen.loans_left) = (0, 1);
         seen.jobs.last_mut().unwrap().1.exit_code = Some(1);

@@ -1,4 +1,4 @@
-//! Shows the demo's jobs while they run, and looks at the grants meanwhile.
+//! Shows the demo's jobs while they run, and samples the grants meanwhile.
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::Value;
@@ -20,10 +20,10 @@ use crate::output::{Item, Listed, Mood, joined, note, span};
 
 /// How long all jobs may take.
 const JOBS_SPAN: Millis = Millis(300_000);
-/// Most jobs that are asked for at once.
+/// Maximum number of jobs in one listing.
 const LIST_MAX: u32 = 1_000;
 
-/// A job's name, with its index if it is of an array.
+/// A job's name, with its index if it is an element of an array.
 pub(crate) fn name_of(view: &JobView) -> String {
     if view.spec.array > 1 {
         return format!("{}[{}]", view.spec.name(), view.array_index);
@@ -39,6 +39,14 @@ fn place_of(view: &JobView) -> String {
     }
 }
 
+fn between(from: Timestamp, to: Timestamp) -> String {
+    if from == Timestamp::ZERO || to == Timestamp::ZERO {
+        return "-".to_owned();
+    }
+    let millis = to.minus(from).0;
+    format!("{}.{} s", millis / 1_000, millis % 1_000 / 100)
+}
+
 /// A job in the demo's table.
 pub(crate) struct WatchedJob<'a>(pub(super) &'a JobView);
 
@@ -50,13 +58,6 @@ impl Listed for WatchedJob<'_> {
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let view = self.0;
         let site = view.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
-        let between = |from: Timestamp, to: Timestamp| {
-            if from == Timestamp::ZERO || to == Timestamp::ZERO {
-                return "-".to_owned();
-            }
-            let millis = to.minus(from).0;
-            format!("{}.{} s", millis / 1_000, millis % 1_000 / 100)
-        };
         vec![
             Item::of(name_of(view)),
             Item::of(view.spec.gpus()),
@@ -128,14 +129,15 @@ fn only_services_run(submitted: &[Submitted], views: &[JobView]) -> bool {
 
 async fn of_all(home: &mut Client, submitted: &[Submitted]) -> Outcome<Vec<JobView>> {
     let views = read(home, &ListedStates { limit: LIST_MAX, ..ListedStates::default() }).await?;
-    let find = |job: &Submitted| {
-        let found = views.jobs.iter().find(|view| view.id == job.id).cloned();
-        found.ok_or_else(|| {
+    let mut ordered = Vec::new();
+    for job in submitted {
+        let Some(view) = views.jobs.iter().find(|view| view.id == job.id) else {
             let message = format!("{} was submitted and is not listed", job.plan.name);
-            Failure::new(FaultCode::Internal, message)
-        })
-    };
-    submitted.iter().map(find).collect()
+            return Err(Failure::internal(message));
+        };
+        ordered.push(view.clone());
+    }
+    Ok(ordered)
 }
 
 async fn look_at_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
@@ -162,7 +164,7 @@ async fn look_at_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<(
     Ok(())
 }
 
-/// On a terminal a line for each job, kept up to date; elsewhere a line for each change.
+/// Shows an updated line for each job on a terminal, otherwise a new line for each change.
 struct JobScreen {
     bars: Vec<ProgressBar>,
     last: Vec<String>,

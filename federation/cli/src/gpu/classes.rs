@@ -35,7 +35,7 @@ impl SiteClasses {
         Ok(Self(classes))
     }
 
-    /// The name under which the site knows the GPUs that a job would get for `name`. Prints a note if that is another name.
+    /// The site's name for the GPUs that a job would receive for `name`. Prints a note if it differs.
     pub(crate) fn resolve(&self, name: &GpuClass) -> GpuClass {
         let resolved = self.find(name).unwrap_or_else(|| name.clone());
         if resolved != *name {
@@ -44,7 +44,7 @@ impl SiteClasses {
         resolved
     }
 
-    /// As [`Self::resolve`], with a warning if no node has the class. `effect` says what follows from that.
+    /// Like [`Self::resolve`], with a warning if no node has the class. `effect` is the consequence.
     pub(crate) fn resolve_or_warn(&self, name: &GpuClass, effect: &str) -> GpuClass {
         if self.find(name).is_none() {
             let classes: Vec<&str> = self.0.iter().map(GpuClass::as_str).collect();

@@ -55,7 +55,6 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
     })?;
     output.as_of(stale).one(view, Some(views.revision), || {
         let proof = view.proof.as_ref();
-        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         vec![
             ("GPU", view.name()),
             ("Class", view.class.to_string()),
@@ -80,6 +79,10 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
     })
 }
 
+fn or_none(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".into())
+}
+
 async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>) -> Outcome<()> {
     let mut client = app.client()?;
     let is_held = why.is_some();
@@ -102,7 +105,7 @@ pub(crate) fn state(view: &GpuView) -> String {
     if view.spared { format!("{state} (spared)") } else { state }
 }
 
-/// Why nothing new runs on it, or why perhaps nothing should.
+/// Why the GPU accepts no new jobs, or why it perhaps should not.
 fn why(view: &GpuView) -> String {
     let wanted = view.wanted.map(|tier| match view.permitted {
         Some(_) => format!("{tier} is wanted of it, and permitted"),
@@ -169,8 +172,8 @@ impl Listed for GpuView {
             "wanted": self.wanted.map(specs::gpu::BurnInTier::as_str),
             "permitted": self.permitted.map(specs::gpu::BurnInTier::as_str),
             "last_burn_in": self.last.as_ref().map(burn_in::result_json),
-            "behind": burn_in::behind_json(&self.behind),
-            "differs": burn_in::differs_json(&self.differs),
+            "behind": self.behind.iter().map(burn_in::slow_metric_json).collect::<Value>(),
+            "differs": self.differs.iter().map(burn_in::mismatch_json).collect::<Value>(),
             "job": self.job.map(|job| job.to_string()),
             "granted_to": self.granted_to.as_ref().map(ToString::to_string),
             "reservations": output::texts(&self.reservations),

@@ -16,7 +16,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_gpu};
 use crate::output::note;
 
-/// Connections that share the work: each release waits for the disks of most controllers.
+/// Number of concurrent clients: each release waits for a majority of controllers to sync.
 const CLIENTS: usize = 16;
 
 #[derive(Debug, Args)]
@@ -37,11 +37,11 @@ pub(crate) struct ReleaseArgs {
     format: FormatArgs,
 }
 
-/// Upper and lower case are one, and numbers are whole: `Xid 14` is not in `Xid 149`.
+/// True if `reasons` contains `text`, ignoring case. Numbers match whole: `Xid 14` is not in
+/// `Xid 149`.
 fn holds(reasons: &str, text: &str) -> bool {
     let reasons = reasons.to_lowercase();
     let text = text.to_lowercase();
-    let is_digit = |it: char| it.is_ascii_digit();
     reasons.match_indices(&text).any(|(at, found)| {
         let rest = reasons.get(at + found.len()..).unwrap_or_default();
         let before = reasons.get(..at).unwrap_or_default();
@@ -51,12 +51,16 @@ fn holds(reasons: &str, text: &str) -> bool {
     })
 }
 
+fn is_digit(c: char) -> bool {
+    c.is_ascii_digit()
+}
+
 impl ReleaseArgs {
     fn is_meant(&self, gpu: &GpuView) -> bool {
         let is_bad = matches!(gpu.state, Some(GpuState::Quarantined | GpuState::Rma));
         let is_held = gpu.withheld.is_some();
         let is_out = is_bad || is_held || gpu.state == Some(GpuState::Suspect);
-        // What is out for another reason as well stays: held back, and found bad.
+        // A GPU that is both cordoned and faulty is released only if both reasons match.
         let reasons = [gpu.withheld.as_ref(), Some(&gpu.why).filter(|_| is_bad || !is_held)];
         let mut reasons = reasons.into_iter().flatten();
         let is_cause = self.cause.as_ref().is_none_or(|it| reasons.all(|reason| holds(reason, it)));
@@ -95,7 +99,7 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
     Ok(())
 }
 
-/// How many were let go, and why no more.
+/// Releases GPUs until the first failure. Returns the number released, and that failure.
 async fn let_go(app: &App, gpus: &[GpuView]) -> (usize, Option<Failure>) {
     let mut client = match app.client() {
         Ok(client) => client,
@@ -116,7 +120,7 @@ mod tests {
     use super::holds;
 
     #[test]
-    fn a_cause_is_found_whatever_its_case_and_a_number_is_whole() {
+    fn a_cause_matches_in_any_case_and_only_whole_numbers() {
         let reasons = "the driver reported Xid 149; reset the GPU";
         assert!(holds(reasons, "xid 149") && holds(reasons, "RESET") && holds(reasons, "149;"));
         assert!(!holds(reasons, "Xid 14") && !holds(reasons, "Xid 48") && !holds(reasons, "49"));

@@ -15,7 +15,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::Format;
 use crate::output::{self, Output, note};
 
-/// Most jobs that are told one by one to people.
+/// A table lists at most this many jobs. More are summarised.
 const TOLD_MAX: usize = 20;
 
 pub(crate) async fn run(app: &App, args: JobCancelArgs) -> Outcome<()> {
@@ -98,7 +98,7 @@ fn print(output: Output, done: &JobCancelled) -> Outcome<()> {
     Ok(())
 }
 
-/// How many jobs are in which state, as a controller of this release tells it.
+/// Counts jobs by state, as a controller of this release does.
 pub(crate) fn count(jobs: &[JobView]) -> Vec<StateCount> {
     let mut counts: Vec<StateCount> = Vec::new();
     for job in jobs {
@@ -112,6 +112,6 @@ pub(crate) fn count(jobs: &[JobView]) -> Vec<StateCount> {
 
 /// `12 running, 3 queued`
 pub(crate) fn by_state(states: &[StateCount]) -> String {
-    let count = |it: &StateCount| format!("{} {}", it.jobs, it.state);
-    states.iter().map(count).collect::<Vec<_>>().join(", ")
+    let counts = states.iter().map(|count| format!("{} {}", count.jobs, count.state));
+    counts.collect::<Vec<_>>().join(", ")
 }

@@ -1,4 +1,5 @@
-//! `federation job check`: what job files say, and where their jobs could run. Submits nothing.
+//! `federation job check`: shows how job files are parsed, and where their jobs could run. Submits
+//! nothing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,7 +35,10 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     // A file can be checked without a site.
     let mut client = if sound.is_empty() { None } else { client(app) };
     for (nth, Input { file, spec }) in sound.iter().enumerate() {
-        print(args.format, (nth, file), spec)?;
+        if nth > 0 {
+            output::line(separator(args.format), "")?;
+        }
+        print(args.format, file, spec)?;
         warnings::print(file, spec);
         warnings::suggest_binding(spec);
         let Some(asked) = &mut client else { continue };
@@ -52,7 +56,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     if verdict == 0 { Ok(()) } else { Err(Failure::Exit(verdict)) }
 }
 
-/// None if no site is known here, which is said.
+/// Returns `None`, and prints why, if no site is configured.
 fn client(app: &App) -> Option<Client> {
     app.unstale_client()
         .inspect_err(|failure| {
@@ -72,24 +76,28 @@ async fn ask(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
     })
 }
 
-/// The site knows what an account's jobs get that name none.
+/// The priority. Only the site knows an account's default for jobs that specify none.
 fn priority(spec: &JobSpec) -> String {
     let of_account =
         if spec.is_priority_default { " unless its account has a default" } else { "" };
     format!("{}{of_account}", spec.priority)
 }
 
-/// What was understood.
-fn print(format: CheckFormat, (nth, file): (usize, &Path), spec: &JobSpec) -> Outcome<()> {
-    let tree = || as_file(spec, Values::Told);
+/// The text between the descriptions of two jobs.
+fn separator(format: CheckFormat) -> &'static str {
     match format {
-        CheckFormat::Json => output::line(&format!("{:#}", tree()), "\n"),
-        CheckFormat::Yaml => {
-            output::line(if nth > 0 { "---\n" } else { "" }, "")?;
-            output::line(&yaml(&tree()), "")
-        }
+        CheckFormat::Json => "",
+        CheckFormat::Yaml => "---\n",
+        CheckFormat::Table => "\n",
+    }
+}
+
+/// Prints the parsed job.
+fn print(format: CheckFormat, file: &Path, spec: &JobSpec) -> Outcome<()> {
+    match format {
+        CheckFormat::Json => output::line(&format!("{:#}", as_file(spec, Values::Told)), "\n"),
+        CheckFormat::Yaml => output::line(&yaml(&as_file(spec, Values::Told)), ""),
         CheckFormat::Table => {
-            output::line(if nth > 0 { "\n" } else { "" }, "")?;
             let mut told = vec![
                 ("File", file.display().to_string()),
                 ("Name", spec.name().to_owned()),
@@ -109,14 +117,14 @@ fn print(format: CheckFormat, (nth, file): (usize, &Path), spec: &JobSpec) -> Ou
     }
 }
 
-/// What the site said. Returns the exit code of a refusal.
+/// Prints the site's response. Returns the exit code of a refusal.
 fn told(app: &App, format: CheckFormat, checked: &JobChecked) -> Outcome<Option<u8>> {
     if let CheckFormat::Table = format {
         output::line("", "\n")?;
         let format = FormatArgs { format: Format::Table, no_headers: false };
         app.output(format).list(&checked.sites, None)?;
     } else {
-        // The file alone is on stdout, so that it can be kept.
+        // Stdout carries only the job file, so that it can be redirected.
         for site in &checked.sites {
             let change = if site.change.is_empty() { "" } else { &format!("; {}", site.change) };
             note(&format!("{}: {}{change}", site.site, site.constraint));

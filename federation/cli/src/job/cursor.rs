@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use specs::codec::Blob;
 
-/// Positions in the state and in the archive have the same form, so the text says which it is.
+/// Positions in the state and in the archive have the same form, so a prefix distinguishes them.
 const STATE_PREFIX: &str = "jobs-";
 const ARCHIVE_PREFIX: &str = "archive-";
 

@@ -1,4 +1,4 @@
-//! A job as a job file: what `federation job run` would read as the same job.
+//! Converts a job to a job file that `federation job run` would parse as the same job.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use specs::wire::agent::Cause;
 
 use crate::output::{self, moment};
 
-/// Whether the values of environment variables are told; they may be secrets.
+/// Whether the values of environment variables are shown. They may be secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Values {
     Told,
-    /// Null in their place.
+    /// Replaced by null.
     Hidden,
 }
 
-/// The text that a shell runs, if the command is one.
+/// The script of a command of the form `/bin/sh -c SCRIPT`.
 pub(crate) fn script(spec: &JobSpec) -> Option<&str> {
     match spec.command.as_slice() {
         [shell, flag, script]
@@ -39,7 +39,7 @@ fn signal(signal: LimitSignal) -> Value {
     json!({ "name": name, "before": span(signal.before) })
 }
 
-/// A span as job files have it: `1h30m`.
+/// A span in the notation of job files: `1h30m`.
 pub(crate) fn span(span: Millis) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
     let mut left = span.0;
@@ -53,7 +53,7 @@ pub(crate) fn span(span: Millis) -> String {
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
-/// An amount of memory as job files have it: `64Gi`.
+/// An amount of memory in the notation of job files: `64Gi`.
 pub(crate) fn mebibytes(mib: u64) -> String {
     let units = [(1 << 20, "Ti"), (1 << 10, "Gi")];
     let whole = units.into_iter().find(|(unit, _)| mib.is_multiple_of(*unit));
@@ -61,13 +61,17 @@ pub(crate) fn mebibytes(mib: u64) -> String {
     format!("{}{name}", mib / unit)
 }
 
-/// The causes that a retry is limited to; empty for the usual ones.
+/// The causes to which retries are limited. Empty for the default set.
 pub(crate) fn retry_causes(spec: &JobSpec) -> Vec<&'static str> {
-    let is_named = |cause: &Cause| spec.retry_on & bit_of(*cause) != 0;
-    RETRY_CAUSES.into_iter().filter(is_named).map(Cause::as_str).collect()
+    let causes = RETRY_CAUSES.into_iter().filter(|cause| spec.retry_on & bit_of(*cause) != 0);
+    causes.map(Cause::as_str).collect()
 }
 
-/// Takes out what says nothing, so that only what is asked for is left.
+fn non_zero(number: u32) -> Option<u32> {
+    (number > 0).then_some(number)
+}
+
+/// Removes nulls, empty objects and empty arrays.
 fn prune(value: &mut Value) {
     let Value::Object(fields) = value else { return };
     fields.values_mut().for_each(prune);
@@ -79,11 +83,9 @@ fn prune(value: &mut Value) {
     });
 }
 
-/// The file as a tree. Everything that the job does not leave open is written out.
+/// The job file as a JSON tree. Every value that the job determines is written out.
 pub(crate) fn as_file(spec: &JobSpec, values: Values) -> Value {
     let needs: &NodeRequirements = &spec.needs;
-    let some = |number: u32| (number > 0).then_some(number);
-    let texts = |items: &[String]| items.to_vec();
     let (within, by) = spec.deadline.map_or((None, None), |deadline| match deadline.by {
         Timestamp::ZERO => (Some(span(deadline.within)), None),
         by => (None, Some(moment(by))),
@@ -113,15 +115,15 @@ pub(crate) fn as_file(spec: &JobSpec, values: Values) -> Value {
                 "gpus": {
                     "bind": spec.binds_gpus().then_some("task"),
                     "count": (needs.gpu_milli == 0).then_some(spec.gpus_per_node.0),
-                    "milli": some(needs.gpu_milli),
-                    "model": texts(&output::texts(&spec.gpu_classes)),
+                    "milli": non_zero(needs.gpu_milli),
+                    "model": output::texts(&spec.gpu_classes),
                 },
-                "cpus": some(needs.cpu_milli / 1_000),
-                "memory": some(needs.memory_mib).map(|mib| mebibytes(mib.into())),
+                "cpus": non_zero(needs.cpu_milli / 1_000),
+                "memory": non_zero(needs.memory_mib).map(|mib| mebibytes(mib.into())),
             },
             "array": {
-                "count": some(spec.array).filter(|count| *count > 1),
-                "maxRunning": some(spec.array_running_max),
+                "count": (spec.array > 1).then_some(spec.array),
+                "maxRunning": non_zero(spec.array_running_max),
             },
             "time": {
                 "limit": Some(spec.time_limit).filter(|it| *it > Millis::ZERO).map(span),
@@ -147,8 +149,8 @@ pub(crate) fn as_file(spec: &JobSpec, values: Values) -> Value {
     file
 }
 
-/// As [`as_file`], for a file that may be changed. With one GPU, `tasksPerNode: 1` has no effect; it is
-/// left out because it would have one if the number of GPUs were raised.
+/// Like [`as_file`], for a file that may be edited. `tasksPerNode: 1` is omitted for a job with one
+/// GPU: it has no effect there, but would have one if the number of GPUs were raised.
 pub(crate) fn editable_file(spec: &JobSpec, values: Values) -> Value {
     let mut file = as_file(spec, values);
     if spec.tasks_per_node == 1 && spec.gpus_per_node.0 == 1 {
@@ -173,7 +175,7 @@ pub(crate) fn job_file_text(spec: &JobSpec, values: Values) -> String {
 }
 
 fn run(spec: &JobSpec, values: Values) -> Value {
-    // As one text, a script with a `#!` line would be run by that interpreter.
+    // Written as a single string, a script with a `#!` line would be run by that interpreter.
     let script = script(spec).filter(|script| !names_other_interpreter(script));
     let command = script.map_or_else(|| json!(spec.command), |script| json!(script));
     let env = spec.env.iter().map(|(name, value)| {
@@ -211,10 +213,6 @@ fn names_other_interpreter(script: &str) -> bool {
 fn placement(spec: &JobSpec) -> Value {
     let placement = &spec.placement;
     let needs = &spec.needs;
-    let near = |level| {
-        let wish = needs.together.as_ref().filter(|it| it.level == level);
-        wish.map(|it| if it.required { "require" } else { "prefer" })
-    };
     let group = needs.together.as_ref().map(|it| it.group_nodes).filter(|nodes| *nodes > 0);
     json!({
         "sites": output::texts(&placement.sites),
@@ -224,12 +222,17 @@ fn placement(spec: &JobSpec) -> Value {
         "exclusive": needs.exclusive.then_some(true),
         "fill": needs.spread.then_some("spread"),
         "topology": {
-            "sameDomain": near(TopologyLevel::Domain),
-            "sameRack": near(TopologyLevel::Rack),
-            "sameHall": near(TopologyLevel::Hall),
+            "sameDomain": topology_rule(needs, TopologyLevel::Domain),
+            "sameRack": topology_rule(needs, TopologyLevel::Rack),
+            "sameHall": topology_rule(needs, TopologyLevel::Hall),
             "groupSize": group,
         },
     })
+}
+
+fn topology_rule(needs: &NodeRequirements, level: TopologyLevel) -> Option<&'static str> {
+    let together = needs.together.as_ref().filter(|together| together.level == level)?;
+    Some(if together.required { "require" } else { "prefer" })
 }
 
 /// The attributes that the job file names, without those that stand for the job's features.
@@ -239,7 +242,7 @@ pub(super) fn own_attributes(spec: &JobSpec) -> BTreeMap<&str, &str> {
     attributes.map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-/// The same tree as YAML.
+/// Renders a JSON tree as YAML.
 pub(crate) fn yaml(value: &Value) -> String {
     let mut text = String::new();
     put(value, 0, &mut text);
@@ -287,22 +290,24 @@ fn put_string(string: &str, indent: usize, text: &mut String) {
     }
 }
 
-/// True if a text can stand as lines of its own and be read back as it is.
+/// True if the text survives a round trip as a YAML block scalar.
 fn is_block(text: &str) -> bool {
-    let is_plain = |c: char| c == '\n' || c == '\t' || !(c.is_control() || c == '\u{feff}');
-    let is_break = |c: char| matches!(c, '\u{2028}' | '\u{2029}');
     text.trim_end_matches('\n').contains('\n')
         && !text.starts_with([' ', '\n', '\t'])
         && !text.ends_with("\n\n")
         && text.lines().all(|line| line.is_empty() || !line.trim().is_empty())
-        && text.chars().all(|c| is_plain(c) && !is_break(c))
+        && text.chars().all(is_allowed_in_block)
 }
 
-/// A word as it is if it can mean nothing else, otherwise in quotes.
+fn is_allowed_in_block(c: char) -> bool {
+    matches!(c, '\n' | '\t')
+        || !(c.is_control() || matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}'))
+}
+
+/// A YAML scalar: plain if it can only be parsed as this string, otherwise quoted.
 fn scalar(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.');
     let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '/')
-        && text.chars().all(is_plain);
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.'));
     let others = ["true", "false", "yes", "no", "on", "off", "null", "y", "n"];
     if is_word && !others.contains(&text.to_ascii_lowercase().as_str()) {
         return text.to_owned();
@@ -319,7 +324,7 @@ mod tests {
 
     use super::*;
 
-    /// What is printed names the priority, whether the file did or not.
+    /// Checks the round trip. The printed file always has a priority, even if the original had none.
     fn again(spec: &JobSpec) {
         let spec = &JobSpec { is_priority_default: false, ..spec.clone() };
         let tree = as_file(spec, Values::Told);
@@ -330,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_is_read_back_as_the_same_job() {
+    fn every_example_round_trips() {
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../specs/examples");
         let mut read_back = 0;
         let trainers = fs::read_dir(examples.join("trainers")).unwrap();
@@ -338,7 +343,7 @@ mod tests {
         for path in entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()) {
             let name = path.to_string_lossy().into_owned();
             let text = fs::read_to_string(&path).unwrap();
-            // What `simulate` reads is no job file.
+            // Scenario files of `simulate` are not job files.
             if let Ok(spec) = read(&text, Format::of(&name), &name) {
                 again(&spec);
                 read_back += 1;
@@ -348,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn every_text_is_read_back_as_it_was() {
+    fn every_string_round_trips() {
         let text = "apiVersion: spillway/v1\nkind: Job\nmetadata: {name: a}\n\
                     spec: {run: {command: [x]}, time: {restartAfter: 30s, finishBy: '2026-12-24T05:00:00Z'}, \
                     health: {maxAge: 24h}, retry: {on: [exit, node]}, array: {count: 3, maxRunning: 2}}";

@@ -16,7 +16,7 @@ use crate::error::{Failure, Outcome};
 use crate::input_file;
 use crate::output::note;
 
-/// Longest job file that is read: in UTF-16 it has twice the bytes that the parser takes.
+/// Longest job file that is read. In UTF-16 it has twice as many bytes as the parser accepts.
 const FILE_BYTES_MAX: u64 = 2 * jobfile::FILE_BYTES_MAX as u64 + 4;
 /// The id of the operands in clap.
 const OPERANDS: &str = "files";

@@ -18,7 +18,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Listed, Output, note};
 
-/// How often a listing is looked at again.
+/// The poll interval of `--watch`.
 const WATCH_SPAN: Millis = Millis(1_000);
 
 /// The default number of jobs in a table on a terminal.
@@ -30,7 +30,7 @@ pub(crate) struct ListedStates {
     pub(crate) active_only: bool,
     pub(crate) archived: bool,
     pub(crate) filter: JobFilter,
-    /// Elements of an array that wait share a line.
+    /// Queued elements of an array share a line.
     pub(crate) folded: bool,
     /// At most this many, the latest; zero for all.
     pub(crate) limit: u32,
@@ -42,12 +42,12 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
     let mut client = app.client()?;
     let filter = args.filter.into_filter();
     let is_filtered = filter != JobFilter::default();
-    // Only jobs that have ended are in some states.
+    // Some states apply only to jobs that have ended.
     let active_only = !args.all && filter.states.is_empty();
     let output = app.output(args.format);
     let is_interactive = output.terminal().is_stdout && output.format() == Format::Table;
     let folded = !args.each && is_interactive;
-    // Programs take a job that is missing from the list for one that has ended.
+    // Scripts assume that a job missing from the list has ended, so their default is no limit.
     let limit = args.limit.unwrap_or(if is_interactive { TERMINAL_LIMIT } else { 0 });
     if args.cursor.as_ref().is_some_and(|cursor| cursor.archived != args.archived) {
         let failure = Failure::usage("the cursor belongs to another listing");
@@ -58,7 +58,7 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
     if args.watch {
         let watching = watch(&mut client, &ask, output);
         return match unless_interrupted(watching, String::new).await {
-            // Ctrl-C is how one stops watching.
+            // Ctrl-C is the normal way to stop watching.
             Err(Failure::Exit(_)) => Ok(()),
             outcome => outcome,
         };
@@ -129,8 +129,8 @@ fn request(ask: &ListedStates, limit: u32, after: Blob) -> JobList {
     }
 }
 
-/// Reads a listing page by page, until it has as many jobs as were asked for or there are no more.
-/// Jobs of the state come in the order of their admission, those of the archive the last first.
+/// Reads a listing page by page, up to the limit. Jobs in the state are returned in the order of
+/// admission, archived jobs newest first.
 pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<JobViews> {
     let mut after = ask.after.clone();
     let mut pages: Vec<Vec<JobView>> = Vec::new();
@@ -161,8 +161,8 @@ pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<Job
     }
 }
 
-/// Prints the listing again whenever it differs: over the last one on a terminal, as one line of
-/// JSON, or below the last one.
+/// Prints the listing whenever it changes: in place on a terminal, otherwise as one line of JSON or
+/// as another table.
 async fn watch(client: &mut Client, ask: &ListedStates, output: Output) -> Outcome<()> {
     let mut last: Option<(Vec<JobView>, usize)> = None;
     let redraws = output.terminal().is_stdout && output.format() == Format::Table;

@@ -1,4 +1,4 @@
-//! `federation job …`, but for submissions and logs.
+//! `federation job …`.
 
 mod args;
 mod cancel;

@@ -1,5 +1,5 @@
-//! Finds the programs that a job's command starts. This reads enough of the shell's syntax to tell a program from an argument, a
-//! comment or a here-document. It expands nothing and opens no file.
+//! Finds the programs that a job's command starts. Parses enough shell syntax to distinguish a
+//! program from an argument, a comment or a here-document. Expands nothing and opens no file.
 
 use std::iter::Peekable;
 use std::mem::take;

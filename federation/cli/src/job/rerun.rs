@@ -61,8 +61,8 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     submit::submit(app, begun, &args.submit, inputs).await
 }
 
-/// A single job that repeats one element of an array. The agent would give it the index 0, so `env`
-/// sets the element's index.
+/// A single job that repeats one element of an array. The agent would assign it the index 0, so
+/// `env` sets the element's index.
 fn element(array: &JobSpec, job: &JobView) -> Outcome<Input> {
     let name = view::name(job);
     if array.command.first().is_some_and(|program| program.contains('=')) {

@@ -1,4 +1,4 @@
-//! `federation job set`: changes jobs that wait or run.
+//! `federation job set`: changes queued or running jobs.
 
 use clap::Args;
 use specs::unit::Millis;

@@ -1,4 +1,4 @@
-//! `federation job show`, and looking jobs up by what people call them.
+//! `federation job show`, and the lookup of jobs by id, id prefix or name.
 
 use std::sync::Arc;
 
@@ -25,13 +25,12 @@ use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Listed, Output, joined, moment, note, pairs};
 
-/// Most elements of an array that are listed to people.
+/// Maximum number of array elements in a table.
 const ELEMENTS_TOLD: u32 = 50;
 
 /// The jobs that a text names; at least one.
 pub(crate) async fn select(client: &mut Client, text: &str) -> Outcome<Vec<JobView>> {
-    let ask = |page| lookup(text, page);
-    let views: JobViews = pages::all(client, Method::JobShow, ask).await?;
+    let views: JobViews = pages::all(client, Method::JobShow, |page| lookup(text, page)).await?;
     some(text, views).map(|views| views.jobs)
 }
 
@@ -225,7 +224,7 @@ fn address_text(endpoint: &JobEndpoint) -> String {
     }
 }
 
-/// How a job is and where.
+/// A job's state and placement.
 pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     let spec = &job.spec;
     let mut details = vec![
@@ -276,7 +275,7 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     details
 }
 
-/// The deadline, and whether it was missed. That of a job that has not ended is told in its reason.
+/// The deadline, and whether it was missed. For an active job, its reason reports a miss.
 fn deadline_text(job: &JobView, due: Timestamp) -> String {
     let missed = job.state.is_terminal() && job.finished_at > due;
     let late = Millis(job.finished_at.0.saturating_sub(due.0));

@@ -1,4 +1,6 @@
-//! What a job asks for, told to people.
+//! Describes a job's spec for people.
+
+use std::collections::BTreeMap;
 
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
@@ -7,10 +9,10 @@ use super::file::{Values, mebibytes, own_attributes, retry_causes, script, span}
 use super::script::Script;
 use crate::output::{joined, moment};
 
-/// Most of a command that is shown to people.
+/// Limits on the part of a command that is shown.
 const COMMAND_LINES_MAX: usize = 20;
 const COMMAND_CHARS_MAX: usize = 2_000;
-/// Most names of variables that are shown to people.
+/// Maximum number of variable names that are shown.
 const NAMES_MAX: usize = 50;
 
 pub(crate) fn gang(spec: &JobSpec) -> String {
@@ -26,64 +28,53 @@ pub(crate) fn gang(spec: &JobSpec) -> String {
 
 /// Command, environment, limits and placement.
 pub(crate) fn asked(spec: &JobSpec, values: Values) -> Vec<(&'static str, String)> {
-    let mut told = vec![("Command", command(spec)), ("Environment", environment(spec, values))];
-    let mut say = |name, value: String| {
-        if !value.is_empty() {
-            told.push((name, value));
-        }
-    };
-    say("Directory", spec.workdir.clone());
-    say("Stdout file", spec.output_files.stdout.clone());
-    say("Stderr file", spec.output_files.stderr.clone());
-    if !spec.after.all.is_empty() {
-        say("After", joined(&spec.after.all));
-    }
-    say("Reservation", spec.reservation.as_ref().map(ToString::to_string).unwrap_or_default());
-    if spec.launch.starts_on_first {
-        say("Starts on", "the first node".into());
-    }
-    if spec.ends_with_first() {
-        say("Ends with", "the first node".into());
-    }
-    if spec.binds_gpus() {
-        say("GPU binding", "each task sees only its share".into());
-    }
-    let limit = match spec.time_limit {
+    let needs = &spec.needs;
+    let time_limit = match spec.time_limit {
         Millis::ZERO => "none".to_owned(),
         limit => span(limit),
     };
-    say("Time limit", limit);
-    say("Grace", span(spec.grace));
-    if let Some(silence) = spec.restart_after {
-        say("Restart after", format!("{} of silence", span(silence)));
-    }
     let causes = match retry_causes(spec).as_slice() {
         [] => String::new(),
         causes => format!(" after {}", causes.join(", ")),
     };
-    say("Retries", format!("{}{causes}", spec.retries));
-    let needs = &spec.needs;
-    if needs.cpu_milli > 0 {
-        say("CPUs", format!("{} of each node", f64::from(needs.cpu_milli) / 1_000.0));
+    let cpus = f64::from(needs.cpu_milli) / 1_000.0;
+    let memory = mebibytes(needs.memory_mib.into());
+    let data: Vec<_> = spec.data.iter().map(|set| &set.name).collect();
+    let finish = spec.deadline.map(|deadline| match deadline.by {
+        Timestamp::ZERO => format!("within {}", span(deadline.within)),
+        by => format!("by {}", moment(by)),
+    });
+    let optional = [
+        ("Directory", Some(spec.workdir.clone())),
+        ("Stdout file", Some(spec.output_files.stdout.clone())),
+        ("Stderr file", Some(spec.output_files.stderr.clone())),
+        ("After", Some(joined(&spec.after.all))),
+        ("Reservation", spec.reservation.as_ref().map(ToString::to_string)),
+        ("Starts on", spec.launch.starts_on_first.then(|| "the first node".into())),
+        ("Ends with", spec.ends_with_first().then(|| "the first node".into())),
+        ("GPU binding", spec.binds_gpus().then(|| "each task sees only its share".into())),
+        ("Time limit", Some(time_limit)),
+        ("Grace", Some(span(spec.grace))),
+        ("Restart after", spec.restart_after.map(|after| format!("{} of silence", span(after)))),
+        ("Retries", Some(format!("{}{causes}", spec.retries))),
+        ("CPUs", (needs.cpu_milli > 0).then(|| format!("{cpus} of each node"))),
+        ("Memory", (needs.memory_mib > 0).then(|| format!("{memory} of each node"))),
+        ("Placement", Some(placement(spec))),
+        ("Data", Some(joined(&data))),
+        ("Finish", finish),
+        ("Account", spec.account.as_ref().map(ToString::to_string)),
+        ("Labels", Some(assignments(&spec.labels).join(","))),
+    ];
+    let mut rows = vec![("Command", command(spec)), ("Environment", environment(spec, values))];
+    for (name, value) in optional {
+        rows.extend(value.filter(|value| !value.is_empty()).map(|value| (name, value)));
     }
-    if needs.memory_mib > 0 {
-        say("Memory", format!("{} of each node", mebibytes(needs.memory_mib.into())));
-    }
-    say("Placement", placement(spec));
-    say("Data", joined(&spec.data.iter().map(|it| it.name.to_string()).collect::<Vec<_>>()));
-    if let Some(deadline) = spec.deadline {
-        say(
-            "Finish",
-            match deadline.by {
-                Timestamp::ZERO => format!("within {}", span(deadline.within)),
-                by => format!("by {}", moment(by)),
-            },
-        );
-    }
-    say("Account", spec.account.as_ref().map(ToString::to_string).unwrap_or_default());
-    let label = |(name, value): (&String, &String)| format!("{name}={value}");
-    say("Labels", joined(&spec.labels.iter().map(label).collect::<Vec<_>>()));
-    told
+    rows
+}
+
+/// Each entry as `name=value`.
+fn assignments(entries: &BTreeMap<String, String>) -> Vec<String> {
+    entries.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
 fn placement(spec: &JobSpec) -> String {
@@ -113,10 +104,10 @@ fn placement(spec: &JobSpec) -> String {
     if rules.is_empty() { "anywhere".to_owned() } else { rules.join("; ") }
 }
 
-/// A word as one would type it in a shell.
+/// Quotes a word for a shell, if necessary.
 pub(super) fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c));
+    if !word.is_empty() && is_plain {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', "'\\''"))
@@ -144,10 +135,7 @@ fn command(spec: &JobSpec) -> String {
 
 fn environment(spec: &JobSpec, values: Values) -> String {
     match values {
-        Values::Told => {
-            let pair = |(name, value): (&String, &String)| format!("{name}={value}");
-            spec.env.iter().map(pair).collect::<Vec<_>>().join("\n")
-        }
+        Values::Told => assignments(&spec.env).join("\n"),
         Values::Hidden => {
             let shown: Vec<&str> = spec.env.keys().take(NAMES_MAX).map(String::as_str).collect();
             let more = spec.env.len() - shown.len();

@@ -13,12 +13,12 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::output::{self, Terminal};
 
-/// Most texts of one request.
+/// Maximum number of texts in one request.
 const TEXTS_PER_REQUEST: usize = 5_000;
 /// With an older controller, more texts than this are looked up in a listing of all jobs.
 const SINGLE_LOOKUPS_MAX: usize = 16;
 
-/// What each text names, in order. An unknown or ambiguous text is reported in its own entry.
+/// Resolves each text, in order. An unknown or ambiguous text is reported in its own entry.
 pub(super) async fn read(client: &mut Client, texts: &[String]) -> Outcome<Vec<JobMatch>> {
     if client.is_stale() {
         return read_from_listing(client, texts).await;
@@ -61,7 +61,7 @@ pub(super) fn lookup_fault(failure: Failure) -> Outcome<Fault> {
     }
 }
 
-/// Prints each error, and ends with the exit code of the first.
+/// Prints each error, and exits with the code of the first.
 pub(super) fn report(faults: Vec<Fault>, terminal: Terminal) -> Outcome<()> {
     let Some(first) = faults.first() else { return Ok(()) };
     let code = first.code.exit_code();

@@ -15,15 +15,13 @@ use specs::wire::client::{JobSubmit, JobSubmitted, UpgradeStatus};
 use specs::wire::listing::VersionList;
 use specs::wire::method::Method;
 
+use super::flags::JobFlags;
+use super::input::{self, Input};
+use super::{graph, logs, wait, warnings};
 use crate::app::App;
 use crate::client::Client;
 use crate::context;
 use crate::error::{Failure, Outcome};
-use crate::job::flags::JobFlags;
-use crate::job::input::{self, Input};
-use crate::job::logs;
-use crate::job::wait;
-use crate::job::{graph, warnings};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note, texts};
 
@@ -39,7 +37,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     submit(app, begun, &args.submit, inputs).await
 }
 
-/// Submits jobs, and waits for them if `args` say so. `--timeout` counts from `begun`.
+/// Submits jobs, and waits for them if `args` request it. `--timeout` counts from `begun`.
 pub(crate) async fn submit(
     app: &App,
     begun: Instant,
@@ -146,7 +144,7 @@ async fn submit_one(
     Ok(done.jobs)
 }
 
-/// Submits what was read from several files; says of each what became of it, and ends with the
+/// Submits the jobs of several files and reports the outcome of each. Fails with the error of the
 /// first that was not admitted.
 async fn submit_many(
     client: &mut Client,
@@ -180,15 +178,15 @@ async fn submit_many(
     Ok(all.collect::<Outcome<Vec<_>>>()?.concat())
 }
 
-/// A request id that nobody else draws. It begins with the time, so that the newest requests are
-/// neighbours in the table that remembers them.
+/// A unique request id. It begins with the time, so that recent requests are adjacent in the site's
+/// deduplication table.
 fn fresh_request(client: &Client) -> Outcome<RequestId> {
     let env = client.env();
     let text = format!("cli-{:012x}{:016x}", env.clock.wall().0, env.random_u64());
     RequestId::new(&text).map_err(|error| Failure::new(FaultCode::Internal, error.to_string()))
 }
 
-/// The job is admitted, and whoever asked does not get its id.
+/// The error for a job that was admitted, but whose id could not be printed.
 fn unprinted(failure: Failure, request: &RequestId) -> Failure {
     if matches!(failure, Failure::Closed) {
         return failure;
@@ -235,7 +233,7 @@ fn print_submitted(output: Output, request: &RequestId, done: &JobSubmitted) -> 
     }
 }
 
-/// The ids of what was admitted, in the order of the files; what was not is said on stderr.
+/// Prints the ids of the admitted jobs in file order, and the errors of the others on stderr.
 fn print_all(
     output: Output,
     files: &[PathBuf],

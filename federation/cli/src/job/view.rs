@@ -11,7 +11,7 @@ use specs::wire::listing::JobStatus;
 
 use crate::output::{self, Item, Listed, Mood, age, joined, moment, moment_ms, texts};
 
-/// A loan's news are called old after this long without any.
+/// A loan's status is shown with its age once the last report is older than this.
 const STALE_AFTER: Millis = Millis(5_000);
 
 fn state_mood(state: JobState) -> Mood {
@@ -23,8 +23,8 @@ fn state_mood(state: JobState) -> Mood {
     }
 }
 
-/// The state as people and programs read it. On the wire a time limit has the state of an earlier
-/// release.
+/// The state in tables and JSON. On the wire, a job that reached its time limit has a state that
+/// earlier releases know.
 pub(crate) fn state_word(job: &JobView) -> &'static str {
     status_word(&JobStatus::from(job))
 }
@@ -48,7 +48,7 @@ pub(crate) fn state_text(job: &JobView) -> String {
     }
 }
 
-/// None if no cause is known, or one that only a later release knows.
+/// `None` if there is no cause, or if only a later release knows it.
 pub(crate) fn cause_text(number: u32) -> Option<&'static str> {
     Cause::from_number(number).map(Cause::as_str)
 }
@@ -61,7 +61,7 @@ pub(crate) fn host_text(job: &JobView) -> String {
     host
 }
 
-/// How the attempt ended, and for whom it was stopped.
+/// How the attempt ended, and which job preempted it.
 pub(crate) fn outcome_text(attempt: &AttemptView) -> String {
     let Some(by) = attempt.preempted_by else { return attempt.outcome.clone() };
     let preempted = format!("preempted by {by} at {}", moment(attempt.preempted_at));
@@ -71,7 +71,7 @@ pub(crate) fn outcome_text(attempt: &AttemptView) -> String {
     format!("{}; {preempted}", attempt.outcome)
 }
 
-/// As a listing names it: `sweep[3]` for an element of an array.
+/// The name in listings: `sweep[3]` for an element of an array.
 pub(crate) fn name(job: &JobView) -> String {
     if job.further > 0 {
         let last = job.array_index.saturating_add(job.further);

@@ -1,4 +1,4 @@
-//! Waiting for jobs to end, and the exit code that their ends give.
+//! Waits for jobs to end, and derives the command's exit code from their outcomes.
 
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
@@ -13,10 +13,9 @@ use crate::job::show::{details, select};
 use crate::job::view::{self, state_word};
 use crate::output::{self, Output, note};
 
-/// How long a controller may hold back the answer of one question about a change. One that dies
-/// meanwhile is noticed after this.
+/// The duration of one long poll. The loss of a controller is noticed after this long.
 pub(crate) const WAIT_SPAN: Millis = Millis(5_000);
-/// How long a site may be silent before someone who waits gives up.
+/// How long a site may be unreachable before a wait fails.
 const SILENCE_MAX: Millis = Millis(3_600_000);
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
@@ -35,16 +34,17 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     conclude(output, &ends)
 }
 
-/// Runs work that waits for a job until it is done, Ctrl-C, or the end of `--timeout`, which counts
-/// from `begun`. `resume` is the command that goes on waiting.
+/// Runs a wait until it completes, until Ctrl-C, or until `--timeout` has passed since `begun`.
+/// `resume` is the command that resumes the wait.
 pub(crate) async fn in_time<T>(
     app: &App,
     begun: Instant,
     resume: &str,
     work: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
-    let advice = || format!("stopped waiting; the job is not affected; go on with: {resume}");
-    let work = unless_interrupted(work, advice);
+    let work = unless_interrupted(work, || {
+        format!("stopped waiting; the job is not affected; go on with: {resume}")
+    });
     let Some(span) = app.timeout() else { return work.await };
     let left = begun.after(span).since(app.env().clock.now());
     app.env().timeout(left, work).await.unwrap_or_else(|_| {
@@ -58,8 +58,8 @@ pub(crate) async fn in_time<T>(
     })
 }
 
-/// Ends a wait that cannot go on although there is a job: says why, and that the exit code is not
-/// the job's. `resume` is the command that waits on.
+/// Aborts the wait for an existing job. Prints the reason, and that the exit code is not the job's.
+/// `resume` is the command that resumes the wait.
 pub(crate) fn not_the_jobs(app: &App, failure: Failure, resume: &str) -> Failure {
     match failure {
         Failure::Exit(_) | Failure::Closed => failure,
@@ -72,7 +72,7 @@ pub(crate) fn not_the_jobs(app: &App, failure: Failure, resume: &str) -> Failure
     }
 }
 
-/// Says of a wait for which no job was found that its exit code is not that of a job.
+/// Reports that no job was found, and that the exit code is therefore not a job's.
 pub(crate) fn no_job(app: &App, failure: &Failure) -> Failure {
     let code = failure.exit_code();
     output::failure(failure, app.terminal());
@@ -84,8 +84,8 @@ fn not_its_own(why: &str) {
     note(&format!("{why}; exit code {EXIT_NOT_THE_JOB} is not the job's own"));
 }
 
-/// Asks until there is an answer or a refusal: a job outlives the silence of its controllers, and so
-/// does whoever waits for it. Tells people of a silence that lasts.
+/// Retries until a response or a final fault, for up to [`SILENCE_MAX`]. A job survives an outage of
+/// its controllers, and so should a wait for it. Prints a note if the outage lasts.
 pub(crate) async fn patiently<T>(
     client: &mut Client,
     mut ask: impl AsyncFnMut(&mut Client) -> Outcome<T>,
@@ -117,7 +117,7 @@ pub(crate) async fn find(client: &mut Client, text: &str) -> Outcome<Vec<JobView
     patiently(client, async |client| select(client, text).await).await
 }
 
-/// Waits for all, in turn.
+/// Waits for each job in turn.
 pub(crate) async fn all_ended(client: &mut Client, ids: &[JobId]) -> Outcome<Vec<JobView>> {
     let mut ends = Vec::new();
     for id in ids {
@@ -136,7 +136,7 @@ pub(crate) async fn current(client: &mut Client, id: JobId) -> Outcome<JobView> 
         .await
 }
 
-/// The job once its state or epoch differs from what is known, or after a while.
+/// Returns the job once its state or epoch differs from `known`, or after `wait`.
 pub(crate) async fn changed(
     client: &mut Client,
     known: &JobView,
@@ -146,7 +146,7 @@ pub(crate) async fn changed(
     patiently(client, async |client| client.poll(Method::JobWait, &question, wait).await).await
 }
 
-/// Prints how jobs ended, and ends as the first that did not end well.
+/// Prints how the jobs ended, and exits with the code of the first that failed.
 pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
     match ends {
         [job] => output.one(job, None, || details(job))?,
@@ -159,8 +159,8 @@ pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
     }
 }
 
-/// The exit code that stands for a job that has ended. Says on stderr how a job ended badly, and if
-/// the code is not the job's own.
+/// The exit code for a job that has ended. Prints on stderr why the job failed, and whether the code
+/// is not the job's own.
 pub(crate) fn verdict(job: &JobView) -> u8 {
     let name = view::name(job);
     let because = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
@@ -169,7 +169,7 @@ pub(crate) fn verdict(job: &JobView) -> u8 {
             for line in end_in_words(job, code) {
                 note(&line);
             }
-            // As a shell sees it.
+            // Truncated to eight bits, as a shell would see it.
             return u8::try_from(code & 0xff).unwrap_or(u8::MAX);
         }
         (JobState::Cancelled, _) if state_word(job) == "timeout" => {
@@ -192,12 +192,11 @@ pub(crate) fn verdict(job: &JobView) -> u8 {
     EXIT_NOT_THE_JOB
 }
 
-/// What there is to say of a job that exited: how, and which task was the first, unless all went
-/// well.
+/// Describes how a job exited, and which task exited first. Empty if there is nothing to report.
 fn end_in_words(job: &JobView, code: i32) -> Vec<String> {
     let name = view::name(job);
-    let attempts = || job.attempts.iter().rev();
-    let last = attempts().find(|it| it.epoch == job.epoch).or_else(|| attempts().next());
+    let last = job.attempts.iter().rfind(|attempt| attempt.epoch == job.epoch);
+    let last = last.or(job.attempts.last());
     let outcome = last.map(|it| it.outcome.as_str()).filter(|it| !it.is_empty());
     let mut lines = Vec::new();
     if code != 0 {

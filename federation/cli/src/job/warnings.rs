@@ -1,4 +1,5 @@
-//! Warnings about jobs that are valid but probably start their processes wrongly. Each has the line to write instead.
+//! Warnings about jobs that are valid but probably start their processes wrongly. Each warning
+//! suggests a fix.
 
 use std::path::Path;
 
@@ -168,7 +169,7 @@ impl ParsedCommand<'_> {
         })
     }
 
-    /// `deepspeed --num_gpus 2` takes GPUs 0 and 1 of the machine.
+    /// `deepspeed --num_gpus 2` uses GPUs 0 and 1 of the machine.
     fn foreign_gpus(&self, program: &Program) -> Option<Warning> {
         let mut own_options = program.arguments.iter().take_while(|it| !it.ends_with(".py"));
         let option =
@@ -180,7 +181,7 @@ impl ParsedCommand<'_> {
         })
     }
 
-    /// The option may stand in a variable.
+    /// The option may be set in a variable.
     fn accelerate_without_port(&self) -> Option<Warning> {
         if self.mentions("main_process_port") || self.mentions("main-process-port") {
             return None;

@@ -20,9 +20,11 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     match output.format() {
         Format::Json => {
             let sites: Vec<Value> = answer.sites.iter().map(Listed::json).collect();
-            let reason =
-                |it: &QueueWhy| json!({ "constraint": it.constraint, "change": it.change });
-            let queue: Vec<Value> = answer.queue.iter().map(reason).collect();
+            let queue: Vec<Value> = answer
+                .queue
+                .iter()
+                .map(|why| json!({ "constraint": why.constraint, "change": why.change }))
+                .collect();
             let body = json!({ "job": job.json(), "queue": queue, "sites": sites });
             output.document("JobWhy", body)
         }
@@ -34,13 +36,13 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
             for QueueWhy { constraint, change } in &answer.queue {
                 let change = match change.as_str() {
                     "" => String::new(),
-                    // Nobody can do anything about it.
+                    // Only waiting helps.
                     time if time.starts_with("time") => format!("; {time}"),
                     change => format!("; would help: {change}"),
                 };
                 raw_note(&format!("  {constraint}{change}\n"));
             }
-            // Nothing keeps a job from running that runs.
+            // A running job has no constraints to list.
             if answer.sites.is_empty() { Ok(()) } else { output.list(&answer.sites, None) }
         }
         Format::Name => output.list(&answer.sites, None),
@@ -60,25 +62,26 @@ impl Listed for SiteWhy {
     }
 
     fn json(&self) -> Value {
-        let cost = |it: &SiteCost| {
-            json!({
-                "wait_ms": it.wait.0,
-                "bring_ms": it.bring.0,
-                "missing_bytes": it.missing_bytes,
-                "run_ms": it.run.0,
-                "gpu_hour_micro_euro": it.rate.0,
-                "gpu_total_micro_euro": it.total.0,
-                "patience_ms": it.patience.0,
-                "stale": it.stale,
-                "late": it.late,
-                "best": it.best,
-            })
-        };
         json!({
             "site": self.site.as_str(),
             "constraint": self.constraint,
             "change": self.change,
-            "cost": self.cost.as_ref().map(cost),
+            "cost": self.cost.as_ref().map(cost_json),
         })
     }
+}
+
+fn cost_json(cost: &SiteCost) -> Value {
+    json!({
+        "wait_ms": cost.wait.0,
+        "bring_ms": cost.bring.0,
+        "missing_bytes": cost.missing_bytes,
+        "run_ms": cost.run.0,
+        "gpu_hour_micro_euro": cost.rate.0,
+        "gpu_total_micro_euro": cost.total.0,
+        "patience_ms": cost.patience.0,
+        "stale": cost.stale,
+        "late": cost.late,
+        "best": cost.best,
+    })
 }

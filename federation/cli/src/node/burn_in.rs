@@ -25,9 +25,9 @@ pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
             let question = BurnInStart { node: node.clone(), index: gpu, tier };
             let Empty {} = client.change(Method::BurnInStart, &question).await?;
             client.close().await;
-            let what = gpu.map_or_else(|| node.to_string(), |gpu| format!("{node}/{gpu}"));
+            let target = gpu.map_or_else(|| node.to_string(), |gpu| format!("{node}/{gpu}"));
             note(&format!(
-                "{what} takes nothing new until {tier} has a result; what runs there runs on\n  \
+                "{target} takes nothing new until {tier} has a result; what runs there runs on\n  \
                  federation node burn-in report {node}"
             ));
             Ok(())
@@ -36,7 +36,7 @@ pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
     }
 }
 
-/// A GPU, for what its burn-ins say.
+/// A GPU in the burn-in report.
 struct Burnt(GpuView);
 
 async fn report(app: &App, node: &NodeId, format: FormatArgs) -> Outcome<()> {
@@ -63,7 +63,7 @@ fn make_json(it: &ComparisonGroup) -> Value {
     })
 }
 
-/// A digest has more digits than a program's numbers hold.
+/// A digest as a hex string: JSON numbers cannot hold 64 bits.
 fn digest(it: u64) -> String {
     format!("{it:016x}")
 }
@@ -88,22 +88,22 @@ pub(crate) fn result_json(it: &BurnInResult) -> Value {
     })
 }
 
-/// What of a GPU's numbers is worse than those of others, the gravest first.
+/// The metrics in which the GPU is slower than its comparison group, the most severe first.
 pub(crate) fn behind(view: &GpuView) -> Option<String> {
-    let said = |it: &SlowMetric| format!("{it} ({})", it.lag);
-    let all: Vec<String> = view.behind.iter().map(said).collect();
+    let all: Vec<String> =
+        view.behind.iter().map(|slow| format!("{slow} ({})", slow.lag)).collect();
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-/// What of a GPU's digests others of its make do not say, the gravest first.
+/// The digests in which the GPU differs from its comparison group, the most severe first.
 pub(crate) fn differs(view: &GpuView) -> Option<String> {
-    let said = |it: &DigestMismatch| format!("{it} ({})", it.lag);
-    let all: Vec<String> = view.differs.iter().map(said).collect();
+    let all: Vec<String> =
+        view.differs.iter().map(|mismatch| format!("{mismatch} ({})", mismatch.lag)).collect();
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-/// The remark on a GPU that is at fault, and is in service all the same; or that differs, and nobody
-/// knows who is wrong.
+/// The remark on a GPU that is faulty but still in service, or that differs from its comparison
+/// group without a clear culprit.
 pub(crate) fn at_fault(view: &GpuView) -> Option<String> {
     if let Some(it) = view.differs.first() {
         return Some(match it.lag {
@@ -115,33 +115,27 @@ pub(crate) fn at_fault(view: &GpuView) -> Option<String> {
     Some(format!("behind its fleet, and in service: {gravest}"))
 }
 
-pub(crate) fn differs_json(differs: &[DigestMismatch]) -> Value {
-    let one = |it: &DigestMismatch| {
-        json!({
-            "kernel": it.kernel,
-            "lag": it.lag.as_str(),
-            "digest": digest(it.digest),
-            "common": digest(it.common),
-            "same": it.same,
-            "peers": it.peers,
-        })
-    };
-    differs.iter().map(one).collect()
+pub(crate) fn mismatch_json(mismatch: &DigestMismatch) -> Value {
+    json!({
+        "kernel": mismatch.kernel,
+        "lag": mismatch.lag.as_str(),
+        "digest": digest(mismatch.digest),
+        "common": digest(mismatch.common),
+        "same": mismatch.same,
+        "peers": mismatch.peers,
+    })
 }
 
-pub(crate) fn behind_json(behind: &[SlowMetric]) -> Value {
-    let one = |it: &SlowMetric| {
-        json!({
-            "measure": it.measure,
-            "lag": it.lag.as_str(),
-            "value": it.value,
-            "median": it.median,
-            "peers": it.peers,
-            "permille": it.permille,
-            "runs": it.runs,
-        })
-    };
-    behind.iter().map(one).collect()
+pub(crate) fn slow_metric_json(metric: &SlowMetric) -> Value {
+    json!({
+        "measure": metric.measure,
+        "lag": metric.lag.as_str(),
+        "value": metric.value,
+        "median": metric.median,
+        "peers": metric.peers,
+        "permille": metric.permille,
+        "runs": metric.runs,
+    })
 }
 
 impl Listed for Burnt {
@@ -159,7 +153,7 @@ impl Listed for Burnt {
         });
         let said = last.map(|last| last.why.clone()).filter(|why| !why.is_empty());
         let compared = differs(it).or_else(|| behind(it));
-        // Of one that passed it is but a warning.
+        // After a pass, the burn-in's own remark is only a warning.
         let has_passed = last.is_some_and(|last| last.end == BurnInEnd::Passed);
         let why = if has_passed { compared.or(said) } else { said.or(compared) };
         let why = why.unwrap_or_else(|| it.why.clone());
@@ -191,8 +185,8 @@ impl Listed for Burnt {
             "wanted": it.wanted.map(BurnInTier::as_str),
             "permitted": it.permitted.map(BurnInTier::as_str),
             "last": it.last.as_ref().map(result_json),
-            "behind": behind_json(&it.behind),
-            "differs": differs_json(&it.differs),
+            "behind": it.behind.iter().map(slow_metric_json).collect::<Value>(),
+            "differs": it.differs.iter().map(mismatch_json).collect::<Value>(),
         })
     }
 }
@@ -227,22 +221,23 @@ struct Limits(HealthLimitsView);
 impl Limits {
     fn details(&self) -> Vec<(&'static str, String)> {
         let Self(it) = self;
-        let of = |now: u32, bound: &GpuBound| {
-            format!("{now} of {} ({})", bound.of(it.gpus.0), bound_text(bound))
-        };
         vec![
             ("GPUs", it.gpus.to_string()),
-            ("Retests at once", of(it.retests, &it.limits.retests)),
-            ("Admissions at once", of(it.admissions, &it.limits.admissions)),
+            ("Retests at once", self.usage(it.retests, &it.limits.retests)),
+            ("Admissions at once", self.usage(it.admissions, &it.limits.admissions)),
             ("Quarantined of a class", bound_text(&it.limits.quarantined)),
             ("Quarantines in 10 min", it.limits.quarantines.to_string()),
             ("Bad, jobs run on", it.spared.to_string()),
             ("Outliers", outliers(&it.limits).into()),
         ]
     }
+
+    fn usage(&self, used: u32, bound: &GpuBound) -> String {
+        format!("{used} of {} ({})", bound.of(self.0.gpus.0), bound_text(bound))
+    }
 }
 
-/// What becomes of GPUs that are far below others like them.
+/// The policy for GPUs that are far slower than their comparison group.
 fn outliers(limits: &HealthLimits) -> &'static str {
     if limits.withholds_outliers { "withhold" } else { "report" }
 }
@@ -340,12 +335,13 @@ fn parse_tier(text: &str) -> Result<BurnInTier, String> {
 
 /// A number of GPUs, or a share: `12`, `2%`.
 fn parse_bound(text: &str) -> Result<GpuBound, String> {
-    let wrong = || format!("`{text}` is neither a number of GPUs nor a share as `2%`");
     let (unit, number) = match text.strip_suffix('%') {
         Some(number) => (BoundUnit::Percent, number),
         None => (BoundUnit::Gpus, text),
     };
-    let value: u32 = number.parse().map_err(|_| wrong())?;
+    let value: u32 = number
+        .parse()
+        .map_err(|_| format!("`{text}` is neither a number of GPUs nor a share as `2%`"))?;
     if unit == BoundUnit::Percent && value > 100 {
         return Err(format!("`{text}` is more than all"));
     }

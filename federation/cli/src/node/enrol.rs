@@ -47,7 +47,8 @@ pub(crate) fn parse_enrolled(text: &str) -> Result<Enrolled, String> {
 
 pub(crate) async fn enroll(
     app: &App,
-    (who, count): (Enrolled, Option<u32>),
+    who: Enrolled,
+    count: Option<u32>,
     ttl: Millis,
     output: Output,
 ) -> Outcome<()> {

@@ -1,8 +1,8 @@
-//! `federation node fence`: a silent node may run its jobs until its leases are over. One that is surely off does not,
-//! and nobody has to wait.
+//! `federation node fence`. A silent node may run its jobs until their leases expire. A node that
+//! is known to be powered off runs nothing, so its jobs can be placed again at once.
 //!
-//! Fence agents, as Debian's `fence-agents` has them, switch a machine off with `--action=off`, and say with
-//! `--action=status` whether it is: 0 for on, 2 for off.
+//! Fence agents, such as those in Debian's `fence-agents`, power a machine off with `--action=off`.
+//! With `--action=status` they exit with 0 if it is on and with 2 if it is off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -23,18 +23,18 @@ use crate::error::{Failure, Outcome};
 use crate::options::parse_span;
 use crate::output::{self, note};
 
-/// Where the command names the node.
+/// The placeholder for the node's name in the fence command.
 const NODE: &str = "{node}";
 const STATUS_OFF: i32 = 2;
-/// How long a machine may take to be off after it was told to.
+/// How long a machine may take to power off.
 const OFF_WITHIN: Millis = Millis(60_000);
 /// A fence agent that takes longer has hung.
 const AGENT_SPAN: Millis = Millis(60_000);
 const LOOK_EVERY: Millis = Millis(1_000);
-/// Between two tries to fence a node.
+/// Bounds of the backoff between attempts to fence a node.
 const PAUSE_MIN: Millis = Millis(5_000);
 const PAUSE_MAX: Millis = Millis(300_000);
-/// With fewer of its nodes heard, a site may have lost its network, and not they their power.
+/// If a smaller share of the nodes is reachable, the cause may be the network and not their power.
 const HEARD_PERCENT_MIN: usize = 50;
 
 #[derive(Debug, Args)]
@@ -74,7 +74,7 @@ pub(crate) async fn run(app: &App, args: FenceArgs) -> Outcome<()> {
     Ok(())
 }
 
-/// Before anything is switched off: a site that cannot fence places its jobs again no sooner for it.
+/// Runs before any power-off: a site that does not support fencing would not restart jobs sooner.
 async fn check_version(client: &mut Client) -> Outcome<()> {
     let UpgradeStatus { version, .. } =
         client.poll(Method::UpgradeStatus, &Empty {}, Millis::ZERO).await?;
@@ -88,7 +88,7 @@ async fn check_version(client: &mut Client) -> Outcome<()> {
 }
 
 async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Outcome<()> {
-    // Right before it: a machine that is heard keeps its power.
+    // Check again immediately before the power-off: a reachable machine must stay on.
     let views = pages::nodes(client).await?.nodes;
     let view = views.iter().find(|view| view.node == *node).ok_or_else(|| {
         let message = format!("there is no node {node}");
@@ -109,7 +109,7 @@ async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Out
     Ok(())
 }
 
-/// Returns once the machine says that it is off.
+/// Returns once the fence agent reports that the machine is off.
 async fn switch_off(client: &Client, node: &NodeId, command: &str) -> Outcome<()> {
     let begun = client.env().clock.now();
     note(&format!("switching {node} off"));
@@ -127,30 +127,32 @@ async fn switch_off(client: &Client, node: &NodeId, command: &str) -> Outcome<()
     Ok(())
 }
 
-/// The exit code of the fence agent.
+/// Runs the fence agent, and returns its exit code.
 async fn call(client: &Client, node: &NodeId, command: &str, action: &str) -> Outcome<i32> {
     let text = format!("{} --action={action}", command.replace(NODE, node.as_str()));
     let mut child = Command::new("/bin/sh");
     child.args(["-c", &text]).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-    let failed = |why: String| {
-        Failure::new(FaultCode::Unreachable, format!("the fence agent for {node} {why}"))
-            .with_hint("try it by hand with --action=status: it ends with 0 for on and 2 for off")
+    let why = match client.env().timeout(AGENT_SPAN, child.status()).await {
+        Ok(Ok(status)) => match status.code() {
+            Some(code) if code == 0 || (action == "status" && code == STATUS_OFF) => {
+                return Ok(code);
+            }
+            _ => format!("failed: {status}"),
+        },
+        Ok(Err(error)) => format!("does not start: {error}"),
+        Err(_) => "does not end".into(),
     };
-    let ended = client.env().timeout(AGENT_SPAN, child.status()).await;
-    let status = ended.map_err(|_| failed("does not end".into()))?;
-    let status = status.map_err(|error| failed(format!("does not start: {error}")))?;
-    match status.code() {
-        Some(code) if code == 0 || (action == "status" && code == STATUS_OFF) => Ok(code),
-        _ => Err(failed(format!("failed: {status}"))),
-    }
+    Err(Failure::new(FaultCode::Unreachable, format!("the fence agent for {node} {why}"))
+        .with_hint("try it by hand with --action=status: it ends with 0 for on and 2 for off"))
 }
 
-/// True if a node with jobs is silent, and has not said that its agent is only started again.
+/// True if a node with jobs is silent, and has not announced a restart of its agent.
 fn is_lost(view: &NodeView) -> bool {
     view.state == NodeState::Suspected && !view.jobs.is_empty() && !view.restarts
 }
 
-/// A site that hears few of its nodes fences none. Those that were drained or have left may be off.
+/// True if enough nodes are reachable to fence any. Silent nodes that are empty and drained or
+/// unsound do not count: they may be off on purpose.
 fn hears_enough(nodes: &[NodeView]) -> bool {
     let mut heard = 0;
     let mut all = 0;
@@ -163,11 +165,16 @@ fn hears_enough(nodes: &[NodeView]) -> bool {
     heard * 100 >= all * HEARD_PERCENT_MIN
 }
 
+/// The backoff of a node after a failed attempt to fence it.
+struct Backoff {
+    until: Instant,
+    pause: Millis,
+}
+
 async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<()> {
     note("silent nodes with jobs are fenced from now on");
     let mut silent: Vec<(NodeId, Instant)> = Vec::new();
-    // When each may be tried again, and how long it waited last.
-    let mut failed: BTreeMap<NodeId, (Instant, Millis)> = BTreeMap::new();
+    let mut failed: BTreeMap<NodeId, Backoff> = BTreeMap::new();
     loop {
         client.env().sleep(LOOK_EVERY).await;
         let nodes = match pages::nodes(client).await {
@@ -189,18 +196,19 @@ async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<
                 silent.push(((*node).clone(), now));
             }
         }
-        let rests = |node: &NodeId| failed.get(node).is_some_and(|(until, _)| now < *until);
-        let mut due =
-            silent.iter().filter(|(node, since)| now.since(*since) >= patience && !rests(node));
-        // One at a time: the next look says whether the others are still silent.
+        let mut due = silent.iter().filter(|(node, since)| {
+            now.since(*since) >= patience
+                && failed.get(node).is_none_or(|backoff| now >= backoff.until)
+        });
+        // Fence one node per poll: the next poll shows whether the others are still silent.
         let Some((node, _)) = due.next().filter(|_| hears_enough(&nodes)) else { continue };
         let node = node.clone();
         if let Err(error) = fence(client, &node, Some(command)).await {
-            let before = failed.get(&node).map_or(PAUSE_MIN, |(_, pause)| *pause);
+            let before = failed.get(&node).map_or(PAUSE_MIN, |backoff| backoff.pause);
             let pause = before.times(2).min(PAUSE_MAX);
             let again = output::span(pause);
             note(&format!("{node} is not fenced: {}; again in {again}", error.message()));
-            failed.insert(node, (client.env().clock.now().after(pause), pause));
+            failed.insert(node, Backoff { until: client.env().clock.now().after(pause), pause });
         }
     }
 }

@@ -12,7 +12,7 @@ use federation_controller::{Finding, Findings};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{NodeId, Revision};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::client::{
     Empty, NO_DEADLINE, NodeDrain, NodeRemove, NodeState, NodeView, NodeViews,
 };
@@ -30,7 +30,7 @@ use burn_in::BurnInCommand;
 use enrol::{Enrolled, TokenCommand, parse_enrolled};
 use fence::FenceArgs;
 
-/// Between two looks at a node that is drained.
+/// The poll interval while waiting for a drain or a reboot.
 const LOOK_EVERY: Millis = Millis(1_000);
 
 pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
@@ -53,20 +53,29 @@ pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
         }
         NodeCommand::Drain { nodes, undo, reason, deadline, wait, reboot: false, .. } => {
             let why = reason.unwrap_or_default();
-            let question = |node| NodeDrain { node, drain: !undo, why: why.clone(), deadline };
-            drain(app, nodes.into_iter().map(question).collect(), wait).await
+            let requests = nodes.into_iter().map(|node| NodeDrain {
+                node,
+                drain: !undo,
+                why: why.clone(),
+                deadline,
+            });
+            drain(app, requests.collect(), wait).await
         }
         NodeCommand::Resume { nodes } => {
-            let question =
-                |node| NodeDrain { node, drain: false, why: String::new(), deadline: None };
-            drain(app, nodes.into_iter().map(question).collect(), false).await
+            let requests = nodes.into_iter().map(|node| NodeDrain {
+                node,
+                drain: false,
+                why: String::new(),
+                deadline: None,
+            });
+            drain(app, requests.collect(), false).await
         }
         NodeCommand::Fence(args) => fence::run(app, args).await,
         NodeCommand::Rm { node, force } => remove(app, node, force).await,
         NodeCommand::Rename { node, name } => rename::run(app, node, name).await,
         NodeCommand::BurnIn(command) => burn_in::run(app, command).await,
         NodeCommand::Enroll { node, count, ttl, format } => {
-            enrol::enroll(app, (node, count), ttl, app.output(format)).await
+            enrol::enroll(app, node, count, ttl, app.output(format)).await
         }
         NodeCommand::Token(command) => enrol::tokens(app, command).await,
     }
@@ -150,26 +159,33 @@ async fn drain(app: &App, questions: Vec<NodeDrain>, waits: bool) -> Outcome<()>
     }
     if waits {
         let named = joined(&nodes);
-        let advice = || format!("see what runs there: federation node show {}", nodes[0]);
-        let empty = unless_interrupted(until_empty(&mut client, &nodes), advice);
-        match app.timeout() {
-            None => empty.await?,
-            Some(span) => {
-                let left = begun.after(span).since(app.env().clock.now());
-                app.env().timeout(left, empty).await.unwrap_or_else(|_| {
-                    let span = output::span(span);
-                    note(&format!("jobs still run on {named} after {span}; {}", advice()));
-                    Err(Failure::Exit(EXIT_WAITED_ENOUGH))
-                })?;
-            }
-        }
+        let advice = format!("see what runs there: federation node show {}", nodes[0]);
+        let problem = format!("jobs still run on {named}");
+        wait_for(app, begun, until_empty(&mut client, &nodes), &problem, &advice).await?;
         note(&format!("nothing runs on {named} any more"));
     }
     client.close().await;
     Ok(())
 }
 
-/// When jobs have to leave a drained node.
+/// Waits for `work` until Ctrl-C, or until `--timeout` has passed since `begun`.
+async fn wait_for(
+    app: &App,
+    begun: Instant,
+    work: impl Future<Output = Outcome<()>>,
+    problem: &str,
+    advice: &str,
+) -> Outcome<()> {
+    let work = unless_interrupted(work, || advice.to_owned());
+    let Some(span) = app.timeout() else { return work.await };
+    let left = begun.after(span).since(app.env().clock.now());
+    app.env().timeout(left, work).await.unwrap_or_else(|_| {
+        note(&format!("{problem} after {}; {advice}", output::span(span)));
+        Err(Failure::Exit(EXIT_WAITED_ENOUGH))
+    })
+}
+
+/// Describes the eviction deadline of a drained node.
 fn leaving(view: &NodeView) -> String {
     match view.evicts_at {
         Timestamp(0) => String::new(),
@@ -184,13 +200,13 @@ fn leaving(view: &NodeView) -> String {
 async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
     let mut told = usize::MAX;
     loop {
-        let views = pages::nodes(client).await?.nodes;
-        let drained = || views.iter().filter(|view| nodes.contains(&view.node));
-        if let Some(view) = drained().find(|view| !view.draining) {
+        let mut drained = pages::nodes(client).await?.nodes;
+        drained.retain(|view| nodes.contains(&view.node));
+        if let Some(view) = drained.iter().find(|view| !view.draining) {
             let message = format!("{} is used again: somebody took the drain back", view.node);
             return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it once more"));
         }
-        let left: usize = drained().map(|view| view.jobs.len()).sum();
+        let left: usize = drained.iter().map(|view| view.jobs.len()).sum();
         if left == 0 {
             return Ok(());
         }
@@ -214,8 +230,8 @@ async fn remove(app: &App, node: NodeId, force: bool) -> Outcome<()> {
     Ok(())
 }
 
-/// The state as people and programs read it. On the wire an unsound node has the state of an earlier
-/// release.
+/// The state in tables and JSON. On the wire, an unsound node has a state that earlier releases
+/// know.
 fn state_word(view: &NodeView) -> &'static str {
     if view.unsound.is_empty() { view.state.as_str() } else { "unsound" }
 }
@@ -240,21 +256,21 @@ fn service_text(view: &NodeView) -> String {
             }
         },
         "" => state_word(view).to_owned(),
-        // What it said last is the reason for its silence.
+        // Its last reported problem explains its silence.
         why if view.state == NodeState::Suspected => format!("{}: {why}", view.state),
         why => format!("{}: {why}", state_word(view)),
     }
 }
 
-/// Silent nodes that are named.
+/// How many silent nodes `federation doctor` lists by name.
 const SILENT_NAMED: usize = 8;
 
-/// Nodes that take nothing new, for `federation doctor`.
+/// Finds nodes that accept no new jobs, for `federation doctor`.
 pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     let mut to = Findings::of("site");
     let Ok((views, _)) = all(app).await else { return Vec::new() };
     let name = "nodes";
-    // Whoever is drained takes nothing new anyway.
+    // A drained node accepts no new jobs anyway.
     let unsound = views.nodes.iter().filter(|view| !view.unsound.is_empty() && !view.draining);
     let unsound: Vec<String> =
         unsound.map(|view| format!("{}: {}", view.node, view.unsound)).collect();
@@ -281,7 +297,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     to.found
 }
 
-/// How long ago something was heard, which a new leader learns anew.
+/// The time since the last heartbeat. A new leader does not know it until the next one.
 pub(crate) fn heard(heard: Option<Millis>) -> String {
     heard.map_or_else(|| "not yet".into(), |span| format!("{} ago", output::span(span)))
 }

@@ -11,11 +11,11 @@ use specs::wire::client::{Empty, NodeState, NodeView};
 use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase, RebootView};
 
-use super::LOOK_EVERY;
-use crate::app::{App, unless_interrupted};
+use super::{LOOK_EVERY, wait_for};
+use crate::app::App;
 use crate::client::Client;
 use crate::client::pages;
-use crate::error::{EXIT_WAITED_ENOUGH, Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::output::{self, note};
 
 /// `doctor` warns of a node that has not come back after this long.
@@ -36,17 +36,8 @@ pub(super) async fn run(app: &App, mut request: NodeReboot, waits: bool) -> Outc
     }
     note("`federation node resume NODE` cancels a reboot");
     if waits {
-        let done = unless_interrupted(until_rebooted(&mut client, pending), || ADVICE.to_owned());
-        match app.timeout() {
-            None => done.await?,
-            Some(span) => {
-                let left = begun.after(span).since(app.env().clock.now());
-                app.env().timeout(left, done).await.unwrap_or_else(|_| {
-                    note(&format!("not all nodes are back after {}; {ADVICE}", output::span(span)));
-                    Err(Failure::Exit(EXIT_WAITED_ENOUGH))
-                })?;
-            }
-        }
+        let rebooted = until_rebooted(&mut client, pending);
+        wait_for(app, begun, rebooted, "not all nodes are back", ADVICE).await?;
     }
     client.close().await;
     Ok(())
@@ -105,7 +96,7 @@ fn failure(message: String) -> Failure {
     Failure::new(FaultCode::Conflict, message).with_hint("see `federation node ls --reason`")
 }
 
-/// Says what a resume did to the reboot of a node. `view` is from before the resume.
+/// Prints the effect of a resume on the node's reboot. `view` is from before the resume.
 pub(super) fn note_cancelled(view: &NodeView) {
     if is_rebooting(view) {
         note(&format!("{} was ordered to reboot already, and may still do so", view.node));

@@ -1,4 +1,4 @@
-//! The words of `federation reservation`.
+//! Arguments of `federation reservation`.
 
 use clap::{Args, Subcommand};
 use jiff::Span;
@@ -70,24 +70,24 @@ pub(crate) struct CreateArgs {
     pub(crate) format: FormatArgs,
 }
 
-/// Days, weeks or months, as a calendar counts them.
+/// Parses a number of calendar days, weeks or months.
 fn parse_repeat(text: &str) -> Result<Span, String> {
-    let wrong = || "write it as `day`, `week`, `month`, `10d` or `2w`".to_owned();
-    let (count, unit) = match text.find(|it: char| !it.is_ascii_digit()) {
+    const HINT: &str = "write it as `day`, `week`, `month`, `10d` or `2w`";
+    let (count, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
         Some(0) => (1, text),
-        Some(end) => (text[..end].parse::<i64>().map_err(|_| wrong())?, &text[end..]),
-        None => return Err(wrong()),
+        Some(end) => (text[..end].parse::<i64>().map_err(|_| HINT)?, &text[end..]),
+        None => return Err(HINT.into()),
     };
     let span = match unit.to_ascii_lowercase().as_str() {
         "d" | "day" | "days" | "daily" => Span::new().try_days(count),
         "w" | "week" | "weeks" | "weekly" => Span::new().try_weeks(count),
         "month" | "months" | "monthly" => Span::new().try_months(count),
-        _ => return Err(wrong()),
+        _ => return Err(HINT.into()),
     };
-    span.ok().filter(|span| !span.is_zero()).ok_or_else(wrong)
+    span.ok().filter(|span| !span.is_zero()).ok_or_else(|| HINT.into())
 }
 
-/// The times that follow the first, each at the same time of the day, up to a moment.
+/// The periods after `first` that end by `until`. Each starts at the same local time of day.
 pub(crate) fn repeated(
     first: &Period,
     every: Span,
@@ -98,18 +98,20 @@ pub(crate) fn repeated(
     let start = i64::try_from(first.start.0).ok().map(jiff::Timestamp::from_millisecond);
     let Some(Ok(start)) = start else { return Vec::new() };
     let start = start.to_zoned_datetime(zone.clone());
-    let nth = |nth: i64| {
-        let moment = start.checked_add(every.checked_mul(nth).ok()?).ok()?;
-        let start = u64::try_from(moment.timestamp().as_millisecond()).ok()?;
-        Some(Period { start: Timestamp(start), end: Timestamp(start.saturating_add(lasts)) })
-    };
-    (1..=TIMES_MAX).map_while(nth).take_while(|period| period.end <= until).collect()
+    (1..=TIMES_MAX)
+        .map_while(|nth| {
+            let moment = start.checked_add(every.checked_mul(nth).ok()?).ok()?;
+            let start = u64::try_from(moment.timestamp().as_millisecond()).ok()?;
+            Some(Period { start: Timestamp(start), end: Timestamp(start.saturating_add(lasts)) })
+        })
+        .take_while(|period| period.end <= until)
+        .collect()
 }
 
-/// More than a site takes of one reservation.
+/// More repetitions than a site accepts for one reservation.
 const TIMES_MAX: i64 = 1_000;
 
-/// A moment as people say it.
+/// A relative or an absolute time from the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Moment {
     In(Millis),
@@ -126,26 +128,24 @@ impl Moment {
 }
 
 fn parse_moment(text: &str) -> Result<Moment, String> {
+    const HINT: &str = "write it as `now`, `2h`, `2026-12-01T08:00` by this machine's clock, or with \
+                        its distance from UTC: `2026-12-01T08:00:00+01:00`";
     if text == "now" {
         return Ok(Moment::In(Millis::ZERO));
     }
     if let Ok(span) = parse_span(text.strip_prefix('+').unwrap_or(text)) {
         return Ok(Moment::In(span));
     }
-    let wrong = || {
-        "write it as `now`, `2h`, `2026-12-01T08:00` by this machine's clock, or with its distance from \
-         UTC: `2026-12-01T08:00:00+01:00`"
-            .to_owned()
-    };
-    let moment: jiff::Timestamp = text.parse().or_else(|_| here(text).ok_or_else(wrong))?;
-    u64::try_from(moment.as_millisecond()).map(|at| Moment::At(Timestamp(at))).map_err(|_| wrong())
+    let moment: jiff::Timestamp = text.parse().or_else(|_| parse_local(text).ok_or(HINT))?;
+    let millis = u64::try_from(moment.as_millisecond()).map_err(|_| HINT)?;
+    Ok(Moment::At(Timestamp(millis)))
 }
 
-/// A day and a time as clocks here show it.
-fn here(text: &str) -> Option<jiff::Timestamp> {
-    // A day alone may mean its beginning or its end.
-    let shown: jiff::civil::DateTime = text.parse().ok().filter(|_| text.contains([':']))?;
-    shown.to_zoned_datetime(TimeZone::system()).ok().map(|it| it.timestamp())
+/// Parses a date and a time in the local time zone.
+fn parse_local(text: &str) -> Option<jiff::Timestamp> {
+    // A date without a time is ambiguous: it may mean the start or the end of the day.
+    let local: jiff::civil::DateTime = text.parse().ok().filter(|_| text.contains([':']))?;
+    local.to_zoned_datetime(TimeZone::system()).ok().map(|zoned| zoned.timestamp())
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_repeats_keeps_its_time_of_day_over_a_change_of_the_clocks() {
+    fn repetitions_keep_their_local_time_across_daylight_saving() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let at = |text: &str| {
             let at: jiff::Timestamp = text.parse().unwrap();
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn days_weeks_and_months_are_read_and_nothing_shorter() {
+    fn a_repeat_interval_is_days_weeks_or_months() {
         for (text, days) in [("day", 1), ("10d", 10), ("2w", 14), ("weekly", 7)] {
             let span = parse_repeat(text).unwrap();
             assert_eq!(span.get_days() + 7 * span.get_weeks(), days, "{text}");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_read_as_people_write_them() {
+    fn relative_and_absolute_times_are_parsed() {
         assert_eq!(parse_moment("now"), Ok(Moment::In(Millis(0))));
         assert_eq!(parse_moment("+2h"), Ok(Moment::In(Millis(7_200_000))));
         assert_eq!(parse_moment("90m"), Ok(Moment::In(Millis(5_400_000))));

@@ -18,7 +18,7 @@ use crate::error::{Failure, Outcome};
 use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
 use args::{CreateArgs, Moment, ReservationCommand, repeated};
 
-/// Until when a reservation is repeated if nobody says.
+/// The default of `--until`.
 const YEAR: Millis = Millis(365 * 86_400_000);
 
 pub(crate) async fn run(app: &App, command: ReservationCommand) -> Outcome<()> {
@@ -76,8 +76,11 @@ fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
 async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     let now = app.env().clock.wall();
     let start = args.start.from(now);
-    let lasts = |span: Millis| Timestamp(start.0.saturating_add(span.0));
-    let end = args.end.map(|end| end.from(now)).or(args.duration.map(lasts)).unwrap_or(start);
+    let end = match (args.end, args.duration) {
+        (Some(end), _) => end.from(now),
+        (None, Some(duration)) => Timestamp(start.0.saturating_add(duration.0)),
+        (None, None) => start,
+    };
     if let Some(until) = args.until.filter(|until| until.from(now) < end) {
         let message =
             format!("--until is {}, before the first time ends", output::local(until.from(now)));
@@ -117,7 +120,7 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     app.output(args.format).one(view, Some(made.revision), || details(view))
 }
 
-/// How often it is repeated, and until when; none if it is not.
+/// Describes the remaining repetitions. `None` if there are none.
 fn repeats(view: &ReservationView) -> Option<String> {
     let last = output::moment(view.last_end);
     match view.times_left {

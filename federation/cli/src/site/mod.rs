@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
-use specs::id::{Revision, SiteId};
+use specs::id::SiteId;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
     Empty, GrantView, GrantViews, LinkError, LoanView, LoanViews, SiteInvite, SiteJoin, SiteJoined,
@@ -31,9 +31,9 @@ use signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
 
 /// Longest token that is read from stdin, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 << 10;
-/// How often `join` looks whether the new peer is heard.
+/// How often `join` checks whether the new peer is connected.
 const LOOK_SPAN: Millis = Millis(200);
-/// How many times it looks: for five seconds.
+/// How many times it checks: five seconds in total.
 const LOOKS_MAX: u32 = 25;
 
 pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
@@ -105,7 +105,7 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// `federation invite`: the token alone on stdout.
+/// `federation invite`: prints only the token on stdout.
 pub(crate) async fn invite(app: &App, args: InviteArgs) -> Outcome<()> {
     let mut client = app.client()?;
     let question = SiteInvite { peer: args.peer.clone(), ttl: args.ttl };
@@ -121,7 +121,7 @@ pub(crate) async fn invite(app: &App, args: InviteArgs) -> Outcome<()> {
     print_token(app.output(args.format), &issued, &advice)
 }
 
-/// The token alone on stdout, what to do with it on stderr.
+/// Prints the token on stdout, and instructions on stderr.
 pub(crate) fn print_token(output: Output, issued: &TokenIssued, advice: &str) -> Outcome<()> {
     match output.format() {
         Format::Json => {
@@ -215,11 +215,10 @@ pub(crate) async fn loans(app: &App, command: ListCommand) -> Outcome<()> {
     let mut client = app.client()?;
     let LoanViews { revision, loans, .. } = pages::loans(&mut client).await?;
     let stale = client.close().await;
-    let revision: Revision = revision;
     app.output(format).as_of(stale).list(&loans, Some(revision))
 }
 
-/// True if the link works, whoever made its connections.
+/// True if the link works, regardless of which side opened its connections.
 pub(crate) fn is_heard(view: &SiteView) -> bool {
     view.connected && !view.suspected
 }
@@ -243,7 +242,7 @@ pub(crate) fn recovery(view: &SiteView, now: Timestamp) -> Option<String> {
     ))
 }
 
-/// Why a direction of the link did not work when that was last tried; nothing if it always did.
+/// The last error in one direction of the link. Empty if there was none.
 fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
     // Its notices arrive, so the link works. Recorded errors are from the time when it was down.
     if view.recovers_until.is_some() {
@@ -284,15 +283,12 @@ impl Listed for SiteView {
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let (mood, state) = state(self);
-        let sum = |count: fn(&ClassCapacity) -> GpuCount| {
-            self.capacity.iter().fold(GpuCount::ZERO, |sum, class| sum.plus(count(class)))
-        };
         vec![
             Item::of(&self.site),
             Item::with(mood, state),
             Item::maybe(self.country),
-            Item::of(sum(|class| class.total)),
-            Item::of(sum(|class| class.free)),
+            Item::of(sum_gpus(&self.capacity, |class| class.total)),
+            Item::of(sum_gpus(&self.capacity, |class| class.free)),
             Item::of(self.loans_out),
             Item::of(self.guests_in),
             Item::of(if self.own { "-".into() } else { heard(self.heard) }),
@@ -324,6 +320,10 @@ impl Listed for SiteView {
     }
 }
 
+fn sum_gpus(classes: &[ClassCapacity], count: fn(&ClassCapacity) -> GpuCount) -> GpuCount {
+    classes.iter().fold(GpuCount::ZERO, |sum, class| sum.plus(count(class)))
+}
+
 fn link_error_json(it: &LinkError) -> Value {
     json!({
         "way": if it.inbound { "from_peer" } else { "to_peer" },
@@ -352,13 +352,13 @@ fn capacity_json(class: &ClassCapacity) -> Value {
     })
 }
 
-/// CPUs as a job file counts them: `1.5`.
+/// CPUs in the notation of job files: `1.5`.
 fn count_cpus(milli: u64) -> String {
     let text = format!("{}.{:03}", milli / 1_000, milli % 1_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// `1.5 of 2`; a dash if nothing was told.
+/// `1.5 of 2`, or a dash if the total was not reported.
 pub(crate) fn cpus(free_milli: u64, milli: u64) -> String {
     if milli == 0 {
         return "-".to_owned();
@@ -366,13 +366,13 @@ pub(crate) fn cpus(free_milli: u64, milli: u64) -> String {
     format!("{} of {}", count_cpus(free_milli), count_cpus(milli))
 }
 
-/// The largest unit in which so much can be told to a hundredth, and its size in MiB.
+/// The largest unit in which `mib` has at least three digits: its size in MiB, and its name.
 fn unit(mib: u64) -> (u64, &'static str) {
     let units = [(1 << 20, "TiB"), (1 << 10, "GiB")];
     units.into_iter().find(|(size, _)| mib >= 100 * size).unwrap_or((1, "MiB"))
 }
 
-/// `20009 of 24105 MiB`, rounded down; a dash if nothing was told.
+/// `20009 of 24105 MiB`, rounded down, or a dash if the total was not reported.
 pub(crate) fn memory(free_mib: u64, mib: u64) -> String {
     if mib == 0 {
         return "-".to_owned();
@@ -381,7 +381,7 @@ pub(crate) fn memory(free_mib: u64, mib: u64) -> String {
     format!("{} of {} {name}", free_mib / size, mib / size)
 }
 
-/// What the largest nodes of a class have beside GPUs; nothing if nothing was told.
+/// The CPUs and the memory of the largest nodes of a class. Empty if they were not reported.
 fn largest(class: &ClassCapacity) -> String {
     let cpu_milli = class.node_cpu_milli_max.into();
     let mib = class.node_memory_mib_max.into();
@@ -399,8 +399,10 @@ struct CapacityRow<'a> {
 }
 
 fn rows(sites: &[SiteView]) -> Vec<CapacityRow<'_>> {
-    let of = |site| move |class| CapacityRow { site, class };
-    sites.iter().flat_map(|site| site.capacity.iter().map(of(site))).collect()
+    sites
+        .iter()
+        .flat_map(|site| site.capacity.iter().map(move |class| CapacityRow { site, class }))
+        .collect()
 }
 
 impl Listed for CapacityRow<'_> {
@@ -588,7 +590,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpus_and_memory_are_shown_as_people_count_them() {
+    fn cpus_and_memory_are_shown_in_readable_units() {
         assert_eq!([cpus(1_500, 2_000), cpus(0, 0)], ["1.5 of 2", "-"]);
         assert_eq!(memory(20_009, 24_105), "20009 of 24105 MiB");
         assert_eq!(memory(1_048_576, 2_097_152), "1024 of 2048 GiB");

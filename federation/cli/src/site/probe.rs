@@ -1,5 +1,5 @@
-//! `federation site probe`: what the way to a peer is like in both directions, and what to ask those for
-//! who keep the network.
+//! `federation site probe`: measures the network path to a peer in both directions, and suggests
+//! the firewall changes that it needs.
 
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
@@ -16,6 +16,7 @@ use crate::output::{Item, Listed, note};
 
 /// How long a controller may measure.
 const WAIT: Millis = Millis(28_000);
+
 pub(crate) async fn run(app: &App, site: SiteId, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
     let own = client.site().clone();
@@ -35,18 +36,25 @@ fn is_up(dials: &[DialResult]) -> bool {
 }
 
 fn described(dials: &[DialResult]) -> String {
-    let one = |it: &DialResult| match it.error.as_str() {
-        "" => format!("{} answers, after {} ms", it.address, it.span.0),
+    dials.iter().map(dial_text).collect::<Vec<_>>().join("; ")
+}
+
+fn dial_text(dial: &DialResult) -> String {
+    match dial.error.as_str() {
+        "" => format!("{} answers, after {} ms", dial.address, dial.span.0),
         error => error.to_owned(),
-    };
-    dials.iter().map(one).collect::<Vec<_>>().join("; ")
+    }
+}
+
+fn dial_json(dial: &DialResult) -> Value {
+    json!({ "address": dial.address, "error": dial.error, "span_ms": dial.span.0 })
 }
 
 fn bits(bytes: u64) -> String {
     format!("{} Mbit/s", bytes.saturating_mul(8) / 1_000_000)
 }
 
-/// What was measured, by name.
+/// The measurements, each with its label.
 fn findings(it: &SiteProbed) -> Vec<(&'static str, String)> {
     let mut found = vec![("Peer", it.site.to_string()), ("From here to there", described(&it.to))];
     if !it.is_linked {
@@ -84,7 +92,7 @@ fn ports(dials: &[DialResult]) -> String {
     addresses.join(", ")
 }
 
-/// What to do, for people.
+/// Suggested remedies.
 fn advice(own: &SiteId, it: &SiteProbed) -> Vec<String> {
     let site = &it.site;
     let to = ports(&it.to);
@@ -137,12 +145,8 @@ impl Listed for ProbeReport<'_> {
 
     fn json(&self) -> Value {
         let it = self.0;
-        let dials = |dials: &[DialResult]| {
-            let one = |it: &DialResult| json!({ "address": it.address, "error": it.error, "span_ms": it.span.0 });
-            dials.iter().map(one).collect::<Vec<_>>()
-        };
-        // Of a link that is down nothing is known.
-        let measured = |value: u64| it.is_linked.then_some(value);
+        // A link that is down has no measurements.
+        let linked = it.is_linked.then_some(it);
         let clock = match (it.clock_ahead, it.clock_behind) {
             (Some(span), _) => Some(i64::try_from(span.0).unwrap_or(i64::MAX)),
             (None, Some(span)) => Some(-i64::try_from(span.0).unwrap_or(i64::MAX)),
@@ -151,13 +155,13 @@ impl Listed for ProbeReport<'_> {
         json!({
             "site": it.site.as_str(),
             "linked": it.is_linked,
-            "to": dials(&it.to),
-            "from": dials(&it.from),
-            "round_trip_us": measured(it.round_trip_micros),
-            "packet_bytes": measured(it.packet_bytes.into()),
-            "lost_permille": measured(it.lost_permille.into()),
-            "bytes_per_second_to": measured(it.rate_to),
-            "bytes_per_second_from": measured(it.rate_from),
+            "to": it.to.iter().map(dial_json).collect::<Value>(),
+            "from": it.from.iter().map(dial_json).collect::<Value>(),
+            "round_trip_us": linked.map(|link| link.round_trip_micros),
+            "packet_bytes": linked.map(|link| link.packet_bytes),
+            "lost_permille": linked.map(|link| link.lost_permille),
+            "bytes_per_second_to": linked.map(|link| link.rate_to),
+            "bytes_per_second_from": linked.map(|link| link.rate_from),
             "clock_ahead_ms": clock,
             "handshakes_unfinished": it.unfinished,
             "error": it.error,

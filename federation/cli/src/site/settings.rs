@@ -3,7 +3,6 @@
 use clap::Args;
 use serde_json::json;
 use specs::site::{LendRule, LendRules, SiteSetRequest, SiteSettings, Terms};
-use specs::unit::Millis;
 use specs::wire::method::Method;
 
 use crate::app::App;
@@ -78,22 +77,21 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         heard_percent_min,
         spill_after,
     } = &settings.terms;
-    let span = |it: &Millis| output::span(*it).to_string();
     let lends: Vec<String> = settings.lend.iter().map(lend_text).collect();
     vec![
-        ("Node lease", span(node_lease)),
-        ("Loan term", span(loan_term)),
-        ("Suspect node after", span(suspect_node_after)),
-        ("Suspect peer after", span(suspect_peer_after)),
-        ("Grant idle", span(grant_idle)),
-        ("Grant term", span(grant_term)),
+        ("Node lease", output::span(*node_lease)),
+        ("Loan term", output::span(*loan_term)),
+        ("Suspect node after", output::span(*suspect_node_after)),
+        ("Suspect peer after", output::span(*suspect_peer_after)),
+        ("Grant idle", output::span(*grant_idle)),
+        ("Grant term", output::span(*grant_term)),
         ("Heard percent min", heard_percent_min.to_string()),
-        ("Spill after", span(spill_after)),
+        ("Spill after", output::span(*spill_after)),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
     ]
 }
 
-/// As `--lend` takes it.
+/// A rule in the syntax of `--lend`.
 fn lend_text(rule: &LendRule) -> String {
     let class = rule.class.as_ref().map_or_else(|| "all".into(), ToString::to_string);
     let keep = if rule.keep_free.0 == 0 { String::new() } else { format!(":{}", rule.keep_free) };

@@ -1,14 +1,14 @@
-//! What is to hold of the demo's GPUs: the sick one was found before anything could run on it, all
-//! others are proven, and the home went by proofs that it had verified itself.
+//! Checks of the demo's GPUs: the sick one was detected before any job ran, all others are proven,
+//! and the home relied only on proofs that it had verified itself.
 
 use std::collections::BTreeSet;
 
 use specs::gpu::{BurnInEnd, BurnInTier, GpuState};
 
-use super::{Check, DemoFindings, check, stamps};
+use super::{Check, DemoFindings, Drawn, check, stamps};
 use crate::demo::gpus::{SeenGpu, SickGpu, Standing};
 
-/// GPUs that a check names.
+/// Maximum number of GPUs that a check lists.
 const NAMED_MAX: usize = 4;
 
 fn find<'a>(sick: &SickGpu, gpus: &'a [SeenGpu]) -> Option<&'a SeenGpu> {
@@ -47,8 +47,7 @@ pub(crate) fn sick_is_out(seen: &DemoFindings) -> Check {
 
 /// All others have passed their burn-in, and did not turn bad since.
 pub(crate) fn others_are_proven(seen: &DemoFindings) -> Check {
-    let is_sick = |gpu: &SeenGpu| seen.sick.as_ref().is_some_and(|sick| sick.is(gpu));
-    let others = seen.gpus.iter().filter(|gpu| !is_sick(gpu));
+    let others = seen.gpus.iter().filter(|gpu| !seen.is_sick(gpu));
     let (proven, not): (Vec<_>, Vec<_>) =
         others.partition(|gpu| gpu.standing() == Standing::Proven);
     let named = not.iter().take(NAMED_MAX);
@@ -64,26 +63,23 @@ pub(crate) fn others_are_proven(seen: &DemoFindings) -> Check {
     check("all other GPUs are proven", &faults, good)
 }
 
-/// By the tasks' own stamps.
+/// According to their own stamps, tasks ran only on proven GPUs.
 pub(crate) fn ran_on_proven(seen: &DemoFindings) -> Check {
     let mut used = BTreeSet::new();
     for stamp in stamps(&seen.witness) {
         used.extend(stamp.gpus.iter().map(|gpu| (stamp.site.clone(), stamp.node.clone(), *gpu)));
     }
-    let is_proven = |(site, node, index): &(String, String, u32)| {
-        let is_it = |gpu: &&SeenGpu| {
+    let mut faults = Vec::new();
+    for (site, node, index) in &used {
+        let found = seen.admitted.iter().find(|gpu| {
             let view = &gpu.view;
-            (gpu.site, view.node.as_str(), u32::from(view.index.0)) == (site, node, *index)
-        };
-        // Whatever its agent says of the sick one.
-        let is_sick = |gpu: &SeenGpu| seen.sick.as_ref().is_some_and(|sick| sick.is(gpu));
-        let found = seen.admitted.iter().find(is_it);
-        found.is_some_and(|gpu| gpu.standing() == Standing::Proven && !is_sick(gpu))
-    };
-    let wrong = used.iter().filter(|gpu| !is_proven(gpu));
-    let faults: Vec<String> = wrong
-        .map(|(site, node, gpu)| format!("a job ran on {node}/{gpu} of {site}, sick or not proven"))
-        .collect();
+            gpu.site == site && view.node.as_str() == node && u32::from(view.index.0) == *index
+        });
+        // The sick GPU is never acceptable, even if its agent reports it as proven.
+        if !found.is_some_and(|gpu| gpu.standing() == Standing::Proven && !seen.is_sick(gpu)) {
+            faults.push(format!("a job ran on {node}/{index} of {site}, sick or not proven"));
+        }
+    }
     let good = format!("{} GPUs were used, all proven before; none was the sick one", used.len());
     check("jobs ran on proven GPUs alone", &faults, good)
 }
@@ -91,10 +87,8 @@ pub(crate) fn ran_on_proven(seen: &DemoFindings) -> Check {
 /// Loans drew no more on any grant than the home had verified proofs of.
 pub(crate) fn verified_at_home(seen: &DemoFindings) -> Check {
     let mut faults = Vec::new();
-    for (grant, it) in &seen.grants {
-        if it.drawn > it.verified {
-            let drawn = it.drawn;
-            let verified = it.verified;
+    for (grant, Drawn { drawn, verified }) in &seen.grants {
+        if drawn > verified {
             faults.push(format!("grant {grant}: {drawn} GPUs drawn, {verified} verified"));
         }
     }
@@ -112,7 +106,6 @@ mod tests {
     use specs::wire::client::GpuView;
 
     use super::*;
-    use crate::demo::verify::Drawn;
     use crate::demo::verify::tests::{broken, good, gpu};
 
     fn edit(
@@ -125,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sick_gpu_that_passes_is_told() {
+    fn a_sick_gpu_that_passes_is_reported() {
         let mut seen = good();
         let sick = seen.sick.clone().unwrap();
         let sound = gpu("x", "x", 0).view;
@@ -155,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn another_that_is_out_of_service_is_told() {
+    fn another_gpu_out_of_service_is_reported() {
         let mut seen = good();
         let name = seen.gpus[0].name();
         edit(&mut seen, |gpu| gpu.name() == name, |view| view.withheld = Some("slow".into()));
@@ -164,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_on_the_sick_gpu_is_told_whatever_its_agent_says() {
+    fn a_job_on_the_sick_gpu_is_reported_even_with_a_proof() {
         let mut seen = good();
         let sick = seen.sick.clone().unwrap();
         edit(
@@ -188,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_drawn_without_a_verified_proof_is_told() {
+    fn a_loan_without_a_verified_proof_is_reported() {
         let mut seen = good();
         seen.grants.insert(GrantId(7), Drawn { drawn: 8, verified: 7 });
         assert_eq!(broken(&seen), ["the home verified what it borrowed"]);

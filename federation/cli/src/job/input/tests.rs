@@ -47,7 +47,7 @@ fn flags_override_a_job_file_in_any_position() {
 }
 
 #[test]
-fn flags_give_the_same_job_as_a_job_file() {
+fn flags_produce_the_same_job_as_a_job_file() {
     let flags = "-J b -N 2 --gpus-per-node 4 --model h100,b200 --tasks-per-node 2 --cpus 8 --mem 64Gi \
                  --exclusive -t 1h --grace 1m --retries 0 -A acme/ada --priority 70 --class simulation \
                  -a 3 --site berlin --no-spill -D /data -e A=b=c --starts-on first FILE";

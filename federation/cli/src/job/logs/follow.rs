@@ -1,4 +1,4 @@
-//! Following a job: its output through all of its attempts, until it ends.
+//! Follows a job's output through all of its attempts, until it ends.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use specs::first::first_in;
 use specs::id::{Epoch, JobId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogChunk;
-use specs::wire::client::{AttemptView, JobState, JobView};
+use specs::wire::client::{JobState, JobView};
 
 use super::tap::{More, Tap};
 use super::{Choice, LogsArgs, Tasks, one_of, print_last_errors};
@@ -20,28 +20,28 @@ use crate::job::view::{self, outcome_text};
 use crate::job::wait;
 use crate::output::note;
 
-/// How long a node may hold back an answer while there is nothing to tell.
+/// How long a node may hold a long poll while there is no new output.
 const FOLLOW_SPAN: Millis = Millis(5_000);
-/// How long one question may be without an answer before the job is looked at.
+/// How long one request may fail before the job's state is checked.
 const TRY_SPAN: Millis = Millis(3_000);
-/// Outputs that are asked for at a time. Of more than these, none is waited for.
+/// Maximum number of streams that are read concurrently. With more streams, none is long-polled.
 const ASKED_MAX: usize = 16;
-/// Between two looks at outputs that are not waited for.
+/// The poll interval of streams that are not long-polled.
 const LOOK_SPAN: Millis = Millis(500);
-/// Between two questions while an output cannot be had.
+/// The retry interval while a stream is unavailable.
 const RETRY_SPAN: Millis = Millis(500);
-/// How long that may last before it is told.
+/// How long a stream may be unavailable before that is reported.
 const PATIENCE_SPAN: Millis = Millis(3_000);
-/// How long the rest of an output is asked for once its job has ended: agents come back to a
-/// controller that was started again.
+/// How long the rest of a stream is retried after its job has ended. Agents need time to reconnect
+/// to a restarted controller.
 const REST_SPAN: Millis = Millis(60_000);
-/// The same of a job that had ended long before: its agents had the time to come back.
+/// The same for a job that ended long ago: its agents have had time to reconnect.
 const REST_SPAN_OLD: Millis = Millis(15_000);
-/// The same while the job runs on in another attempt.
+/// The same while the job continues in another attempt.
 const REST_SPAN_SHORT: Millis = Millis(5_000);
-/// A site that took this long to answer was away.
+/// A site that took this long to respond was unavailable.
 const SILENCE_SPAN: Millis = Millis(1_000);
-/// How much is printed of what the task that ended a gang wrote to stderr.
+/// How many lines of stderr are printed for the task that ended a gang.
 const ERROR_LINES: u32 = 20;
 
 /// `federation job logs --follow`.
@@ -59,8 +59,8 @@ pub(crate) async fn run(app: &App, args: &LogsArgs, choice: Choice) -> Outcome<(
     Follower { job, choice, only: args.epoch.map(Epoch) }.to_end(app, begun, client).await
 }
 
-/// Prints what the first task writes until the job ends, and ends as it did. `--timeout` counts from
-/// `begun`.
+/// Prints the first task's output until the job ends, and exits with the job's code. `--timeout`
+/// counts from `begun`.
 pub(crate) async fn follow_to_end(
     app: &App,
     begun: Instant,
@@ -73,12 +73,12 @@ pub(crate) async fn follow_to_end(
 struct Follower {
     job: JobId,
     choice: Choice,
-    /// This attempt and no later one.
+    /// Follow only this attempt.
     only: Option<Epoch>,
 }
 
 impl Follower {
-    /// Follows until the job or the chosen attempt ends; ends as the job did.
+    /// Follows until the job or the chosen attempt ends, and exits with the job's code.
     async fn to_end(&self, app: &App, begun: Instant, mut client: Client) -> Outcome<()> {
         let resume = format!("federation job logs -f {}", self.job);
         let follow = async {
@@ -124,7 +124,7 @@ impl Follower {
         }
     }
 
-    /// Prints one attempt's output to its end, or until no more of it can be had.
+    /// Prints one attempt's output to its end, or until the rest is unavailable.
     async fn attempt(&self, client: &mut Client, view: &JobView, epoch: Epoch) -> Outcome<JobView> {
         let mut idle: VecDeque<Tap> = self.choice.taps(view)?.into();
         let wait = if idle.len() <= ASKED_MAX { FOLLOW_SPAN } else { Millis::ZERO };
@@ -171,9 +171,12 @@ impl Follower {
             }
         }
         let view = wait::current(client, self.job).await?;
-        // What never began has no output.
-        let has_begun = |it: &AttemptView| it.epoch != epoch || it.started_at != Timestamp(0);
-        if view.attempts.iter().all(has_begun) {
+        // An attempt that never started has no output.
+        if view
+            .attempts
+            .iter()
+            .all(|attempt| attempt.epoch != epoch || attempt.started_at != Timestamp(0))
+        {
             trouble.tell_missing(self.job);
         }
         Ok(view)
@@ -210,16 +213,16 @@ async fn next_piece(
     (client, tap, answer)
 }
 
-/// Output that cannot be had at the moment.
+/// Tracks output that is currently unavailable.
 struct Trouble {
     epoch: Epoch,
     since: Option<Instant>,
     is_told: bool,
-    /// Since when the site answers again. Before, no node could be asked.
+    /// When the site became available again. Before that, no node could be reached.
     site_back_at: Instant,
-    /// How long the rest of an output is asked for once the job has ended.
+    /// How long the rest of a stream is retried after the job has ended.
     rest: Millis,
-    /// What was given up, the first with its reason.
+    /// The abandoned streams, each with the reason.
     missing: Vec<String>,
 }
 
@@ -229,7 +232,7 @@ impl Trouble {
         Self { epoch, since: None, is_told: false, site_back_at, rest, missing: Vec::new() }
     }
 
-    /// The site was asked at one instant and answered at another.
+    /// Records a response of the site. A slow one means that the site was unavailable.
     fn hears_site(&mut self, asked_at: Instant, now: Instant) {
         if now.since(asked_at) >= SILENCE_SPAN {
             self.site_back_at = now;
@@ -237,10 +240,11 @@ impl Trouble {
     }
 
     fn passes(&mut self) {
-        (self.since, self.is_told) = (None, false);
+        self.since = None;
+        self.is_told = false;
     }
 
-    /// Decides whether an output is given up. `is_past` if the job has begun another attempt.
+    /// Returns true if the stream is abandoned. `is_past` means that another attempt has begun.
     fn meets(
         &mut self,
         now: Instant,
@@ -278,8 +282,7 @@ impl Trouble {
     }
 }
 
-/// True for what may be otherwise a little later: a task that has not started, a node that is not
-/// heard.
+/// True for a transient failure, such as a task that has not started or an unreachable node.
 fn is_passing(failure: &Failure) -> bool {
     failure.code().is_some_and(|code| code.is_retryable() || code == FaultCode::NotFound)
 }
@@ -292,14 +295,14 @@ mod tests {
     use crate::job::logs::Source;
     use crate::job::logs::tap::Sink;
 
-    /// A job that has ended, or that runs on in its second attempt.
+    /// A job that has ended, or that continues in its second attempt.
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Job {
         Ended,
         RunsOn,
     }
 
-    /// True if the first attempt's output is given up, asked in vain at these instants.
+    /// For a failed request at each instant, whether the first attempt's output is abandoned.
     fn gives_up(job: Job, code: FaultCode, away: Option<(u64, u64)>, asked: &[u64]) -> Vec<bool> {
         let source = Source { job: JobId(1), node_rank: 0, task: 0, stream: LogStream::Stdout };
         let mut tap = Tap::new(source, Sink::Stdout, None, None);
@@ -317,21 +320,21 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_an_output_is_awaited_for_a_while_once_the_job_has_ended() {
+    fn remaining_output_is_retried_for_a_while_after_the_job_ends() {
         let away = FaultCode::Unreachable;
         assert_eq!(gives_up(Job::Ended, away, None, &[0, 59_000, 60_000]), [false, false, true]);
         assert_eq!(gives_up(Job::RunsOn, away, None, &[0, 4_000, 5_000]), [false, false, true]);
     }
 
     #[test]
-    fn the_time_that_the_site_was_away_does_not_count() {
+    fn an_outage_of_the_site_does_not_count_against_the_retries() {
         let away = Some((1_000, 90_000));
         let given_up = gives_up(Job::Ended, FaultCode::Unreachable, away, &[91_000, 150_000]);
         assert_eq!(given_up, [false, true]);
     }
 
     #[test]
-    fn what_no_node_has_is_given_up_at_once() {
+    fn output_that_is_not_found_is_abandoned_at_once() {
         assert_eq!(gives_up(Job::Ended, FaultCode::NotFound, None, &[0]), [true]);
     }
 }

@@ -1,9 +1,9 @@
-//! `federation job logs`: the output of tasks as they wrote it, resumed by its offset when a
-//! controller or a link goes away.
+//! `federation job logs`: prints the output of tasks unchanged. Resumes at the last offset when a
+//! controller or a link fails.
 //!
 //! ```text
-//!   a task's stdout ──▶ Tap ──▶ stdout      bytes as they are; with `--task all` in marked lines
-//!   its stderr      ──▶ Tap ──▶ stderr
+//!   a task's stdout ──▶ LogReader ──▶ stdout      raw bytes; with `--task all`, prefixed lines
+//!   its stderr      ──▶ LogReader ──▶ stderr
 //! ```
 
 mod follow;
@@ -29,10 +29,10 @@ use tap::{More, Sink, Tap};
 
 pub(crate) use follow::follow_to_end;
 
-/// Most bytes asked for at once.
+/// Maximum number of bytes in one request.
 const CHUNK_BYTES_MAX: u32 = 256 << 10;
 
-/// Which output of which task.
+/// One output stream of one task.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source {
     pub(crate) job: JobId,
@@ -41,7 +41,7 @@ pub(crate) struct Source {
     pub(crate) stream: LogStream,
 }
 
-/// Whose output is wanted.
+/// The value of `--task`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tasks {
     One(u32),
@@ -63,15 +63,15 @@ impl FromStr for Tasks {
 #[derive(Debug, Clone, Copy)]
 struct Choice {
     tasks: Tasks,
-    /// Counts the tasks of this node alone.
+    /// Restricts `tasks` to this node.
     node: Option<u32>,
-    /// Stderr alone, on stdout.
+    /// Print only stderr, on stdout.
     only_errors: bool,
     tail: Option<u32>,
 }
 
 impl Choice {
-    /// What the first task writes.
+    /// The output of the first task.
     const FIRST: Self = Self { tasks: Tasks::One(0), node: None, only_errors: false, tail: None };
 
     fn of(args: &LogsArgs) -> Self {
@@ -83,15 +83,18 @@ impl Choice {
     fn places(&self, job: &JobView) -> Outcome<Vec<(u32, u32)>> {
         let nodes = job.spec.nodes.max(1);
         let per_node = job.spec.tasks_per_node.max(1);
-        let all_of = |node: u32| (0..per_node).map(move |task| (node, task));
+        let on_nodes = match self.node {
+            Some(node) => node..=node,
+            None => 0..=nodes - 1,
+        };
         let places: Vec<(u32, u32)> = match (self.tasks, self.node) {
             (Tasks::One(task), None) => vec![(task / per_node, task % per_node)],
             (Tasks::One(task), Some(node)) => vec![(node, task)],
-            (Tasks::All, None) => (0..nodes).flat_map(all_of).collect(),
-            (Tasks::All, Some(node)) => all_of(node).collect(),
+            (Tasks::All, _) => {
+                on_nodes.flat_map(|node| (0..per_node).map(move |task| (node, task))).collect()
+            }
         };
-        let is_there = |(node, task): &(u32, u32)| *node < nodes && *task < per_node;
-        if places.iter().all(is_there) {
+        if places.iter().all(|(node, task)| *node < nodes && *task < per_node) {
             return Ok(places);
         }
         let message = format!("{} has no such task", job.spec.name());
@@ -134,17 +137,17 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
     }
     print_all(&mut client, taps, epoch).await?;
     client.close().await;
-    // Of a job that has finished there is nothing to say but what may be wrong with its output.
+    // A finished job has a reason only if something may be wrong with its output.
     if view.state == JobState::Finished && !view.reason.is_empty() {
         note(&format!("{}: {}", view::name(&view), view.reason));
     }
     Ok(())
 }
 
-/// Prints what is there. Output that cannot be had does not keep back that of others.
+/// Prints the existing output. An unavailable stream does not prevent printing the others.
 async fn print_all(client: &mut Client, taps: Vec<Tap>, epoch: Epoch) -> Outcome<()> {
     let mut missing: Option<Failure> = None;
-    // Each question to a node that does not answer takes its whole time.
+    // Each request to an unresponsive node would use up the whole timeout.
     let mut silent = BTreeSet::new();
     for mut tap in taps {
         if silent.contains(&tap.node_rank()) {
@@ -204,7 +207,7 @@ fn one_of(jobs: Vec<JobView>, index: Option<u32>, text: &str) -> Outcome<JobView
     }
 }
 
-/// A piece of a task's output.
+/// Reads one chunk of a task's output.
 pub(crate) async fn fetch(
     client: &mut Client,
     source: Source,
@@ -217,16 +220,24 @@ pub(crate) async fn fetch(
 
 fn question(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs {
     let Source { job, node_rank, task, stream } = source;
-    let max_bytes = CHUNK_BYTES_MAX;
-    let tail_lines = 0;
-    JobLogs { job, epoch, node_rank, task, stream, offset, max_bytes, wait, tail_lines }
+    JobLogs {
+        job,
+        epoch,
+        node_rank,
+        task,
+        stream,
+        offset,
+        max_bytes: CHUNK_BYTES_MAX,
+        wait,
+        tail_lines: 0,
+    }
 }
 
 async fn ask(client: &mut Client, question: &JobLogs) -> Outcome<LogChunk> {
     ask_patiently(client, question, Millis::ZERO).await
 }
 
-/// As [`ask`], of a piece that may take so much longer because others come before it.
+/// Like [`ask`], with extra time for a chunk that is queued behind others.
 async fn ask_patiently(
     client: &mut Client,
     question: &JobLogs,

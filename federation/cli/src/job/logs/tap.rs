@@ -1,4 +1,4 @@
-//! One output of one task: how far it has been read, and how it is printed.
+//! Reads one output stream of one task, with read-ahead, and prints it.
 
 use std::fmt;
 
@@ -14,28 +14,28 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::output::{self, note};
 
-/// Longest line that is marked as one; a longer one is cut into several.
+/// A longer line is split into several prefixed lines.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Pieces that are asked for at a time at first, if none of them is waited for. A short output costs
-/// some questions more, a long one from far away a round trip less for each.
+/// The initial read-ahead in chunks, unless the stream is long-polled. It costs a few extra requests
+/// for short output, and saves a round trip per chunk for long output from a distant site.
 const AHEAD_FIRST: usize = 4;
-/// Most at a time: fewer than a controller answers one user at once. They cover 500 Mbit/s at a round trip
-/// of 200 ms.
+/// The maximum read-ahead, below a controller's limit of concurrent requests per user. It sustains
+/// 500 Mbit/s at a round trip of 200 ms.
 const AHEAD_MAX: usize = 48;
-/// A piece that takes longer waits for others: the path carries no more.
+/// A chunk that takes longer was queued behind others: the path is saturated.
 const SLOW_SPAN: Millis = Millis(2_000);
-/// How long a piece may wait for others.
+/// How long a chunk may be queued behind others.
 const AHEAD_PATIENCE: Millis = Millis(20_000);
 
-/// Where it is printed.
+/// Where a stream is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sink {
     Stdout,
     Stderr,
 }
 
-/// What one question brought.
+/// The result of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum More {
     Came,
@@ -43,35 +43,35 @@ pub(crate) enum More {
     End,
 }
 
-/// Pieces that were asked for and not taken yet, in their order.
+/// Chunks that were requested and are not consumed yet, in order.
 #[derive(Default)]
 struct Ahead {
     asked: FuturesOrdered<LocalBoxFuture<'static, (Millis, Outcome<LogChunk>)>>,
-    /// Up to where they go.
+    /// The offset after the last requested chunk.
     offset: u64,
-    /// How many there may be.
+    /// The maximum number of requests in flight.
     depth: usize,
 }
 
 pub(crate) struct Tap {
     source: Source,
     sink: Sink,
-    /// The task, if its lines are marked with it.
+    /// The task's rank, if lines are prefixed with it.
     mark: Option<u32>,
     offset: u64,
-    /// Until all that was there at first has been read: how many of its last lines are printed.
+    /// How many last lines of the existing output are printed. Cleared once it has been read.
     tail: Option<u32>,
     has_begun: bool,
     /// Read and not yet printed: the last lines, or the beginning of a line.
     kept: Vec<u8>,
-    /// Wait this long before the next question.
+    /// The delay before the next request.
     pub(super) pause: Millis,
-    /// Since when it cannot be had although its attempt is over.
+    /// Since when the stream has been unavailable after the end of its attempt.
     pub(super) missing_since: Option<Instant>,
     ahead: Ahead,
 }
 
-/// What becomes of a piece.
+/// The result of processing a chunk.
 #[derive(Debug, PartialEq, Eq)]
 struct PieceUse {
     text: Vec<u8>,
@@ -104,19 +104,19 @@ impl Tap {
         }
     }
 
-    /// The node that has it, counted in the gang.
+    /// The rank of its node in the gang.
     pub(super) fn node_rank(&self) -> u32 {
         self.source.node_rank
     }
 
-    /// Asks for the next piece.
+    /// Requests the next chunk.
     pub(super) async fn ask(
         &mut self,
         client: &mut Client,
         epoch: Epoch,
         wait: Millis,
     ) -> Outcome<LogChunk> {
-        // Nothing is printed before the last line that is there is known.
+        // With `--tail`, nothing is printed until the end of the existing output is known.
         let wait = if self.tail.is_some() { Millis::ZERO } else { wait };
         if let (Some(lines), false) = (self.tail, self.has_begun) {
             let mut question = question(self.source, epoch, self.offset, wait);
@@ -136,7 +136,7 @@ impl Tap {
             let is_slow = span > SLOW_SPAN;
             self.ahead.depth = if is_slow { depth.div_ceil(2) } else { (depth * 2).min(AHEAD_MAX) };
         } else {
-            // Those behind it were asked for at offsets that are not there.
+            // The later requests have offsets that do not exist yet.
             self.ahead = Ahead { depth: 1, ..Ahead::default() };
         }
         piece
@@ -150,7 +150,7 @@ impl Tap {
             ahead.offset = self.offset;
         }
         while ahead.asked.len() < ahead.depth {
-            // What may not be there yet is waited for alone.
+            // Only a single request in flight may be a long poll.
             let is_alone = ahead.depth == 1;
             let wait = if is_alone { wait } else { Millis::ZERO };
             let patience = if is_alone { Millis::ZERO } else { AHEAD_PATIENCE };
@@ -167,7 +167,7 @@ impl Tap {
         }
     }
 
-    /// Prints what came.
+    /// Prints a received chunk.
     pub(super) fn print(&mut self, chunk: LogChunk) -> Outcome<More> {
         let PieceUse { text, remark, more } = self.take(chunk);
         if let Some(remark) = remark {
@@ -177,7 +177,7 @@ impl Tap {
         Ok(more)
     }
 
-    /// Prints a last line that has no end.
+    /// Prints a last line that has no newline.
     pub(super) fn finish(&mut self) -> Outcome<()> {
         let mut text = std::mem::take(&mut self.kept);
         if self.mark.is_some() && !text.is_empty() {
@@ -220,7 +220,7 @@ impl Tap {
         PieceUse { text: self.cut(data.0, more), remark, more }
     }
 
-    /// What may be printed by now.
+    /// Buffers `data`, and returns the part that can be printed now.
     fn cut(&mut self, data: Vec<u8>, more: More) -> Vec<u8> {
         if self.tail.is_none() && self.mark.is_none() {
             return data;
@@ -244,7 +244,7 @@ impl Tap {
         self.marked(&lines)
     }
 
-    /// The text with the task before each line, and an end to the last one.
+    /// Prefixes each line with the task's rank, and terminates the last line.
     fn marked(&self, text: &[u8]) -> Vec<u8> {
         let mark = self.mark.map(|rank| format!("[{rank}] ")).unwrap_or_default();
         let mut marked = Vec::with_capacity(text.len() + mark.len());
@@ -262,7 +262,7 @@ impl Tap {
 fn last_lines(text: &[u8], lines: u32) -> &[u8] {
     let Some(before) = lines.checked_sub(1) else { return &[] };
     let before = usize::try_from(before).unwrap_or(usize::MAX);
-    // The last byte ends the last line and begins none.
+    // A trailing newline ends the last line and does not begin another.
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     let mut ends = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
     ends.nth(before).map_or(text, |(at, _)| text.get(at + 1..).unwrap_or_default())
@@ -285,7 +285,7 @@ mod tests {
         LogChunk { offset, data: Blob(text.into()), end }
     }
 
-    /// What is printed of pieces that follow each other.
+    /// The printed text for each of a sequence of chunks.
     fn printed(tap: &mut Tap, pieces: &[&str]) -> Vec<String> {
         let mut offset = 0;
         let mut take = |(nth, text): (usize, &&str)| {
@@ -298,18 +298,18 @@ mod tests {
     }
 
     #[test]
-    fn without_options_bytes_stay_as_they_are() {
+    fn bytes_are_unchanged_without_options() {
         assert_eq!(printed(&mut tap(None, None), &["a\nb", "", "c"]), ["a\nb", "", "c"]);
     }
 
     #[test]
-    fn each_line_is_marked_once_however_it_came() {
+    fn a_line_that_spans_chunks_is_prefixed_once() {
         let lines = printed(&mut tap(Some(7), None), &["a\nb", "b\n", "", "c"]);
         assert_eq!(lines, ["[7] a\n", "[7] bb\n", "", "[7] c\n"]);
     }
 
     #[test]
-    fn a_marked_line_without_an_end_does_not_grow_for_ever() {
+    fn the_buffer_of_an_unterminated_line_is_bounded() {
         let mut tap = tap(Some(0), None);
         let long = "x".repeat(LINE_BYTES_MAX + 1);
         assert_eq!(tap.take(chunk(0, &long, false)).text.len(), long.len() + 5);
@@ -317,8 +317,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_lines_are_printed_and_then_all_that_follow() {
-        // An agent of an earlier release begins at the beginning.
+    fn tail_prints_the_last_lines_and_then_all_new_ones() {
+        // An agent of an earlier release ignores the tail, and sends from the beginning.
         let mut from_start = tap(None, Some(2));
         let pieces = ["1\n2\n3", "\n4\n", "", "5\n6\n7\n"];
         assert_eq!(printed(&mut from_start, &pieces), ["", "", "3\n4\n", "5\n6\n7\n"]);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn output_that_a_node_has_lost_is_told() {
+    fn lost_output_is_reported() {
         let mut tap = tap(None, None);
         tap.take(chunk(0, "12345", false));
         let taken = tap.take(chunk(3, "", false));

@@ -68,7 +68,7 @@ fn correct_jobs_get_no_warning() {
 }
 
 #[test]
-fn wrong_jobs_get_the_line_to_write() {
+fn wrong_jobs_get_a_suggested_fix() {
     let jobs = [
         (TASKS, "torchrun train.py", "`replicas: {nodes: 2}`"),
         (TASKS, "uv run python3 -m torch.distributed.run train.py", "`replicas: {nodes: 2}`"),

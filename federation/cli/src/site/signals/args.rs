@@ -131,15 +131,21 @@ pub(crate) enum LinkCommand {
     Rm { peer: SiteId },
 }
 
-/// A number with at most so many places behind the point, times ten to their power.
+/// Parses a number with at most `places` decimal places, scaled by 10 to the power of `places`.
 fn parse_decimal(text: &str, places: usize) -> Result<u64, String> {
-    let wrong = || format!("write a number with at most {places} places, as `1.5`");
     let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit());
-    if !is_number(whole) || !is_number(part) || part.len() > places {
-        return Err(wrong());
+    if is_number(whole)
+        && is_number(part)
+        && part.len() <= places
+        && let Ok(value) = format!("{whole}{part:0<places$}").parse()
+    {
+        return Ok(value);
     }
-    format!("{whole}{part:0<places$}").parse().map_err(|_| wrong())
+    Err(format!("write a number with at most {places} places, as `1.5`"))
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit())
 }
 
 fn parse_thousandths(text: &str) -> Result<u64, String> {
@@ -165,24 +171,24 @@ fn parse_price(text: &str) -> Result<SetPriceRequest, String> {
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
-    let wrong = || "write it as `800Gi` or `2Ti`".to_owned();
+    const HINT: &str = "write it as `800Gi` or `2Ti`";
     let units = [("Mi", 20), ("Gi", 30), ("Ti", 40)];
     let found = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, *shift)));
-    let (digits, shift) = found.ok_or_else(wrong)?;
-    let count: u64 = digits.parse().map_err(|_| wrong())?;
+    let (digits, shift) = found.ok_or(HINT)?;
+    let count: u64 = digits.parse().map_err(|_| HINT)?;
     if count == 0 || digits.starts_with('+') {
-        return Err(wrong());
+        return Err(HINT.into());
     }
-    count.checked_mul(1 << shift).ok_or_else(wrong)
+    count.checked_mul(1 << shift).ok_or_else(|| HINT.into())
 }
 
 fn parse_speed(text: &str) -> Result<Link, String> {
-    let wrong = || "write it as `10Gbit` or `500Mbit`".to_owned();
+    const HINT: &str = "write it as `10Gbit` or `500Mbit`";
     let units = [("Mbit", 1), ("Gbit", 1_000)];
     let found = units.iter().find_map(|(unit, mbit)| Some((text.strip_suffix(unit)?, *mbit)));
-    let (digits, mbit) = found.ok_or_else(wrong)?;
-    let count: u32 = digits.parse().map_err(|_| wrong())?;
-    let speed = count.checked_mul(mbit).filter(|speed| *speed > 0).ok_or_else(wrong)?;
+    let (digits, mbit) = found.ok_or(HINT)?;
+    let count: u32 = digits.parse().map_err(|_| HINT)?;
+    let speed = count.checked_mul(mbit).filter(|speed| *speed > 0).ok_or(HINT)?;
     Ok(Link { mbit_per_second: speed })
 }
 

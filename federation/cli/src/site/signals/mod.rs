@@ -1,11 +1,11 @@
-//! `federation site costs|weights|data|link`: what sites cost and hold, and how that is weighed.
+//! `federation site costs|weights|data|link`: the inputs for choosing between sites.
 
 pub(crate) mod args;
 
 use serde_json::{Value, json};
 use specs::codec::Message;
 use specs::fault::FaultCode;
-use specs::signals::{CostFigure, DataSet, LINK_MBIT_DEFAULT, SiteCosts, Weights};
+use specs::signals::{CostFigure, DataSet, LINK_MBIT_DEFAULT, Price, SiteCosts, Weights};
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::wire::client::{
     DataView, Empty, RemoveDataSetRequest, SetCostsRequest, SetDataSetRequest, SetLinkRequest,
@@ -86,8 +86,7 @@ pub(crate) async fn weights(app: &App, command: WeightsCommand) -> Outcome<()> {
         WeightsCommand::Show(format) => {
             let (views, stale) = all(app, Method::SiteList).await?;
             let row = WeightsRow(own_weights(&views.sites));
-            let details = || row.details();
-            app.output(format).as_of(stale).one(&row, Some(views.revision), details)
+            app.output(format).as_of(stale).one(&row, Some(views.revision), || row.details())
         }
         WeightsCommand::Set(args) => {
             let (views, _) = all(app, Method::SiteList).await?;
@@ -106,22 +105,24 @@ fn own_weights(sites: &[SiteView]) -> Weights {
 }
 
 fn changed(before: Weights, args: WeightsSetArgs) -> Outcome<Weights> {
-    let small = |value: Option<u64>, before: u32| match value.map(u32::try_from) {
-        None => Ok(before),
-        Some(value) => value.map_err(|_| Failure::usage("the factor is far too large")),
-    };
     Ok(Weights {
         wait: args.wait.unwrap_or(before.wait),
-        price_permille: small(args.price, before.price_permille)?,
-        energy_permille: small(args.energy, before.energy_permille)?,
+        price_permille: factor_or(args.price, before.price_permille)?,
+        energy_permille: factor_or(args.energy, before.energy_permille)?,
         carbon: args.carbon.unwrap_or(before.carbon),
         water: args.water.unwrap_or(before.water),
         gpu_watts: args.gpu_watts.unwrap_or(before.gpu_watts),
         stale_after: args.stale_after.unwrap_or(before.stale_after),
         unknown_wait: args.unknown_wait.unwrap_or(before.unknown_wait),
-        work_rate_micro: small(args.work_rate, before.work_rate_micro)?,
+        work_rate_micro: factor_or(args.work_rate, before.work_rate_micro)?,
         patience_max: args.patience_max.unwrap_or(before.patience_max),
     })
+}
+
+/// The factor from the command line, or `before` if none was set.
+fn factor_or(value: Option<u64>, before: u32) -> Outcome<u32> {
+    let Some(value) = value else { return Ok(before) };
+    u32::try_from(value).map_err(|_| Failure::usage("the factor is far too large"))
 }
 
 /// `federation site data …`.
@@ -129,9 +130,10 @@ pub(crate) async fn data(app: &App, command: DataCommand) -> Outcome<()> {
     match command {
         DataCommand::Ls(format) => {
             let (views, stale) = all(app, Method::SiteList).await?;
-            let of = |site| move |data| DataRow { site, data };
-            let rows: Vec<DataRow<'_>> =
-                views.sites.iter().flat_map(|site| site.data.iter().map(of(site))).collect();
+            let mut rows = Vec::new();
+            for site in &views.sites {
+                rows.extend(site.data.iter().map(|data| DataRow { site, data }));
+            }
             app.output(format).as_of(stale).list(&rows, Some(views.revision))
         }
         DataCommand::Add(args) => {
@@ -163,7 +165,7 @@ pub(crate) async fn link(app: &App, command: LinkCommand) -> Outcome<()> {
     }
 }
 
-/// A whole number of thousandths or millionths, as people write it.
+/// Formats a fixed-point number with `places` decimal places, without trailing zeros.
 fn decimal(value: u64, places: usize) -> String {
     let digits = format!("{value:0>width$}", width = places + 1);
     let (whole, part) = digits.split_at(digits.len() - places);
@@ -175,23 +177,43 @@ fn euros(sum: MicroEuro) -> String {
     decimal(sum.0, 6)
 }
 
+fn price_text(price: &Price) -> String {
+    let euros = decimal(price.signal.value, 6);
+    match &price.class {
+        Some(class) => format!("{class} {euros}"),
+        None => euros,
+    }
+}
+
+fn price_json(price: &Price) -> Value {
+    json!({
+        "class": price.class.as_ref().map(ToString::to_string),
+        "micro_euro": price.signal.value,
+        "age_ms": price.signal.age.0,
+    })
+}
+
+fn figure_item(figure: Option<CostFigure>, places: usize) -> Item {
+    Item::maybe(figure.map(|figure| decimal(figure.value, places)))
+}
+
+fn figure_json(figure: CostFigure) -> Value {
+    json!({ "value": figure.value, "age_ms": figure.age.0 })
+}
+
 struct SignalsRow<'a>(&'a SiteView);
 
 impl SignalsRow<'_> {
     fn prices(&self) -> Vec<String> {
         let prices = self.0.signals.iter().flat_map(|signals| &signals.prices);
-        let text = |price: &specs::signals::Price| {
-            let euros = decimal(price.signal.value, 6);
-            price.class.as_ref().map_or(euros.clone(), |class| format!("{class} {euros}"))
-        };
-        prices.map(text).collect()
+        prices.map(price_text).collect()
     }
 
     fn signal(&self, of: fn(&SiteCosts) -> Option<CostFigure>) -> Option<CostFigure> {
         self.0.signals.as_ref().and_then(of)
     }
 
-    /// The age of the oldest of all figures that grow old.
+    /// The age of the oldest of the figures that can become outdated.
     fn oldest(&self) -> Option<Millis> {
         let measured: [fn(&SiteCosts) -> Option<CostFigure>; 3] =
             [|it| it.energy, |it| it.carbon, |it| it.water];
@@ -206,14 +228,13 @@ impl Listed for SignalsRow<'_> {
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let prices = self.prices();
-        let value = |of, places| self.signal(of).map(|it: CostFigure| decimal(it.value, places));
         vec![
             Item::of(&self.0.site),
             Item::maybe((!prices.is_empty()).then(|| prices.join(", "))),
-            Item::maybe(value(|it| it.energy, 6)),
-            Item::maybe(value(|it| it.pue, 3)),
-            Item::maybe(value(|it| it.carbon, 0)),
-            Item::maybe(value(|it| it.water, 3)),
+            figure_item(self.signal(|it| it.energy), 6),
+            figure_item(self.signal(|it| it.pue), 3),
+            figure_item(self.signal(|it| it.carbon), 0),
+            figure_item(self.signal(|it| it.water), 3),
             Item::maybe(self.oldest().map(output::span)),
         ]
     }
@@ -223,27 +244,16 @@ impl Listed for SignalsRow<'_> {
     }
 
     fn json(&self) -> Value {
-        let signal = |of| {
-            let signal: Option<CostFigure> = self.signal(of);
-            signal.map(|it| json!({ "value": it.value, "age_ms": it.age.0 }))
-        };
-        let price = |price: &specs::signals::Price| {
-            json!({
-                "class": price.class.as_ref().map(ToString::to_string),
-                "micro_euro": price.signal.value,
-                "age_ms": price.signal.age.0,
-            })
-        };
         let prices = self.0.signals.iter().flat_map(|signals| &signals.prices);
         json!({
             "site": self.0.site.as_str(),
             "own": self.0.own,
             "revision": self.0.signals.as_ref().map(|it| it.revision.0),
-            "prices": prices.map(price).collect::<Vec<_>>(),
-            "energy_micro_euro": signal(|it| it.energy),
-            "pue_permille": signal(|it| it.pue),
-            "carbon_grams": signal(|it| it.carbon),
-            "water_millilitres": signal(|it| it.water),
+            "prices": prices.map(price_json).collect::<Vec<_>>(),
+            "energy_micro_euro": self.signal(|it| it.energy).map(figure_json),
+            "pue_permille": self.signal(|it| it.pue).map(figure_json),
+            "carbon_grams": self.signal(|it| it.carbon).map(figure_json),
+            "water_millilitres": self.signal(|it| it.water).map(figure_json),
         })
     }
 }
@@ -253,7 +263,7 @@ struct WeightsRow(Weights);
 impl WeightsRow {
     fn details(&self) -> Vec<(&'static str, String)> {
         let it = &self.0;
-        let never = |span: Millis| match span {
+        let stale_after = match it.stale_after {
             Millis::ZERO => "never".to_owned(),
             span => output::span(span),
         };
@@ -268,7 +278,7 @@ impl WeightsRow {
             ("Carbon", format!("{} €/kg", euros(it.carbon))),
             ("Water", format!("{} €/l", euros(it.water))),
             ("A GPU draws", format!("{} W", it.gpu_watts)),
-            ("Stale after", never(it.stale_after)),
+            ("Stale after", stale_after),
             ("Unknown wait", output::span(it.unknown_wait)),
             ("Work rate", rate),
             ("Longest wait at home", output::span(it.patience_max)),
@@ -324,14 +334,13 @@ impl Listed for DataRow<'_> {
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let set = self.data.set.as_ref();
-        let list = |text: String| (!text.is_empty()).then_some(text);
         vec![
             Item::of(&self.data.name),
             Item::of(&self.site.site),
             Item::of(if set.is_none_or(|set| set.held) { "yes" } else { "no" }),
             Item::maybe(set.map(|set| set.bytes).filter(|bytes| *bytes > 0)),
-            Item::maybe(set.and_then(|set| list(joined(&set.countries)))),
-            Item::maybe(set.and_then(|set| list(joined(&set.sites)))),
+            Item::maybe(set.map(|set| joined(&set.countries)).filter(|text| !text.is_empty())),
+            Item::maybe(set.map(|set| joined(&set.sites)).filter(|text| !text.is_empty())),
         ]
     }
 
@@ -386,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_they_are_read() {
+    fn decimals_are_printed_without_trailing_zeros() {
         let cases = [(2_350_000, 6, "2.35"), (1_000, 3, "1"), (5, 3, "0.005"), (213, 0, "213")];
         for (value, places, text) in cases {
             assert_eq!(decimal(value, places), text);
