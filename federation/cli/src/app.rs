@@ -6,7 +6,6 @@ use std::sync::OnceLock;
 use fabric_daemon::log::Reopen;
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
-use specs::fault::FaultCode;
 use specs::unit::Millis;
 
 use crate::client::{Client, Target};
@@ -83,7 +82,7 @@ impl App {
     }
 
     /// Like [`App::client`], for a request with its own field for allowing stale data.
-    pub(crate) fn unstale_client(&self) -> Outcome<Client> {
+    pub(crate) fn consistent_client(&self) -> Outcome<Client> {
         let mut target = self.target()?;
         target.is_stale = false;
         Client::new(&self.env, target)
@@ -97,7 +96,7 @@ impl App {
     }
 
     /// Like [`App::client`], for a command whose `--timeout` means something else.
-    pub(crate) fn patient_client(&self) -> Outcome<Client> {
+    pub(crate) fn client_for_waiting(&self) -> Outcome<Client> {
         let mut target = self.target()?;
         target.budget = context::BUDGET;
         Client::new(&self.env, target)
@@ -128,10 +127,7 @@ pub(crate) async fn unless_interrupted<T>(
                 }
                 Err(Failure::Exit(EXIT_INTERRUPTED))
             }
-            Err(error) => {
-                let message = format!("cannot wait for signals: {error}");
-                Err(Failure::new(FaultCode::Internal, message))
-            }
+            Err(error) => Err(Failure::signal(error)),
         },
     }
 }

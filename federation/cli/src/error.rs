@@ -10,7 +10,7 @@ use specs::jobfile::JobFileError;
 /// The job ended without an exit code of its own: it was lost, refused or cancelled.
 pub(crate) const EXIT_NOT_THE_JOB: u8 = 125;
 /// The time to wait for a job ran out.
-pub(crate) const EXIT_WAITED_ENOUGH: u8 = 124;
+pub(crate) const EXIT_TIMED_OUT: u8 = 124;
 /// Ctrl-C.
 pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 

@@ -114,7 +114,7 @@ fn start_log(command: &Command) -> Outcome<Option<Log>> {
     let started = log::start(filter, file.clone());
     started.map(Some).map_err(|error| match &file {
         Some(path) => Failure::file("open", path, &error),
-        None => Failure::new(FaultCode::Internal, format!("cannot start the log: {error}")),
+        None => Failure::internal(format!("cannot start the log: {error}")),
     })
 }
 
@@ -141,7 +141,7 @@ const CONTROLLER_NICENESS: i32 = -10;
 
 /// Raises the controller's scheduling priority, which requires root. Under systemd the unit sets
 /// the priority, and may kill a process that tries to change it.
-fn go_first() {
+fn raise_priority() {
     if rustix::process::geteuid().is_root() && env::var_os("NOTIFY_SOCKET").is_none() {
         // In a container this may fail even for root.
         let _ = rustix::process::setpriority_process(None, CONTROLLER_NICENESS);
@@ -150,11 +150,10 @@ fn go_first() {
 
 fn start(app: &App, command: Command) -> Outcome<()> {
     if let Command::Serve(_) = &command {
-        go_first();
+        raise_priority();
     }
-    let runtime = federation_controller::runtime().map_err(|error| {
-        Failure::new(FaultCode::Internal, format!("cannot start the runtime: {error}"))
-    })?;
+    let runtime = federation_controller::runtime()
+        .map_err(|error| Failure::internal(format!("cannot start the runtime: {error}")))?;
     let outcome = runtime.block_on(Box::pin(run(app, command)));
     // A thread that reads stdin must not block the exit.
     runtime.shutdown_background();
@@ -162,9 +161,9 @@ fn start(app: &App, command: Command) -> Outcome<()> {
 }
 
 async fn run(app: &App, command: Command) -> Outcome<()> {
-    if renewal::asks_a_site(&command) {
-        context::keep_all_apart(app);
-        renewal::tend(app).await;
+    if renewal::needs_credentials(&command) {
+        context::relocate_all_credentials(app);
+        renewal::renew_if_due(app).await;
     }
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,

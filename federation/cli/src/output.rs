@@ -112,7 +112,7 @@ impl Output {
     }
 
     /// Adds the revision and the age of the data to a JSON body.
-    fn put_age(&self, revision: Option<Revision>, body: &mut Value) {
+    fn insert_age(&self, revision: Option<Revision>, body: &mut Value) {
         let (Some(revision), Some(body)) = (revision, body.as_object_mut()) else { return };
         body.insert("revision".into(), revision.0.into());
         body.insert("stale".into(), self.stale.is_some().into());
@@ -140,7 +140,7 @@ impl Output {
                 let kind = format!("{}List", T::KIND);
                 let items: Vec<Value> = items.iter().map(Listed::json).collect();
                 let mut body = json!({ "items": items });
-                self.put_age(revision, &mut body);
+                self.insert_age(revision, &mut body);
                 self.document(&kind, body)
             }
         }
@@ -161,7 +161,7 @@ impl Output {
             Format::Name => line(&item.name(), "\n"),
             Format::Json => {
                 let mut body = item.json();
-                self.put_age(revision, &mut body);
+                self.insert_age(revision, &mut body);
                 self.document(T::KIND, body)
             }
         }
@@ -174,7 +174,7 @@ impl Output {
         mut body: Value,
         revision: Option<Revision>,
     ) -> Result<(), Failure> {
-        self.put_age(revision, &mut body);
+        self.insert_age(revision, &mut body);
         self.document(kind, body)
     }
 
@@ -195,7 +195,7 @@ impl Output {
     /// Renders a table. Every line ends with a newline.
     pub(crate) fn table_text<T: Listed>(&self, items: &[T]) -> String {
         let rows = items.iter().map(|item| item.row(self.now));
-        let mut table = bare();
+        let mut table = borderless_table();
         if self.has_headers {
             table.set_header(T::HEADERS.to_vec());
         }
@@ -221,17 +221,17 @@ impl Output {
         } else {
             table.force_no_tty();
         }
-        laid_out(table)
+        render(table)
     }
 }
 
-fn bare() -> Table {
+fn borderless_table() -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING);
     table
 }
 
-fn laid_out(mut table: Table) -> String {
+fn render(mut table: Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, GAP));
     }
@@ -250,13 +250,13 @@ fn document(kind: &str, body: Value) -> Value {
 
 /// Prints names and values, one pair on each line.
 pub(crate) fn pairs(pairs: &[(&'static str, String)]) -> Result<(), Failure> {
-    let mut table = bare();
+    let mut table = borderless_table();
     table.force_no_tty();
     for (name, value) in pairs {
         let value = if value.is_empty() { "-" } else { value };
         table.add_row([format!("{name}:"), clean_lines(value)]);
     }
-    line(&laid_out(table), "")
+    line(&render(table), "")
 }
 
 /// Writes `text` and `end` to stdout unchanged.

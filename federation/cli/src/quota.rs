@@ -30,16 +30,16 @@ pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
         QuotaCommand::Set(args) => set(app, args).await,
         QuotaCommand::Rm { account, purge: true } => {
             let mut client = app.client()?;
-            let question = RemoveQuotaRequest { account: account.clone() };
-            let Empty {} = client.change(Method::AccountRemove, &question).await?;
+            let request = RemoveQuotaRequest { account: account.clone() };
+            let Empty {} = client.change(Method::AccountRemove, &request).await?;
             client.close().await;
             note(&format!("{account} is removed, with its recorded usage"));
             Ok(())
         }
         QuotaCommand::Rm { account, purge: false } => {
             let mut client = app.client()?;
-            let question = RemoveQuotaRequest { account: account.clone() };
-            let Empty {} = client.change(Method::QuotaRemove, &question).await?;
+            let request = RemoveQuotaRequest { account: account.clone() };
+            let Empty {} = client.change(Method::QuotaRemove, &request).await?;
             client.close().await;
             note(&format!(
                 "{account} has no quota of its own any more; those above it still count. Without any, its \
@@ -64,8 +64,8 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
     output.as_of(stale).one(view, Some(views.revision), || {
         vec![
             ("Account", view.account.to_string()),
-            ("May hold", most(view).unwrap_or_else(|| "-".into())),
-            ("Guaranteed", least(view).unwrap_or_else(|| "-".into())),
+            ("May hold", max_text(view).unwrap_or_else(|| "-".into())),
+            ("Guaranteed", guaranteed_text(view).unwrap_or_else(|| "-".into())),
             ("Weight", weight(view).to_string()),
             ("Holds", counts(&view.used)),
             ("Held lately", counts(&view.lately)),
@@ -103,14 +103,14 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         None => None,
     };
     let limit = Limit { class, guaranteed: guaranteed.unwrap_or_default(), max };
-    let question = SetQuotaRequest {
+    let request = SetQuotaRequest {
         account: account.clone(),
         limit: has_limit.then_some(limit),
         weight: weight.unwrap_or(0),
         priority_max,
         priority_default,
     };
-    let changed: QuotaChanged = client.change(Method::QuotaSet, &question).await?;
+    let changed: QuotaChanged = client.change(Method::QuotaSet, &request).await?;
     client.close().await;
     if has_priority && !changed.knows_priorities {
         let message = "the site's controllers are of an older release, which sets no priorities";
@@ -136,7 +136,7 @@ async fn limit_class(
     Ok(SiteClasses::read(client, ClassScope::WithPeers).await?.resolve(&name))
 }
 
-fn of(class: Option<&GpuClass>) -> String {
+fn class_text(class: Option<&GpuClass>) -> String {
     class.map_or_else(|| "all".into(), ToString::to_string)
 }
 
@@ -150,17 +150,19 @@ fn joined(texts: Vec<String>) -> Option<String> {
 }
 
 /// The account's upper limits, as text.
-fn most(view: &QuotaView) -> Option<String> {
+fn max_text(view: &QuotaView) -> Option<String> {
     let limits = view.quota.iter().flat_map(|quota| &quota.limits);
     let limits = limits.filter_map(|it| it.max.map(|max| (max, &it.class)));
-    joined(limits.map(|(max, class)| format!("{max} {}", of(class.as_ref()))).collect())
+    joined(limits.map(|(max, class)| format!("{max} {}", class_text(class.as_ref()))).collect())
 }
 
 /// The account's guarantees, as text.
-fn least(view: &QuotaView) -> Option<String> {
+fn guaranteed_text(view: &QuotaView) -> Option<String> {
     let limits = view.quota.iter().flat_map(|quota| &quota.limits);
     let limits = limits.filter(|it| it.guaranteed.0 > 0);
-    joined(limits.map(|it| format!("{} {}", it.guaranteed, of(it.class.as_ref()))).collect())
+    joined(
+        limits.map(|it| format!("{} {}", it.guaranteed, class_text(it.class.as_ref()))).collect(),
+    )
 }
 
 fn weight(view: &QuotaView) -> u32 {
@@ -184,8 +186,8 @@ impl Listed for QuotaView {
         let quota = self.quota.as_ref();
         vec![
             Item::of(&self.account),
-            Item::maybe(most(self)),
-            Item::maybe(least(self)),
+            Item::maybe(max_text(self)),
+            Item::maybe(guaranteed_text(self)),
             Item::of(weight(self)),
             Item::of(counts(&self.used)),
             Item::of(counts(&self.lately)),

@@ -10,7 +10,7 @@ use super::{
 use crate::error::{Failure, Outcome, note_change};
 
 /// Maximum number of submissions in flight.
-const UNDER_WAY_MAX: usize = 1_024;
+const IN_FLIGHT_MAX: usize = 1_024;
 
 impl Client {
     /// Submits jobs over one lane, and retries until all are answered or none was for too long.
@@ -55,7 +55,7 @@ impl Client {
         last.into_iter()
             .zip(unsure)
             .map(|(outcome, is_unsure)| match outcome {
-                Err(fault) if fault.code.is_retryable() => Err(self.gave_up(
+                Err(fault) if fault.code.is_retryable() => Err(self.timeout_failure(
                     Method::JobSubmit,
                     Effect::Changes,
                     self.budget,
@@ -70,7 +70,7 @@ impl Client {
     /// Sends each submission once, all to the same controller.
     async fn round(
         &mut self,
-        asked: Vec<(usize, JobSubmit)>,
+        pending: Vec<(usize, JobSubmit)>,
     ) -> Vec<(usize, Result<JobSubmitted, Fault>)> {
         let env = self.env.clone();
         let opened = async {
@@ -83,11 +83,11 @@ impl Client {
         let lane = match opened {
             Ok(lane) => Arc::new(lane),
             Err(fault) => {
-                self.ask_another();
-                return asked.into_iter().map(|(nth, _)| (nth, Err(fault.clone()))).collect();
+                self.fail_over();
+                return pending.into_iter().map(|(nth, _)| (nth, Err(fault.clone()))).collect();
             }
         };
-        let outcomes: Vec<_> = futures::stream::iter(asked)
+        let outcomes: Vec<_> = futures::stream::iter(pending)
             .map(|(nth, submit)| {
                 let env = env.clone();
                 let lane = lane.clone();
@@ -99,16 +99,16 @@ impl Client {
                     (nth, outcome)
                 }
             })
-            .buffer_unordered(UNDER_WAY_MAX)
+            .buffer_unordered(IN_FLIGHT_MAX)
             .collect()
             .await;
-        if outcomes.iter().any(|(_, outcome)| is_open(outcome)) {
-            self.ask_another();
+        if outcomes.iter().any(|(_, outcome)| needs_retry(outcome)) {
+            self.fail_over();
         }
         outcomes
     }
 }
 
-fn is_open(outcome: &Result<JobSubmitted, Fault>) -> bool {
+fn needs_retry(outcome: &Result<JobSubmitted, Fault>) -> bool {
     outcome.as_ref().is_err_and(|fault| fault.code.is_retryable())
 }

@@ -30,7 +30,7 @@ use specs::wire::client::{StaleAnswer, StaleRead, may_be_stale};
 use specs::wire::method::Method;
 
 use crate::error::{Failure, Outcome, chain, note_change};
-use request::{Ask, Effect, OpenConnection, put_first};
+use request::{Call, Effect, OpenConnection, put_first};
 
 /// How long one controller may take to respond before another is tried.
 const TRY_SPAN: Millis = Millis(5_000);
@@ -77,7 +77,7 @@ pub(crate) struct Client {
     /// Set if the last response was stale.
     stale: Option<Stale>,
     /// The last fault was returned by a controller, and is not a failure to reach one.
-    is_told: bool,
+    is_from_controller: bool,
     endpoint: Endpoint,
 }
 
@@ -103,7 +103,7 @@ impl Client {
             live: None,
             is_stale,
             stale: None,
-            is_told: false,
+            is_from_controller: false,
             endpoint,
         })
     }
@@ -120,12 +120,12 @@ impl Client {
     pub(crate) async fn read<A: Message>(
         &mut self,
         method: Method,
-        question: &impl Message,
+        request: &impl Message,
     ) -> Outcome<A> {
         if !self.is_stale {
-            return self.poll(method, question, Millis::ZERO).await;
+            return self.poll(method, request, Millis::ZERO).await;
         }
-        let body = Blob(question.encode());
+        let body = Blob(request.encode());
         let answer: StaleAnswer =
             self.poll(Method::StaleRead, &StaleRead { method, body }, Millis::ZERO).await?;
         let StaleAnswer { body, revision, controller, heard } = answer;
@@ -137,22 +137,21 @@ impl Client {
     }
 
     /// Sends a request to one specific controller, without retries or failover.
-    pub(crate) async fn ask_at<A: Message>(
+    pub(crate) async fn call_at<A: Message>(
         &self,
         server: &str,
         method: Method,
-        question: &impl Message,
+        request: &impl Message,
         span: Millis,
     ) -> Outcome<A> {
-        let asking = async {
+        let calling = async {
             let connection = self.dial_one(server).await?;
             let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
-            let answer =
-                connection.call_with(method, Bytes::from(question.encode()), options).await;
+            let answer = connection.call_with(method, Bytes::from(request.encode()), options).await;
             connection.close("done");
             answer.map_err(CallError::into_fault)
         };
-        let answer = self.env.timeout(span, asking).await.map_err(|_| {
+        let answer = self.env.timeout(span, calling).await.map_err(|_| {
             let message = format!("{server} did not answer in {} ms", span.0);
             Failure::new(FaultCode::Timeout, message)
         })??;
@@ -175,10 +174,10 @@ impl Client {
     pub(crate) async fn poll<A: Message>(
         &mut self,
         method: Method,
-        question: &impl Message,
+        request: &impl Message,
         wait: Millis,
     ) -> Outcome<A> {
-        self.ask(method, question, Effect::Reads, wait, TRY_SPAN).await
+        self.call(method, request, Effect::Reads, wait, TRY_SPAN).await
     }
 
     /// Sets how long each request is retried.
@@ -192,7 +191,7 @@ impl Client {
     pub(crate) async fn change<A: Message>(
         &mut self,
         method: Method,
-        question: &impl Message,
+        request: &impl Message,
     ) -> Outcome<A> {
         if self.is_stale {
             let failure = Failure::usage(format!("{method} changes something"));
@@ -200,7 +199,7 @@ impl Client {
         }
         // A slow method, such as one that calls another site, must not time out too early.
         let span = if method.deadline() > Millis(10_000) { method.deadline() } else { TRY_SPAN };
-        let answer = self.ask(method, question, Effect::Changes, Millis::ZERO, span).await?;
+        let answer = self.call(method, request, Effect::Changes, Millis::ZERO, span).await?;
         note_change();
         Ok(answer)
     }
@@ -212,27 +211,27 @@ impl Client {
         self.stale
     }
 
-    async fn ask<A: Message>(
+    async fn call<A: Message>(
         &mut self,
         method: Method,
-        question: &impl Message,
+        request: &impl Message,
         effect: Effect,
         wait: Millis,
         span: Millis,
     ) -> Outcome<A> {
-        let call = CallId(self.env.random_u128());
-        let body = Bytes::from(question.encode());
-        let ask = Ask { method, body, call, effect, wait, span };
+        let id = CallId(self.env.random_u128());
+        let body = Bytes::from(request.encode());
+        let call = Call { method, body, id, effect, wait, span };
         // Boxed: every command holds this future.
-        let answer = Box::pin(self.persist(&ask)).await;
-        let answer = answer.map_err(|failure| failure.with_request(call.to_string()))?;
+        let answer = Box::pin(self.send_with_retries(&call)).await;
+        let answer = answer.map_err(|failure| failure.with_request(id.to_string()))?;
         A::decode(&answer).map_err(|error| {
             let message = format!("the answer to {method} cannot be read: {error}");
-            Failure::new(FaultCode::VersionMismatch, message).with_request(call.to_string())
+            Failure::new(FaultCode::VersionMismatch, message).with_request(id.to_string())
         })
     }
 
-    fn ask_another(&mut self) {
+    fn fail_over(&mut self) {
         self.live = None;
         self.servers.rotate_left(1);
     }
@@ -272,7 +271,7 @@ impl Client {
         dialed.map_err(Unreached::into_fault)
     }
 
-    fn gave_up(
+    fn timeout_failure(
         &self,
         method: Method,
         effect: Effect,
@@ -289,7 +288,7 @@ impl Client {
         let is_unknown = last.code == FaultCode::OutcomeUnknown;
         let code = if is_unknown { FaultCode::Timeout } else { last.code };
         let spent = spent.0.div_ceil(1_000);
-        if self.is_told && last.code == FaultCode::Unreachable {
+        if self.is_from_controller && last.code == FaultCode::Unreachable {
             // This site responded. Another site or a node did not.
             let message = format!("{}, tried for {spent} s", last.message);
             return Failure::new(code, message).with_hint(last.hint);

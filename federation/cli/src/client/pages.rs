@@ -36,13 +36,13 @@ paged!(GpuViews.gpus, GrantViews.grants, JobViews.jobs, LoanViews.loans, NodeVie
 pub(crate) async fn all<A: Paged, Q: Message>(
     client: &mut Client,
     method: Method,
-    ask: impl Fn(Page) -> Q,
+    request_for: impl Fn(Page) -> Q,
 ) -> Outcome<A> {
     let mut page = Page { is_paged: true, after: Blob::default() };
-    let mut all: A = client.read(method, &ask(page.clone())).await?;
+    let mut all: A = client.read(method, &request_for(page.clone())).await?;
     while !all.next().0.is_empty() && *all.next() != page.after {
         page.after = all.next().clone();
-        all.append(client.read(method, &ask(page.clone())).await?);
+        all.append(client.read(method, &request_for(page.clone())).await?);
     }
     Ok(all)
 }

@@ -18,7 +18,7 @@ use crate::error::Outcome;
 
 /// How long a controller may be silent, beyond the wait of a long poll, before the request is also
 /// sent to the others.
-const SILENCE: Millis = Millis(500);
+const HEDGE_AFTER: Millis = Millis(500);
 /// The backoff stays short for this long after the first attempt, because a new leader is elected
 /// within a second or two.
 const ELECTION_SPAN: Millis = Millis(3_000);
@@ -32,10 +32,10 @@ pub(crate) enum Effect {
 }
 
 /// One request, with all that is needed to resend it.
-pub(crate) struct Ask {
+pub(crate) struct Call {
     pub(super) method: Method,
     pub(super) body: Bytes,
-    pub(super) call: CallId,
+    pub(super) id: CallId,
     pub(super) effect: Effect,
     /// How long the controller may hold the response (a long poll).
     pub(super) wait: Millis,
@@ -44,12 +44,12 @@ pub(crate) struct Ask {
 }
 
 /// The result of one attempt.
-struct AskResult {
+struct AttemptResult {
     outcome: Result<Bytes, Fault>,
     /// How much of the attempt's duration was the wait of a long poll.
     held: Millis,
     /// The fault was returned by a controller.
-    is_told: bool,
+    is_from_controller: bool,
 }
 
 /// The result of a request that was also sent to another controller.
@@ -71,15 +71,16 @@ impl Drop for OpenConnection {
 impl Client {
     /// Retries until a response, a final fault or the timeout. The time that a controller holds a
     /// long poll does not count against the timeout.
-    pub(super) async fn persist(&mut self, ask: &Ask) -> Outcome<Bytes> {
+    pub(super) async fn send_with_retries(&mut self, call: &Call) -> Outcome<Bytes> {
         let begun = self.env.clock.now();
         let mut limit = begun.after(self.budget);
         let mut is_unsure = false;
         let mut pause = PAUSE;
-        let mut told = None;
+        let mut last_returned = None;
         loop {
             let left = limit.since(self.env.clock.now());
-            let AskResult { outcome, held, is_told } = self.attempt(ask, left).await;
+            let AttemptResult { outcome, held, is_from_controller } =
+                self.attempt(call, left).await;
             let fault = match outcome {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => fault,
@@ -88,21 +89,27 @@ impl Client {
             // A fault from a controller is more informative than a later failure to reach another.
             let silence = [FaultCode::Unreachable, FaultCode::Timeout, FaultCode::OutcomeUnknown];
             if !silence.contains(&fault.code) {
-                told = Some(fault.clone());
+                last_returned = Some(fault.clone());
             }
             is_unsure |= fault.code == FaultCode::OutcomeUnknown;
             // A controller that failed to reach another site has retried long enough itself.
-            let is_of_another =
-                is_told && ask.span > TRY_SPAN && fault.code == FaultCode::Unreachable;
-            if !fault.code.is_retryable() || is_of_another {
+            let is_remote_unreachable =
+                is_from_controller && call.span > TRY_SPAN && fault.code == FaultCode::Unreachable;
+            if !fault.code.is_retryable() || is_remote_unreachable {
                 return Err(fault.into());
             }
             let jittered = Millis(pause.0 / 2 + self.env.random_u64() % pause.0);
             let now = self.env.clock.now();
             if now.after(jittered) >= limit {
                 let spent = now.since(begun);
-                let fault = told.unwrap_or(fault);
-                return Err(self.gave_up(ask.method, ask.effect, spent, fault, is_unsure));
+                let fault = last_returned.unwrap_or(fault);
+                return Err(self.timeout_failure(
+                    call.method,
+                    call.effect,
+                    spent,
+                    fault,
+                    is_unsure,
+                ));
             }
             self.env.sleep(jittered).await;
             let is_electing = now.since(begun) < ELECTION_SPAN;
@@ -112,7 +119,7 @@ impl Client {
     }
 
     /// Sends the request to one controller, and to the others too if that one is silent.
-    async fn attempt(&mut self, ask: &Ask, left: Millis) -> AskResult {
+    async fn attempt(&mut self, call: &Call, left: Millis) -> AttemptResult {
         let dialed = self.env.clone().timeout(left, self.connection()).await;
         let dialed = dialed.unwrap_or_else(|_| {
             Err(Fault::new(FaultCode::Unreachable, "no controller was reached in time"))
@@ -120,43 +127,47 @@ impl Client {
         let connection = match dialed {
             Ok(connection) => connection,
             Err(fault) => {
-                return AskResult { outcome: Err(fault), held: Millis::ZERO, is_told: false };
+                return AttemptResult {
+                    outcome: Err(fault),
+                    held: Millis::ZERO,
+                    is_from_controller: false,
+                };
             }
         };
         let begun = self.env.clock.now();
-        let span = ask.wait.plus(left.min(ask.span));
+        let span = call.wait.plus(left.min(call.span));
         // A slow method is not hedged: its silence is expected.
-        let (outcome, is_told) = if ask.span > TRY_SPAN {
-            let answer = call(&connection, ask, span).await;
-            let is_told = matches!(answer, Err(CallError::Fault(_)));
-            (self.settle(answer), is_told)
+        let (outcome, is_from_controller) = if call.span > TRY_SPAN {
+            let answer = send_once(&connection, call, span).await;
+            let is_from_controller = matches!(answer, Err(CallError::Fault(_)));
+            (self.settle(answer), is_from_controller)
         } else {
             let env = self.env.clone();
-            let asked = env.timeout(span, self.ask_widely(ask, connection, span)).await;
-            let outcome = asked.unwrap_or_else(|_| {
+            let hedged = env.timeout(span, self.send_hedged(call, connection, span)).await;
+            let outcome = hedged.unwrap_or_else(|_| {
                 self.settle(Err(CallError::Unknown("no controller answered in time".into())))
             });
             (outcome, false)
         };
-        let held = self.env.clock.now().since(begun).min(ask.wait);
-        AskResult { outcome, held, is_told }
+        let held = self.env.clock.now().since(begun).min(call.wait);
+        AttemptResult { outcome, held, is_from_controller }
     }
 
-    async fn ask_widely(
+    async fn send_hedged(
         &mut self,
-        ask: &Ask,
+        call: &Call,
         connection: Connection,
         span: Millis,
     ) -> Result<Bytes, Fault> {
-        let mut first = pin!(call(&connection, ask, span));
-        if let Ok(outcome) = self.env.timeout(ask.wait.plus(SILENCE), &mut first).await {
+        let mut first = pin!(send_once(&connection, call, span));
+        if let Ok(outcome) = self.env.timeout(call.wait.plus(HEDGE_AFTER), &mut first).await {
             return self.settle(outcome);
         }
-        let scout = self.clone();
+        let hedger = self.clone();
         let mut others: FuturesUnordered<_> =
-            self.servers.iter().map(|server| scout.ask_anew(server.clone(), ask, span)).collect();
+            self.servers.iter().map(|server| hedger.send_to(server.clone(), call, span)).collect();
         let mut outcome = None;
-        let mut told = None;
+        let mut last_returned = None;
         loop {
             tokio::select! {
                 biased;
@@ -171,17 +182,17 @@ impl Client {
                         return self.switch_to(other).map_err(CallError::into_fault);
                     }
                     if matches!(other.answer, Err(CallError::Fault(_))) {
-                        told = Some(other);
+                        last_returned = Some(other);
                     }
                     // A controller is up but cannot answer yet: do not wait for the silent one.
-                    if others.is_empty() && told.is_some() {
+                    if others.is_empty() && last_returned.is_some() {
                         break;
                     }
                 }
                 else => break,
             }
         }
-        let answer = match told {
+        let answer = match last_returned {
             Some(other) => self.switch_to(other),
             None => {
                 outcome.unwrap_or_else(|| Err(CallError::Unknown("no controller answered".into())))
@@ -198,11 +209,11 @@ impl Client {
     }
 
     /// Sends the request over a new connection: a restarted controller does not know the old one.
-    async fn ask_anew(&self, server: String, ask: &Ask, span: Millis) -> HedgedResult {
+    async fn send_to(&self, server: String, call: &Call, span: Millis) -> HedgedResult {
         match self.dial_one(&server).await {
             Ok(connection) => {
                 let connection = OpenConnection(connection);
-                let answer = call(&connection.0, ask, span).await;
+                let answer = send_once(&connection.0, call, span).await;
                 HedgedResult { server, connection: Some(connection), answer }
             }
             Err(fault) => {
@@ -227,7 +238,7 @@ impl Client {
 
     /// Switches to another controller if this one could not answer.
     fn settle(&mut self, outcome: Result<Bytes, CallError>) -> Result<Bytes, Fault> {
-        self.is_told = matches!(outcome, Err(CallError::Fault(_)));
+        self.is_from_controller = matches!(outcome, Err(CallError::Fault(_)));
         outcome.map_err(|error| {
             let is_over = match &error {
                 // With only one controller, retry on the same connection.
@@ -235,7 +246,7 @@ impl Client {
                 CallError::Unreachable(_) | CallError::Unknown(_) => true,
             };
             if is_over {
-                self.ask_another();
+                self.fail_over();
             }
             let fault = error.into_fault();
             self.follow_leader(&fault);
@@ -244,9 +255,9 @@ impl Client {
     }
 }
 
-async fn call(connection: &Connection, ask: &Ask, span: Millis) -> Result<Bytes, CallError> {
-    let options = CallOptions { deadline: Some(span), call: Some(ask.call), on_behalf: None };
-    connection.call_with(ask.method, ask.body.clone(), options).await
+async fn send_once(connection: &Connection, call: &Call, span: Millis) -> Result<Bytes, CallError> {
+    let options = CallOptions { deadline: Some(span), call: Some(call.id), on_behalf: None };
+    connection.call_with(call.method, call.body.clone(), options).await
 }
 
 /// True if no other controller would respond differently.

@@ -70,11 +70,11 @@ impl Context {
 
 /// The path of the configuration file: the explicit one, or the default.
 pub(crate) fn path(
-    said: Option<&Path>,
+    explicit: Option<&Path>,
     config_home: Option<PathBuf>,
     home: Option<PathBuf>,
 ) -> Outcome<PathBuf> {
-    if let Some(path) = said {
+    if let Some(path) = explicit {
         return Ok(path.to_owned());
     }
     let base = config_home
@@ -129,8 +129,8 @@ impl Config {
         let _lock = lock(path).map_err(|error| Failure::file("write", path, &error))?;
         let mut config = Self::load(path)?;
         edit(&mut config);
-        let text = toml::to_string(&config)
-            .map_err(|error| Failure::new(FaultCode::Internal, error.to_string()))?;
+        let text =
+            toml::to_string(&config).map_err(|error| Failure::internal(error.to_string()))?;
         replace(path, text.as_bytes()).map_err(|error| Failure::file("write", path, &error))
     }
 
@@ -223,7 +223,7 @@ fn check_servers(servers: &[String]) -> Outcome<()> {
 }
 
 /// Saves a renewed certificate in the context. Errors are ignored: a context may be read-only.
-pub(crate) fn keep(app: &App, renewed: &Credentials) {
+pub(crate) fn save_renewed(app: &App, renewed: &Credentials) {
     let config = app.config_path().and_then(|path| Config::load(&path));
     let Ok(config) = config else { return };
     if let Ok((_, context)) = config.pick(app.global().context.as_deref()) {
@@ -238,20 +238,24 @@ fn own_credentials(config: &Path, name: &str) -> PathBuf {
 
 /// Copies credentials out of controller directories, where earlier releases left them. Errors are
 /// ignored, so that they do not fail the command.
-pub(crate) fn keep_all_apart(app: &App) {
+pub(crate) fn relocate_all_credentials(app: &App) {
     let Ok(path) = app.config_path() else { return };
     let Ok(config) = Config::load(&path) else { return };
     let dirs = config.contexts.values().filter_map(|context| context.credentials.parent());
     let dirs = dirs.filter(|dir| dir.join("controller.toml").is_file());
     let dirs: Vec<PathBuf> = dirs.map(Path::to_path_buf).collect();
     if !dirs.is_empty() {
-        let _ = keep_apart(app.env(), &path, &dirs);
+        let _ = relocate_credentials(app.env(), &path, &dirs);
     }
 }
 
 /// Copies the credentials that are stored below `dirs` to the configuration's directory, because a
 /// controller's directory may be removed. Returns the names of the contexts that changed.
-pub(crate) fn keep_apart(env: &Env, path: &Path, dirs: &[PathBuf]) -> Outcome<Vec<String>> {
+pub(crate) fn relocate_credentials(
+    env: &Env,
+    path: &Path,
+    dirs: &[PathBuf],
+) -> Outcome<Vec<String>> {
     let config = Config::load(path)?;
     let mut moved = Vec::new();
     for (name, context) in &config.contexts {
@@ -279,7 +283,7 @@ pub(crate) fn keep_apart(env: &Env, path: &Path, dirs: &[PathBuf]) -> Outcome<Ve
 
 fn save(credentials: &Credentials, to: &Path, user: &str) -> Outcome<()> {
     let saved = credentials.save(to, user);
-    saved.map_err(|error| Failure::new(FaultCode::Internal, chain(&error)))
+    saved.map_err(|error| Failure::internal(chain(&error)))
 }
 
 /// Issues administrator credentials from the authority in a controller's directory.
@@ -303,7 +307,7 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     let found: Vec<String> = found.filter(|address| !servers.contains(address)).collect();
     servers.extend(found);
     let context = Context { servers, credentials, user: ADMIN.into() };
-    remember(&path, &name, context)?;
+    store(&path, &name, context)?;
     note(&format!("context {name} is in {}", path.display()));
     note(&format!(
         "`federation --context {name} controller ls` adds the site's other controllers to it"
@@ -312,7 +316,7 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
 }
 
 /// Creates or replaces a context. It becomes the current one if there is none.
-pub(crate) fn remember(path: &Path, name: &str, context: Context) -> Outcome<()> {
+pub(crate) fn store(path: &Path, name: &str, context: Context) -> Outcome<()> {
     Config::change(path, |config| {
         config.contexts.insert(name.to_owned(), context);
         config.current.get_or_insert_with(|| name.to_owned());
@@ -332,7 +336,7 @@ pub(crate) fn commit_with<T>(
     let path = app.config_path()?;
     let before = Config::load(&path)?;
     let credentials = context.credentials.clone();
-    remember(&path, name, context).map_err(|failure| {
+    store(&path, name, context).map_err(|failure| {
         failure
             .with_hint("name another file with --config, or add --no-context; nothing was changed")
     })?;
@@ -344,8 +348,8 @@ pub(crate) fn commit_with<T>(
             return Err(refused(error));
         }
     };
-    // The context works without the copy, and `keep_all_apart` tries again.
-    let _ = keep_apart(app.env(), &path, &[credentials]);
+    // The context works without the copy, and `relocate_all_credentials` tries again.
+    let _ = relocate_credentials(app.env(), &path, &[credentials]);
     Ok(outcome)
 }
 
@@ -384,13 +388,13 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
             let config = Config::load(&path)?;
             let name = name.as_deref().or(app.global().context.as_deref());
             let name = config.pick(name)?.0.to_owned();
-            let said = joined(&servers);
+            let addresses = joined(&servers);
             Config::change(&path, |config| {
                 if let Some(context) = config.contexts.get_mut(&name) {
                     context.servers = servers;
                 }
             })?;
-            note(&format!("{name} is asked at {said} from now on"));
+            note(&format!("{name} is asked at {addresses} from now on"));
             Ok(())
         }
         ContextCommand::Show(format) => {
@@ -495,8 +499,8 @@ mod tests {
     fn the_first_context_becomes_the_current_one_and_later_ones_do_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/config.toml");
-        remember(&path, "berlin", context("a:1")).unwrap();
-        remember(&path, "giga", context("b:1")).unwrap();
+        store(&path, "berlin", context("a:1")).unwrap();
+        store(&path, "giga", context("b:1")).unwrap();
         let config = Config::load(&path).unwrap();
         assert_eq!(config.pick(None).unwrap().0, "berlin");
         assert_eq!(config.pick(Some("giga")).unwrap().1, &context("b:1"));
@@ -511,7 +515,7 @@ mod tests {
         std::thread::scope(|scope| {
             for nth in 0..16 {
                 let path = &path;
-                scope.spawn(move || remember(path, &format!("s{nth}"), context("a:1")).unwrap());
+                scope.spawn(move || store(path, &format!("s{nth}"), context("a:1")).unwrap());
             }
         });
         assert_eq!(Config::load(&path).unwrap().contexts.len(), 16);
@@ -522,14 +526,14 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
-        remember(&path, "berlin", context("a:1")).unwrap();
+        store(&path, "berlin", context("a:1")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
     #[test]
     fn the_default_path_is_below_the_config_home() {
-        let at = |said: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
-            path(said.map(Path::new), config_home.map(Into::into), home.map(Into::into))
+        let at = |explicit: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
+            path(explicit.map(Path::new), config_home.map(Into::into), home.map(Into::into))
         };
         assert_eq!(at(Some("x"), Some("/c"), Some("/h")).unwrap(), Path::new("x"));
         assert_eq!(at(None, Some("/c"), None).unwrap(), Path::new("/c/spillway/config.toml"));

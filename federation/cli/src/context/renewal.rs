@@ -14,7 +14,7 @@ const EARLY_SPAN: Millis = Millis(2_000);
 const LATE_SPAN: Millis = Millis(10_000);
 
 /// True if a command needs the credentials of a context.
-pub(crate) fn asks_a_site(command: &Command) -> bool {
+pub(crate) fn needs_credentials(command: &Command) -> bool {
     match command {
         Command::Demo(_)
         | Command::Bench(_)
@@ -47,7 +47,7 @@ pub(crate) fn asks_a_site(command: &Command) -> bool {
 
 /// A failed renewal does not fail the command: the old certificate works until it expires. If the
 /// new certificate cannot be saved, this command still uses it.
-pub(crate) async fn tend(app: &App) {
+pub(crate) async fn renew_if_due(app: &App) {
     let Ok(target) = app.target() else { return };
     let env = app.env();
     let own = &target.credentials;
@@ -60,7 +60,7 @@ pub(crate) async fn tend(app: &App) {
     let renewed = env.timeout(span, ask_late(env, own, &target.servers)).await;
     match renewed {
         Ok(Ok(new)) => {
-            context::keep(app, &new);
+            context::save_renewed(app, &new);
             app.renew(new);
         }
         Ok(Err(fault)) if is_over => {

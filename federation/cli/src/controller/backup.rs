@@ -29,7 +29,7 @@ const TRIES: u32 = 3;
 const PROBE_SPAN: Millis = Millis(2_000);
 
 /// The file name suffix of backups in a directory.
-const ENDING: &str = ".spillway-backup";
+const SUFFIX: &str = ".spillway-backup";
 /// The length of the timestamp in the name of a backup.
 const TIME_LENGTH: usize = "2026-12-20T143000.000Z".len();
 /// A shorter interval is probably a typo, and would rotate out all older backups.
@@ -54,13 +54,13 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
     }
     BackupWriter::check(&file, args.force).map_err(refused)?;
     let is_stale = app.global().stale;
-    let mut client = app.unstale_client()?;
+    let mut client = app.consistent_client()?;
     let writing = write(&mut client, &file, is_stale, args.force);
     let (meta, bytes) = unless_interrupted(Box::pin(writing), String::new).await?;
     client.close().await;
     note_change();
     if let Some(keep) = args.keep {
-        thin_out(&file, meta.site.as_str(), keep);
+        remove_old(&file, meta.site.as_str(), keep);
     }
     let output = app.output(args.format);
     if output.format() == Format::Json {
@@ -92,10 +92,10 @@ async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> 
         loop {
             let begun = app.env().clock.now();
             let file = dated_file(app, dir, &site);
-            match one_of_many(app, &file).await {
+            match write_scheduled(app, &file).await {
                 Ok(bytes) => {
                     note(&format!("{}: {bytes} bytes", file.display()));
-                    thin_out(&file, &site, keep);
+                    remove_old(&file, &site, keep);
                 }
                 // The next backup may succeed.
                 Err(failure) => note(&format!("no backup: {}", failure.message())),
@@ -116,30 +116,30 @@ fn prepare_directory(app: &App, dir: &Path) -> Outcome<String> {
 
 fn dated_file(app: &App, dir: &Path, site: &str) -> PathBuf {
     let at = moment(app.env().clock.wall()).replace(':', "");
-    dir.join(format!("{site}-{at}{ENDING}"))
+    dir.join(format!("{site}-{at}{SUFFIX}"))
 }
 
-async fn one_of_many(app: &App, file: &Path) -> Outcome<u64> {
+async fn write_scheduled(app: &App, file: &Path) -> Outcome<u64> {
     BackupWriter::check(file, false).map_err(refused)?;
-    let mut client = app.unstale_client()?;
+    let mut client = app.consistent_client()?;
     let written = Box::pin(write(&mut client, file, false, false)).await;
     client.close().await;
     written.map(|(_, bytes)| bytes)
 }
 
 /// True if a file is a backup of the site, by its name: `berlin-2026-12-20T143000.000Z.spillway-backup`.
-fn is_of(name: &str, site: &str) -> bool {
+fn is_backup_of(name: &str, site: &str) -> bool {
     let time =
-        name.strip_suffix(ENDING).and_then(|name| name.strip_prefix(site)?.strip_prefix('-'));
+        name.strip_suffix(SUFFIX).and_then(|name| name.strip_prefix(site)?.strip_prefix('-'));
     time.is_some_and(|time| time.len() == TIME_LENGTH && time.ends_with('Z'))
 }
 
 /// Removes all but the newest backups of the site. Files that are dated after `written` come from a wrong clock; they stay,
 /// and do not count.
-fn thin_out(written: &Path, site: &str, keep: u32) {
+fn remove_old(written: &Path, site: &str, keep: u32) {
     let Some(dir) = written.parent() else { return };
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let ours = entries.filter(|entry| is_of(&entry.file_name().to_string_lossy(), site));
+    let ours = entries.filter(|entry| is_backup_of(&entry.file_name().to_string_lossy(), site));
     let mut all: Vec<PathBuf> =
         ours.map(|entry| entry.path()).filter(|path| path.as_path() <= written).collect();
     all.sort();
@@ -180,14 +180,14 @@ async fn write_once(
     is_stale: bool,
     replaces: bool,
 ) -> Outcome<(BackupMeta, u64)> {
-    let question = BackupOpen { stale: is_stale };
-    let opened: BackupOpened = client.read(Method::BackupOpen, &question).await?;
+    let request = BackupOpen { stale: is_stale };
+    let opened: BackupOpened = client.read(Method::BackupOpen, &request).await?;
     let meta = BackupMeta::of(&opened, is_stale);
     let mut writer = BackupWriter::create(file, &meta, replaces).map_err(refused)?;
     let disk = disk_name(file.parent().unwrap_or(file));
     for piece in 0.. {
-        let question = BackupRead { backup: opened.backup, piece, disk: disk.clone() };
-        let BackupPiece { data, last } = client.read(Method::BackupRead, &question).await?;
+        let request = BackupRead { backup: opened.backup, piece, disk: disk.clone() };
+        let BackupPiece { data, last } = client.read(Method::BackupRead, &request).await?;
         if last {
             break;
         }
@@ -314,7 +314,7 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
     };
     let client = Client::new(app.env(), target)?;
     let statuses = servers.iter().map(|server| {
-        client.ask_at::<ControllerStatus>(server, Method::ControllerStatus, &Empty {}, PROBE_SPAN)
+        client.call_at::<ControllerStatus>(server, Method::ControllerStatus, &Empty {}, PROBE_SPAN)
     });
     let statuses = futures::future::join_all(statuses).await;
     client.close().await;
@@ -425,20 +425,27 @@ mod tests {
     fn a_file_dated_in_the_future_does_not_replace_the_new_backup() {
         let dir = tempfile::tempdir().unwrap();
         let files = ["2025", "2026", "2099"]
-            .map(|year| dir.path().join(format!("berlin-{year}-12-20T143000.000Z{ENDING}")));
+            .map(|year| dir.path().join(format!("berlin-{year}-12-20T143000.000Z{SUFFIX}")));
         for file in &files {
             std::fs::write(file, "").unwrap();
         }
-        thin_out(&files[1], "berlin", 1);
+        remove_old(&files[1], "berlin", 1);
         assert_eq!(files.map(|file| file.exists()), [false, true, true]);
     }
 
     #[test]
     fn only_backups_of_the_same_site_are_rotated() {
-        let name = |site: &str| format!("{site}-2026-12-20T143000.000Z{ENDING}");
-        assert!(is_of(&name("berlin"), "berlin") && is_of(&name("berlin-2"), "berlin-2"));
-        assert!(!is_of(&name("berlin-2"), "berlin") && !is_of(&name("giga"), "berlin"));
-        assert!(!is_of("berlin-notes.spillway-backup", "berlin") && !is_of("berlin", "berlin"));
+        let name = |site: &str| format!("{site}-2026-12-20T143000.000Z{SUFFIX}");
+        assert!(
+            is_backup_of(&name("berlin"), "berlin") && is_backup_of(&name("berlin-2"), "berlin-2")
+        );
+        assert!(
+            !is_backup_of(&name("berlin-2"), "berlin") && !is_backup_of(&name("giga"), "berlin")
+        );
+        assert!(
+            !is_backup_of("berlin-notes.spillway-backup", "berlin")
+                && !is_backup_of("berlin", "berlin")
+        );
         let stamp = moment(Timestamp(1_797_777_000_000)).replace(':', "");
         assert_eq!(stamp.len(), TIME_LENGTH, "{stamp}");
     }

@@ -19,7 +19,7 @@ use crate::error::{Failure, Outcome};
 use crate::node::{self, heard};
 use crate::options::{Format, FormatArgs};
 use crate::output::{Item, Listed, Mood, joined, note, span};
-use crate::site::{is_unreached, recovery};
+use crate::site::{is_unreachable, recovery};
 
 /// A controller that lags by more entries than this is slow or was down.
 const LAG_GOOD: u64 = 1_000;
@@ -51,10 +51,10 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
                 found.extend(exchanges);
             }
             Err(failure) => {
-                let mut to = Findings::of("site");
+                let mut findings = Findings::of("site");
                 let advice = "run a majority of the controllers; see what `federation serve` says";
-                to.bad("group", failure.message(), advice);
-                found.extend(to.found);
+                findings.bad("group", failure.message(), advice);
+                found.extend(findings.found);
             }
         }
     }
@@ -76,28 +76,28 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
 
 /// Checks GPU health. Reports nothing if the controllers do not support health limits.
 async fn health(app: &App) -> Vec<Finding> {
-    let mut to = Findings::of("site");
+    let mut findings = Findings::of("site");
     let Ok(mut client) = app.client() else { return Vec::new() };
     let view: Outcome<HealthLimitsView> = client.read(Method::HealthLimitsShow, &Empty {}).await;
     client.close().await;
     let name = "GPUs";
     match view {
-        Ok(HealthLimitsView { spared: 0, .. }) => to.ok(name, "no failed GPU runs jobs"),
+        Ok(HealthLimitsView { spared: 0, .. }) => findings.ok(name, "no failed GPU runs jobs"),
         Ok(HealthLimitsView { spared, .. }) => {
             let detail =
                 format!("{spared} failed GPUs are over the quarantine limit and still run jobs");
             let advice = "see `federation gpu ls --unfit`; quarantine those that are bad, or release \
                           them and go back to the agents' release before this one";
-            to.bad(name, detail, advice);
+            findings.bad(name, detail, advice);
         }
         Err(_) => {}
     }
-    to.found
+    findings.found
 }
 
 /// Checks the communication between this site, its peers and its nodes.
 async fn exchanges(app: &App) -> Vec<Finding> {
-    let mut to = Findings::of("site");
+    let mut findings = Findings::of("site");
     let Ok(mut client) = app.client() else { return Vec::new() };
     let sites: Outcome<SiteViews> = client.read(Method::SiteList, &Empty {}).await;
     let nodes: Outcome<NodeViews> = client.read(Method::NodeList, &Empty {}).await;
@@ -109,23 +109,23 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     for view in sites.iter().filter(|view| !view.trouble.is_empty()) {
         let waits =
             format!("{} jobs are lent to it, {} are its guests", view.loans_out, view.guests_in);
-        to.bad("peer", format!("{}: {}; {waits}", view.site, view.trouble), advice);
+        findings.bad("peer", format!("{}: {}; {waits}", view.site, view.trouble), advice);
     }
     for view in &sites {
         if let Some(recovery) = recovery(view, app.env().clock.wall()) {
             let advice =
                 "wait: the recovery ends by itself when all earlier leases and loans have expired";
             let check = if view.own { RECOVERY } else { "peer recovery" };
-            to.warn(check, format!("{} {recovery}", view.site), advice);
+            findings.warn(check, format!("{} {recovery}", view.site), advice);
         }
     }
-    for view in sites.iter().filter(|view| is_unreached(view)) {
+    for view in sites.iter().filter(|view| is_unreachable(view)) {
         let open = view.link_errors.iter().filter(|it| !it.is_over).map(|it| it.why.clone());
         let why: Vec<String> = open.collect();
         let since = heard(view.heard);
         if why.is_empty() && !view.suspected {
             let detail = format!("{}: heard {since}: the leader or the peering is new", view.site);
-            to.warn("link", detail, "look again in a moment");
+            findings.warn("link", detail, "look again in a moment");
             continue;
         }
         let why = if why.is_empty() { "it has not asked".to_owned() } else { why.join("; ") };
@@ -133,31 +133,31 @@ async fn exchanges(app: &App) -> Vec<Finding> {
             "see what is closed: `federation site probe {}` here, and there with the name of this site",
             view.site
         );
-        to.bad("link", format!("{}: heard {since}: {why}", view.site), &advice);
+        findings.bad("link", format!("{}: heard {since}: {why}", view.site), &advice);
     }
     for view in nodes.iter().filter(|view| !view.trouble.is_empty()) {
         let waits = format!("{} jobs are there", view.jobs.len());
-        to.bad("node", format!("{}: {}; {waits}", view.node, view.trouble), advice);
+        findings.bad("node", format!("{}: {}; {waits}", view.node, view.trouble), advice);
     }
-    if to.found.is_empty() {
-        to.ok("exchanges", "with all peers and nodes as they should be");
+    if findings.found.is_empty() {
+        findings.ok("exchanges", "with all peers and nodes as they should be");
     }
-    to.found
+    findings.found
 }
 
 fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding> {
-    let mut to = Findings::of("site");
-    leader(&mut to, rows, stale);
-    majority(&mut to, rows);
-    agreement(&mut to, rows);
-    backup(&mut to, rows, app.env().clock.wall());
-    let mut found = to.found;
+    let mut findings = Findings::of("site");
+    leader(&mut findings, rows, stale);
+    majority(&mut findings, rows);
+    agreement(&mut findings, rows);
+    backup(&mut findings, rows, app.env().clock.wall());
+    let mut found = findings.found;
     let alive = voters_alive(rows);
     let needed = voters(rows) / 2 + 1;
     for row in rows {
-        let mut to = Findings::of(row.view.id.to_string());
-        controller(&mut to, row, app.env().clock.wall(), alive >= needed);
-        found.extend(to.found);
+        let mut findings = Findings::of(row.view.id.to_string());
+        controller(&mut findings, row, app.env().clock.wall(), alive >= needed);
+        found.extend(findings.found);
     }
     found
 }
@@ -167,7 +167,7 @@ fn statuses(rows: &[ControllerRow]) -> impl Iterator<Item = &ControllerStatus> {
     rows.iter().filter_map(|row| row.status.as_ref())
 }
 
-fn leader(to: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>) {
+fn leader(findings: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>) {
     let term = statuses(rows).map(|status| status.term).max().unwrap_or(0);
     let leaders: BTreeSet<ControllerId> =
         statuses(rows).filter(|it| it.term == term).filter_map(|it| it.leader).collect();
@@ -176,23 +176,25 @@ fn leader(to: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>) {
         (Some(stale), _) => {
             let heard = stale.heard.map_or_else(|| "never".to_owned(), |it| span(it) + " ago");
             let detail = format!("none answers; {} heard one {heard}", stale.controller);
-            to.bad(name, detail, "run a majority of the controllers, or restore a backup");
+            findings.bad(name, detail, "run a majority of the controllers, or restore a backup");
         }
         (None, 2..) => {
             let detail = format!("in term {term} several are taken for it: {leaders:?}");
-            to.bad(name, detail, "stop all but one, keep their directories, and report this");
+            findings.bad(name, detail, "stop all but one, keep their directories, and report this");
         }
-        (None, _) => to.ok(name, format!("{} in term {term}", joined(&Vec::from_iter(&leaders)))),
+        (None, _) => {
+            findings.ok(name, format!("{} in term {term}", joined(&Vec::from_iter(&leaders))))
+        }
     }
     let behind: Vec<String> = statuses(rows)
         .filter(|status| status.term != term)
         .map(|status| format!("{} in {}", status.id, status.term))
         .collect();
     if behind.is_empty() {
-        to.ok("terms", format!("all in {term}"));
+        findings.ok("terms", format!("all in {term}"));
     } else {
         let detail = format!("the latest is {term}; {}", behind.join(", "));
-        to.warn("terms", detail, "look again in a moment; if it stays, check the network");
+        findings.warn("terms", detail, "look again in a moment; if it stays, check the network");
     }
 }
 
@@ -204,41 +206,45 @@ fn voters_alive(rows: &[ControllerRow]) -> usize {
     rows.iter().filter(|row| row.view.voter && row.status.is_some()).count()
 }
 
-fn majority(to: &mut Findings, rows: &[ControllerRow]) {
+fn majority(findings: &mut Findings, rows: &[ControllerRow]) {
     let voters = voters(rows);
     let alive = voters_alive(rows);
     let needed = voters / 2 + 1;
     let detail = format!("{alive} of {voters} voters answer, {needed} must");
     let name = "majority";
     if alive < needed {
-        to.bad(name, detail, "bring controllers back; if they are lost, restore a backup");
+        findings.bad(name, detail, "bring controllers back; if they are lost, restore a backup");
     } else if voters == 1 {
         let advice = "add two: `federation controller add`. Until then keep a copy of its `authority` \
                       directory on another machine: without that key no backup can be restored";
-        to.warn(name, format!("{detail}: nobody else has the site's log, nor its key"), advice);
+        findings.warn(
+            name,
+            format!("{detail}: nobody else has the site's log, nor its key"),
+            advice,
+        );
     } else if voters < 3 {
         let advice = "add controllers until there are three: `federation controller add`";
-        to.warn(name, format!("{detail}: the loss of another stops the site"), advice);
+        findings.warn(name, format!("{detail}: the loss of another stops the site"), advice);
     } else if alive == needed {
         let advice = "bring the others back, or replace them: `federation controller replace`";
-        to.warn(name, format!("{detail}: the loss of another stops the site"), advice);
+        findings.warn(name, format!("{detail}: the loss of another stops the site"), advice);
     } else {
-        to.ok(name, detail);
+        findings.ok(name, detail);
     }
 }
 
-fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
+fn agreement(findings: &mut Findings, rows: &[ControllerRow]) {
     let sites: BTreeSet<_> = statuses(rows).map(|status| &status.site).collect();
     if sites.len() > 1 {
         let detail = format!("controllers of several sites answer: {sites:?}");
-        to.bad("site", detail, "check which directory runs at which address");
+        findings.bad("site", detail, "check which directory runs at which address");
     }
     let versions: BTreeSet<&str> = statuses(rows).map(|status| status.version.as_str()).collect();
     match versions.len() {
-        0 | 1 => to.ok("versions", joined(&Vec::from_iter(versions))),
+        0 | 1 => findings.ok("versions", joined(&Vec::from_iter(versions))),
         _ => {
             let detail = joined(&Vec::from_iter(versions));
-            to.warn("versions", detail, "finish the upgrade");
+            findings.warn("versions", detail, "finish the upgrade");
         }
     }
     let newest = statuses(rows).max_by_key(|status| status.revision);
@@ -248,12 +254,16 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
         let learners = newest.members.iter().filter(|it| !it.voter).count();
         if agreed != members {
             let detail = format!("agreed on {agreed:?}, and the group has {members:?}");
-            to.warn("members", detail, "a change is under way: look again in a moment");
+            findings.warn("members", detail, "a change is under way: look again in a moment");
         } else if learners > 0 {
             let detail = format!("{learners} of {} do not vote yet", members.len());
-            to.warn("members", detail, "run the new ones, and look again when they caught up");
+            findings.warn(
+                "members",
+                detail,
+                "run the new ones, and look again when they caught up",
+            );
         } else {
-            to.ok("members", format!("{}, as agreed", members.len()));
+            findings.ok("members", format!("{}, as agreed", members.len()));
         }
     }
     let first = statuses(rows).map(|it| it.at).min();
@@ -262,20 +272,20 @@ fn agreement(to: &mut Findings, rows: &[ControllerRow]) {
     // The requests were sent at about the same time.
     if apart > CLOCKS_GOOD_MILLIS {
         let detail = format!("they differ by {apart} ms");
-        to.warn("clocks", detail, "only people and tokens are confused by it; check NTP");
+        findings.warn("clocks", detail, "only people and tokens are confused by it; check NTP");
     } else {
-        to.ok("clocks", format!("within {apart} ms"));
+        findings.ok("clocks", format!("within {apart} ms"));
     }
     if statuses(rows).any(|status| status.recovering) {
         let detail = "the site was restored from a backup, and places nothing yet";
         let advice = "wait for a node lease and a loan term together, as `federation site set` shows them: what ran before \
                       must surely have ended";
-        to.warn(RECOVERY, detail, advice);
+        findings.warn(RECOVERY, detail, advice);
     }
 }
 
 /// A controller knows only the backups that were read from it.
-fn backup(to: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
+fn backup(findings: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
     let newest = statuses(rows).max_by_key(|status| status.backup_at);
     let last = newest.map(|status| status.backup_at).unwrap_or_default();
     let disk = newest.map(|status| status.backup_disk.as_str()).filter(|disk| !disk.is_empty());
@@ -287,19 +297,19 @@ fn backup(to: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
     let since = Millis(now.minus(last).0);
     let advice = "`federation backup DIR --every 6h --keep 28`, to the disk of another machine";
     if last == Timestamp::ZERO {
-        to.warn(name, "none was ever made", advice);
+        findings.warn(name, "none was ever made", advice);
     } else if since > BACKUP_GOOD {
-        to.warn(name, format!("the last one is {} old", span(since)), advice);
+        findings.warn(name, format!("the last one is {} old", span(since)), advice);
     } else if !beside.is_empty() {
         let detail =
             format!("the last one lies on the disk of {}, and is lost with it", joined(&beside));
-        to.warn(name, detail, advice);
+        findings.warn(name, detail, advice);
     } else {
-        to.ok(name, format!("the last one is {} old", span(since)));
+        findings.ok(name, format!("the last one is {} old", span(since)));
     }
 }
 
-fn controller(to: &mut Findings, row: &ControllerRow, now: Timestamp, can_agree: bool) {
+fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_agree: bool) {
     let address = &row.view.address;
     let Some(status) = &row.status else {
         let detail = format!("{address} does not answer");
@@ -310,61 +320,65 @@ fn controller(to: &mut Findings, row: &ControllerRow, now: Timestamp, can_agree:
             "run it; if most are lost for good, `federation restore` a backup".into()
         };
         if row.view.voter {
-            to.bad("reachable", detail, &advice);
+            findings.bad("reachable", detail, &advice);
         } else {
-            to.warn("reachable", detail, &advice);
+            findings.warn("reachable", detail, &advice);
         }
         return;
     };
-    to.ok("reachable", address.clone());
-    lag(to, row, status);
+    findings.ok("reachable", address.clone());
+    lag(findings, row, status);
     if status.is_full {
-        to.bad("disk", "the log cannot be written: its disk is full", "make room on its disk");
+        findings.bad(
+            "disk",
+            "the log cannot be written: its disk is full",
+            "make room on its disk",
+        );
     }
     if let Some(free) = status.disk_free {
-        room(to, free);
+        room(findings, free);
     }
     if status.still_for > Millis::ZERO {
         let detail = format!("it leads, and has planned nothing for {}", span(status.still_for));
         let advice = "it lets another lead, or ends itself; keep its log, and report this";
-        to.bad("work", detail, advice);
+        findings.bad("work", detail, advice);
     }
     if let Some(lasts) = status.disk_lasts {
         let detail = format!("the disk is full in {} at the pace of the last day", span(lasts));
         if lasts < DISK_GOOD {
             let advice = "see what grows there; a controller keeps what `ended_jobs` in its \
                           controller.toml and `backup --keep` say";
-            to.warn("disk pace", detail, advice);
+            findings.warn("disk pace", detail, advice);
         } else {
-            to.ok("disk pace", detail);
+            findings.ok("disk pace", detail);
         }
     }
-    certificate(to, status.certificate_until, now);
+    certificate(findings, status.certificate_until, now);
     if status.archive_full {
         let detail = "its disk is full: what ends stays in memory, and no snapshot is kept";
-        to.bad("archive", detail, "make room on the disk of `archive` in its directory");
+        findings.bad("archive", detail, "make room on the disk of `archive` in its directory");
     }
     if status.archive_missing > 0 {
         let detail = format!("{} ended jobs are missing from it", status.archive_missing);
         let advice =
             "copy `archive` from the directory of a controller of before, and start this one again";
-        to.warn("archive", detail, advice);
+        findings.warn("archive", detail, advice);
     }
     if status.address != *address {
         let detail = format!("it says {}, and the site knows {address}", status.address);
         let advice = "look again in a moment: the controller tells the site at its start";
-        to.warn("address", detail, advice);
+        findings.warn("address", detail, advice);
     }
 }
 
-fn lag(to: &mut Findings, row: &ControllerRow, status: &ControllerStatus) {
+fn lag(findings: &mut Findings, row: &ControllerRow, status: &ControllerStatus) {
     let lag = row.lag.unwrap_or(0);
     let unapplied = status.last_log.saturating_sub(status.applied);
     let detail = format!("{lag} entries behind the leader, {unapplied} not applied");
     if lag > LAG_GOOD || unapplied > LAG_GOOD {
-        to.warn("lag", detail, "look again; if it stays, check its disk and network");
+        findings.warn("lag", detail, "look again; if it stays, check its disk and network");
     } else {
-        to.ok("lag", detail);
+        findings.ok("lag", detail);
     }
 }
 
@@ -473,24 +487,25 @@ mod tests {
         check: &str,
         look: fn(&mut Findings, &[ControllerRow]),
     ) -> Level {
-        let mut to = Findings::of("site");
-        look(&mut to, rows);
-        to.found.iter().find(|it| it.check == check).expect("it was looked at").level
+        let mut findings = Findings::of("site");
+        look(&mut findings, rows);
+        findings.found.iter().find(|it| it.check == check).expect("it was looked at").level
     }
 
     #[test]
     fn the_majority_check_reports_the_margin() {
         let three = |alive: [bool; 3]| [row(1, alive[0]), row(2, alive[1]), row(3, alive[2])];
-        let said = |alive| level(&three(alive), "majority", majority);
-        assert_eq!(said([true, true, true]), Level::Ok);
-        assert_eq!(said([true, true, false]), Level::Warn);
-        assert_eq!(said([true, false, false]), Level::Bad);
+        let level_with = |alive| level(&three(alive), "majority", majority);
+        assert_eq!(level_with([true, true, true]), Level::Ok);
+        assert_eq!(level_with([true, true, false]), Level::Warn);
+        assert_eq!(level_with([true, false, false]), Level::Bad);
         assert_eq!(level(&[row(1, true)], "majority", majority), Level::Warn);
     }
 
     #[test]
     fn two_leaders_of_one_term_are_bad() {
-        let look: fn(&mut Findings, &[ControllerRow]) = |to, rows| leader(to, rows, None);
+        let look: fn(&mut Findings, &[ControllerRow]) =
+            |findings, rows| leader(findings, rows, None);
         let mut rows = [row(1, true), row(2, true)];
         assert_eq!(level(&rows, "leader", look), Level::Ok);
         if let Some(status) = &mut rows[1].status {

@@ -194,7 +194,7 @@ pub(crate) struct Survey {
 /// Reads the members from the leader, or from any controller if there is no leader. Then requests
 /// the status of each member.
 pub(crate) async fn survey(app: &App) -> Outcome<Survey> {
-    let mut client = app.hasty_client(LEADER_SPAN)?;
+    let mut client = app.client_with_timeout_max(LEADER_SPAN)?;
     let views: ControllerViews = match client.read(Method::ControllerList, &Empty {}).await {
         Ok(views) => views,
         Err(failure) if failure.code().is_some_and(is_leaderless) && !client.is_stale() => {
@@ -205,7 +205,7 @@ pub(crate) async fn survey(app: &App) -> Outcome<Survey> {
     };
     let statuses = views.controllers.iter().map(|view| {
         let method = Method::ControllerStatus;
-        client.ask_at::<ControllerStatus>(&view.address, method, &Empty {}, STATUS_SPAN)
+        client.call_at::<ControllerStatus>(&view.address, method, &Empty {}, STATUS_SPAN)
     });
     let statuses = futures::future::join_all(statuses).await;
     let stale = client.close().await;
@@ -246,7 +246,7 @@ async fn add(
     let Joining { key, request } = joining.map_err(refused)?;
     let csr = Blob(key.csr().to_vec());
     let known = federation_controller::KNOWN;
-    let question = ControllerAdd {
+    let request = ControllerAdd {
         address: address.clone(),
         csr,
         request,
@@ -254,7 +254,7 @@ async fn add(
         oldest: known.oldest,
         newest: known.newest,
     };
-    let answer = client.change(Method::ControllerAdd, &question).await;
+    let answer = client.change(Method::ControllerAdd, &request).await;
     let added: ControllerAdded =
         answer.map_err(|failure| after_failed_add(failure, &dir, is_repeated))?;
     client.close().await;
@@ -352,14 +352,14 @@ async fn remove(app: &App, id: ControllerId) -> Outcome<()> {
         })?;
     }
     let path = app.config_path()?;
-    let lying_there: Vec<PathBuf> = Config::load(&path)?
+    let data_dirs: Vec<PathBuf> = Config::load(&path)?
         .contexts
         .values()
         .filter_map(|context| context.credentials.parent())
         .filter(|dir| federation_controller::is_home_of(dir, id))
         .map(Path::to_path_buf)
         .collect();
-    for name in context::keep_apart(app.env(), &path, &lying_there)? {
+    for name in context::relocate_credentials(app.env(), &path, &data_dirs)? {
         note(&format!("context {name} has its credentials beside {} now", path.display()));
     }
     note(&format!("controller {id} is no member any more; stop it and remove its directory"));
@@ -368,8 +368,8 @@ async fn remove(app: &App, id: ControllerId) -> Outcome<()> {
 
 async fn transfer(app: &App, to: Option<ControllerId>, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
-    let question = ControllerTransfer { to };
-    let done: ControllerTransferred = client.change(Method::ControllerTransfer, &question).await?;
+    let request = ControllerTransfer { to };
+    let done: ControllerTransferred = client.change(Method::ControllerTransfer, &request).await?;
     client.close().await;
     let ControllerTransferred { leader, repeated } = done;
     if output.format() == Format::Json {

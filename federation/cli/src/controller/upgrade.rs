@@ -21,8 +21,8 @@ pub(crate) async fn run(app: &App, command: UpgradeCommand) -> Outcome<()> {
         UpgradeCommand::Finalize(format) => finalize(app, app.output(format)).await,
         UpgradeCommand::Rehearse { text } => {
             let mut client = app.client()?;
-            let question = UpgradeRehearse { text };
-            let Empty {} = client.change(Method::UpgradeRehearse, &question).await?;
+            let request = UpgradeRehearse { text };
+            let Empty {} = client.change(Method::UpgradeRehearse, &request).await?;
             client.close().await;
             Ok(())
         }
@@ -34,9 +34,12 @@ async fn status(app: &App, output: Output) -> Outcome<()> {
     let UpgradeStatus { version, controllers, notes } =
         client.poll(Method::UpgradeStatus, &Empty {}, specs::unit::Millis::ZERO).await?;
     client.close().await;
-    let is_next_known = controllers.iter().any(|it| it.heard && it.newest > version);
-    let rows: Vec<VersionRow> =
-        controllers.into_iter().map(|it| VersionRow { it, version, is_next_known }).collect();
+    let is_next_known =
+        controllers.iter().any(|controller| controller.heard && controller.newest > version);
+    let rows: Vec<VersionRow> = controllers
+        .into_iter()
+        .map(|controller| VersionRow { controller, version, is_next_known })
+        .collect();
     if output.format() == Format::Json {
         let controllers: Vec<Value> = rows.iter().map(Listed::json).collect();
         let body = json!({ "version": version.0, "controllers": controllers, "notes": notes });
@@ -51,15 +54,18 @@ async fn status(app: &App, output: Output) -> Outcome<()> {
 
 fn advice(version: ClusterVersion, rows: &[VersionRow]) -> String {
     let next = version.next();
-    let hindering: Vec<ControllerId> =
-        rows.iter().filter(|row| !row.it.hinders.is_empty()).map(|row| row.it.id).collect();
+    let hindering: Vec<ControllerId> = rows
+        .iter()
+        .filter(|row| !row.controller.hinders.is_empty())
+        .map(|row| row.controller.id)
+        .collect();
     if hindering.is_empty() {
         return format!(
             "all controllers know version {next}; once no older release is to be used again: \
              `federation upgrade finalize`"
         );
     }
-    if rows.iter().all(|row| row.it.heard && row.it.newest == version) {
+    if rows.iter().all(|row| row.controller.heard && row.controller.newest == version) {
         return format!("the site has the newest version that its controllers know, {version}");
     }
     format!("version {next} waits for {}", output::joined(&hindering))
@@ -70,14 +76,15 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
     let before: UpgradeStatus =
         client.poll(Method::UpgradeStatus, &Empty {}, specs::unit::Millis::ZERO).await?;
     let version = before.version;
-    if before.controllers.iter().all(|it| it.heard && it.newest == version) {
+    if before.controllers.iter().all(|controller| controller.heard && controller.newest == version)
+    {
         client.close().await;
         note(&format!("the site has the newest version that its controllers know, {version}"));
         return print_version(output, version);
     }
     // The target version is explicit, so that a retried request raises the version once.
-    let question = UpgradeFinalize { to: before.version.next() };
-    let done: UpgradeFinalized = client.change(Method::UpgradeFinalize, &question).await?;
+    let request = UpgradeFinalize { to: before.version.next() };
+    let done: UpgradeFinalized = client.change(Method::UpgradeFinalize, &request).await?;
     client.close().await;
     note(&format!("the site has version {}; older releases can no longer be used", done.version));
     print_version(output, done.version)
@@ -92,7 +99,7 @@ fn print_version(output: Output, version: ClusterVersion) -> Outcome<()> {
 
 /// A controller, and the site's version.
 struct VersionRow {
-    it: ControllerVersions,
+    controller: ControllerVersions,
     version: ClusterVersion,
     /// Some controller supports the next version. Until then, no controller counts as blocking it.
     is_next_known: bool,
@@ -104,36 +111,36 @@ impl Listed for VersionRow {
         &["ID", "ADDRESS", "ROLE", "BUILD", "KNOWS", "SITE", "HINDERS"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let Self { it, version, is_next_known } = self;
-        let known = Versions { oldest: it.oldest, newest: it.newest };
-        let is_told = !it.hinders.is_empty() && (*is_next_known || !it.heard);
-        let hinders = is_told.then_some(&it.hinders);
+        let Self { controller, version, is_next_known } = self;
+        let known = Versions { oldest: controller.oldest, newest: controller.newest };
+        let is_shown = !controller.hinders.is_empty() && (*is_next_known || !controller.heard);
+        let hinders = is_shown.then_some(&controller.hinders);
         vec![
-            Item::of(it.id),
-            Item::of(&it.address),
-            Item::of(if it.leader { "leader" } else { "follower" }),
-            Item::maybe((!it.build.is_empty()).then_some(&it.build)),
-            Item::maybe(it.heard.then_some(known)),
+            Item::of(controller.id),
+            Item::of(&controller.address),
+            Item::of(if controller.leader { "leader" } else { "follower" }),
+            Item::maybe((!controller.build.is_empty()).then_some(&controller.build)),
+            Item::maybe(controller.heard.then_some(known)),
             Item::of(version),
             hinders.map_or_else(|| Item::of("-"), |why| Item::with(Mood::Busy, why)),
         ]
     }
 
     fn name(&self) -> String {
-        self.it.id.to_string()
+        self.controller.id.to_string()
     }
 
     fn json(&self) -> Value {
-        let Self { it, .. } = self;
+        let Self { controller, .. } = self;
         json!({
-            "id": it.id.to_string(),
-            "address": it.address,
-            "leader": it.leader,
-            "build": it.build,
-            "oldest": it.heard.then_some(it.oldest.0),
-            "newest": it.heard.then_some(it.newest.0),
-            "heard": it.heard,
-            "hinders": it.hinders,
+            "id": controller.id.to_string(),
+            "address": controller.address,
+            "leader": controller.leader,
+            "build": controller.build,
+            "oldest": controller.heard.then_some(controller.oldest.0),
+            "newest": controller.heard.then_some(controller.newest.0),
+            "heard": controller.heard,
+            "hinders": controller.hinders,
         })
     }
 }

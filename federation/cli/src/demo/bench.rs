@@ -16,9 +16,9 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use super::cluster::{self, Ground, Process, Programs, Site, SitePlan};
+use super::cluster::{self, Process, Programs, Site, SitePlan, Workspace};
 use super::gpus::Gpus;
-use super::{BenchArgs, await_capacity, client_of, place, raise};
+use super::{BenchArgs, await_capacity, client_of, create_dir, start_sites};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -26,8 +26,8 @@ use crate::options::Format;
 use crate::output::{line, note};
 
 /// The demo's sites with declared GPUs. Otherwise burn-ins would dominate the measurement.
-const HOME: SitePlan = SitePlan { of_gpus: Gpus::Declared, ..crate::demo::HOME };
-const HOST: SitePlan = SitePlan { of_gpus: Gpus::Declared, nodes: 4, ..crate::demo::HOST };
+const HOME: SitePlan = SitePlan { gpu_kind: Gpus::Declared, ..crate::demo::HOME };
+const HOST: SitePlan = SitePlan { gpu_kind: Gpus::Declared, nodes: 4, ..crate::demo::HOST };
 /// How long one job may take to run.
 const JOB_SPAN: Millis = Millis(60_000);
 /// How long a site may take to commit again after its leader was killed.
@@ -42,9 +42,8 @@ fn job(site: &str, command: &str) -> Outcome<JobSpec> {
          resources: {{gpus: {{count: 1}}}}\n  run: {{command: [{command}]}}\n  \
          placement: {{sites: [{site}]}}\n"
     );
-    jobfile::read(&text, FileFormat::Yaml, "bench.yaml").map_err(|error| {
-        Failure::new(FaultCode::Internal, format!("the benchmark's own job: {error}"))
-    })
+    jobfile::read(&text, FileFormat::Yaml, "bench.yaml")
+        .map_err(|error| Failure::internal(format!("the benchmark's own job: {error}")))
 }
 
 /// A command that exits immediately.
@@ -104,10 +103,10 @@ struct Figures {
 pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
     let output = app.output(args.format);
     let programs = Programs::find()?;
-    let (dir, _) = place(app, None)?;
-    let ground = Ground::new(app.env(), &dir, programs)?;
+    let (dir, _) = create_dir(app, None)?;
+    let workspace = Workspace::new(app.env(), &dir, programs)?;
     let mut sites = Vec::new();
-    let figures = figures(app, &ground, &mut sites, &args).await;
+    let figures = figures(app, &workspace, &mut sites, &args).await;
     cluster::stop(app.env(), &mut sites).await;
     let figures = figures?;
     fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))?;
@@ -146,13 +145,13 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
 
 async fn figures(
     app: &App,
-    ground: &Ground,
+    workspace: &Workspace,
     sites: &mut Vec<Site>,
     args: &BenchArgs,
 ) -> Outcome<Figures> {
     let begun = app.env().clock.now();
     note("starting two sites: 6 controllers, 6 nodes, 48 GPUs (declared, not real)");
-    let mut home = raise(app, ground, sites, [HOME, HOST]).await?;
+    let mut home = start_sites(app, workspace, sites, [HOME, HOST]).await?;
     await_capacity(app, &mut home).await?;
     let startup = app.env().clock.now().since(begun);
     note("measuring the way to running");
@@ -176,10 +175,10 @@ async fn figures(
     let mut failover = Vec::new();
     for _ in 0..args.kills {
         let site = sites.first_mut().expect("two sites were raised");
-        failover.push(kill_leader(app, ground, site).await?);
+        failover.push(kill_leader(app, workspace, site).await?);
     }
     let failover = Spans::of(failover);
-    let mut home = client_of(ground, HOME.name)?;
+    let mut home = client_of(workspace, HOME.name)?;
     let mut touched = 0;
     for job in &watched {
         let selector = JobSelector { text: job.to_string() };
@@ -214,7 +213,7 @@ async fn submit(client: &mut Client, spec: &JobSpec) -> Outcome<JobId> {
     let submit = JobSubmit { request, spec: Arc::new(spec.clone()) };
     let answer: JobSubmitted = client.change(Method::JobSubmit, &submit).await?;
     let first = answer.jobs.first().copied();
-    first.ok_or_else(|| Failure::new(FaultCode::Internal, "a submission made no job"))
+    first.ok_or_else(|| Failure::internal("a submission made no job"))
 }
 
 /// From the admission to the start of the process, by the wall clock that both sides share here.
@@ -244,9 +243,9 @@ async fn latencies(client: &mut Client, spec: &JobSpec, jobs: u32) -> Outcome<Sp
 
 /// Kills the leader of a site, and measures the time until the next submission is acknowledged.
 /// Then restarts the controller.
-async fn kill_leader(app: &App, ground: &Ground, site: &mut Site) -> Outcome<u64> {
+async fn kill_leader(app: &App, workspace: &Workspace, site: &mut Site) -> Outcome<u64> {
     let env = app.env();
-    let mut client = client_of(ground, site.plan.name)?;
+    let mut client = client_of(workspace, site.plan.name)?;
     let views: ControllerViews = client.read(Method::ControllerList, &Empty {}).await?;
     let leader = views.controllers.iter().find(|view| view.leader);
     let nth = leader.and_then(|view| usize::try_from(view.id.0).ok()).unwrap_or(1);
@@ -255,7 +254,7 @@ async fn kill_leader(app: &App, ground: &Ground, site: &mut Site) -> Outcome<u64
     let process = site.processes.get_mut(nth - 1).expect("controllers come first");
     process.crash().await;
     let begun = env.clock.now();
-    let mut client = client_of(ground, site.plan.name)?;
+    let mut client = client_of(workspace, site.plan.name)?;
     while submit(&mut client, &spec).await.is_err() {
         if env.clock.now().since(begun) >= FAILOVER_SPAN {
             return Err(Failure::new(FaultCode::Timeout, "the site does not agree again"));
@@ -263,9 +262,9 @@ async fn kill_leader(app: &App, ground: &Ground, site: &mut Site) -> Outcome<u64
         env.sleep(TRY_SPAN).await;
     }
     let span = env.clock.now().since(begun).0;
-    *process = ground.controller(site.plan, nth).await?;
+    *process = workspace.controller(site.plan, nth).await?;
     await_back(&mut client, nth).await?;
-    ground.await_site(&mut client, site.plan, &mut site.processes).await?;
+    workspace.await_site(&mut client, site.plan, &mut site.processes).await?;
     client.close().await;
     Ok(span)
 }
@@ -297,5 +296,5 @@ fn resident_kib(process: &Process) -> Outcome<u64> {
     let text = fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?;
     let row = text.lines().find_map(|row| row.strip_prefix("VmRSS:"));
     let kib = row.and_then(|row| row.trim().trim_end_matches(" kB").trim().parse().ok());
-    kib.ok_or_else(|| Failure::new(FaultCode::Internal, "/proc says nothing of memory"))
+    kib.ok_or_else(|| Failure::internal("/proc says nothing of memory"))
 }

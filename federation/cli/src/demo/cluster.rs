@@ -29,7 +29,7 @@ const SITE_SPAN: Millis = Millis(120_000);
 /// How long a process may take to exit after SIGINT.
 const STOP_SPAN: Millis = Millis(5_000);
 /// The poll interval of all waits.
-pub(crate) const LOOK_SPAN: Millis = Millis(100);
+pub(crate) const POLL_INTERVAL: Millis = Millis(100);
 /// Controllers have fixed ports, below the range of ephemeral ports.
 const PORT_FIRST: u16 = 20_000;
 const PORTS: u16 = 12_000;
@@ -45,7 +45,7 @@ pub(crate) struct SitePlan {
     pub(super) controllers: usize,
     pub(super) nodes: usize,
     pub(super) gpus_per_node: u32,
-    pub(super) of_gpus: Gpus,
+    pub(super) gpu_kind: Gpus,
     /// A lending rule. With `None` the site lends nothing.
     pub(super) lend: Option<&'static str>,
 }
@@ -83,13 +83,13 @@ impl Process {
     }
 
     /// Leaves the process running after the demo.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn detach(&mut self) {
         self.child = None;
     }
 
     fn check_alive(&mut self) -> Outcome<()> {
         match self.child.as_mut().map(Child::try_wait) {
-            Some(Ok(Some(_))) => Err(gone(self)),
+            Some(Ok(Some(_))) => Err(exit_failure(self)),
             Some(Ok(None) | Err(_)) | None => Ok(()),
         }
     }
@@ -155,14 +155,14 @@ pub(super) fn not_built(path: &Path) -> Failure {
 
 /// The demo's directory, configuration file and executables.
 #[derive(Debug, Clone)]
-pub(crate) struct Ground {
+pub(crate) struct Workspace {
     pub(super) env: Env,
     pub(super) dir: PathBuf,
     pub(super) config: PathBuf,
     pub(super) programs: Programs,
 }
 
-impl Ground {
+impl Workspace {
     /// Creates the subdirectories.
     pub(super) fn new(env: &Env, dir: &Path, programs: Programs) -> Outcome<Self> {
         for part in ["logs", "jobs"] {
@@ -174,12 +174,16 @@ impl Ground {
     }
 
     /// Runs a `federation` command to completion, and returns its stdout.
-    pub(super) async fn ask(&self, args: &[&str]) -> Outcome<String> {
-        self.tell(args, None).await
+    pub(super) async fn run(&self, args: &[&str]) -> Outcome<String> {
+        self.run_with_input(args, None).await
     }
 
-    /// Like [`Ground::ask`], with data on stdin. A token is a secret and must not be an argument.
-    pub(super) async fn tell(&self, args: &[&str], input: Option<&str>) -> Outcome<String> {
+    /// Like [`Workspace::run`], with data on stdin. A token is a secret and must not be an argument.
+    pub(super) async fn run_with_input(
+        &self,
+        args: &[&str],
+        input: Option<&str>,
+    ) -> Outcome<String> {
         let mut command = Command::new(&self.programs.federation);
         command
             .args(args)
@@ -201,9 +205,9 @@ impl Ground {
         })?;
         let output = ended.map_err(|error| self.cannot_run(&error))?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let message = format!("`{line}` ended with {}:\n{}", output.status, said.trim_end());
-            return Err(Failure::new(FaultCode::Internal, message));
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let message = format!("`{line}` ended with {}:\n{}", output.status, stderr.trim_end());
+            return Err(Failure::internal(message));
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -219,7 +223,7 @@ impl Ground {
         name: &str,
         program: &Path,
         args: &[&str],
-        surroundings: &[(&str, OsString)],
+        env_vars: &[(&str, OsString)],
         input: Option<&str>,
     ) -> Outcome<Process> {
         let log = self.dir.join("logs").join(format!("{name}.log"));
@@ -229,7 +233,7 @@ impl Ground {
             .args(args)
             .env("SPILLWAY_CONFIG", &self.config)
             .env("NO_COLOR", "1")
-            .envs(surroundings.iter().map(|(name, value)| (name, value)))
+            .envs(env_vars.iter().map(|(name, value)| (name, value)))
             .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
             .stdout(file.try_clone().map_err(failed)?)
             .stderr(file)
@@ -248,63 +252,71 @@ impl Ground {
     /// Founds a site, adds controllers and enrols nodes. Returns when all of them are ready.
     pub(super) async fn site(&self, plan: SitePlan, connect: Connect) -> Outcome<Site> {
         let mut processes = Vec::new();
-        let mut homes = Vec::new();
+        let mut data_dirs = Vec::new();
         for nth in 1..=plan.controllers {
-            let home = self.controller_home(plan, nth);
-            self.prepare_controller(plan, nth, &home).await?;
+            let data_dir = self.controller_data_dir(plan, nth);
+            self.prepare_controller(plan, nth, &data_dir).await?;
             processes.push(self.controller(plan, nth).await?);
-            homes.push(home);
+            data_dirs.push(data_dir);
         }
         let nodes = (1..=plan.nodes).map(|nth| self.node(plan, nth));
         processes.extend(try_join_all(nodes).await?);
         let mut client = connect(self, plan.name)?;
         self.await_site(&mut client, plan, &mut processes).await?;
         client.close().await;
-        let metrics = homes.iter().map(|home| metrics_url(home)).collect();
+        let metrics = data_dirs.iter().map(|data_dir| metrics_url(data_dir)).collect();
         Ok(Site { plan, metrics, processes })
     }
 
-    fn controller_home(&self, plan: SitePlan, nth: usize) -> PathBuf {
+    fn controller_data_dir(&self, plan: SitePlan, nth: usize) -> PathBuf {
         self.dir.join(plan.name).join(format!("controller-{nth}"))
     }
 
     /// Starts the n-th controller of a site. Its data directory must exist.
     pub(super) async fn controller(&self, plan: SitePlan, nth: usize) -> Outcome<Process> {
-        let home = self.controller_home(plan, nth);
+        let data_dir = self.controller_data_dir(plan, nth);
         let name = format!("{}-controller-{nth}", plan.name);
-        let args = ["serve", "--dir", &home.to_string_lossy()];
+        let args = ["serve", "--dir", &data_dir.to_string_lossy()];
         self.start(&name, &self.programs.federation, &args, &[], None).await
     }
 
-    async fn prepare_controller(&self, plan: SitePlan, nth: usize, home: &Path) -> Outcome<()> {
+    async fn prepare_controller(&self, plan: SitePlan, nth: usize, data_dir: &Path) -> Outcome<()> {
         let listen = free_address(&self.env)?.to_string();
-        let home = home.to_string_lossy();
+        let data_dir = data_dir.to_string_lossy();
         if nth > 1 {
-            let args =
-                ["--context", plan.name, "controller", "add", "--listen", &listen, "--dir", &home];
-            return self.ask(&args).await.map(drop);
+            let args = [
+                "--context",
+                plan.name,
+                "controller",
+                "add",
+                "--listen",
+                &listen,
+                "--dir",
+                &data_dir,
+            ];
+            return self.run(&args).await.map(drop);
         }
-        let mut args = vec!["init", "--site", plan.name, "--listen", &listen, "--dir", &home];
+        let mut args = vec!["init", "--site", plan.name, "--listen", &listen, "--dir", &data_dir];
         args.extend(["--country", plan.country]);
-        match plan.of_gpus {
+        match plan.gpu_kind {
             Gpus::Declared => args.extend(["--trust", "declared"]),
             Gpus::Emulated { .. } => {}
         }
         args.extend(plan.lend.iter().flat_map(|rule| ["--lend", rule]));
-        self.ask(&args).await.map(drop)
+        self.run(&args).await.map(drop)
     }
 
     async fn node(&self, plan: SitePlan, nth: usize) -> Outcome<Process> {
         let node = plan.node(nth);
-        let token = self.ask(&["--context", plan.name, "node", "enroll", &node]).await?;
-        let home = self.dir.join(plan.name).join(&node);
-        let home = home.to_string_lossy();
-        let mut args = vec!["run", "--token-file", "-", "--dir", &home];
+        let token = self.run(&["--context", plan.name, "node", "enroll", &node]).await?;
+        let data_dir = self.dir.join(plan.name).join(&node);
+        let data_dir = data_dir.to_string_lossy();
+        let mut args = vec!["run", "--token-file", "-", "--dir", &data_dir];
         args.extend(["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]);
         let gpus = gpus::of_node(self, plan, nth)?;
         args.extend(gpus.args.iter().map(String::as_str));
         let name = format!("{}-{node}", plan.name);
-        self.start(&name, &self.programs.agent, &args, &gpus.surroundings, Some(&token)).await
+        self.start(&name, &self.programs.agent, &args, &gpus.env_vars, Some(&token)).await
     }
 
     /// Waits until all controllers vote, one leads, and all nodes are ready.
@@ -336,7 +348,7 @@ impl Ground {
                 );
                 return Err(Failure::new(FaultCode::Timeout, message));
             }
-            self.env.sleep(LOOK_SPAN).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -347,7 +359,7 @@ fn metrics_url(data_dir: &Path) -> String {
 }
 
 /// Creates a client for the context with the given name.
-pub(super) type Connect = fn(&Ground, &str) -> Outcome<Client>;
+pub(super) type Connect = fn(&Workspace, &str) -> Outcome<Client>;
 
 /// Stops the nodes, then the controllers, all of a kind at once.
 pub(crate) async fn stop(env: &Env, sites: &mut [Site]) {
@@ -367,12 +379,12 @@ pub(crate) fn check_alive(sites: &mut [Site]) -> Outcome<()> {
     all.try_for_each(Process::check_alive)
 }
 
-fn gone(process: &Process) -> Failure {
+fn exit_failure(process: &Process) -> Failure {
     let text = fs::read_to_string(&process.log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let last = lines.get(lines.len().saturating_sub(LOG_LINES_SHOWN)..).unwrap_or_default();
     let message = format!("{} ended by itself:\n{}", process.name, last.join("\n"));
-    Failure::new(FaultCode::Internal, message)
+    Failure::internal(message)
 }
 
 /// An unused port on the loopback interface.

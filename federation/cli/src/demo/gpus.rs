@@ -15,7 +15,7 @@ use specs::unit::Millis;
 use specs::wire::client::{Empty, GpuView, GpuViews};
 use specs::wire::method::Method;
 
-use super::cluster::{Ground, LOOK_SPAN, Site, SitePlan, check_alive};
+use super::cluster::{POLL_INTERVAL, Site, SitePlan, Workspace, check_alive};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -33,7 +33,7 @@ const FAULT: &str = "[[gpu.fault]]\nkind = \"flaky-sm\"\nunit = \"tensor\"\nsm =
 /// How long it may take until all GPUs have a verdict, on a busy machine.
 const VERDICTS_SPAN: Millis = Millis(600_000);
 /// The minimum interval between two progress lines.
-const TOLD_SPAN: Millis = Millis(2_000);
+const PROGRESS_INTERVAL: Millis = Millis(2_000);
 /// Maximum number of GPUs that an error lists.
 const NAMED_MAX: usize = 6;
 
@@ -56,13 +56,13 @@ pub(crate) struct Sick {
 /// The arguments and environment variables that configure an agent's GPUs.
 pub(super) struct AgentGpus {
     pub(super) args: Vec<String>,
-    pub(super) surroundings: Vec<(&'static str, OsString)>,
+    pub(super) env_vars: Vec<(&'static str, OsString)>,
 }
 
 /// Extracts the emulator's libraries from the agent's executable. They stay while the agents run.
-pub(crate) fn stage(ground: &Ground) -> Outcome<()> {
-    let agent = &ground.programs.agent;
-    let folder = libraries(ground);
+pub(crate) fn stage(workspace: &Workspace) -> Outcome<()> {
+    let agent = &workspace.programs.agent;
+    let folder = libraries(workspace);
     let wrote = Command::new(agent).arg("emulator").arg(&folder).output();
     let wrote = wrote.map_err(|error| Failure::file("start", agent, &error))?;
     if wrote.status.success() {
@@ -73,36 +73,35 @@ pub(crate) fn stage(ground: &Ground) -> Outcome<()> {
         .with_hint("it is of another release: build or install both programs together"))
 }
 
-fn libraries(ground: &Ground) -> PathBuf {
-    ground.dir.join("gpus").join("lib")
+fn libraries(workspace: &Workspace) -> PathBuf {
+    workspace.dir.join("gpus").join("lib")
 }
 
 /// The GPU configuration of the agent on a site's n-th node.
-pub(crate) fn of_node(ground: &Ground, plan: SitePlan, nth: usize) -> Outcome<AgentGpus> {
-    let sick = match plan.of_gpus {
+pub(crate) fn of_node(workspace: &Workspace, plan: SitePlan, nth: usize) -> Outcome<AgentGpus> {
+    let sick = match plan.gpu_kind {
         Gpus::Declared => {
             let args = vec!["--declare".into(), format!("b200:{}", plan.gpus_per_node)];
-            return Ok(AgentGpus { args, surroundings: Vec::new() });
+            return Ok(AgentGpus { args, env_vars: Vec::new() });
         }
         Gpus::Emulated { sick } => sick.filter(|sick| sick.node == nth).map(|sick| sick.index),
     };
     let node = plan.node(nth);
-    let file = ground.dir.join("gpus").join(format!("{node}.toml"));
+    let file = workspace.dir.join("gpus").join(format!("{node}.toml"));
     // An empty kernel log: the events of a real driver do not apply to emulated GPUs.
-    let events = ground.dir.join("gpus").join(format!("{node}.log"));
+    let events = workspace.dir.join("gpus").join(format!("{node}.log"));
     for (path, text) in [(&file, node_file(plan, &node, sick)), (&events, String::new())] {
         fs::write(path, text).map_err(|error| Failure::file("write", path, &error))?;
     }
-    let mut search = libraries(ground).into_os_string();
-    if let Some(inherited) = std::env::var_os("LD_LIBRARY_PATH").filter(|it| !it.is_empty()) {
+    let mut search = libraries(workspace).into_os_string();
+    if let Some(inherited) = std::env::var_os("LD_LIBRARY_PATH").filter(|path| !path.is_empty()) {
         search.push(":");
         search.push(inherited);
     }
     let events = events.to_string_lossy().into_owned();
     let args = ["--burn-in-seconds", "0", "--kernel-log", &events].map(str::to_owned).into();
-    let surroundings =
-        vec![("LD_LIBRARY_PATH", search), ("SPILLWAY_EMULATOR", file.into_os_string())];
-    Ok(AgentGpus { args, surroundings })
+    let env_vars = vec![("LD_LIBRARY_PATH", search), ("SPILLWAY_EMULATOR", file.into_os_string())];
+    Ok(AgentGpus { args, env_vars })
 }
 
 /// The emulator's configuration file for a node.
@@ -128,7 +127,7 @@ pub(crate) struct SeenGpu {
 
 /// The result of a GPU's admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Admission {
     /// Not known yet.
     Open,
     /// Its proof holds, and jobs may run on it.
@@ -138,19 +137,19 @@ pub(crate) enum Standing {
 }
 
 impl SeenGpu {
-    pub(super) fn standing(&self) -> Standing {
-        let it = &self.view;
-        match it.state {
-            Some(GpuState::Quarantined | GpuState::Rma | GpuState::Suspect) => Standing::Out,
-            Some(GpuState::Healthy) if it.withheld.is_some() => Standing::Out,
-            Some(GpuState::Healthy) if it.fit && it.proof.is_some() => Standing::Proven,
+    pub(super) fn admission(&self) -> Admission {
+        let view = &self.view;
+        match view.state {
+            Some(GpuState::Quarantined | GpuState::Rma | GpuState::Suspect) => Admission::Out,
+            Some(GpuState::Healthy) if view.withheld.is_some() => Admission::Out,
+            Some(GpuState::Healthy) if view.fit && view.proof.is_some() => Admission::Proven,
             Some(
                 GpuState::Healthy
                 | GpuState::Discovered
                 | GpuState::BurningIn
                 | GpuState::Resetting,
             )
-            | None => Standing::Open,
+            | None => Admission::Open,
         }
     }
 
@@ -161,9 +160,9 @@ impl SeenGpu {
 
     /// Its reported state, with the reason.
     pub(super) fn state(&self) -> String {
-        let it = &self.view;
-        let state = it.state.map_or_else(|| "not judged".into(), |state| state.to_string());
-        let why = it.withheld.as_ref().unwrap_or(&it.why);
+        let view = &self.view;
+        let state = view.state.map_or_else(|| "not judged".into(), |state| state.to_string());
+        let why = view.withheld.as_ref().unwrap_or(&view.why);
         if why.is_empty() { state } else { format!("{state}: {why}") }
     }
 }
@@ -179,7 +178,7 @@ pub(crate) struct SickGpu {
 impl SickGpu {
     /// The sick GPU of a site, if it has one.
     pub(super) fn of(plan: SitePlan) -> Option<Self> {
-        let Gpus::Emulated { sick: Some(sick) } = plan.of_gpus else { return None };
+        let Gpus::Emulated { sick: Some(sick) } = plan.gpu_kind else { return None };
         let node = NodeId::new(&plan.node(sick.node)).ok()?;
         let index = GpuIndex(u16::try_from(sick.index).ok()?);
         Some(Self { site: plan.name, node, index })
@@ -191,7 +190,7 @@ impl SickGpu {
 }
 
 /// Lists the GPUs of both sites.
-pub(crate) async fn look(clients: &mut [(&'static str, &mut Client)]) -> Outcome<Vec<SeenGpu>> {
+pub(crate) async fn list(clients: &mut [(&'static str, &mut Client)]) -> Outcome<Vec<SeenGpu>> {
     let mut seen = Vec::new();
     for (site, client) in clients {
         let views: GpuViews = client.read(Method::GpuList, &Empty {}).await?;
@@ -201,13 +200,13 @@ pub(crate) async fn look(clients: &mut [(&'static str, &mut Client)]) -> Outcome
 }
 
 /// How many of the GPUs have the standing.
-pub(crate) fn count(gpus: &[SeenGpu], standing: Standing) -> usize {
-    gpus.iter().filter(|gpu| gpu.standing() == standing).count()
+pub(crate) fn count(gpus: &[SeenGpu], admission: Admission) -> usize {
+    gpus.iter().filter(|gpu| gpu.admission() == admission).count()
 }
 
 /// The GPUs in the demo's JSON document.
 pub(crate) fn json(gpus: &[SeenGpu]) -> Value {
-    let out = gpus.iter().filter(|gpu| gpu.standing() == Standing::Out).map(|gpu| {
+    let out = gpus.iter().filter(|gpu| gpu.admission() == Admission::Out).map(|gpu| {
         json!({
             "site": gpu.site,
             "node": gpu.view.node.as_str(),
@@ -217,7 +216,7 @@ pub(crate) fn json(gpus: &[SeenGpu]) -> Value {
         })
     });
     json!({
-        "proven": count(gpus, Standing::Proven),
+        "proven": count(gpus, Admission::Proven),
         "out_of_service": out.collect::<Vec<_>>(),
     })
 }
@@ -227,7 +226,7 @@ pub(crate) async fn await_verdicts(
     app: &App,
     sites: &mut [Site],
     clients: &mut [(&'static str, &mut Client)],
-    say: &dyn Fn(&str),
+    progress: &dyn Fn(&str),
 ) -> Outcome<Vec<SeenGpu>> {
     let env = app.env();
     let expected: usize = sites.iter().map(|site| site.plan.gpus() as usize).sum();
@@ -235,25 +234,26 @@ pub(crate) async fn await_verdicts(
     let mut screen = BurnInScreen::new(app);
     loop {
         check_alive(sites)?;
-        let seen = look(clients).await?;
-        let proven = count(&seen, Standing::Proven);
-        let out = count(&seen, Standing::Out);
+        let seen = list(clients).await?;
+        let proven = count(&seen, Admission::Proven);
+        let out = count(&seen, Admission::Out);
         let text = format!("burning in: {proven} of {expected} proven");
-        screen.show(app, if out > 0 { format!("{text}, {out} found bad") } else { text }, say);
-        if seen.len() == expected && count(&seen, Standing::Open) == 0 {
+        screen.show(app, if out > 0 { format!("{text}, {out} found bad") } else { text }, progress);
+        if seen.len() == expected && count(&seen, Admission::Open) == 0 {
             screen.end();
             return Ok(seen);
         }
         if env.clock.now() >= limit {
             return Err(Failure::new(FaultCode::Timeout, late(&seen, expected)));
         }
-        env.sleep(LOOK_SPAN).await;
+        env.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Describes the GPUs that have no verdict at the timeout.
 fn late(seen: &[SeenGpu], expected: usize) -> String {
-    let open: Vec<&SeenGpu> = seen.iter().filter(|gpu| gpu.standing() == Standing::Open).collect();
+    let open: Vec<&SeenGpu> =
+        seen.iter().filter(|gpu| gpu.admission() == Admission::Open).collect();
     let mut named: Vec<String> = open
         .iter()
         .take(NAMED_MAX)
@@ -274,7 +274,7 @@ fn late(seen: &[SeenGpu], expected: usize) -> String {
 /// at intervals.
 struct BurnInScreen {
     bar: Option<ProgressBar>,
-    told: Option<(String, specs::unit::Instant)>,
+    last_printed: Option<(String, specs::unit::Instant)>,
 }
 
 impl BurnInScreen {
@@ -282,17 +282,17 @@ impl BurnInScreen {
         let style = ProgressStyle::with_template("  {msg}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
         let is_terminal = app.terminal().is_stderr;
-        Self { bar: is_terminal.then(|| ProgressBar::new(1).with_style(style)), told: None }
+        Self { bar: is_terminal.then(|| ProgressBar::new(1).with_style(style)), last_printed: None }
     }
 
-    fn show(&mut self, app: &App, text: String, say: &dyn Fn(&str)) {
+    fn show(&mut self, app: &App, text: String, progress: &dyn Fn(&str)) {
         let now = app.env().clock.now();
-        match (&self.bar, &self.told) {
+        match (&self.bar, &self.last_printed) {
             (Some(bar), _) => bar.set_message(text),
-            (None, Some((last, at))) if *last == text || now.since(*at) < TOLD_SPAN => {}
+            (None, Some((last, at))) if *last == text || now.since(*at) < PROGRESS_INTERVAL => {}
             (None, _) => {
-                say(&text);
-                self.told = Some((text, now));
+                progress(&text);
+                self.last_printed = Some((text, now));
             }
         }
     }

@@ -5,10 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use specs::fault::FaultCode;
 use specs::id::JobId;
 
-use super::cluster::Ground;
+use super::cluster::Workspace;
 use super::gpus::CLASS;
 use crate::error::{Failure, Outcome};
 
@@ -223,18 +222,18 @@ pub(crate) struct Submitted {
 }
 
 /// Submits all job files at a site, with the command that a tenant would use.
-pub(crate) async fn submit(ground: &Ground, site: &str) -> Outcome<Vec<Submitted>> {
+pub(crate) async fn submit(workspace: &Workspace, site: &str) -> Outcome<Vec<Submitted>> {
     let mut all = Vec::new();
     for plan in plans() {
-        let path = ground.dir.join("jobs").join(format!("{}.yaml", plan.name));
-        let text = plan.text(&witness(ground));
+        let path = workspace.dir.join("jobs").join(format!("{}.yaml", plan.name));
+        let text = plan.text(&witness(workspace));
         fs::write(&path, text).map_err(|error| Failure::file("write", &path, &error))?;
         let path = path.to_string_lossy();
-        let said = ground.ask(&["--context", site, "job", "run", &path, "-o", "name"]).await?;
-        for line in said.lines() {
+        let stdout = workspace.run(&["--context", site, "job", "run", &path, "-o", "name"]).await?;
+        for line in stdout.lines() {
             let id = line.parse().map_err(|_| {
                 let message = format!("`federation job run` printed `{line}`, which is no id");
-                Failure::new(FaultCode::Internal, message)
+                Failure::internal(message)
             })?;
             all.push(Submitted { id, plan });
         }
@@ -243,8 +242,8 @@ pub(crate) async fn submit(ground: &Ground, site: &str) -> Outcome<Vec<Submitted
 }
 
 /// The file in which the tasks of both sites record their start and end.
-pub(crate) fn witness(ground: &Ground) -> PathBuf {
-    ground.dir.join("witness.txt")
+pub(crate) fn witness(workspace: &Workspace) -> PathBuf {
+    workspace.dir.join("witness.txt")
 }
 
 #[cfg(test)]

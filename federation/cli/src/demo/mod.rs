@@ -33,8 +33,8 @@ use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::job::logs::{self, Source};
 use crate::options::{Format, FormatArgs, Global};
 use crate::output::{self, Item, Listed, Mood, Output, moment_ms, note, raw_note, span};
-use cluster::{Ground, LOOK_SPAN, Programs, Site, SitePlan};
-use gpus::{Gpus, SeenGpu, Sick, SickGpu, Standing};
+use cluster::{POLL_INTERVAL, Programs, Site, SitePlan, Workspace};
+use gpus::{Admission, Gpus, SeenGpu, Sick, SickGpu};
 use jobs::Submitted;
 use verify::{Check, DemoFindings};
 
@@ -46,7 +46,7 @@ const HOME: SitePlan = SitePlan {
     controllers: 3,
     nodes: 2,
     gpus_per_node: 8,
-    of_gpus: Gpus::Emulated { sick: None },
+    gpu_kind: Gpus::Emulated { sick: None },
     lend: None,
 };
 const HOST: SitePlan = SitePlan {
@@ -56,7 +56,7 @@ const HOST: SitePlan = SitePlan {
     // Four of them have no sick GPU.
     nodes: 5,
     gpus_per_node: 8,
-    of_gpus: Gpus::Emulated { sick: Some(Sick { node: 5, index: 3 }) },
+    gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 5, index: 3 }) },
     lend: Some("all=32"),
 };
 /// How long the sites may take to connect to each other.
@@ -77,43 +77,43 @@ struct DemoReport {
 pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
     let output = app.output(args.format);
     let programs = Programs::find()?;
-    let (dir, is_own) = place(app, args.dir.as_deref())?;
-    let ground = Ground::new(app.env(), &dir, programs)?;
-    gpus::stage(&ground)?;
+    let (dir, is_own) = create_dir(app, args.dir.as_deref())?;
+    let workspace = Workspace::new(app.env(), &dir, programs)?;
+    gpus::stage(&workspace)?;
     let mut sites = Vec::new();
     let mut report = DemoReport::default();
-    let told = tokio::select! {
-        told = tell(app, &ground, &mut sites, &mut report) => told,
-        () = told_to_stop() => Err(Failure::Exit(EXIT_INTERRUPTED)),
+    let outcome = tokio::select! {
+        outcome = run_scenario(app, &workspace, &mut sites, &mut report) => outcome,
+        () = stop_signal() => Err(Failure::Exit(EXIT_INTERRUPTED)),
     };
-    let is_good = told.is_ok() && report.checks.iter().all(|check| check.is_kept);
-    let stays = args.keep && told.is_ok();
+    let is_good = outcome.is_ok() && report.checks.iter().all(|check| check.has_passed);
+    let stays = args.keep && outcome.is_ok();
     if stays {
-        sites.iter_mut().flat_map(|site| &mut site.processes).for_each(cluster::Process::let_go);
+        sites.iter_mut().flat_map(|site| &mut site.processes).for_each(cluster::Process::detach);
     } else {
         note("stopping everything");
         cluster::stop(app.env(), &mut sites).await;
     }
-    if let Err(failure) = &told {
-        let said = failure.message();
-        let detail = if said.is_empty() { "interrupted" } else { said }.to_owned();
-        report.checks.push(Check { name: "the demo ran to its end", is_kept: false, detail });
+    if let Err(failure) = &outcome {
+        let message = failure.message();
+        let detail = if message.is_empty() { "interrupted" } else { message }.to_owned();
+        report.checks.push(Check { name: "the demo ran to its end", has_passed: false, detail });
     }
     print(output, &report, is_good)?;
     if stays {
-        raw_note(&how_to_go_on(&ground, &sites));
+        raw_note(&instructions(&workspace, &sites));
     } else if is_good && is_own {
         let removed = fs::remove_dir_all(&dir);
         removed.map_err(|error| Failure::file("remove", &dir, &error))?;
     } else {
         note(&format!("all files are kept in {}, logs in {}/logs", dir.display(), dir.display()));
     }
-    told?;
+    outcome?;
     if is_good { Ok(()) } else { Err(Failure::Exit(1)) }
 }
 
 /// Completes on SIGTERM or SIGINT.
-async fn told_to_stop() {
+async fn stop_signal() {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
@@ -126,9 +126,9 @@ async fn told_to_stop() {
 }
 
 /// Creates the demo's directory. Returns it, and whether it may be removed afterwards.
-fn place(app: &App, said: Option<&Path>) -> Outcome<(PathBuf, bool)> {
+fn create_dir(app: &App, explicit: Option<&Path>) -> Outcome<(PathBuf, bool)> {
     let drawn = format!("spillway-demo-{:08x}", app.env().random_u64() >> 32);
-    let dir = said.map_or_else(|| std::env::temp_dir().join(drawn), Path::to_owned);
+    let dir = explicit.map_or_else(|| std::env::temp_dir().join(drawn), Path::to_owned);
     let dir = std::path::absolute(&dir).map_err(|error| Failure::file("use", &dir, &error))?;
     fs::create_dir_all(&dir).map_err(|error| Failure::file("make", &dir, &error))?;
     let mut entries = fs::read_dir(&dir).map_err(|error| Failure::file("read", &dir, &error))?;
@@ -136,12 +136,12 @@ fn place(app: &App, said: Option<&Path>) -> Outcome<(PathBuf, bool)> {
         let failure = Failure::new(FaultCode::Conflict, format!("{} is not empty", dir.display()));
         return Err(failure.with_hint("name another with --dir, or none"));
     }
-    Ok((dir, said.is_none()))
+    Ok((dir, explicit.is_none()))
 }
 
-async fn tell(
+async fn run_scenario(
     app: &App,
-    ground: &Ground,
+    workspace: &Workspace,
     sites: &mut Vec<Site>,
     report: &mut DemoReport,
 ) -> Outcome<()> {
@@ -154,13 +154,13 @@ async fn tell(
         HOME.gpus() + HOST.gpus()
     );
     note(&text);
-    let mut home = raise(app, ground, sites, [HOME, HOST]).await?;
+    let mut home = start_sites(app, workspace, sites, [HOME, HOST]).await?;
     let up = app.env().clock.now();
     report.startup = up.since(begun);
-    let admitted = prove(app, ground, &mut home, sites, begun).await?;
+    let admitted = prove(app, workspace, &mut home, sites, begun).await?;
     report.proofs = app.env().clock.now().since(up);
     await_capacity(app, &mut home).await?;
-    let submitted = jobs::submit(ground, HOME.name).await?;
+    let submitted = jobs::submit(workspace, HOME.name).await?;
     let gpus: u32 = submitted.iter().map(|job| job.plan.gpus()).sum();
     let text = format!(
         "{} jobs for {gpus} GPUs are submitted at {}, which has {}",
@@ -168,7 +168,7 @@ async fn tell(
         HOME.name,
         HOME.gpus()
     );
-    say(app, begun, &text);
+    progress(app, begun, &text);
     let mut seen = DemoFindings {
         home: HOME.name,
         host: HOST.name,
@@ -177,10 +177,10 @@ async fn tell(
         admitted,
         ..DemoFindings::default()
     };
-    let views = watch::until_ended(app, ground, &mut home, sites, &submitted, &mut seen).await?;
+    let views = watch::until_ended(app, workspace, &mut home, sites, &submitted, &mut seen).await?;
     seen.jobs = submitted.into_iter().zip(views).collect();
-    say(app, begun, "all jobs have ended; fetching their logs through the home");
-    gather(ground, &mut home, &mut seen).await?;
+    progress(app, begun, "all jobs have ended; fetching their logs through the home");
+    gather(workspace, &mut home, &mut seen).await?;
     home.close().await;
     cluster::check_alive(sites)?;
     report.checks = verify::judge(&seen);
@@ -193,112 +193,112 @@ fn all_gpus() -> usize {
 }
 
 /// Starts both sites and joins them. Returns once the home has received a report from the host.
-async fn raise(
+async fn start_sites(
     app: &App,
-    ground: &Ground,
+    workspace: &Workspace,
     sites: &mut Vec<Site>,
     [home, host]: [SitePlan; 2],
 ) -> Outcome<Client> {
     let begun = app.env().clock.now();
     let (first, second) =
-        futures::try_join!(ground.site(home, client_of), ground.site(host, client_of))?;
+        futures::try_join!(workspace.site(home, client_of), workspace.site(host, client_of))?;
     sites.extend([first, second]);
-    ground.ask(&["context", "use", home.name]).await?;
-    say(app, begun, "both sites are up: all controllers vote, all nodes are ready");
-    join(ground).await?;
-    let mut client = client_of(ground, home.name)?;
-    let lacks = format!("{} does not hear {}", home.name, host.name);
-    await_host(app, &mut client, |it| it.heard.is_some(), &lacks).await?;
-    say(app, begun, &format!("{} and {} are joined", home.name, host.name));
+    workspace.run(&["context", "use", home.name]).await?;
+    progress(app, begun, "both sites are up: all controllers vote, all nodes are ready");
+    join(workspace).await?;
+    let mut client = client_of(workspace, home.name)?;
+    let timeout_message = format!("{} does not hear {}", home.name, host.name);
+    await_host(app, &mut client, |it| it.heard.is_some(), &timeout_message).await?;
+    progress(app, begun, &format!("{} and {} are joined", home.name, host.name));
     Ok(client)
 }
 
 /// Waits until all GPUs have a verdict, and prints the result.
 async fn prove(
     app: &App,
-    ground: &Ground,
+    workspace: &Workspace,
     home: &mut Client,
     sites: &mut [Site],
     begun: Instant,
 ) -> Outcome<Vec<SeenGpu>> {
-    let mut host = client_of(ground, HOST.name)?;
+    let mut host = client_of(workspace, HOST.name)?;
     let mut clients = [(HOME.name, home), (HOST.name, &mut host)];
     let seen =
-        gpus::await_verdicts(app, sites, &mut clients, &|text| say(app, begun, text)).await?;
+        gpus::await_verdicts(app, sites, &mut clients, &|text| progress(app, begun, text)).await?;
     host.close().await;
-    let proven = gpus::count(&seen, Standing::Proven);
-    say(app, begun, &format!("{proven} of {} GPUs are proven", seen.len()));
-    for gpu in seen.iter().filter(|gpu| gpu.standing() == Standing::Out) {
+    let proven = gpus::count(&seen, Admission::Proven);
+    progress(app, begun, &format!("{proven} of {} GPUs are proven", seen.len()));
+    for gpu in seen.iter().filter(|gpu| gpu.admission() == Admission::Out) {
         note(&format!("  {} of {} is {}", gpu.name(), gpu.site, gpu.state()));
     }
     Ok(seen)
 }
 
-fn say(app: &App, begun: Instant, text: &str) {
+fn progress(app: &App, begun: Instant, text: &str) {
     note(&format!("[{:>5}] {text}", span(app.env().clock.now().since(begun))));
 }
 
 /// A client of one of the demo's contexts.
-fn client_of(ground: &Ground, name: &str) -> Outcome<Client> {
-    let config = Config::load(&ground.config)?;
+fn client_of(workspace: &Workspace, name: &str) -> Outcome<Client> {
+    let config = Config::load(&workspace.config)?;
     let context = Some(name.to_owned());
     let global = Global { context, server: vec![], timeout: None, stale: false, config: None };
-    Client::new(&ground.env, context::target(&ground.env, &config, &global)?)
+    Client::new(&workspace.env, context::target(&workspace.env, &config, &global)?)
 }
 
-async fn join(ground: &Ground) -> Outcome<()> {
-    let token = ground.ask(&["--context", HOST.name, "invite", "--peer", HOME.name]).await?;
-    ground.tell(&["--context", HOME.name, "join", "-"], Some(&token)).await.map(drop)
+async fn join(workspace: &Workspace) -> Outcome<()> {
+    let token = workspace.run(&["--context", HOST.name, "invite", "--peer", HOME.name]).await?;
+    workspace.run_with_input(&["--context", HOME.name, "join", "-"], Some(&token)).await.map(drop)
 }
 
 /// Waits until the home has received the host's capacity.
 async fn await_capacity(app: &App, home: &mut Client) -> Outcome<()> {
-    let lacks = format!("{} does not hear what {} has", HOME.name, HOST.name);
-    await_host(app, home, |it| !it.capacity.is_empty(), &lacks).await
+    let timeout_message = format!("{} does not hear what {} has", HOME.name, HOST.name);
+    await_host(app, home, |it| !it.capacity.is_empty(), &timeout_message).await
 }
 
 async fn await_host(
     app: &App,
     home: &mut Client,
-    is_so: impl Fn(&SiteView) -> bool,
-    lacks: &str,
+    is_ready: impl Fn(&SiteView) -> bool,
+    timeout_message: &str,
 ) -> Outcome<()> {
     let limit = app.env().clock.now().after(JOIN_SPAN);
     loop {
         let views: SiteViews = home.read(Method::SiteList, &Empty {}).await?;
         let host = views.sites.iter().find(|view| view.site.as_str() == HOST.name);
-        if host.is_some_and(&is_so) {
+        if host.is_some_and(&is_ready) {
             return Ok(());
         }
         if app.env().clock.now() >= limit {
-            return Err(Failure::new(FaultCode::Timeout, lacks));
+            return Err(Failure::new(FaultCode::Timeout, timeout_message));
         }
-        app.env().sleep(LOOK_SPAN).await;
+        app.env().sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Fetches the data that the checks need.
-async fn gather(ground: &Ground, home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
+async fn gather(workspace: &Workspace, home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
     for (job, view) in &seen.jobs {
         for rank in 0..job.plan.world() {
             let log = whole_log(home, *job, view, rank).await?;
             seen.logs.insert((job.id, rank), log);
         }
     }
-    let mut host = client_of(ground, HOST.name)?;
-    seen.gpus = gpus::look(&mut [(HOME.name, &mut *home), (HOST.name, &mut host)]).await?;
+    let mut host = client_of(workspace, HOST.name)?;
+    seen.gpus = gpus::list(&mut [(HOME.name, &mut *home), (HOST.name, &mut host)]).await?;
     host.close().await;
-    let path = jobs::witness(ground);
+    let path = jobs::witness(workspace);
     seen.witness =
         fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?;
-    let limit = ground.env.clock.now().after(RETURN_SPAN);
+    let limit = workspace.env.clock.now().after(RETURN_SPAN);
     loop {
         let views: LoanViews = home.read(Method::LoanList, &Empty {}).await?;
         seen.loans_left = views.loans.len();
-        if views.loans.is_empty() || ground.env.clock.now() >= limit {
+        if views.loans.is_empty() || workspace.env.clock.now() >= limit {
             return Ok(());
         }
-        ground.env.sleep(LOOK_SPAN).await;
+        workspace.env.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -330,8 +330,11 @@ impl Listed for Check {
     const HEADERS: &'static [&'static str] = &["", "CHECK", "WHAT WAS SEEN"];
 
     fn row(&self, _now: specs::unit::Timestamp) -> Vec<Item> {
-        let mark =
-            if self.is_kept { Item::with(Mood::Good, "✓") } else { Item::with(Mood::Bad, "✗") };
+        let mark = if self.has_passed {
+            Item::with(Mood::Good, "✓")
+        } else {
+            Item::with(Mood::Bad, "✗")
+        };
         vec![mark, Item::of(self.name), Item::of(&self.detail)]
     }
 
@@ -340,7 +343,7 @@ impl Listed for Check {
     }
 
     fn json(&self) -> Value {
-        json!({ "name": self.name, "ok": self.is_kept, "detail": self.detail })
+        json!({ "name": self.name, "ok": self.has_passed, "detail": self.detail })
     }
 }
 
@@ -406,8 +409,8 @@ fn print(output: Output, report: &DemoReport, is_good: bool) -> Outcome<()> {
     }
 }
 
-fn how_to_go_on(ground: &Ground, sites: &[Site]) -> String {
-    let config = ground.config.display();
+fn instructions(workspace: &Workspace, sites: &[Site]) -> String {
+    let config = workspace.config.display();
     let mut text = format!(
         "\nBoth sites go on. Talk to them:\n  export SPILLWAY_CONFIG={config}\n  \
          federation job ls --all\n  federation --context {} gpu ls\n\nMetrics:\n",
@@ -427,7 +430,7 @@ fn how_to_go_on(ground: &Ground, sites: &[Site]) -> String {
         let pid = process.pid().unwrap_or_default();
         text += &format!("  {pid:>8} {} (log: {})\n", process.name, process.log.display());
     }
-    let dir = ground.dir.display();
+    let dir = workspace.dir.display();
     text + &format!("\nStop them: kill -INT {} && rm -r {dir}\n", pids.join(" "))
 }
 

@@ -18,7 +18,7 @@ const SPILLED_MIN: usize = 4;
 #[derive(Debug, Clone)]
 pub(crate) struct Check {
     pub(super) name: &'static str,
-    pub(super) is_kept: bool,
+    pub(super) has_passed: bool,
     pub(super) detail: String,
 }
 
@@ -106,7 +106,7 @@ pub(crate) struct DemoFindings {
 
 impl DemoFindings {
     pub(super) fn spilled(&self) -> Vec<&(Submitted, JobView)> {
-        self.jobs.iter().filter(|(_, view)| is_away(view)).collect()
+        self.jobs.iter().filter(|(_, view)| is_spilled(view)).collect()
     }
 
     pub(super) fn is_sick(&self, gpu: &SeenGpu) -> bool {
@@ -114,7 +114,7 @@ impl DemoFindings {
     }
 }
 
-pub(crate) fn is_away(view: &JobView) -> bool {
+pub(crate) fn is_spilled(view: &JobView) -> bool {
     view.host.as_ref().is_some_and(|host| *host != view.home)
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
         endings(seen),
         spilled(seen),
         results(seen),
-        told_at_home(seen),
+        logs_at_home(seen),
         ran_once(seen),
         one_owner(seen),
         gpus::ran_on_proven(seen),
@@ -138,8 +138,8 @@ pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
 
 fn check(name: &'static str, faults: &[String], good: String) -> Check {
     match faults {
-        [] => Check { name, is_kept: true, detail: good },
-        faults => Check { name, is_kept: false, detail: faults.join("; ") },
+        [] => Check { name, has_passed: true, detail: good },
+        faults => Check { name, has_passed: false, detail: faults.join("; ") },
     }
 }
 
@@ -211,7 +211,7 @@ fn results(seen: &DemoFindings) -> Check {
 }
 
 /// The logs of spilled jobs, fetched through the home, are those of the final attempt.
-fn told_at_home(seen: &DemoFindings) -> Check {
+fn logs_at_home(seen: &DemoFindings) -> Check {
     let mut faults = Vec::new();
     let mut logs = 0;
     for (job, view) in seen.spilled() {
@@ -242,21 +242,21 @@ fn told_at_home(seen: &DemoFindings) -> Check {
 }
 
 /// The interval in which a task ran, from its two stamps.
-struct Life {
+struct TaskRun {
     stamp: Stamp,
     end: u64,
 }
 
 /// Pairs the witness's stamps. A task without an end is assumed to have run until the last stamp.
-fn lives(witness: &[Stamp]) -> Vec<Life> {
+fn task_runs(witness: &[Stamp]) -> Vec<TaskRun> {
     let last = witness.iter().map(|stamp| stamp.at).max().unwrap_or_default();
-    let mut lives = Vec::new();
+    let mut task_runs = Vec::new();
     for start in witness.iter().filter(|stamp| stamp.is_start) {
         let wanted = Stamp { is_start: false, at: 0, ..start.clone() };
         let end = witness.iter().find(|stamp| Stamp { at: 0, ..(*stamp).clone() } == wanted);
-        lives.push(Life { stamp: start.clone(), end: end.map_or(last, |end| end.at) });
+        task_runs.push(TaskRun { stamp: start.clone(), end: end.map_or(last, |end| end.at) });
     }
-    lives
+    task_runs
 }
 
 /// Each task started once and ended once, in one attempt, at the site that the home reports.
@@ -289,17 +289,17 @@ fn ran_once(seen: &DemoFindings) -> Check {
 
 /// No GPU had two jobs at one moment.
 fn one_owner(seen: &DemoFindings) -> Check {
-    let lives = lives(&stamps(&seen.witness));
-    let mut of_gpu: BTreeMap<(&str, &str, u32), Vec<&Life>> = BTreeMap::new();
-    for life in &lives {
-        let stamp = &life.stamp;
+    let task_runs = task_runs(&stamps(&seen.witness));
+    let mut of_gpu: BTreeMap<(&str, &str, u32), Vec<&TaskRun>> = BTreeMap::new();
+    for run in &task_runs {
+        let stamp = &run.stamp;
         for gpu in &stamp.gpus {
-            of_gpu.entry((stamp.site.as_str(), stamp.node.as_str(), *gpu)).or_default().push(life);
+            of_gpu.entry((stamp.site.as_str(), stamp.node.as_str(), *gpu)).or_default().push(run);
         }
     }
     let mut faults = BTreeSet::new();
     for ((site, node, gpu), users) in &mut of_gpu {
-        users.sort_by_key(|life| life.stamp.at);
+        users.sort_by_key(|run| run.stamp.at);
         for pair in users.windows(2) {
             let [first, second] = pair else { continue };
             if first.stamp.job != second.stamp.job && second.stamp.at < first.end {
@@ -310,7 +310,7 @@ fn one_owner(seen: &DemoFindings) -> Check {
         }
     }
     let faults: Vec<String> = faults.into_iter().collect();
-    let good = format!("{} GPUs, {} uses, none at the same time", of_gpu.len(), lives.len());
+    let good = format!("{} GPUs, {} uses, none at the same time", of_gpu.len(), task_runs.len());
     check("a GPU has one owner", &faults, good)
 }
 
@@ -449,10 +449,10 @@ mod tests {
     }
 
     fn sick_gpu() -> SeenGpu {
-        let mut it = gpu("giga", "g05", 3);
-        (it.view.fit, it.view.state) = (false, Some(GpuState::Quarantined));
-        (it.view.proof, it.view.last) = (None, result(BurnInEnd::Fault));
-        it
+        let mut sick = gpu("giga", "g05", 3);
+        (sick.view.fit, sick.view.state) = (false, Some(GpuState::Quarantined));
+        (sick.view.proof, sick.view.last) = (None, result(BurnInEnd::Fault));
+        sick
     }
 
     fn view(job: Submitted, host: &str) -> JobView {
@@ -493,7 +493,7 @@ mod tests {
 
     /// The names of the checks that fail.
     pub(super) fn broken(seen: &DemoFindings) -> Vec<&'static str> {
-        judge(seen).iter().filter(|check| !check.is_kept).map(|check| check.name).collect()
+        judge(seen).iter().filter(|check| !check.has_passed).map(|check| check.name).collect()
     }
 
     /// Changes the last job's first stamp in the witness's file.
@@ -509,7 +509,7 @@ mod tests {
     #[test]
     fn a_correct_run_passes_all_checks() {
         let checks = judge(&good());
-        assert!(checks.iter().all(|check| check.is_kept), "{checks:#?}");
+        assert!(checks.iter().all(|check| check.has_passed), "{checks:#?}");
     }
 
     #[test]

@@ -7,14 +7,14 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{Empty, GrantViews, JobState, JobView};
 use specs::wire::method::Method;
 
-use super::cluster::{Ground, LOOK_SPAN, Site, check_alive};
+use super::cluster::{POLL_INTERVAL, Site, Workspace, check_alive};
 use super::jobs::{Submitted, Work};
-use super::verify::{DemoFindings, Drawn, is_away};
+use super::verify::{DemoFindings, Drawn, is_spilled};
 use crate::app::App;
 use crate::client::Client;
 use crate::demo;
 use crate::error::{Failure, Outcome};
-use crate::job::list::{ListedStates, read};
+use crate::job::list::{ListQuery, read};
 use crate::job::view::state_text;
 use crate::output::{Item, Listed, Mood, joined, note, span};
 
@@ -33,7 +33,7 @@ pub(crate) fn name_of(view: &JobView) -> String {
 
 fn place_of(view: &JobView) -> String {
     match &view.host {
-        Some(host) if is_away(view) => format!("{host} ← spilled, on {}", joined(&view.nodes)),
+        Some(host) if is_spilled(view) => format!("{host} ← spilled, on {}", joined(&view.nodes)),
         Some(host) => format!("{host}, on {}", joined(&view.nodes)),
         None => String::new(),
     }
@@ -62,7 +62,7 @@ impl Listed for WatchedJob<'_> {
             Item::of(name_of(view)),
             Item::of(view.spec.gpus()),
             Item::of(state_text(view)),
-            Item::with(if is_away(view) { Mood::Good } else { Mood::Plain }, site),
+            Item::with(if is_spilled(view) { Mood::Good } else { Mood::Plain }, site),
             Item::of(joined(&view.nodes)),
             Item::of(view.epoch),
             Item::of(between(view.submitted_at, view.started_at)),
@@ -83,7 +83,7 @@ impl Listed for WatchedJob<'_> {
 /// in the order in which they were submitted.
 pub(crate) async fn until_ended(
     app: &App,
-    ground: &Ground,
+    workspace: &Workspace,
     home: &mut Client,
     sites: &mut [Site],
     submitted: &[Submitted],
@@ -94,7 +94,7 @@ pub(crate) async fn until_ended(
     let mut is_cancelled = false;
     loop {
         check_alive(sites)?;
-        look_at_grants(home, seen).await?;
+        sample_grants(home, seen).await?;
         let views = of_all(home, submitted).await?;
         screen.show(&views);
         if views.iter().all(|view| view.state.is_terminal()) {
@@ -105,7 +105,7 @@ pub(crate) async fn until_ended(
             for (job, view) in submitted.iter().zip(&views) {
                 if !view.state.is_terminal() {
                     let id = job.id.to_string();
-                    ground.ask(&["--context", seen.home, "job", "cancel", &id]).await?;
+                    workspace.run(&["--context", seen.home, "job", "cancel", &id]).await?;
                 }
             }
         }
@@ -116,7 +116,7 @@ pub(crate) async fn until_ended(
             let message = format!("not all jobs ended in {}: {}", span(JOBS_SPAN), late.join(", "));
             return Err(Failure::new(FaultCode::Timeout, message));
         }
-        app.env().sleep(LOOK_SPAN).await;
+        app.env().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -128,7 +128,7 @@ fn only_services_run(submitted: &[Submitted], views: &[JobView]) -> bool {
 }
 
 async fn of_all(home: &mut Client, submitted: &[Submitted]) -> Outcome<Vec<JobView>> {
-    let views = read(home, &ListedStates { limit: LIST_MAX, ..ListedStates::default() }).await?;
+    let views = read(home, &ListQuery { limit: LIST_MAX, ..ListQuery::default() }).await?;
     let mut ordered = Vec::new();
     for job in submitted {
         let Some(view) = views.jobs.iter().find(|view| view.id == job.id) else {
@@ -140,7 +140,7 @@ async fn of_all(home: &mut Client, submitted: &[Submitted]) -> Outcome<Vec<JobVi
     Ok(ordered)
 }
 
-async fn look_at_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
+async fn sample_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
     let views: GrantViews = home.read(Method::GrantList, &Empty {}).await?;
     let taken = views.grants.iter().filter(|grant| grant.home.as_str() == seen.home);
     let mut granted = 0;

@@ -87,8 +87,8 @@ async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>)
     let mut client = app.client()?;
     let is_held = why.is_some();
     let name = format!("{node}/{index}");
-    let question = CordonGpuRequest { node, index, why };
-    let Empty {} = client.change(Method::GpuWithhold, &question).await?;
+    let request = CordonGpuRequest { node, index, why };
+    let Empty {} = client.change(Method::GpuWithhold, &request).await?;
     client.close().await;
     note(&if is_held {
         format!("{name} takes nothing new; let it go with `federation gpu release`")
@@ -111,20 +111,20 @@ fn why(view: &GpuView) -> String {
         Some(_) => format!("{tier} is wanted of it, and permitted"),
         None => format!("{tier} is wanted of it"),
     });
-    let said = Some(view.why.clone()).filter(|why| !why.is_empty());
+    let reported = Some(view.why.clone()).filter(|why| !why.is_empty());
     let renewed = view.permitted.map(|tier| format!("{tier} is permitted"));
-    let reasons = [view.withheld.clone(), said, wanted, renewed, burn_in::at_fault(view)];
+    let reasons = [view.withheld.clone(), reported, wanted, renewed, burn_in::at_fault(view)];
     reasons.into_iter().flatten().next().unwrap_or_default()
 }
 
-fn proof_json(it: &ProofView) -> Value {
+fn proof_json(proof: &ProofView) -> Value {
     json!({
-        "tier": it.tier.as_str(),
-        "passed_at": output::moment_ms(it.passed_at),
-        "valid_for_ms": it.valid_for.0,
-        "kernels": it.kernels,
-        "agent": it.agent,
-        "baseline": Some(&it.baseline).filter(|it| !it.is_empty()),
+        "tier": proof.tier.as_str(),
+        "passed_at": output::moment_ms(proof.passed_at),
+        "valid_for_ms": proof.valid_for.0,
+        "kernels": proof.kernels,
+        "agent": proof.agent,
+        "baseline": Some(&proof.baseline).filter(|proof| !proof.is_empty()),
     })
 }
 

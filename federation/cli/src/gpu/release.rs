@@ -39,7 +39,7 @@ pub(crate) struct ReleaseArgs {
 
 /// True if `reasons` contains `text`, ignoring case. Numbers match whole: `Xid 14` is not in
 /// `Xid 149`.
-fn holds(reasons: &str, text: &str) -> bool {
+fn contains_cause(reasons: &str, text: &str) -> bool {
     let reasons = reasons.to_lowercase();
     let text = text.to_lowercase();
     reasons.match_indices(&text).any(|(at, found)| {
@@ -56,14 +56,15 @@ fn is_digit(c: char) -> bool {
 }
 
 impl ReleaseArgs {
-    fn is_meant(&self, gpu: &GpuView) -> bool {
+    fn selects(&self, gpu: &GpuView) -> bool {
         let is_bad = matches!(gpu.state, Some(GpuState::Quarantined | GpuState::Rma));
         let is_held = gpu.withheld.is_some();
         let is_out = is_bad || is_held || gpu.state == Some(GpuState::Suspect);
         // A GPU that is both cordoned and faulty is released only if both reasons match.
         let reasons = [gpu.withheld.as_ref(), Some(&gpu.why).filter(|_| is_bad || !is_held)];
         let mut reasons = reasons.into_iter().flatten();
-        let is_cause = self.cause.as_ref().is_none_or(|it| reasons.all(|reason| holds(reason, it)));
+        let is_cause =
+            self.cause.as_ref().is_none_or(|it| reasons.all(|reason| contains_cause(reason, it)));
         is_out && is_cause && self.index.is_none_or(|index| index == gpu.index)
     }
 }
@@ -78,7 +79,7 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
         let message = format!("there is no GPU of a node `{node}`");
         return Err(Failure::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
-    views.gpus.retain(|gpu| args.is_meant(gpu));
+    views.gpus.retain(|gpu| args.selects(gpu));
     if args.dry_run {
         return app.output(args.format).as_of(stale).list(&views.gpus, Some(views.revision));
     }
@@ -88,7 +89,7 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
         return Ok(());
     }
     let share = count.div_ceil(CLIENTS);
-    let done = join_all(views.gpus.chunks(share).map(|gpus| let_go(app, gpus))).await;
+    let done = join_all(views.gpus.chunks(share).map(|gpus| release_all(app, gpus))).await;
     let is_done = done.iter().map(|(done, _)| done).sum::<usize>();
     if let Some(failure) = done.into_iter().find_map(|(_, failure)| failure) {
         let hint = format!("{is_done} of {count} GPUs are let go; run it again for the others");
@@ -100,14 +101,14 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
 }
 
 /// Releases GPUs until the first failure. Returns the number released, and that failure.
-async fn let_go(app: &App, gpus: &[GpuView]) -> (usize, Option<Failure>) {
+async fn release_all(app: &App, gpus: &[GpuView]) -> (usize, Option<Failure>) {
     let mut client = match app.client() {
         Ok(client) => client,
         Err(failure) => return (0, Some(failure)),
     };
     for (nth, gpu) in gpus.iter().enumerate() {
-        let question = CordonGpuRequest { node: gpu.node.clone(), index: gpu.index, why: None };
-        if let Err(failure) = client.change::<Empty>(Method::GpuWithhold, &question).await {
+        let request = CordonGpuRequest { node: gpu.node.clone(), index: gpu.index, why: None };
+        if let Err(failure) = client.change::<Empty>(Method::GpuWithhold, &request).await {
             return (nth, Some(failure));
         }
     }
@@ -117,12 +118,20 @@ async fn let_go(app: &App, gpus: &[GpuView]) -> (usize, Option<Failure>) {
 
 #[cfg(test)]
 mod tests {
-    use super::holds;
+    use super::contains_cause;
 
     #[test]
     fn a_cause_matches_in_any_case_and_only_whole_numbers() {
         let reasons = "the driver reported Xid 149; reset the GPU";
-        assert!(holds(reasons, "xid 149") && holds(reasons, "RESET") && holds(reasons, "149;"));
-        assert!(!holds(reasons, "Xid 14") && !holds(reasons, "Xid 48") && !holds(reasons, "49"));
+        assert!(
+            contains_cause(reasons, "xid 149")
+                && contains_cause(reasons, "RESET")
+                && contains_cause(reasons, "149;")
+        );
+        assert!(
+            !contains_cause(reasons, "Xid 14")
+                && !contains_cause(reasons, "Xid 48")
+                && !contains_cause(reasons, "49")
+        );
     }
 }

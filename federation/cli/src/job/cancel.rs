@@ -16,7 +16,7 @@ use crate::options::Format;
 use crate::output::{self, Output, note};
 
 /// A table lists at most this many jobs. More are summarised.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 pub(crate) async fn run(app: &App, args: JobCancelArgs) -> Outcome<()> {
     let mut client = app.client()?;
@@ -53,14 +53,14 @@ async fn cancel(
     filter: &JobFilter,
 ) -> Outcome<JobCancelled> {
     let filter = OrDefault(filter.clone());
-    let question = match texts.as_slice() {
+    let request = match texts.as_slice() {
         [job] if *filter == JobFilter::default() => {
             JobCancel { text: job.clone(), texts: Vec::new(), filter }
         }
         _ => JobCancel { text: String::new(), texts, filter },
     };
-    let is_plain = !question.text.is_empty();
-    let answer: Outcome<JobCancelled> = client.change(Method::JobCancel, &question).await;
+    let is_plain = !request.text.is_empty();
+    let answer: Outcome<JobCancelled> = client.change(Method::JobCancel, &request).await;
     answer.map_err(|failure| {
         // An older controller reads only the text, which is empty.
         if is_plain || failure.message() != "there is no job ``" {
@@ -74,7 +74,7 @@ async fn cancel(
 
 fn print(output: Output, done: &JobCancelled) -> Outcome<()> {
     let count: u32 = done.states.iter().map(|it| it.jobs).sum();
-    if output.format() == Format::Table && done.jobs.len() > TOLD_MAX {
+    if output.format() == Format::Table && done.jobs.len() > LISTED_MAX {
         output::line(&format!("{count} jobs: {}", by_state(&done.states)), "\n")?;
     } else {
         output.list(&done.jobs, None)?;

@@ -10,9 +10,9 @@ use specs::wire::listing::{JobCheck, JobChecked};
 use specs::wire::method::Method;
 
 use super::args::{CheckFormat, JobCheckArgs};
-use super::file::{Values, as_file, yaml};
+use super::file::{EnvValues, as_file, yaml};
 use super::input::{self, Input};
-use super::spec::{asked, gang};
+use super::spec::{gang, spec_rows};
 use super::warnings;
 use crate::app::App;
 use crate::client::Client;
@@ -21,29 +21,31 @@ use crate::options::{Format, FormatArgs};
 use crate::output::{self, note, pairs};
 
 pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
-    let mut verdict = 0;
-    let mut sound = Vec::new();
+    let mut exit_code = 0;
+    let mut valid = Vec::new();
     for input in input::read(&args.files, &args.job) {
         match input {
-            Ok(input) => sound.push(input),
+            Ok(input) => valid.push(input),
             Err(failure) => {
-                verdict = failure.exit_code();
+                exit_code = failure.exit_code();
                 output::failure(&failure, app.terminal());
             }
         }
     }
     // A file can be checked without a site.
-    let mut client = if sound.is_empty() { None } else { client(app) };
-    for (nth, Input { file, spec }) in sound.iter().enumerate() {
+    let mut client = if valid.is_empty() { None } else { client(app) };
+    for (nth, Input { file, spec }) in valid.iter().enumerate() {
         if nth > 0 {
             output::line(separator(args.format), "")?;
         }
         print(args.format, file, spec)?;
         warnings::print(file, spec);
         warnings::suggest_binding(spec);
-        let Some(asked) = &mut client else { continue };
-        match ask(asked, spec).await {
-            Ok(checked) => verdict = told(app, args.format, &checked)?.unwrap_or(verdict),
+        let Some(site_client) = &mut client else { continue };
+        match request_check(site_client, spec).await {
+            Ok(checked) => {
+                exit_code = print_response(app, args.format, &checked)?.unwrap_or(exit_code)
+            }
             Err(failure) => {
                 note(&format!("no site was asked where it could run: {}", failure.message()));
                 client = None;
@@ -53,21 +55,21 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     if let Some(client) = client {
         client.close().await;
     }
-    if verdict == 0 { Ok(()) } else { Err(Failure::Exit(verdict)) }
+    if exit_code == 0 { Ok(()) } else { Err(Failure::Exit(exit_code)) }
 }
 
 /// Returns `None`, and prints why, if no site is configured.
 fn client(app: &App) -> Option<Client> {
-    app.unstale_client()
+    app.consistent_client()
         .inspect_err(|failure| {
             note(&format!("no site was asked where it could run: {}", failure.message()));
         })
         .ok()
 }
 
-async fn ask(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
-    let question = JobCheck { spec: Arc::new(spec.clone()) };
-    client.read(Method::JobCheck, &question).await.map_err(|failure| {
+async fn request_check(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
+    let request = JobCheck { spec: Arc::new(spec.clone()) };
+    client.read(Method::JobCheck, &request).await.map_err(|failure| {
         if failure.code() != Some(FaultCode::Unimplemented) {
             return failure;
         }
@@ -95,10 +97,10 @@ fn separator(format: CheckFormat) -> &'static str {
 /// Prints the parsed job.
 fn print(format: CheckFormat, file: &Path, spec: &JobSpec) -> Outcome<()> {
     match format {
-        CheckFormat::Json => output::line(&format!("{:#}", as_file(spec, Values::Told)), "\n"),
-        CheckFormat::Yaml => output::line(&yaml(&as_file(spec, Values::Told)), ""),
+        CheckFormat::Json => output::line(&format!("{:#}", as_file(spec, EnvValues::Shown)), "\n"),
+        CheckFormat::Yaml => output::line(&yaml(&as_file(spec, EnvValues::Shown)), ""),
         CheckFormat::Table => {
-            let mut told = vec![
+            let mut rows = vec![
                 ("File", file.display().to_string()),
                 ("Name", spec.name().to_owned()),
                 ("Class", format!("{}, priority {}", spec.class, priority(spec))),
@@ -109,16 +111,16 @@ fn print(format: CheckFormat, file: &Path, spec: &JobSpec) -> Outcome<()> {
                     0 => String::new(),
                     most => format!(", at most {most} at a time"),
                 };
-                told.push(("Array", format!("{} jobs{most}", spec.array)));
+                rows.push(("Array", format!("{} jobs{most}", spec.array)));
             }
-            told.extend(asked(spec, Values::Told));
-            pairs(&told)
+            rows.extend(spec_rows(spec, EnvValues::Shown));
+            pairs(&rows)
         }
     }
 }
 
 /// Prints the site's response. Returns the exit code of a refusal.
-fn told(app: &App, format: CheckFormat, checked: &JobChecked) -> Outcome<Option<u8>> {
+fn print_response(app: &App, format: CheckFormat, checked: &JobChecked) -> Outcome<Option<u8>> {
     if let CheckFormat::Table = format {
         output::line("", "\n")?;
         let format = FormatArgs { format: Format::Table, no_headers: false };
@@ -130,9 +132,9 @@ fn told(app: &App, format: CheckFormat, checked: &JobChecked) -> Outcome<Option<
             note(&format!("{}: {}{change}", site.site, site.constraint));
         }
     }
-    for it in &checked.queue {
-        let change = if it.change.is_empty() { "" } else { &format!("; {}", it.change) };
-        note(&format!("queue: {}{change}", it.constraint));
+    for why in &checked.queue {
+        let change = if why.change.is_empty() { "" } else { &format!("; {}", why.change) };
+        note(&format!("queue: {}{change}", why.constraint));
     }
     let Some(fault) = &checked.refusal else { return Ok(None) };
     let failure = Failure::from(fault.clone());

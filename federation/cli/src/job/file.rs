@@ -16,8 +16,8 @@ use crate::output::{self, moment};
 
 /// Whether the values of environment variables are shown. They may be secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Values {
-    Told,
+pub(crate) enum EnvValues {
+    Shown,
     /// Replaced by null.
     Hidden,
 }
@@ -84,7 +84,7 @@ fn prune(value: &mut Value) {
 }
 
 /// The job file as a JSON tree. Every value that the job determines is written out.
-pub(crate) fn as_file(spec: &JobSpec, values: Values) -> Value {
+pub(crate) fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     let needs: &NodeRequirements = &spec.needs;
     let (within, by) = spec.deadline.map_or((None, None), |deadline| match deadline.by {
         Timestamp::ZERO => (Some(span(deadline.within)), None),
@@ -151,7 +151,7 @@ pub(crate) fn as_file(spec: &JobSpec, values: Values) -> Value {
 
 /// Like [`as_file`], for a file that may be edited. `tasksPerNode: 1` is omitted for a job with one
 /// GPU: it has no effect there, but would have one if the number of GPUs were raised.
-pub(crate) fn editable_file(spec: &JobSpec, values: Values) -> Value {
+pub(crate) fn editable_file(spec: &JobSpec, values: EnvValues) -> Value {
     let mut file = as_file(spec, values);
     if spec.tasks_per_node == 1 && spec.gpus_per_node.0 == 1 {
         file["spec"]["replicas"] = json!({ "nodes": spec.nodes });
@@ -160,8 +160,8 @@ pub(crate) fn editable_file(spec: &JobSpec, values: Values) -> Value {
 }
 
 /// The job file as YAML. If the values of the environment are hidden, a comment lists the names.
-pub(crate) fn job_file_text(spec: &JobSpec, values: Values) -> String {
-    if values == Values::Told || spec.env.is_empty() {
+pub(crate) fn job_file_text(spec: &JobSpec, values: EnvValues) -> String {
+    if values == EnvValues::Shown || spec.env.is_empty() {
         return yaml(&editable_file(spec, values));
     }
     let mut text =
@@ -174,12 +174,12 @@ pub(crate) fn job_file_text(spec: &JobSpec, values: Values) -> String {
     text + &yaml(&editable_file(&spec, values))
 }
 
-fn run(spec: &JobSpec, values: Values) -> Value {
+fn run(spec: &JobSpec, values: EnvValues) -> Value {
     // Written as a single string, a script with a `#!` line would be run by that interpreter.
     let script = script(spec).filter(|script| !names_other_interpreter(script));
     let command = script.map_or_else(|| json!(spec.command), |script| json!(script));
     let env = spec.env.iter().map(|(name, value)| {
-        let value = if values == Values::Told { json!(value) } else { Value::Null };
+        let value = if values == EnvValues::Shown { json!(value) } else { Value::Null };
         (name.clone(), value)
     });
     let mut run = Map::from_iter([("command".to_owned(), command)]);
@@ -327,7 +327,7 @@ mod tests {
     /// Checks the round trip. The printed file always has a priority, even if the original had none.
     fn again(spec: &JobSpec) {
         let spec = &JobSpec { is_priority_default: false, ..spec.clone() };
-        let tree = as_file(spec, Values::Told);
+        let tree = as_file(spec, EnvValues::Shown);
         for text in [yaml(&tree), tree.to_string()] {
             let found = read(&text, Format::Yaml, "again.yaml");
             assert_eq!(found.as_ref(), Ok(spec), "{text}");
@@ -405,7 +405,7 @@ mod tests {
         let text = "apiVersion: spillway/v1\nkind: Job\nmetadata: {name: a}\n\
                     spec: {run: {command: [x], env: {TOKEN: secret}}}";
         let spec = read(text, Format::Yaml, "a.yaml").unwrap();
-        let file = as_file(&spec, Values::Hidden);
+        let file = as_file(&spec, EnvValues::Hidden);
         assert_eq!(file["spec"]["run"]["env"], json!({ "TOKEN": null }));
         assert!(!file.to_string().contains("secret"));
     }

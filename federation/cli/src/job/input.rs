@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 use serde_json::{Value, json};
-use specs::fault::FaultCode;
 use specs::job::JobSpec;
 use specs::jobfile::{self, API_VERSION, Format, KIND};
 
@@ -66,9 +65,8 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
 
 /// The job that a job file, given as a tree, and the flags describe.
 pub(crate) fn from_tree(file: Value, flags: &JobFlags) -> Outcome<JobSpec> {
-    let file = serde_json::from_value(file).map_err(|error| {
-        Failure::new(FaultCode::Internal, format!("cannot describe the job: {error}"))
-    })?;
+    let file = serde_json::from_value(file)
+        .map_err(|error| Failure::internal(format!("cannot describe the job: {error}")))?;
     let spec = flags.convert(file).map_err(|error| flags.explain(error))?;
     with_environment(spec, flags)
 }

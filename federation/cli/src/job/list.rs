@@ -26,7 +26,7 @@ const TERMINAL_LIMIT: u32 = 500;
 
 /// Which jobs are listed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ListedStates {
+pub(crate) struct ListQuery {
     pub(crate) active_only: bool,
     pub(crate) archived: bool,
     pub(crate) filter: JobFilter,
@@ -54,18 +54,18 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
         return Err(failure.with_hint("repeat the flags of the command that printed it"));
     }
     let after = args.cursor.map(|cursor| cursor.position).unwrap_or_default();
-    let ask = ListedStates { active_only, archived: args.archived, filter, folded, limit, after };
+    let query = ListQuery { active_only, archived: args.archived, filter, folded, limit, after };
     if args.watch {
-        let watching = watch(&mut client, &ask, output);
+        let watching = watch(&mut client, &query, output);
         return match unless_interrupted(watching, String::new).await {
             // Ctrl-C is the normal way to stop watching.
             Err(Failure::Exit(_)) => Ok(()),
             outcome => outcome,
         };
     }
-    let views = read(&mut client, &ask).await?;
+    let views = read(&mut client, &query).await?;
     if output.format() == Format::Json {
-        let body = document(&mut client, &ask, &views).await?;
+        let body = document(&mut client, &query, &views).await?;
         output.as_of(client.close().await).document_as_of("JobList", body, Some(views.revision))?;
     } else {
         output.as_of(client.close().await).list(&views.jobs, Some(views.revision))?;
@@ -83,7 +83,7 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
             (false, false, false) => {}
         }
     }
-    if let Some(cursor) = cursor(&ask, &views) {
+    if let Some(cursor) = cursor(&query, &views) {
         let shown = views.jobs.len();
         note(&format!(
             "only the latest {shown} are shown; see --limit, or continue with --cursor {cursor}"
@@ -93,24 +93,24 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
 }
 
 /// The body of the JSON document. Its `cursor` is null if no more jobs follow.
-async fn document(client: &mut Client, ask: &ListedStates, views: &JobViews) -> Outcome<Value> {
+async fn document(client: &mut Client, query: &ListQuery, views: &JobViews) -> Outcome<Value> {
     let items: Vec<Value> = views.jobs.iter().map(Listed::json).collect();
-    let cursor = cursor(ask, views);
+    let cursor = cursor(query, views);
     let mut total = items.len() as u64;
-    if cursor.is_some() || !ask.after.0.is_empty() {
-        total = total.max(count(client, ask).await?);
+    if cursor.is_some() || !query.after.0.is_empty() {
+        total = total.max(count(client, query).await?);
     }
     Ok(json!({ "items": items, "total": total, "cursor": cursor }))
 }
 
-fn cursor(ask: &ListedStates, views: &JobViews) -> Option<String> {
-    views.cut.then(|| Cursor { archived: ask.archived, position: views.next.clone() }.to_string())
+fn cursor(query: &ListQuery, views: &JobViews) -> Option<String> {
+    views.cut.then(|| Cursor { archived: query.archived, position: views.next.clone() }.to_string())
 }
 
 /// The number of jobs on all pages. If the controller cannot count them, this reads them.
-async fn count(client: &mut Client, ask: &ListedStates) -> Outcome<u64> {
-    let all = ListedStates { limit: 0, after: Blob::default(), ..ask.clone() };
-    match client.read(Method::JobCount, &request(&all, 0, Blob::default())).await {
+async fn count(client: &mut Client, query: &ListQuery) -> Outcome<u64> {
+    let all = ListQuery { limit: 0, after: Blob::default(), ..query.clone() };
+    match client.read(Method::JobCount, &list_request(&all, 0, Blob::default())).await {
         Ok(JobCount { total: Some(total) }) => return Ok(total),
         Err(failure) if !is_unsupported(&failure) => return Err(failure),
         Ok(_) | Err(_) => {}
@@ -118,28 +118,28 @@ async fn count(client: &mut Client, ask: &ListedStates) -> Outcome<u64> {
     Ok(read(client, &all).await?.jobs.len() as u64)
 }
 
-fn request(ask: &ListedStates, limit: u32, after: Blob) -> JobList {
+fn list_request(query: &ListQuery, limit: u32, after: Blob) -> JobList {
     JobList {
-        active_only: ask.active_only,
+        active_only: query.active_only,
         limit,
-        archived: ask.archived,
+        archived: query.archived,
         page: OrDefault(Page { is_paged: true, after }),
-        filter: OrDefault(ask.filter.clone()),
-        folded: ask.folded,
+        filter: OrDefault(query.filter.clone()),
+        folded: query.folded,
     }
 }
 
 /// Reads a listing page by page, up to the limit. Jobs in the state are returned in the order of
 /// admission, archived jobs newest first.
-pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<JobViews> {
-    let mut after = ask.after.clone();
+pub(crate) async fn read(client: &mut Client, query: &ListQuery) -> Outcome<JobViews> {
+    let mut after = query.after.clone();
     let mut pages: Vec<Vec<JobView>> = Vec::new();
-    let mut left = ask.limit;
+    let mut left = query.limit;
     let mut revision = None;
     loop {
-        let question = request(ask, left, after.clone());
-        let mut views: JobViews = client.read(Method::JobList, &question).await?;
-        if ask.filter != JobFilter::default() && !views.is_filtered {
+        let request = list_request(query, left, after.clone());
+        let mut views: JobViews = client.read(Method::JobList, &request).await?;
+        if query.filter != JobFilter::default() && !views.is_filtered {
             let message = "the site's controllers are of an older release, which cannot filter";
             return Err(Failure::new(FaultCode::VersionMismatch, message)
                 .with_hint("leave out --state, --label, --account and --submitter"));
@@ -148,11 +148,11 @@ pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<Job
         left = left.saturating_sub(u32::try_from(views.jobs.len()).unwrap_or(u32::MAX));
         pages.push(std::mem::take(&mut views.jobs));
         let is_last = views.next.0.is_empty() || views.next == after;
-        if !is_last && (left > 0 || ask.limit == 0) {
+        if !is_last && (left > 0 || query.limit == 0) {
             after = views.next;
             continue;
         }
-        if !ask.archived {
+        if !query.archived {
             pages.reverse();
         }
         views.jobs = pages.into_iter().flatten().collect();
@@ -163,16 +163,16 @@ pub(crate) async fn read(client: &mut Client, ask: &ListedStates) -> Outcome<Job
 
 /// Prints the listing whenever it changes: in place on a terminal, otherwise as one line of JSON or
 /// as another table.
-async fn watch(client: &mut Client, ask: &ListedStates, output: Output) -> Outcome<()> {
+async fn watch(client: &mut Client, query: &ListQuery, output: Output) -> Outcome<()> {
     let mut last: Option<(Vec<JobView>, usize)> = None;
     let redraws = output.terminal().is_stdout && output.format() == Format::Table;
     loop {
-        let views = read(client, ask).await?;
+        let views = read(client, query).await?;
         let is_changed = last.as_ref().is_none_or(|(before, _)| *before != views.jobs);
         let now = client.env().clock.wall();
         match output.format() {
             Format::Json if is_changed => {
-                let mut body = document(client, ask, &views).await?;
+                let mut body = document(client, query, &views).await?;
                 body["revision"] = views.revision.0.into();
                 output.document_line("JobList", body)?;
             }

@@ -6,7 +6,7 @@ use specs::job::JobSpec;
 use specs::output_files::placeholders;
 use specs::wire::client::JobView;
 
-use super::file::{Values, editable_file};
+use super::file::{EnvValues, editable_file};
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::show::{self, Extent};
@@ -35,13 +35,13 @@ pub(crate) struct JobRerunArgs {
 pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     let begun = app.env().clock.now();
     let mut client = app.client()?;
-    let shown = show::read(&mut client, &args.text, Values::Told, Extent::All).await?;
+    let shown = show::read(&mut client, &args.text, EnvValues::Shown, Extent::All).await?;
     client.close().await;
     let original = shown.spec.as_ref();
     let mut spec = if args.job.is_empty() {
         original.clone()
     } else {
-        input::from_tree(editable_file(original, Values::Told), &args.job)?
+        input::from_tree(editable_file(original, EnvValues::Shown), &args.job)?
     };
     if args.no_after {
         spec.after.0.all.clear();

@@ -35,8 +35,8 @@ fn parse_limit(text: &str) -> Result<Millis, String> {
 
 pub(crate) async fn run(app: &App, args: SetArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let question = JobSet { text: args.job, time_limit: args.time_limit };
-    let done: JobsSet = client.change(Method::JobSet, &question).await?;
+    let request = JobSet { text: args.job, time_limit: args.time_limit };
+    let done: JobsSet = client.change(Method::JobSet, &request).await?;
     client.close().await;
     app.output(args.format).list(&done.jobs, None)?;
     note(&match args.time_limit {

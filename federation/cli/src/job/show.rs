@@ -14,8 +14,8 @@ use specs::wire::method::Method;
 
 use super::args::{JobShowArgs, ShowFormat};
 use super::cancel::{by_state, count};
-use super::file::{Values, as_file, job_file_text};
-use super::spec::{asked, gang};
+use super::file::{EnvValues, as_file, job_file_text};
+use super::spec::{gang, spec_rows};
 use super::status;
 use super::view::{cause_text, host_text, name, state_text};
 use crate::app::App;
@@ -26,12 +26,12 @@ use crate::options::{Format, FormatArgs};
 use crate::output::{self, Listed, Output, joined, moment, note, pairs};
 
 /// Maximum number of array elements in a table.
-const ELEMENTS_TOLD: u32 = 50;
+const ELEMENTS_LISTED_MAX: u32 = 50;
 
 /// The jobs that a text names; at least one.
 pub(crate) async fn select(client: &mut Client, text: &str) -> Outcome<Vec<JobView>> {
     let views: JobViews = pages::all(client, Method::JobShow, |page| lookup(text, page)).await?;
-    some(text, views).map(|views| views.jobs)
+    require_jobs(text, views).map(|views| views.jobs)
 }
 
 fn lookup(text: &str, page: Page) -> JobLookup {
@@ -39,7 +39,7 @@ fn lookup(text: &str, page: Page) -> JobLookup {
     JobLookup { text: text.to_owned(), page, limit: 0, spec: false, values: false }
 }
 
-fn some(text: &str, views: JobViews) -> Outcome<JobViews> {
+fn require_jobs(text: &str, views: JobViews) -> Outcome<JobViews> {
     if views.jobs.is_empty() {
         let failure = Failure::new(FaultCode::NotFound, format!("there is no job `{text}`"));
         return Err(failure.with_hint("see `federation job ls --all`"));
@@ -51,7 +51,7 @@ fn some(text: &str, views: JobViews) -> Outcome<JobViews> {
 pub(super) struct ShownJobs {
     pub(super) views: JobViews,
     pub(super) spec: Arc<JobSpec>,
-    values: Values,
+    values: EnvValues,
 }
 
 /// How many elements of an array to read.
@@ -63,7 +63,7 @@ pub(super) enum Extent {
 
 pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let values = if args.env { Values::Told } else { Values::Hidden };
+    let values = if args.env { EnvValues::Shown } else { EnvValues::Hidden };
     let (format, extent) = match args.format {
         ShowFormat::Table | ShowFormat::Yaml => (Format::Table, Extent::First),
         ShowFormat::Json => (Format::Json, Extent::All),
@@ -105,19 +105,21 @@ pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
 pub(super) async fn read(
     client: &mut Client,
     text: &str,
-    values: Values,
+    values: EnvValues,
     extent: Extent,
 ) -> Outcome<ShownJobs> {
     let views: JobViews = match extent {
         Extent::First => {
             let request = with_spec(text, Page { is_paged: true, ..Page::default() }, values);
-            client.read(Method::JobShow, &JobLookup { limit: ELEMENTS_TOLD, ..request }).await?
+            client
+                .read(Method::JobShow, &JobLookup { limit: ELEMENTS_LISTED_MAX, ..request })
+                .await?
         }
         Extent::All => {
             pages::all(client, Method::JobShow, |page| with_spec(text, page, values)).await?
         }
     };
-    let mut views = some(text, views)?;
+    let mut views = require_jobs(text, views)?;
     // A controller of an older release sends the whole spec with each job, and no counts.
     if views.states.is_empty() {
         views.states = count(&views.jobs);
@@ -126,9 +128,9 @@ pub(super) async fn read(
     Ok(ShownJobs { views, spec, values })
 }
 
-fn with_spec(text: &str, page: Page, values: Values) -> JobLookup {
+fn with_spec(text: &str, page: Page, values: EnvValues) -> JobLookup {
     let spec = page.after == Blob::default();
-    JobLookup { spec, values: values == Values::Told, ..lookup(text, page) }
+    JobLookup { spec, values: values == EnvValues::Shown, ..lookup(text, page) }
 }
 
 impl ShownJobs {
@@ -161,7 +163,7 @@ fn print_one(output: Output, shown: &ShownJobs, job: &JobView) -> Outcome<()> {
         body["spec"] = shown.spec_json();
         return output.document_as_of(JobView::KIND, body, revision);
     }
-    output.one(job, revision, || [details(job), asked(&shown.spec, shown.values)].concat())?;
+    output.one(job, revision, || [details(job), spec_rows(&shown.spec, shown.values)].concat())?;
     if output.format() == Format::Table && !job.attempts.is_empty() {
         output::line("", "\n")?;
         output.list(&job.attempts, None)?;
@@ -185,7 +187,7 @@ fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
         Format::Table => {
             let all = shown.count();
             if let Some(first) = views.jobs.first() {
-                let mut told = vec![
+                let mut rows = vec![
                     ("Name", spec.name().to_owned()),
                     ("Array", format!("{all} jobs: {}", by_state(&views.states))),
                     ("Class", format!("{}, priority {}", spec.class, spec.priority)),
@@ -194,8 +196,8 @@ fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
                     ("Submitter", first.submitter.clone()),
                     ("Submitted", moment(first.submitted_at)),
                 ];
-                told.extend(asked(spec, *values));
-                pairs(&told)?;
+                rows.extend(spec_rows(spec, *values));
+                pairs(&rows)?;
                 output::line("", "\n")?;
             }
             output.list(&views.jobs, revision)?;
@@ -208,7 +210,7 @@ fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
     }
 }
 
-fn spec_json(spec: &JobSpec, values: Values) -> Value {
+fn spec_json(spec: &JobSpec, values: EnvValues) -> Value {
     let mut json = as_file(spec, values)["spec"].take();
     // Clients read this key also of jobs whose file leaves it out.
     json["replicas"]["tasksPerNode"] = spec.tasks_per_node.into();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use super::file::{Values, mebibytes, own_attributes, retry_causes, script, span};
+use super::file::{EnvValues, mebibytes, own_attributes, retry_causes, script, span};
 use super::script::Script;
 use crate::output::{joined, moment};
 
@@ -27,7 +27,7 @@ pub(crate) fn gang(spec: &JobSpec) -> String {
 }
 
 /// Command, environment, limits and placement.
-pub(crate) fn asked(spec: &JobSpec, values: Values) -> Vec<(&'static str, String)> {
+pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str, String)> {
     let needs = &spec.needs;
     let time_limit = match spec.time_limit {
         Millis::ZERO => "none".to_owned(),
@@ -133,10 +133,10 @@ fn command(spec: &JobSpec) -> String {
     if left == 0 { shown.to_owned() } else { format!("{shown}\n… {left} bytes more (-o json)") }
 }
 
-fn environment(spec: &JobSpec, values: Values) -> String {
+fn environment(spec: &JobSpec, values: EnvValues) -> String {
     match values {
-        Values::Told => assignments(&spec.env).join("\n"),
-        Values::Hidden => {
+        EnvValues::Shown => assignments(&spec.env).join("\n"),
+        EnvValues::Hidden => {
             let shown: Vec<&str> = spec.env.keys().take(NAMES_MAX).map(String::as_str).collect();
             let more = spec.env.len() - shown.len();
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -46,12 +46,12 @@ pub(crate) async fn run(app: &App, args: JobStateArgs) -> Outcome<()> {
     if args.watch {
         let begun = app.env().clock.now();
         let resume = "federation job state --watch JOB...";
-        return wait::in_time(app, begun, resume, watch(app, &args)).await;
+        return wait::with_deadline(app, begun, resume, watch(app, &args)).await;
     }
     let mut client = app.client()?;
     let matches = match app.timeout() {
         Some(_) => status::read(&mut client, &args.jobs).await?,
-        None => read_patiently(&mut client, &args.jobs).await?,
+        None => read_with_retries(&mut client, &args.jobs).await?,
     };
     client.close().await;
     let (rows, unresolved) = split(&args.jobs, matches);
@@ -68,9 +68,10 @@ pub(crate) async fn run(app: &App, args: JobStateArgs) -> Outcome<()> {
 }
 
 async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
-    let mut client = app.patient_client()?;
+    let mut client = app.client_for_waiting()?;
     let output = app.output(args.format);
-    let (mut rows, unresolved) = split(&args.jobs, read_patiently(&mut client, &args.jobs).await?);
+    let (mut rows, unresolved) =
+        split(&args.jobs, read_with_retries(&mut client, &args.jobs).await?);
     print_header(args.format)?;
     print_lines(output, &rows)?;
     let faults = unresolved.into_iter().map(|it| it.fault).collect();
@@ -84,7 +85,7 @@ async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
         client.env().sleep(WATCH_INTERVAL).await;
         // By id, since a name can come to mean another job.
         let ids: Vec<String> = rows.iter().map(|row| row.status.id.to_string()).collect();
-        let matches = read_patiently(&mut client, &ids).await?;
+        let matches = read_with_retries(&mut client, &ids).await?;
         let mut current = Vec::new();
         for (before, JobMatch { jobs, fault }) in rows.into_iter().zip(matches) {
             outcome = outcome.and(status::report(Vec::from_iter(fault), app.terminal()));
@@ -99,8 +100,8 @@ async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
     }
 }
 
-async fn read_patiently(client: &mut Client, texts: &[String]) -> Outcome<Vec<JobMatch>> {
-    wait::patiently(client, async |client| status::read(client, texts).await).await
+async fn read_with_retries(client: &mut Client, texts: &[String]) -> Outcome<Vec<JobMatch>> {
+    wait::with_retries(client, async |client| status::read(client, texts).await).await
 }
 
 fn split(queries: &[String], matches: Vec<JobMatch>) -> (Vec<Row<'_>>, Vec<Unresolved<'_>>) {

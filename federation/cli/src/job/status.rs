@@ -7,7 +7,7 @@ use specs::id::JobId;
 use specs::wire::listing::{JobMatch, JobStatus, JobStatusQuery, JobStatuses};
 use specs::wire::method::Method;
 
-use super::list::{self, ListedStates};
+use super::list::{self, ListQuery};
 use super::show;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -34,7 +34,7 @@ pub(super) async fn read(client: &mut Client, texts: &[String]) -> Outcome<Vec<J
             answer => answer?,
         };
         if answer.matches.is_empty() {
-            return Err(Failure::new(FaultCode::Internal, "the answer names no job"));
+            return Err(Failure::internal("the answer names no job"));
         }
         matches.extend(answer.matches);
     }
@@ -75,7 +75,7 @@ pub(super) fn report(faults: Vec<Fault>, terminal: Terminal) -> Outcome<()> {
 async fn read_from_listing(client: &mut Client, texts: &[String]) -> Outcome<Vec<JobMatch>> {
     let mut listed = BTreeMap::new();
     if texts.len() > SINGLE_LOOKUPS_MAX {
-        let views = list::read(client, &ListedStates::default()).await?;
+        let views = list::read(client, &ListQuery::default()).await?;
         listed.extend(views.jobs.iter().map(|job| (job.id, JobStatus::from(job))));
     }
     let mut matches = Vec::with_capacity(texts.len());

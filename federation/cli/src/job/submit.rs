@@ -55,7 +55,7 @@ pub(crate) async fn submit(
         submit_many(&mut client, args, inputs, output).await?
     };
     let Some(&first) = ids.first() else {
-        return Err(Failure::new(FaultCode::Internal, "the answer names no job"));
+        return Err(Failure::internal("the answer names no job"));
     };
     if args.follow {
         note(&format!("submitted {first}"));
@@ -72,9 +72,9 @@ pub(crate) async fn submit(
     let resume = format!("federation job wait {first}");
     let work = async {
         let all = wait::all_ended(&mut client, &ids).await;
-        all.map_err(|failure| wait::not_the_jobs(app, failure, &resume))
+        all.map_err(|failure| wait::abort(app, failure, &resume))
     };
-    let ends = wait::in_time(app, begun, &resume, work).await?;
+    let ends = wait::with_deadline(app, begun, &resume, work).await?;
     let output = output.at(client.env().clock.wall());
     client.close().await;
     wait::conclude(output, &ends)
@@ -109,8 +109,8 @@ async fn check_site_version(client: &mut Client, inputs: &[Input]) -> Outcome<()
     if inputs.iter().all(|input| input.spec.since() < needed) {
         return Ok(());
     }
-    let question = VersionList { site_only: true };
-    let status: UpgradeStatus = client.poll(Method::UpgradeStatus, &question, Millis::ZERO).await?;
+    let request = VersionList { site_only: true };
+    let status: UpgradeStatus = client.poll(Method::UpgradeStatus, &request, Millis::ZERO).await?;
     if status.version >= needed {
         return Ok(());
     }
@@ -130,10 +130,10 @@ async fn submit_one(
 ) -> Outcome<Vec<JobId>> {
     let request = match &args.request_id {
         Some(request) => request.clone(),
-        None => fresh_request(client)?,
+        None => new_request_id(client)?,
     };
-    let question = JobSubmit { request: request.clone(), spec: Arc::new(spec) };
-    let answer = client.change(Method::JobSubmit, &question).await;
+    let submission = JobSubmit { request: request.clone(), spec: Arc::new(spec) };
+    let answer = client.change(Method::JobSubmit, &submission).await;
     let done: JobSubmitted = answer.map_err(|failure| repeatable(failure, &request))?;
     if !done.remark.is_empty() {
         note(&format!("note: {}", done.remark));
@@ -156,34 +156,34 @@ async fn submit_many(
     let mut requests = Vec::new();
     for Input { file, spec } in inputs {
         files.push(file);
-        requests.push(JobSubmit { request: fresh_request(client)?, spec: Arc::new(spec) });
+        requests.push(JobSubmit { request: new_request_id(client)?, spec: Arc::new(spec) });
     }
     let outcomes = if requests.iter().all(|it| it.spec.after.all.is_empty()) {
         client.submit_many(&requests).await
     } else {
         graph::submit_in_order(client, &requests).await
     };
-    let of_each: Vec<_> = outcomes
+    let results: Vec<_> = outcomes
         .into_iter()
         .zip(requests)
-        .map(|(outcome, asked)| {
-            let outcome = outcome.map_err(|failure| repeatable(failure, &asked.request));
-            (asked.request, outcome)
+        .map(|(outcome, submit)| {
+            let outcome = outcome.map_err(|failure| repeatable(failure, &submit.request));
+            (submit.request, outcome)
         })
         .collect();
-    if !args.wait || of_each.iter().any(|(_, outcome)| outcome.is_err()) {
-        print_all(output, &files, &of_each)?;
+    if !args.wait || results.iter().any(|(_, outcome)| outcome.is_err()) {
+        print_all(output, &files, &results)?;
     }
-    let all = of_each.into_iter().map(|(_, outcome)| outcome.map(|done| done.jobs));
+    let all = results.into_iter().map(|(_, outcome)| outcome.map(|done| done.jobs));
     Ok(all.collect::<Outcome<Vec<_>>>()?.concat())
 }
 
 /// A unique request id. It begins with the time, so that recent requests are adjacent in the site's
 /// deduplication table.
-fn fresh_request(client: &Client) -> Outcome<RequestId> {
+fn new_request_id(client: &Client) -> Outcome<RequestId> {
     let env = client.env();
     let text = format!("cli-{:012x}{:016x}", env.clock.wall().0, env.random_u64());
-    RequestId::new(&text).map_err(|error| Failure::new(FaultCode::Internal, error.to_string()))
+    RequestId::new(&text).map_err(|error| Failure::internal(error.to_string()))
 }
 
 /// The error for a job that was admitted, but whose id could not be printed.
@@ -207,7 +207,7 @@ fn repeatable(failure: Failure, request: &RequestId) -> Failure {
     }
 }
 
-fn facts(request: &RequestId, done: &JobSubmitted) -> Value {
+fn submitted_json(request: &RequestId, done: &JobSubmitted) -> Value {
     json!({
         "jobs": texts(&done.jobs),
         "request": request.as_str(),
@@ -218,7 +218,7 @@ fn facts(request: &RequestId, done: &JobSubmitted) -> Value {
 
 fn print_submitted(output: Output, request: &RequestId, done: &JobSubmitted) -> Outcome<()> {
     match output.format() {
-        Format::Json => output.document("JobSubmitted", facts(request, done)),
+        Format::Json => output.document("JobSubmitted", submitted_json(request, done)),
         Format::Table | Format::Name => {
             let lines: String = done.jobs.iter().map(|id| format!("{id}\n")).collect();
             output::line(&lines, "")?;
@@ -237,16 +237,16 @@ fn print_submitted(output: Output, request: &RequestId, done: &JobSubmitted) -> 
 fn print_all(
     output: Output,
     files: &[PathBuf],
-    of_each: &[(RequestId, Outcome<JobSubmitted>)],
+    results: &[(RequestId, Outcome<JobSubmitted>)],
 ) -> Outcome<()> {
     let mut lines = String::new();
     let mut items = Vec::new();
-    for (file, (request, outcome)) in files.iter().zip(of_each) {
+    for (file, (request, outcome)) in files.iter().zip(results) {
         let file = file.to_string_lossy();
         match outcome {
             Ok(done) => {
                 lines.extend(done.jobs.iter().map(|id| format!("{id}\n")));
-                let mut item = facts(request, done);
+                let mut item = submitted_json(request, done);
                 item["file"] = json!(file);
                 items.push(item);
             }

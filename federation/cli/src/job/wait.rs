@@ -8,7 +8,7 @@ use specs::wire::method::Method;
 
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
-use crate::error::{EXIT_NOT_THE_JOB, EXIT_WAITED_ENOUGH, Failure, Outcome};
+use crate::error::{EXIT_NOT_THE_JOB, EXIT_TIMED_OUT, Failure, Outcome};
 use crate::job::show::{details, select};
 use crate::job::view::{self, state_word};
 use crate::output::{self, Output, note};
@@ -20,15 +20,15 @@ const SILENCE_MAX: Millis = Millis(3_600_000);
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let begun = app.env().clock.now();
-    let mut client = app.patient_client()?;
+    let mut client = app.client_for_waiting()?;
     let resume = format!("federation job wait {text}");
     let work = async {
         let found = find(&mut client, text).await.map_err(|failure| no_job(app, &failure))?;
         let ids: Vec<JobId> = found.iter().map(|job| job.id).collect();
         let all = all_ended(&mut client, &ids).await;
-        all.map_err(|failure| not_the_jobs(app, failure, &resume))
+        all.map_err(|failure| abort(app, failure, &resume))
     };
-    let ends = in_time(app, begun, &resume, work).await?;
+    let ends = with_deadline(app, begun, &resume, work).await?;
     let output = output.at(client.env().clock.wall());
     client.close().await;
     conclude(output, &ends)
@@ -36,7 +36,7 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
 
 /// Runs a wait until it completes, until Ctrl-C, or until `--timeout` has passed since `begun`.
 /// `resume` is the command that resumes the wait.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_deadline<T>(
     app: &App,
     begun: Instant,
     resume: &str,
@@ -48,7 +48,7 @@ pub(crate) async fn in_time<T>(
     let Some(span) = app.timeout() else { return work.await };
     let left = begun.after(span).since(app.env().clock.now());
     app.env().timeout(left, work).await.unwrap_or_else(|_| {
-        let code = EXIT_WAITED_ENOUGH;
+        let code = EXIT_TIMED_OUT;
         note(&format!(
             "the job has not ended in {}: exit code {code} is not its own",
             output::span(span)
@@ -60,13 +60,13 @@ pub(crate) async fn in_time<T>(
 
 /// Aborts the wait for an existing job. Prints the reason, and that the exit code is not the job's.
 /// `resume` is the command that resumes the wait.
-pub(crate) fn not_the_jobs(app: &App, failure: Failure, resume: &str) -> Failure {
+pub(crate) fn abort(app: &App, failure: Failure, resume: &str) -> Failure {
     match failure {
         Failure::Exit(_) | Failure::Closed => failure,
         Failure::Fault { .. } | Failure::JobFile(_) => {
             let hint = format!("the job is not affected; go on with: {resume}");
             output::failure(&failure.with_hint(hint), app.terminal());
-            not_its_own("how the job ends is not known here");
+            note_foreign_exit_code("how the job ends is not known here");
             Failure::Exit(EXIT_NOT_THE_JOB)
         }
     }
@@ -80,23 +80,23 @@ pub(crate) fn no_job(app: &App, failure: &Failure) -> Failure {
     Failure::Exit(code)
 }
 
-fn not_its_own(why: &str) {
+fn note_foreign_exit_code(why: &str) {
     note(&format!("{why}; exit code {EXIT_NOT_THE_JOB} is not the job's own"));
 }
 
 /// Retries until a response or a final fault, for up to [`SILENCE_MAX`]. A job survives an outage of
 /// its controllers, and so should a wait for it. Prints a note if the outage lasts.
-pub(crate) async fn patiently<T>(
+pub(crate) async fn with_retries<T>(
     client: &mut Client,
-    mut ask: impl AsyncFnMut(&mut Client) -> Outcome<T>,
+    mut send: impl AsyncFnMut(&mut Client) -> Outcome<T>,
 ) -> Outcome<T> {
     let begun = client.env().clock.now();
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
-        let failure = match ask(client).await {
+        let failure = match send(client).await {
             Err(failure) if failure.code().is_some_and(FaultCode::is_retryable) => failure,
             outcome => {
-                if is_told && outcome.is_ok() {
+                if is_reported && outcome.is_ok() {
                     note(&format!("{} answers again", client.site()));
                 }
                 return outcome;
@@ -105,16 +105,16 @@ pub(crate) async fn patiently<T>(
         if client.env().clock.now().since(begun) >= SILENCE_MAX {
             return Err(failure);
         }
-        if !is_told {
+        if !is_reported {
             note(&format!("{}; still trying", failure.message()));
-            is_told = true;
+            is_reported = true;
         }
     }
 }
 
 /// The jobs that a text names; at least one.
 pub(crate) async fn find(client: &mut Client, text: &str) -> Outcome<Vec<JobView>> {
-    patiently(client, async |client| select(client, text).await).await
+    with_retries(client, async |client| select(client, text).await).await
 }
 
 /// Waits for each job in turn.
@@ -131,8 +131,8 @@ pub(crate) async fn all_ended(client: &mut Client, ids: &[JobId]) -> Outcome<Vec
 }
 
 pub(crate) async fn current(client: &mut Client, id: JobId) -> Outcome<JobView> {
-    let question = JobWait { job: id, state: None, wait: Millis::ZERO, epoch: Epoch(0) };
-    patiently(client, async |client| client.poll(Method::JobWait, &question, Millis::ZERO).await)
+    let request = JobWait { job: id, state: None, wait: Millis::ZERO, epoch: Epoch(0) };
+    with_retries(client, async |client| client.poll(Method::JobWait, &request, Millis::ZERO).await)
         .await
 }
 
@@ -142,8 +142,8 @@ pub(crate) async fn changed(
     known: &JobView,
     wait: Millis,
 ) -> Outcome<JobView> {
-    let question = JobWait { job: known.id, state: Some(known.state), wait, epoch: known.epoch };
-    patiently(client, async |client| client.poll(Method::JobWait, &question, wait).await).await
+    let request = JobWait { job: known.id, state: Some(known.state), wait, epoch: known.epoch };
+    with_retries(client, async |client| client.poll(Method::JobWait, &request, wait).await).await
 }
 
 /// Prints how the jobs ended, and exits with the code of the first that failed.
@@ -152,7 +152,7 @@ pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
         [job] => output.one(job, None, || details(job))?,
         jobs => output.list(jobs, None)?,
     }
-    let codes: Vec<u8> = ends.iter().map(verdict).collect();
+    let codes: Vec<u8> = ends.iter().map(exit_code_of).collect();
     match codes.into_iter().find(|code| *code != 0) {
         None => Ok(()),
         Some(code) => Err(Failure::Exit(code)),
@@ -161,25 +161,29 @@ pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
 
 /// The exit code for a job that has ended. Prints on stderr why the job failed, and whether the code
 /// is not the job's own.
-pub(crate) fn verdict(job: &JobView) -> u8 {
+pub(crate) fn exit_code_of(job: &JobView) -> u8 {
     let name = view::name(job);
     let because = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
     match (job.state, job.exit_code) {
         (JobState::Finished, Some(code)) => {
-            for line in end_in_words(job, code) {
+            for line in describe_exit(job, code) {
                 note(&line);
             }
             // Truncated to eight bits, as a shell would see it.
             return u8::try_from(code & 0xff).unwrap_or(u8::MAX);
         }
         (JobState::Cancelled, _) if state_word(job) == "timeout" => {
-            not_its_own(&format!("{name} reached its time limit{because}"));
+            note_foreign_exit_code(&format!("{name} reached its time limit{because}"));
         }
-        (JobState::Cancelled, _) => not_its_own(&format!("{name} was cancelled{because}")),
+        (JobState::Cancelled, _) => {
+            note_foreign_exit_code(&format!("{name} was cancelled{because}"))
+        }
         (JobState::Lost, _) => {
-            not_its_own(&format!("{name} was lost, and how it ended is unknown{because}"));
+            note_foreign_exit_code(&format!(
+                "{name} was lost, and how it ended is unknown{because}"
+            ));
         }
-        (JobState::Refused, _) => not_its_own(&format!("{name} was refused{because}")),
+        (JobState::Refused, _) => note_foreign_exit_code(&format!("{name} was refused{because}")),
         (
             JobState::Finished
             | JobState::Queued
@@ -187,13 +191,16 @@ pub(crate) fn verdict(job: &JobView) -> u8 {
             | JobState::Running
             | JobState::Stopping,
             _,
-        ) => not_its_own(&format!("{name} is {}, and its exit code is not known", job.state)),
+        ) => note_foreign_exit_code(&format!(
+            "{name} is {}, and its exit code is not known",
+            job.state
+        )),
     }
     EXIT_NOT_THE_JOB
 }
 
 /// Describes how a job exited, and which task exited first. Empty if there is nothing to report.
-fn end_in_words(job: &JobView, code: i32) -> Vec<String> {
+fn describe_exit(job: &JobView, code: i32) -> Vec<String> {
     let name = view::name(job);
     let last = job.attempts.iter().rfind(|attempt| attempt.epoch == job.epoch);
     let last = last.or(job.attempts.last());

@@ -13,8 +13,8 @@ use crate::output::{Item, Listed, Output, raw_note};
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
-    let question = JobSelector { text: text.to_owned() };
-    let answer: JobWhy = client.read(Method::JobWhy, &question).await?;
+    let request = JobSelector { text: text.to_owned() };
+    let answer: JobWhy = client.read(Method::JobWhy, &request).await?;
     client.close().await;
     let job = &answer.job;
     match output.format() {

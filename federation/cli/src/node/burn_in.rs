@@ -22,8 +22,8 @@ pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
     match command {
         BurnInCommand::Start { node, tier, gpu } => {
             let mut client = app.client()?;
-            let question = BurnInStart { node: node.clone(), index: gpu, tier };
-            let Empty {} = client.change(Method::BurnInStart, &question).await?;
+            let request = BurnInStart { node: node.clone(), index: gpu, tier };
+            let Empty {} = client.change(Method::BurnInStart, &request).await?;
             client.close().await;
             let target = gpu.map_or_else(|| node.to_string(), |gpu| format!("{node}/{gpu}"));
             note(&format!(
@@ -37,14 +37,14 @@ pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
 }
 
 /// A GPU in the burn-in report.
-struct Burnt(GpuView);
+struct BurnInRow(GpuView);
 
 async fn report(app: &App, node: &NodeId, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
     let filter = GpuList { node: Some(node.clone()), ..GpuList::default() };
     let views = pages::gpus(&mut client, filter).await?;
     let stale = client.close().await;
-    let gpus: Vec<Burnt> = views.gpus.into_iter().map(Burnt).collect();
+    let gpus: Vec<BurnInRow> = views.gpus.into_iter().map(BurnInRow).collect();
     if gpus.is_empty() {
         let message = format!("there is no node `{node}`, or its agent has named no GPU");
         let failure = Failure::new(FaultCode::NotFound, message);
@@ -53,38 +53,39 @@ async fn report(app: &App, node: &NodeId, format: FormatArgs) -> Outcome<()> {
     app.output(format).as_of(stale).list(&gpus, Some(views.revision))
 }
 
-fn make_json(it: &ComparisonGroup) -> Value {
+fn make_json(group: &ComparisonGroup) -> Value {
     json!({
-        "product": it.product,
-        "vbios": it.vbios,
-        "driver": it.driver,
-        "power_limit_milliwatts": it.power_limit_milliwatts,
-        "kernels": it.kernels.0.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
+        "product": group.product,
+        "vbios": group.vbios,
+        "driver": group.driver,
+        "power_limit_milliwatts": group.power_limit_milliwatts,
+        "kernels": group.kernels.0.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
     })
 }
 
 /// A digest as a hex string: JSON numbers cannot hold 64 bits.
-fn digest(it: u64) -> String {
-    format!("{it:016x}")
+fn digest(value: u64) -> String {
+    format!("{value:016x}")
 }
 
-fn digests_json(it: &Digests) -> Value {
-    let by_kernel = it.by_kernel.iter().map(|(kernel, it)| (kernel.clone(), digest(*it).into()));
-    json!({ "recipe": it.recipe, "by_kernel": by_kernel.collect::<serde_json::Map<_, _>>() })
+fn digests_json(digests: &Digests) -> Value {
+    let by_kernel =
+        digests.by_kernel.iter().map(|(kernel, value)| (kernel.clone(), digest(*value).into()));
+    json!({ "recipe": digests.recipe, "by_kernel": by_kernel.collect::<serde_json::Map<_, _>>() })
 }
 
-pub(crate) fn result_json(it: &BurnInResult) -> Value {
+pub(crate) fn result_json(result: &BurnInResult) -> Value {
     json!({
-        "number": it.number.0,
-        "tier": it.tier.as_str(),
-        "verdict": it.end.as_str(),
-        "why": it.why,
-        "ended_at": output::moment_ms(it.ended_at),
-        "took_ms": it.took.0,
-        "numbers": it.numbers,
-        "make": it.make.as_ref().map(make_json),
-        "capped": it.capped,
-        "digests": it.digests.as_ref().map(digests_json),
+        "number": result.number.0,
+        "tier": result.tier.as_str(),
+        "verdict": result.end.as_str(),
+        "why": result.why,
+        "ended_at": output::moment_ms(result.ended_at),
+        "took_ms": result.took.0,
+        "numbers": result.numbers,
+        "make": result.make.as_ref().map(make_json),
+        "capped": result.capped,
+        "digests": result.digests.as_ref().map(digests_json),
     })
 }
 
@@ -105,14 +106,14 @@ pub(crate) fn differs(view: &GpuView) -> Option<String> {
 /// The remark on a GPU that is faulty but still in service, or that differs from its comparison
 /// group without a clear culprit.
 pub(crate) fn at_fault(view: &GpuView) -> Option<String> {
-    if let Some(it) = view.differs.first() {
-        return Some(match it.lag {
-            OutlierSeverity::Fault => format!("differs from its fleet, and in service: {it}"),
-            OutlierSeverity::Warning => format!("differs from others of its make: {it}"),
+    if let Some(outlier) = view.differs.first() {
+        return Some(match outlier.lag {
+            OutlierSeverity::Fault => format!("differs from its fleet, and in service: {outlier}"),
+            OutlierSeverity::Warning => format!("differs from others of its make: {outlier}"),
         });
     }
-    let gravest = view.behind.first().filter(|it| it.lag == OutlierSeverity::Fault)?;
-    Some(format!("behind its fleet, and in service: {gravest}"))
+    let worst = view.behind.first().filter(|outlier| outlier.lag == OutlierSeverity::Fault)?;
+    Some(format!("behind its fleet, and in service: {worst}"))
 }
 
 pub(crate) fn mismatch_json(mismatch: &DigestMismatch) -> Value {
@@ -138,30 +139,30 @@ pub(crate) fn slow_metric_json(metric: &SlowMetric) -> Value {
     })
 }
 
-impl Listed for Burnt {
+impl Listed for BurnInRow {
     const KIND: &'static str = "BurnIn";
     const HEADERS: &'static [&'static str] =
         &["GPU", "STATE", "WANTED", "PERMITTED", "LAST", "VERDICT", "ENDED", "TOOK", "WHY"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
-        let it = &self.0;
+        let view = &self.0;
         let last = self.0.last.as_ref();
         let mood = last.map_or(Mood::Busy, |last| match last.end {
             BurnInEnd::Passed => Mood::Good,
             BurnInEnd::Fault => Mood::Bad,
             BurnInEnd::Unknown | BurnInEnd::Interrupted => Mood::Busy,
         });
-        let said = last.map(|last| last.why.clone()).filter(|why| !why.is_empty());
-        let compared = differs(it).or_else(|| behind(it));
+        let remark = last.map(|last| last.why.clone()).filter(|why| !why.is_empty());
+        let compared = differs(view).or_else(|| behind(view));
         // After a pass, the burn-in's own remark is only a warning.
         let has_passed = last.is_some_and(|last| last.end == BurnInEnd::Passed);
-        let why = if has_passed { compared.or(said) } else { said.or(compared) };
-        let why = why.unwrap_or_else(|| it.why.clone());
+        let why = if has_passed { compared.or(remark) } else { remark.or(compared) };
+        let why = why.unwrap_or_else(|| view.why.clone());
         vec![
-            Item::of(it.index),
-            Item::of(state(it)),
-            Item::maybe(it.wanted),
-            Item::maybe(it.permitted),
+            Item::of(view.index),
+            Item::of(state(view)),
+            Item::maybe(view.wanted),
+            Item::maybe(view.permitted),
             Item::maybe(last.map(|last| last.tier)),
             Item::with(mood, last.map_or_else(|| "-".to_owned(), |last| last.end.to_string())),
             Item::maybe(last.map(|last| output::age(last.ended_at, now))),
@@ -175,18 +176,18 @@ impl Listed for Burnt {
     }
 
     fn json(&self) -> Value {
-        let it = &self.0;
+        let view = &self.0;
         json!({
-            "node": it.node.as_str(),
-            "index": it.index.0,
-            "uuid": it.uuid,
-            "state": it.state.map(specs::gpu::GpuState::as_str),
-            "why": it.why,
-            "wanted": it.wanted.map(BurnInTier::as_str),
-            "permitted": it.permitted.map(BurnInTier::as_str),
-            "last": it.last.as_ref().map(result_json),
-            "behind": it.behind.iter().map(slow_metric_json).collect::<Value>(),
-            "differs": it.differs.iter().map(mismatch_json).collect::<Value>(),
+            "node": view.node.as_str(),
+            "index": view.index.0,
+            "uuid": view.uuid,
+            "state": view.state.map(specs::gpu::GpuState::as_str),
+            "why": view.why,
+            "wanted": view.wanted.map(BurnInTier::as_str),
+            "permitted": view.permitted.map(BurnInTier::as_str),
+            "last": view.last.as_ref().map(result_json),
+            "behind": view.behind.iter().map(slow_metric_json).collect::<Value>(),
+            "differs": view.differs.iter().map(mismatch_json).collect::<Value>(),
         })
     }
 }
@@ -220,15 +221,15 @@ struct Limits(HealthLimitsView);
 
 impl Limits {
     fn details(&self) -> Vec<(&'static str, String)> {
-        let Self(it) = self;
+        let Self(view) = self;
         vec![
-            ("GPUs", it.gpus.to_string()),
-            ("Retests at once", self.usage(it.retests, &it.limits.retests)),
-            ("Admissions at once", self.usage(it.admissions, &it.limits.admissions)),
-            ("Quarantined of a class", bound_text(&it.limits.quarantined)),
-            ("Quarantines in 10 min", it.limits.quarantines.to_string()),
-            ("Bad, jobs run on", it.spared.to_string()),
-            ("Outliers", outliers(&it.limits).into()),
+            ("GPUs", view.gpus.to_string()),
+            ("Retests at once", self.usage(view.retests, &view.limits.retests)),
+            ("Admissions at once", self.usage(view.admissions, &view.limits.admissions)),
+            ("Quarantined of a class", bound_text(&view.limits.quarantined)),
+            ("Quarantines in 10 min", view.limits.quarantines.to_string()),
+            ("Bad, jobs run on", view.spared.to_string()),
+            ("Outliers", outliers(&view.limits).into()),
         ]
     }
 
@@ -262,17 +263,17 @@ impl Listed for Limits {
     }
 
     fn json(&self) -> Value {
-        let Self(it) = self;
+        let Self(view) = self;
         json!({
-            "gpus": it.gpus.0,
-            "retests": bound_text(&it.limits.retests),
-            "retests_permitted": it.retests,
-            "admissions": bound_text(&it.limits.admissions),
-            "admissions_permitted": it.admissions,
-            "quarantined": bound_text(&it.limits.quarantined),
-            "quarantines": it.limits.quarantines,
-            "spared": it.spared,
-            "outliers": outliers(&it.limits),
+            "gpus": view.gpus.0,
+            "retests": bound_text(&view.limits.retests),
+            "retests_permitted": view.retests,
+            "admissions": bound_text(&view.limits.admissions),
+            "admissions_permitted": view.admissions,
+            "quarantined": bound_text(&view.limits.quarantined),
+            "quarantines": view.limits.quarantines,
+            "spared": view.spared,
+            "outliers": outliers(&view.limits),
         })
     }
 }

@@ -47,38 +47,38 @@ pub(crate) fn parse_enrolled(text: &str) -> Result<Enrolled, String> {
 
 pub(crate) async fn enroll(
     app: &App,
-    who: Enrolled,
+    enrolled: Enrolled,
     count: Option<u32>,
     ttl: Millis,
     output: Output,
 ) -> Outcome<()> {
-    if let (Enrolled::One(node), Some(count)) = (&who, count) {
+    if let (Enrolled::One(node), Some(count)) = (&enrolled, count) {
         let message = format!("`{node}` is one node, and --count {count} is for names of many");
         let hint = format!("write them as '{node}*' or '{node}[01-{count:02}]'");
         return Err(Failure::new(FaultCode::InvalidArgument, message).with_hint(hint));
     }
     let mut client = app.client()?;
-    let (issued, whom): (TokenIssued, String) = match &who {
+    let (issued, subject): (TokenIssued, String) = match &enrolled {
         Enrolled::One(node) => {
-            let question = NodeEnroll { node: node.clone(), ttl };
-            let issued = client.change(Method::NodeEnroll, &question).await?;
+            let request = NodeEnroll { node: node.clone(), ttl };
+            let issued = client.change(Method::NodeEnroll, &request).await?;
             (issued, format!("{node}, once,"))
         }
         Enrolled::Many(names) => {
             let nodes_max = count.unwrap_or_default();
-            let question = NodesEnroll { names: names.to_string(), nodes_max, ttl };
-            let issued = client.change(Method::NodesEnroll, &question).await?;
+            let request = NodesEnroll { names: names.to_string(), nodes_max, ttl };
+            let issued = client.change(Method::NodesEnroll, &request).await?;
             let most = count.or_else(|| names.count()).unwrap_or_default();
             (issued, format!("up to {most} nodes named {names}"))
         }
     };
     client.close().await;
-    let name = match who {
+    let name = match enrolled {
         Enrolled::One(_) => "",
         Enrolled::Many(_) => "; each has its machine's name, or what `--node NAME` says",
     };
     let advice = format!(
-        "this token enrols {whom} for {}; at the node, with the token on stdin:\n  \
+        "this token enrols {subject} for {}; at the node, with the token on stdin:\n  \
          gpu-agent run --token-file - --dir DIR{name}",
         output::span(ttl)
     );

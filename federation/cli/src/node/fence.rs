@@ -30,7 +30,7 @@ const STATUS_OFF: i32 = 2;
 const OFF_WITHIN: Millis = Millis(60_000);
 /// A fence agent that takes longer has hung.
 const AGENT_SPAN: Millis = Millis(60_000);
-const LOOK_EVERY: Millis = Millis(1_000);
+const POLL_INTERVAL: Millis = Millis(1_000);
 /// Bounds of the backoff between attempts to fence a node.
 const PAUSE_MIN: Millis = Millis(5_000);
 const PAUSE_MAX: Millis = Millis(300_000);
@@ -103,8 +103,8 @@ async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Out
     if let Some(command) = command {
         switch_off(client, node, command).await?;
     }
-    let question = NodeFence { node: node.clone(), incarnation: view.incarnation };
-    let Empty {} = client.change(Method::NodeFence, &question).await?;
+    let request = NodeFence { node: node.clone(), incarnation: view.incarnation };
+    let Empty {} = client.change(Method::NodeFence, &request).await?;
     note(&format!("{node} is off; what ran there runs elsewhere, if it allows a retry"));
     Ok(())
 }
@@ -122,7 +122,7 @@ async fn switch_off(client: &Client, node: &NodeId, command: &str) -> Outcome<()
                 "look at the machine; with --action=status the command ends with 0 for on and 2 for off",
             ));
         }
-        client.env().sleep(LOOK_EVERY).await;
+        client.env().sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -153,7 +153,7 @@ fn is_lost(view: &NodeView) -> bool {
 
 /// True if enough nodes are reachable to fence any. Silent nodes that are empty and drained or
 /// unsound do not count: they may be off on purpose.
-fn hears_enough(nodes: &[NodeView]) -> bool {
+fn enough_are_reachable(nodes: &[NodeView]) -> bool {
     let mut heard = 0;
     let mut all = 0;
     for node in nodes {
@@ -176,7 +176,7 @@ async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<
     let mut silent: Vec<(NodeId, Instant)> = Vec::new();
     let mut failed: BTreeMap<NodeId, Backoff> = BTreeMap::new();
     loop {
-        client.env().sleep(LOOK_EVERY).await;
+        client.env().sleep(POLL_INTERVAL).await;
         let nodes = match pages::nodes(client).await {
             Ok(views) => views.nodes,
             // The site may have no leader for a moment.
@@ -201,7 +201,7 @@ async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<
                 && failed.get(node).is_none_or(|backoff| now >= backoff.until)
         });
         // Fence one node per poll: the next poll shows whether the others are still silent.
-        let Some((node, _)) = due.next().filter(|_| hears_enough(&nodes)) else { continue };
+        let Some((node, _)) = due.next().filter(|_| enough_are_reachable(&nodes)) else { continue };
         let node = node.clone();
         if let Err(error) = fence(client, &node, Some(command)).await {
             let before = failed.get(&node).map_or(PAUSE_MIN, |backoff| backoff.pause);

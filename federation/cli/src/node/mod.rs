@@ -22,7 +22,7 @@ use specs::wire::node::{NodeReboot, RebootPhase};
 use crate::app::{App, unless_interrupted};
 use crate::client::pages;
 use crate::client::{Client, Stale};
-use crate::error::{EXIT_WAITED_ENOUGH, Failure, Outcome};
+use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
 use crate::site::{cpus, memory};
@@ -31,7 +31,7 @@ use enrol::{Enrolled, TokenCommand, parse_enrolled};
 use fence::FenceArgs;
 
 /// The poll interval while waiting for a drain or a reboot.
-const LOOK_EVERY: Millis = Millis(1_000);
+const POLL_INTERVAL: Millis = Millis(1_000);
 
 pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
     match command {
@@ -129,20 +129,20 @@ fn drain_text(view: &NodeView) -> String {
     }
 }
 
-async fn drain(app: &App, questions: Vec<NodeDrain>, waits: bool) -> Outcome<()> {
+async fn drain(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Outcome<()> {
     let begun = app.env().clock.now();
-    let mut client = app.patient_client()?;
-    let is_drain = questions.iter().any(|question| question.drain);
+    let mut client = app.client_for_waiting()?;
+    let is_drain = requests.iter().any(|request| request.drain);
     let before = if is_drain { Vec::new() } else { pages::nodes(&mut client).await?.nodes };
-    for (nth, question) in questions.iter().enumerate() {
-        let done: Outcome<Empty> = client.change(Method::NodeDrain, question).await;
+    for (nth, request) in requests.iter().enumerate() {
+        let done: Outcome<Empty> = client.change(Method::NodeDrain, request).await;
         if done.is_err() && nth > 0 {
-            let before: Vec<&NodeId> = questions[..nth].iter().map(|it| &it.node).collect();
+            let before: Vec<&NodeId> = requests[..nth].iter().map(|it| &it.node).collect();
             note(&format!("done for {} before this failed", joined(&before)));
         }
         done?;
     }
-    let nodes: Vec<NodeId> = questions.into_iter().map(|question| question.node).collect();
+    let nodes: Vec<NodeId> = requests.into_iter().map(|request| request.node).collect();
     if !is_drain {
         client.close().await;
         nodes.iter().for_each(|node| note(&format!("{node} is used again")));
@@ -181,7 +181,7 @@ async fn wait_for(
     let left = begun.after(span).since(app.env().clock.now());
     app.env().timeout(left, work).await.unwrap_or_else(|_| {
         note(&format!("{problem} after {}; {advice}", output::span(span)));
-        Err(Failure::Exit(EXIT_WAITED_ENOUGH))
+        Err(Failure::Exit(EXIT_TIMED_OUT))
     })
 }
 
@@ -198,7 +198,7 @@ fn leaving(view: &NodeView) -> String {
 
 /// Waits until no job is left on the nodes.
 async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
-    let mut told = usize::MAX;
+    let mut reported = usize::MAX;
     loop {
         let mut drained = pages::nodes(client).await?.nodes;
         drained.retain(|view| nodes.contains(&view.node));
@@ -210,18 +210,18 @@ async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
         if left == 0 {
             return Ok(());
         }
-        if left != told {
+        if left != reported {
             note(&format!("jobs that run there: {left}"));
-            told = left;
+            reported = left;
         }
-        client.env().sleep(LOOK_EVERY).await;
+        client.env().sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn remove(app: &App, node: NodeId, force: bool) -> Outcome<()> {
     let mut client = app.client()?;
-    let question = NodeRemove { node: node.clone(), force };
-    let Empty {} = client.change(Method::NodeRemove, &question).await?;
+    let request = NodeRemove { node: node.clone(), force };
+    let Empty {} = client.change(Method::NodeRemove, &request).await?;
     client.close().await;
     note(&format!(
         "{node} is no node of the site any more; to come back it is enrolled again, with a directory of \

@@ -11,7 +11,7 @@ use specs::wire::client::{Empty, NodeState, NodeView};
 use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase, RebootView};
 
-use super::{LOOK_EVERY, wait_for};
+use super::{POLL_INTERVAL, wait_for};
 use crate::app::App;
 use crate::client::Client;
 use crate::client::pages;
@@ -24,7 +24,7 @@ const ADVICE: &str = "the reboots continue; see `federation node ls --reason`";
 
 pub(super) async fn run(app: &App, mut request: NodeReboot, waits: bool) -> Outcome<()> {
     let begun = app.env().clock.now();
-    let mut client = app.patient_client()?;
+    let mut client = app.client_for_waiting()?;
     let before = pages::nodes(&mut client).await?;
     request.seen = before.revision;
     let Empty {} = client.change(Method::NodeReboot, &request).await?;
@@ -88,7 +88,7 @@ async fn until_rebooted(
         if pending.is_empty() {
             return Ok(());
         }
-        client.env().sleep(LOOK_EVERY).await;
+        client.env().sleep(POLL_INTERVAL).await;
     }
 }
 

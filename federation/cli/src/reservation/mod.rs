@@ -33,8 +33,8 @@ pub(crate) async fn run(app: &App, command: ReservationCommand) -> Outcome<()> {
         ReservationCommand::Create(args) => create(app, *args).await,
         ReservationCommand::Delete { name } => {
             let mut client = app.client()?;
-            let question = DeleteReservationRequest { name: name.clone() };
-            let Empty {} = client.change(Method::ReservationEnd, &question).await?;
+            let request = DeleteReservationRequest { name: name.clone() };
+            let Empty {} = client.change(Method::ReservationEnd, &request).await?;
             client.close().await;
             note(&format!("{name} is over; its nodes are everybody's"));
             Ok(())
@@ -90,7 +90,7 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
         let until = args.until.unwrap_or(Moment::In(YEAR)).from(now);
         repeated(&Period { start, end }, every, until, &TimeZone::system())
     });
-    let question = CreateReservationRequest {
+    let request = CreateReservationRequest {
         name: args.name,
         account: args.account,
         class: args.class,
@@ -103,10 +103,10 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
         later,
     };
     let mut client = app.client()?;
-    let made: ReservationViews = client.change(Method::ReservationMake, &question).await?;
+    let made: ReservationViews = client.change(Method::ReservationMake, &request).await?;
     client.close().await;
     let Some(view) = made.reservations.first() else {
-        let message = format!("{} was made, and has been ended since", question.name);
+        let message = format!("{} was made, and has been ended since", request.name);
         return Err(Failure::new(FaultCode::Conflict, message));
     };
     let more = repeats(view).map_or_else(String::new, |more| format!("; {more}"));

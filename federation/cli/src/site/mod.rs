@@ -27,14 +27,14 @@ use crate::node::heard;
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, joined, moment_ms, note, texts};
 use settings::SiteSetArgs;
-use signals::args::{DataCommand, LinkCommand, SignalsCommand, WeightsCommand};
+use signals::args::{CostsCommand, DataCommand, LinkCommand, WeightsCommand};
 
 /// Longest token that is read from stdin, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 << 10;
 /// How often `join` checks whether the new peer is connected.
-const LOOK_SPAN: Millis = Millis(200);
+const POLL_INTERVAL: Millis = Millis(200);
 /// How many times it checks: five seconds in total.
-const LOOKS_MAX: u32 = 25;
+const POLLS_MAX: u32 = 25;
 
 pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
     match command {
@@ -51,7 +51,7 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
                         note(&format!("{}: {recovery}", view.site));
                     }
                 }
-                for view in views.sites.iter().filter(|view| is_unreached(view)) {
+                for view in views.sites.iter().filter(|view| is_unreachable(view)) {
                     let open = view.link_errors.iter().filter(|it| !it.is_over);
                     open.for_each(|it| note(&format!("{}: {}", view.site, it.why)));
                 }
@@ -61,7 +61,7 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
         SiteCommand::Show { name, format } => show(app, &name, app.output(format)).await,
         SiteCommand::Set(args) => settings::run(app, args).await,
         SiteCommand::Probe { name, format } => probe::run(app, name, format).await,
-        SiteCommand::Signals(command) => signals::run(app, command).await,
+        SiteCommand::Costs(command) => signals::run(app, command).await,
         SiteCommand::Weights(command) => signals::weights(app, command).await,
         SiteCommand::Data(command) => signals::data(app, command).await,
         SiteCommand::Link(command) => signals::link(app, command).await,
@@ -108,13 +108,13 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
 /// `federation invite`: prints only the token on stdout.
 pub(crate) async fn invite(app: &App, args: InviteArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let question = SiteInvite { peer: args.peer.clone(), ttl: args.ttl };
-    let issued: TokenIssued = client.change(Method::SiteInvite, &question).await?;
+    let request = SiteInvite { peer: args.peer.clone(), ttl: args.ttl };
+    let issued: TokenIssued = client.change(Method::SiteInvite, &request).await?;
     let site = client.site().clone();
     client.close().await;
-    let who = args.peer.map_or_else(|| "one other site".into(), |peer| format!("site {peer}"));
+    let invitee = args.peer.map_or_else(|| "one other site".into(), |peer| format!("site {peer}"));
     let advice = format!(
-        "this token lets {who} join {site}, once, within {}; it is a secret. At the other site:\n  \
+        "this token lets {invitee} join {site}, once, within {}; it is a secret. At the other site:\n  \
          federation join TOKEN",
         output::span(args.ttl)
     );
@@ -158,7 +158,7 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
     let joined: SiteJoined = client.change(Method::SiteJoin, &SiteJoin { token }).await?;
     let site = client.site().clone();
     let SiteJoined { peer, repeated, remark } = joined;
-    let is_heard = until_heard(&mut client, &peer).await;
+    let is_connected = until_connected(&mut client, &peer).await;
     client.close().await;
 
     match app.output(args.format).format() {
@@ -172,7 +172,7 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
             if !remark.is_empty() {
                 note(&remark);
             }
-            if !is_heard {
+            if !is_connected {
                 note(&format!("{peer} is not connected yet; see `federation site show {peer}`"));
             }
             output::line(peer.as_str(), "\n")
@@ -181,15 +181,15 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
 }
 
 /// Waits a moment for the link to a new peer, so that the next command finds it connected.
-async fn until_heard(client: &mut Client, peer: &SiteId) -> bool {
-    for _ in 0..LOOKS_MAX {
+async fn until_connected(client: &mut Client, peer: &SiteId) -> bool {
+    for _ in 0..POLLS_MAX {
         let Ok(SiteViews { sites, .. }) = client.read(Method::SiteList, &Empty {}).await else {
             return false;
         };
-        if sites.iter().any(|view| view.site == *peer && is_heard(view)) {
+        if sites.iter().any(|view| view.site == *peer && is_connected(view)) {
             return true;
         }
-        client.env().sleep(LOOK_SPAN).await;
+        client.env().sleep(POLL_INTERVAL).await;
     }
     false
 }
@@ -219,13 +219,13 @@ pub(crate) async fn loans(app: &App, command: ListCommand) -> Outcome<()> {
 }
 
 /// True if the link works, regardless of which side opened its connections.
-pub(crate) fn is_heard(view: &SiteView) -> bool {
+pub(crate) fn is_connected(view: &SiteView) -> bool {
     view.connected && !view.suspected
 }
 
 /// True for a peer that is silent, unless it has announced that it recovers from a restore.
-pub(crate) fn is_unreached(view: &SiteView) -> bool {
-    !view.own && !is_heard(view) && view.recovers_until.is_none()
+pub(crate) fn is_unreachable(view: &SiteView) -> bool {
+    !view.own && !is_connected(view) && view.recovers_until.is_none()
 }
 
 /// Describes the site's recovery from a restore, if one is in progress.
@@ -248,17 +248,17 @@ fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
     if view.recovers_until.is_some() {
         return String::new();
     }
-    let Some(it) = view.link_errors.iter().find(|it| it.inbound == inbound) else {
-        let is_known = view.own || is_heard(view);
+    let Some(error) = view.link_errors.iter().find(|error| error.inbound == inbound) else {
+        let is_known = view.own || is_connected(view);
         return if is_known { String::new() } else { "nothing is known since it is silent".into() };
     };
-    let ago = output::span(Millis(now.minus(it.at).0));
-    let state = match (it.is_over, is_heard(view)) {
+    let ago = output::span(Millis(now.minus(error.at).0));
+    let state = match (error.is_over, is_connected(view)) {
         (true, _) => ", and works again",
         (false, true) => "; the link goes over connections that the peer makes",
         (false, false) => "",
     };
-    format!("{} ({ago} ago, {}){state}", it.why, it.controller)
+    format!("{} ({ago} ago, {}){state}", error.why, error.controller)
 }
 
 fn state(view: &SiteView) -> (Mood, &'static str) {
@@ -324,13 +324,13 @@ fn sum_gpus(classes: &[ClassCapacity], count: fn(&ClassCapacity) -> GpuCount) ->
     classes.iter().fold(GpuCount::ZERO, |sum, class| sum.plus(count(class)))
 }
 
-fn link_error_json(it: &LinkError) -> Value {
+fn link_error_json(error: &LinkError) -> Value {
     json!({
-        "way": if it.inbound { "from_peer" } else { "to_peer" },
-        "why": it.why,
-        "at_ms": moment_ms(it.at),
-        "over": it.is_over,
-        "controller": it.controller.to_string(),
+        "way": if error.inbound { "from_peer" } else { "to_peer" },
+        "why": error.why,
+        "at_ms": moment_ms(error.at),
+        "over": error.is_over,
+        "controller": error.controller.to_string(),
     })
 }
 
@@ -566,7 +566,7 @@ pub(crate) enum SiteCommand {
     },
     /// What running at each site costs
     #[command(subcommand, name = "costs", alias = "signals")]
-    Signals(SignalsCommand),
+    Costs(CostsCommand),
     /// How this site weighs what others cost
     #[command(subcommand)]
     Weights(WeightsCommand),

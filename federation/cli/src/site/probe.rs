@@ -20,8 +20,8 @@ const WAIT: Millis = Millis(28_000);
 pub(crate) async fn run(app: &App, site: SiteId, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
     let own = client.site().clone();
-    let question = SiteProbe { site };
-    let probed: SiteProbed = client.poll(Method::SiteProbe, &question, WAIT).await?;
+    let request = SiteProbe { site };
+    let probed: SiteProbed = client.poll(Method::SiteProbe, &request, WAIT).await?;
     client.close().await;
     let output = app.output(format);
     output.one(&ProbeReport(&probed), None, || findings(&probed))?;
@@ -55,33 +55,34 @@ fn bits(bytes: u64) -> String {
 }
 
 /// The measurements, each with its label.
-fn findings(it: &SiteProbed) -> Vec<(&'static str, String)> {
-    let mut found = vec![("Peer", it.site.to_string()), ("From here to there", described(&it.to))];
-    if !it.is_linked {
-        let unfinished = if it.unfinished {
+fn findings(probe: &SiteProbed) -> Vec<(&'static str, String)> {
+    let mut found =
+        vec![("Peer", probe.site.to_string()), ("From here to there", described(&probe.to))];
+    if !probe.is_linked {
+        let unfinished = if probe.unfinished {
             "open: its packets arrive here".to_owned()
         } else {
-            format!("unknown: there is no connection to {} to ask over", it.site)
+            format!("unknown: there is no connection to {} to ask over", probe.site)
         };
         found.push(("From there to here", unfinished));
-        found.push(("Link", format!("down: {}", it.error)));
+        found.push(("Link", format!("down: {}", probe.error)));
         return found;
     }
-    let whole = it.round_trip_micros / 1_000;
-    let part = it.round_trip_micros % 1_000 / 100;
-    let percent = it.lost_permille / 10;
-    let tenth = it.lost_permille % 10;
-    let clock = match (it.clock_ahead, it.clock_behind) {
+    let whole = probe.round_trip_micros / 1_000;
+    let part = probe.round_trip_micros % 1_000 / 100;
+    let percent = probe.lost_permille / 10;
+    let tenth = probe.lost_permille % 10;
+    let clock = match (probe.clock_ahead, probe.clock_behind) {
         (Some(span), _) => format!("{} ms ahead", span.0),
         (None, Some(span)) => format!("{} ms behind", span.0),
         (None, None) => "unknown".to_owned(),
     };
     found.extend([
-        ("From there to here", described(&it.from)),
+        ("From there to here", described(&probe.from)),
         ("Round trip", format!("{whole}.{part} ms")),
-        ("Packets", format!("up to {} bytes", it.packet_bytes)),
+        ("Packets", format!("up to {} bytes", probe.packet_bytes)),
         ("Lost", format!("{percent}.{tenth} %")),
-        ("Rate", format!("{} there, {} back", bits(it.rate_to), bits(it.rate_from))),
+        ("Rate", format!("{} there, {} back", bits(probe.rate_to), bits(probe.rate_from))),
         ("Its clock", clock),
     ]);
     found
@@ -93,12 +94,12 @@ fn ports(dials: &[DialResult]) -> String {
 }
 
 /// Suggested remedies.
-fn advice(own: &SiteId, it: &SiteProbed) -> Vec<String> {
-    let site = &it.site;
-    let to = ports(&it.to);
-    let from = ports(&it.from);
-    if it.is_linked {
-        return match (is_up(&it.to), is_up(&it.from)) {
+fn advice(own: &SiteId, probe: &SiteProbed) -> Vec<String> {
+    let site = &probe.site;
+    let to = ports(&probe.to);
+    let from = ports(&probe.from);
+    if probe.is_linked {
+        return match (is_up(&probe.to), is_up(&probe.from)) {
             (true, true) => Vec::new(),
             (true, false) => vec![format!(
                 "{site} cannot connect to {own}; the link works over connections that {own} makes. For \
@@ -110,7 +111,7 @@ fn advice(own: &SiteId, it: &SiteProbed) -> Vec<String> {
             )],
         };
     }
-    if it.unfinished {
+    if probe.unfinished {
         return vec![format!(
             "UDP from {own} to {site} is closed, and the other direction is open: ask the network's \
              people of both sites to let UDP from {own} out, and in to {to}; each controller sends from the \
@@ -144,27 +145,27 @@ impl Listed for ProbeReport<'_> {
     }
 
     fn json(&self) -> Value {
-        let it = self.0;
+        let probe = self.0;
         // A link that is down has no measurements.
-        let linked = it.is_linked.then_some(it);
-        let clock = match (it.clock_ahead, it.clock_behind) {
+        let linked = probe.is_linked.then_some(probe);
+        let clock = match (probe.clock_ahead, probe.clock_behind) {
             (Some(span), _) => Some(i64::try_from(span.0).unwrap_or(i64::MAX)),
             (None, Some(span)) => Some(-i64::try_from(span.0).unwrap_or(i64::MAX)),
             (None, None) => None,
         };
         json!({
-            "site": it.site.as_str(),
-            "linked": it.is_linked,
-            "to": it.to.iter().map(dial_json).collect::<Value>(),
-            "from": it.from.iter().map(dial_json).collect::<Value>(),
+            "site": probe.site.as_str(),
+            "linked": probe.is_linked,
+            "to": probe.to.iter().map(dial_json).collect::<Value>(),
+            "from": probe.from.iter().map(dial_json).collect::<Value>(),
             "round_trip_us": linked.map(|link| link.round_trip_micros),
             "packet_bytes": linked.map(|link| link.packet_bytes),
             "lost_permille": linked.map(|link| link.lost_permille),
             "bytes_per_second_to": linked.map(|link| link.rate_to),
             "bytes_per_second_from": linked.map(|link| link.rate_from),
             "clock_ahead_ms": clock,
-            "handshakes_unfinished": it.unfinished,
-            "error": it.error,
+            "handshakes_unfinished": probe.unfinished,
+            "error": probe.error,
         })
     }
 }
@@ -197,14 +198,14 @@ mod tests {
     #[test]
     fn the_advice_names_the_closed_direction_and_the_port() {
         let own = "berlin".parse().unwrap();
-        let told = |it: &SiteProbed| advice(&own, it).join("\n");
-        assert_eq!(told(&probed("", Some(""), false)), "");
-        let one_sided = told(&probed("no answer in 3 s", Some(""), false));
+        let advice_for = |it: &SiteProbed| advice(&own, it).join("\n");
+        assert_eq!(advice_for(&probed("", Some(""), false)), "");
+        let one_sided = advice_for(&probed("no answer in 3 s", Some(""), false));
         assert!(one_sided.contains("let UDP from berlin in to 10.2.0.2:7201"), "{one_sided}");
-        let closed = told(&probed("no answer in 3 s", None, true));
+        let closed = advice_for(&probed("no answer in 3 s", None, true));
         assert!(closed.contains("UDP from berlin to giga is closed"), "{closed}");
         assert!(closed.contains("10.2.0.2:7201"), "{closed}");
-        let dark = told(&probed("no answer in 3 s", None, false));
+        let dark = advice_for(&probed("no answer in 3 s", None, false));
         assert!(dark.contains("run `federation site probe berlin` there"), "{dark}");
         let found = findings(&probed("", Some(""), false));
         let texts: Vec<&str> = found.iter().map(|it| it.1.as_str()).collect();

@@ -38,8 +38,8 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         warn_of_shadowed(&rules);
     }
     let lend = (no_lend || !rules.is_empty()).then_some(LendRules { rules });
-    let question = SiteSetRequest { terms: terms.changes(), lend };
-    let settings: SiteSettings = client.change(Method::SiteSet, &question).await?;
+    let request = SiteSetRequest { terms: terms.changes(), lend };
+    let settings: SiteSettings = client.change(Method::SiteSet, &request).await?;
     client.close().await;
     let output = app.output(format);
     if output.format() == Format::Json {
@@ -49,8 +49,8 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     let SiteSettings { terms: new, before, .. } = &settings;
     let old = before.as_ref().unwrap_or(new);
     let pairs = [
-        (question.terms.node_lease, old.node_lease, new.node_lease),
-        (question.terms.loan_term, old.loan_term, new.loan_term),
+        (request.terms.node_lease, old.node_lease, new.node_lease),
+        (request.terms.loan_term, old.loan_term, new.loan_term),
     ];
     if pairs.iter().any(|(asked, old, new)| asked.is_some() && old <= new) {
         note("make a backup now: one from before a longer term would place jobs again too early");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use specs::gpu::{BurnInEnd, BurnInTier, GpuState};
 
 use super::{Check, DemoFindings, Drawn, check, stamps};
-use crate::demo::gpus::{SeenGpu, SickGpu, Standing};
+use crate::demo::gpus::{Admission, SeenGpu, SickGpu};
 
 /// Maximum number of GPUs that a check lists.
 const NAMED_MAX: usize = 4;
@@ -49,7 +49,7 @@ pub(crate) fn sick_is_out(seen: &DemoFindings) -> Check {
 pub(crate) fn others_are_proven(seen: &DemoFindings) -> Check {
     let others = seen.gpus.iter().filter(|gpu| !seen.is_sick(gpu));
     let (proven, not): (Vec<_>, Vec<_>) =
-        others.partition(|gpu| gpu.standing() == Standing::Proven);
+        others.partition(|gpu| gpu.admission() == Admission::Proven);
     let named = not.iter().take(NAMED_MAX);
     let mut faults: Vec<String> =
         named.map(|gpu| format!("{} of {} is {}", gpu.name(), gpu.site, gpu.state())).collect();
@@ -76,7 +76,7 @@ pub(crate) fn ran_on_proven(seen: &DemoFindings) -> Check {
             gpu.site == site && view.node.as_str() == node && u32::from(view.index.0) == *index
         });
         // The sick GPU is never acceptable, even if its agent reports it as proven.
-        if !found.is_some_and(|gpu| gpu.standing() == Standing::Proven && !seen.is_sick(gpu)) {
+        if !found.is_some_and(|gpu| gpu.admission() == Admission::Proven && !seen.is_sick(gpu)) {
             faults.push(format!("a job ran on {node}/{index} of {site}, sick or not proven"));
         }
     }

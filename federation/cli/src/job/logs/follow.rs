@@ -11,8 +11,8 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogChunk;
 use specs::wire::client::{JobState, JobView};
 
-use super::tap::{More, Tap};
-use super::{Choice, LogsArgs, Tasks, one_of, print_last_errors};
+use super::tap::{LogReader, ReadStatus};
+use super::{LogsArgs, Selection, Tasks, one_of, print_last_errors};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -25,9 +25,9 @@ const FOLLOW_SPAN: Millis = Millis(5_000);
 /// How long one request may fail before the job's state is checked.
 const TRY_SPAN: Millis = Millis(3_000);
 /// Maximum number of streams that are read concurrently. With more streams, none is long-polled.
-const ASKED_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 /// The poll interval of streams that are not long-polled.
-const LOOK_SPAN: Millis = Millis(500);
+const POLL_INTERVAL: Millis = Millis(500);
 /// The retry interval while a stream is unavailable.
 const RETRY_SPAN: Millis = Millis(500);
 /// How long a stream may be unavailable before that is reported.
@@ -45,18 +45,18 @@ const SILENCE_SPAN: Millis = Millis(1_000);
 const ERROR_LINES: u32 = 20;
 
 /// `federation job logs --follow`.
-pub(crate) async fn run(app: &App, args: &LogsArgs, choice: Choice) -> Outcome<()> {
+pub(crate) async fn run(app: &App, args: &LogsArgs, selection: Selection) -> Outcome<()> {
     let begun = app.env().clock.now();
-    let mut client = app.patient_client()?;
+    let mut client = app.client_for_waiting()?;
     let resume = format!("federation job logs -f {}", args.job);
     let find = async {
         let jobs = wait::find(&mut client, &args.job).await;
         let view = jobs.and_then(|jobs| one_of(jobs, args.index, &args.job));
-        let view = view.and_then(|view| choice.taps(&view).map(|_| view));
+        let view = view.and_then(|view| selection.readers(&view).map(|_| view));
         view.map(|view| view.id).map_err(|failure| wait::no_job(app, &failure))
     };
-    let job = wait::in_time(app, begun, &resume, find).await?;
-    Follower { job, choice, only: args.epoch.map(Epoch) }.to_end(app, begun, client).await
+    let job = wait::with_deadline(app, begun, &resume, find).await?;
+    Follower { job, selection, only: args.epoch.map(Epoch) }.to_end(app, begun, client).await
 }
 
 /// Prints the first task's output until the job ends, and exits with the job's code. `--timeout`
@@ -67,12 +67,12 @@ pub(crate) async fn follow_to_end(
     client: Client,
     job: JobId,
 ) -> Outcome<()> {
-    Follower { job, choice: Choice::FIRST, only: None }.to_end(app, begun, client).await
+    Follower { job, selection: Selection::FIRST, only: None }.to_end(app, begun, client).await
 }
 
 struct Follower {
     job: JobId,
-    choice: Choice,
+    selection: Selection,
     /// Follow only this attempt.
     only: Option<Epoch>,
 }
@@ -83,16 +83,16 @@ impl Follower {
         let resume = format!("federation job logs -f {}", self.job);
         let follow = async {
             let end = self.follow(&mut client).await;
-            let end = end.map_err(|failure| wait::not_the_jobs(app, failure, &resume))?;
-            self.show_culprit(&mut client, &end).await;
+            let end = end.map_err(|failure| wait::abort(app, failure, &resume))?;
+            self.show_first_failure(&mut client, &end).await;
             Ok(end)
         };
-        let end = wait::in_time(app, begun, &resume, follow).await?;
+        let end = wait::with_deadline(app, begun, &resume, follow).await?;
         client.close().await;
         if self.only.is_some_and(|only| only < end.epoch) {
             return Ok(());
         }
-        match wait::verdict(&end) {
+        match wait::exit_code_of(&end) {
             0 => Ok(()),
             code => Err(Failure::Exit(code)),
         }
@@ -126,47 +126,53 @@ impl Follower {
 
     /// Prints one attempt's output to its end, or until the rest is unavailable.
     async fn attempt(&self, client: &mut Client, view: &JobView, epoch: Epoch) -> Outcome<JobView> {
-        let mut idle: VecDeque<Tap> = self.choice.taps(view)?.into();
-        let wait = if idle.len() <= ASKED_MAX { FOLLOW_SPAN } else { Millis::ZERO };
-        let mut clients = vec![client.clone().within(TRY_SPAN); idle.len().min(ASKED_MAX)];
-        let mut asked = FuturesUnordered::new();
+        let mut idle: VecDeque<LogReader> = self.selection.readers(view)?.into();
+        let wait = if idle.len() <= IN_FLIGHT_MAX { FOLLOW_SPAN } else { Millis::ZERO };
+        let mut clients = vec![client.clone().within(TRY_SPAN); idle.len().min(IN_FLIGHT_MAX)];
+        let mut in_flight = FuturesUnordered::new();
         let ended = client.env().clock.wall().0.saturating_sub(view.finished_at.0);
         let is_old = view.state.is_terminal() && ended > REST_SPAN.0;
-        let mut trouble = Trouble::new(epoch, if is_old { REST_SPAN_OLD } else { REST_SPAN });
+        let mut outage = Outage::new(epoch, if is_old { REST_SPAN_OLD } else { REST_SPAN });
         let mut quiet = 0;
         loop {
             while !idle.is_empty()
                 && let Some(client) = clients.pop()
-                && let Some(tap) = idle.pop_front()
+                && let Some(reader) = idle.pop_front()
             {
-                asked.push(next_piece(client, tap, epoch, wait));
+                in_flight.push(next_chunk(client, reader, epoch, wait));
             }
-            let Some((free, mut tap, answer)) = asked.next().await else { break };
+            let Some((free, mut reader, answer)) = in_flight.next().await else { break };
             clients.push(free);
             let is_over = match answer {
                 Ok(chunk) => {
-                    trouble.passes();
-                    let more = tap.print(chunk)?;
-                    quiet = if more == More::Nothing { quiet + 1 } else { 0 };
-                    more == More::End
+                    outage.clear();
+                    let more = reader.print(chunk)?;
+                    quiet = if more == ReadStatus::Empty { quiet + 1 } else { 0 };
+                    more == ReadStatus::End
                 }
-                Err(failure) if is_passing(&failure) => {
+                Err(failure) if is_transient(&failure) => {
                     let begun = client.env().clock.now();
                     let view = wait::current(client, self.job).await?;
                     let now = client.env().clock.now();
-                    trouble.hears_site(begun, now);
+                    outage.record_site_response(begun, now);
                     let is_past = view.epoch > epoch;
-                    trouble.meets(now, &mut tap, view.state.is_terminal(), is_past, &failure)
+                    outage.record_failure(
+                        now,
+                        &mut reader,
+                        view.state.is_terminal(),
+                        is_past,
+                        &failure,
+                    )
                 }
                 Err(failure) => return Err(failure),
             };
             if is_over {
-                tap.finish()?;
+                reader.finish()?;
             } else {
-                idle.push_back(tap);
+                idle.push_back(reader);
             }
-            if wait == Millis::ZERO && quiet > idle.len() + asked.len() {
-                client.env().sleep(LOOK_SPAN).await;
+            if wait == Millis::ZERO && quiet > idle.len() + in_flight.len() {
+                client.env().sleep(POLL_INTERVAL).await;
                 quiet = 0;
             }
         }
@@ -177,17 +183,17 @@ impl Follower {
             .iter()
             .all(|attempt| attempt.epoch != epoch || attempt.started_at != Timestamp(0))
         {
-            trouble.tell_missing(self.job);
+            outage.report_missing(self.job);
         }
         Ok(view)
     }
 
     /// Shows why a gang ended, if that was a task whose output has not been printed.
-    async fn show_culprit(&self, client: &mut Client, end: &JobView) {
+    async fn show_first_failure(&self, client: &mut Client, end: &JobView) {
         let outcome = end.attempts.iter().find(|it| it.epoch == end.epoch).map(|it| &it.outcome);
         let Some(rank) = outcome.and_then(|outcome| first_in(outcome)) else { return };
         let has_ended_badly = end.state == JobState::Finished && end.exit_code != Some(0);
-        let is_shown = match (self.choice.tasks, self.choice.node) {
+        let is_shown = match (self.selection.tasks, self.selection.node) {
             (Tasks::One(task), None) => task == rank,
             (Tasks::All, None) => true,
             (Tasks::One(_) | Tasks::All, Some(_)) => false,
@@ -199,25 +205,25 @@ impl Follower {
     }
 }
 
-async fn next_piece(
+async fn next_chunk(
     mut client: Client,
-    mut tap: Tap,
+    mut reader: LogReader,
     epoch: Epoch,
     wait: Millis,
-) -> (Client, Tap, Outcome<LogChunk>) {
-    let pause = std::mem::take(&mut tap.pause);
+) -> (Client, LogReader, Outcome<LogChunk>) {
+    let pause = std::mem::take(&mut reader.pause);
     if pause > Millis::ZERO {
         client.env().sleep(pause).await;
     }
-    let answer = tap.ask(&mut client, epoch, wait).await;
-    (client, tap, answer)
+    let answer = reader.request_chunk(&mut client, epoch, wait).await;
+    (client, reader, answer)
 }
 
 /// Tracks output that is currently unavailable.
-struct Trouble {
+struct Outage {
     epoch: Epoch,
     since: Option<Instant>,
-    is_told: bool,
+    is_reported: bool,
     /// When the site became available again. Before that, no node could be reached.
     site_back_at: Instant,
     /// How long the rest of a stream is retried after the job has ended.
@@ -226,51 +232,51 @@ struct Trouble {
     missing: Vec<String>,
 }
 
-impl Trouble {
+impl Outage {
     fn new(epoch: Epoch, rest: Millis) -> Self {
         let site_back_at = Instant(0);
-        Self { epoch, since: None, is_told: false, site_back_at, rest, missing: Vec::new() }
+        Self { epoch, since: None, is_reported: false, site_back_at, rest, missing: Vec::new() }
     }
 
     /// Records a response of the site. A slow one means that the site was unavailable.
-    fn hears_site(&mut self, asked_at: Instant, now: Instant) {
+    fn record_site_response(&mut self, asked_at: Instant, now: Instant) {
         if now.since(asked_at) >= SILENCE_SPAN {
             self.site_back_at = now;
         }
     }
 
-    fn passes(&mut self) {
+    fn clear(&mut self) {
         self.since = None;
-        self.is_told = false;
+        self.is_reported = false;
     }
 
     /// Returns true if the stream is abandoned. `is_past` means that another attempt has begun.
-    fn meets(
+    fn record_failure(
         &mut self,
         now: Instant,
-        tap: &mut Tap,
+        reader: &mut LogReader,
         has_ended: bool,
         is_past: bool,
         failure: &Failure,
     ) -> bool {
         if has_ended || is_past {
             let patience = if is_past { REST_SPAN_SHORT } else { self.rest };
-            let since = (*tap.missing_since.get_or_insert(now)).max(self.site_back_at);
+            let since = (*reader.missing_since.get_or_insert(now)).max(self.site_back_at);
             if failure.code() == Some(FaultCode::NotFound) || now.since(since) >= patience {
-                self.missing.push(format!("{tap} cannot be had: {}", failure.message()));
+                self.missing.push(format!("{reader} cannot be had: {}", failure.message()));
                 return true;
             }
         }
         let since = *self.since.get_or_insert(now);
-        if now.since(since) >= PATIENCE_SPAN && !self.is_told {
+        if now.since(since) >= PATIENCE_SPAN && !self.is_reported {
             note(&format!("the output cannot be had yet: {}", failure.message()));
-            self.is_told = true;
+            self.is_reported = true;
         }
-        tap.pause = RETRY_SPAN;
+        reader.pause = RETRY_SPAN;
         false
     }
 
-    fn tell_missing(&self, job: JobId) {
+    fn report_missing(&self, job: JobId) {
         let Some(first) = self.missing.first() else { return };
         let more = match self.missing.len() {
             1 => String::new(),
@@ -283,7 +289,7 @@ impl Trouble {
 }
 
 /// True for a transient failure, such as a task that has not started or an unreachable node.
-fn is_passing(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     failure.code().is_some_and(|code| code.is_retryable() || code == FaultCode::NotFound)
 }
 
@@ -303,20 +309,31 @@ mod tests {
     }
 
     /// For a failed request at each instant, whether the first attempt's output is abandoned.
-    fn gives_up(job: Job, code: FaultCode, away: Option<(u64, u64)>, asked: &[u64]) -> Vec<bool> {
+    fn gives_up(
+        job: Job,
+        code: FaultCode,
+        away: Option<(u64, u64)>,
+        instants: &[u64],
+    ) -> Vec<bool> {
         let source = Source { job: JobId(1), node_rank: 0, task: 0, stream: LogStream::Stdout };
-        let mut tap = Tap::new(source, Sink::Stdout, None, None);
-        let mut trouble = Trouble::new(Epoch(1), REST_SPAN);
+        let mut reader = LogReader::new(source, Sink::Stdout, None, None);
+        let mut outage = Outage::new(Epoch(1), REST_SPAN);
         let is_past = job == Job::RunsOn;
         if let Some((from, to)) = away {
-            trouble.meets(Instant(0), &mut tap, !is_past, is_past, &Failure::new(code, "away"));
-            trouble.hears_site(Instant(from), Instant(to));
+            outage.record_failure(
+                Instant(0),
+                &mut reader,
+                !is_past,
+                is_past,
+                &Failure::new(code, "away"),
+            );
+            outage.record_site_response(Instant(from), Instant(to));
         }
         let mut meet = |at: &u64| {
             let failure = Failure::new(code, "it is not connected");
-            trouble.meets(Instant(*at), &mut tap, !is_past, is_past, &failure)
+            outage.record_failure(Instant(*at), &mut reader, !is_past, is_past, &failure)
         };
-        asked.iter().map(&mut meet).collect()
+        instants.iter().map(&mut meet).collect()
     }
 
     #[test]

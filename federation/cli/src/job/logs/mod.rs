@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::job::{show, view};
 use crate::output::note;
-use tap::{More, Sink, Tap};
+use tap::{LogReader, ReadStatus, Sink};
 
 pub(crate) use follow::follow_to_end;
 
@@ -61,7 +61,7 @@ impl FromStr for Tasks {
 
 /// Which outputs of a job are printed, and how.
 #[derive(Debug, Clone, Copy)]
-struct Choice {
+struct Selection {
     tasks: Tasks,
     /// Restricts `tasks` to this node.
     node: Option<u32>,
@@ -70,7 +70,7 @@ struct Choice {
     tail: Option<u32>,
 }
 
-impl Choice {
+impl Selection {
     /// The output of the first task.
     const FIRST: Self = Self { tasks: Tasks::One(0), node: None, only_errors: false, tail: None };
 
@@ -80,62 +80,62 @@ impl Choice {
     }
 
     /// The node and the local rank of each chosen task.
-    fn places(&self, job: &JobView) -> Outcome<Vec<(u32, u32)>> {
+    fn positions(&self, job: &JobView) -> Outcome<Vec<(u32, u32)>> {
         let nodes = job.spec.nodes.max(1);
         let per_node = job.spec.tasks_per_node.max(1);
         let on_nodes = match self.node {
             Some(node) => node..=node,
             None => 0..=nodes - 1,
         };
-        let places: Vec<(u32, u32)> = match (self.tasks, self.node) {
+        let positions: Vec<(u32, u32)> = match (self.tasks, self.node) {
             (Tasks::One(task), None) => vec![(task / per_node, task % per_node)],
             (Tasks::One(task), Some(node)) => vec![(node, task)],
             (Tasks::All, _) => {
                 on_nodes.flat_map(|node| (0..per_node).map(move |task| (node, task))).collect()
             }
         };
-        if places.iter().all(|(node, task)| *node < nodes && *task < per_node) {
-            return Ok(places);
+        if positions.iter().all(|(node, task)| *node < nodes && *task < per_node) {
+            return Ok(positions);
         }
         let message = format!("{} has no such task", job.spec.name());
         let hint = format!("it has {nodes} × {per_node} tasks, counted from 0");
         Err(Failure::new(FaultCode::NotFound, message).with_hint(hint))
     }
 
-    fn taps(&self, job: &JobView) -> Outcome<Vec<Tap>> {
+    fn readers(&self, job: &JobView) -> Outcome<Vec<LogReader>> {
         let streams: &[(LogStream, Sink)] = if self.only_errors {
             &[(LogStream::Stderr, Sink::Stdout)]
         } else {
             &[(LogStream::Stdout, Sink::Stdout), (LogStream::Stderr, Sink::Stderr)]
         };
-        let mut taps = Vec::new();
-        for (node_rank, task) in self.places(job)? {
+        let mut readers = Vec::new();
+        for (node_rank, task) in self.positions(job)? {
             let rank = node_rank.saturating_mul(job.spec.tasks_per_node).saturating_add(task);
-            let mark = (self.tasks == Tasks::All).then_some(rank);
+            let prefix = (self.tasks == Tasks::All).then_some(rank);
             for &(stream, sink) in streams {
                 let source = Source { job: job.id, node_rank, task, stream };
-                taps.push(Tap::new(source, sink, mark, self.tail));
+                readers.push(LogReader::new(source, sink, prefix, self.tail));
             }
         }
-        Ok(taps)
+        Ok(readers)
     }
 }
 
 pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
-    let choice = Choice::of(&args);
+    let selection = Selection::of(&args);
     if args.follow {
-        return follow::run(app, &args, choice).await;
+        return follow::run(app, &args, selection).await;
     }
     let mut client = app.client()?;
     let jobs = show::select(&mut client, &args.job).await?;
     let view = one_of(jobs, args.index, &args.job)?;
     let epoch = args.epoch.map_or(view.epoch, Epoch);
-    let taps = choice.taps(&view)?;
+    let readers = selection.readers(&view)?;
     if epoch == Epoch(0) {
         note(&format!("{} has not started: it is {}", view::name(&view), view.state));
         return Ok(());
     }
-    print_all(&mut client, taps, epoch).await?;
+    print_all(&mut client, readers, epoch).await?;
     client.close().await;
     // A finished job has a reason only if something may be wrong with its output.
     if view.state == JobState::Finished && !view.reason.is_empty() {
@@ -145,46 +145,46 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
 }
 
 /// Prints the existing output. An unavailable stream does not prevent printing the others.
-async fn print_all(client: &mut Client, taps: Vec<Tap>, epoch: Epoch) -> Outcome<()> {
+async fn print_all(client: &mut Client, readers: Vec<LogReader>, epoch: Epoch) -> Outcome<()> {
     let mut missing: Option<Failure> = None;
     // Each request to an unresponsive node would use up the whole timeout.
     let mut silent = BTreeSet::new();
-    for mut tap in taps {
-        if silent.contains(&tap.node_rank()) {
-            note(&format!("{tap} cannot be had either"));
+    for mut reader in readers {
+        if silent.contains(&reader.node_rank()) {
+            note(&format!("{reader} cannot be had either"));
             continue;
         }
         loop {
-            match tap.ask(client, epoch, Millis::ZERO).await {
-                Ok(chunk) => match tap.print(chunk)? {
-                    More::Came => {}
-                    More::Nothing | More::End => break,
+            match reader.request_chunk(client, epoch, Millis::ZERO).await {
+                Ok(chunk) => match reader.print(chunk)? {
+                    ReadStatus::Data => {}
+                    ReadStatus::Empty | ReadStatus::End => break,
                 },
                 Err(failure) => {
                     if failure.code().is_some_and(FaultCode::is_retryable) {
-                        silent.insert(tap.node_rank());
+                        silent.insert(reader.node_rank());
                     }
                     if missing.is_some() {
-                        note(&format!("{tap} cannot be had: {}", failure.message()));
+                        note(&format!("{reader} cannot be had: {}", failure.message()));
                     }
                     missing.get_or_insert(failure);
                     break;
                 }
             }
         }
-        tap.finish()?;
+        reader.finish()?;
     }
     missing.map_or(Ok(()), Err)
 }
 
 /// Prints the last lines that a task wrote to stderr, each marked with the task.
 async fn print_last_errors(client: &mut Client, job: &JobView, rank: u32, lines: u32) {
-    let choice = Choice { tasks: Tasks::One(rank), ..Choice::FIRST };
-    let Ok(places) = choice.places(job) else { return };
-    for (node_rank, task) in places {
+    let selection = Selection { tasks: Tasks::One(rank), ..Selection::FIRST };
+    let Ok(positions) = selection.positions(job) else { return };
+    for (node_rank, task) in positions {
         let source = Source { job: job.id, node_rank, task, stream: LogStream::Stderr };
-        let tap = Tap::new(source, Sink::Stderr, Some(rank), Some(lines));
-        if let Err(failure) = print_all(client, vec![tap], job.epoch).await {
+        let reader = LogReader::new(source, Sink::Stderr, Some(rank), Some(lines));
+        if let Err(failure) = print_all(client, vec![reader], job.epoch).await {
             note(&format!("stderr of task {rank} cannot be had: {}", failure.message()));
         }
     }
@@ -215,10 +215,10 @@ pub(crate) async fn fetch(
     offset: u64,
     wait: Millis,
 ) -> Outcome<LogChunk> {
-    ask(client, &question(source, epoch, offset, wait)).await
+    request_chunk(client, &chunk_request(source, epoch, offset, wait)).await
 }
 
-fn question(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs {
+fn chunk_request(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs {
     let Source { job, node_rank, task, stream } = source;
     JobLogs {
         job,
@@ -233,17 +233,17 @@ fn question(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs 
     }
 }
 
-async fn ask(client: &mut Client, question: &JobLogs) -> Outcome<LogChunk> {
-    ask_patiently(client, question, Millis::ZERO).await
+async fn request_chunk(client: &mut Client, request: &JobLogs) -> Outcome<LogChunk> {
+    request_chunk_with_slack(client, request, Millis::ZERO).await
 }
 
-/// Like [`ask`], with extra time for a chunk that is queued behind others.
-async fn ask_patiently(
+/// Like [`request_chunk`], with extra time for a chunk that is queued behind others.
+async fn request_chunk_with_slack(
     client: &mut Client,
-    question: &JobLogs,
-    patience: Millis,
+    request: &JobLogs,
+    slack: Millis,
 ) -> Outcome<LogChunk> {
-    client.poll(Method::JobLogs, question, question.wait.plus(patience)).await
+    client.poll(Method::JobLogs, request, request.wait.plus(slack)).await
 }
 
 #[derive(Debug, Args)]

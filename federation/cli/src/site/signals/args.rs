@@ -9,18 +9,18 @@ use specs::wire::client::SetPriceRequest;
 use crate::options::{FormatArgs, parse_span};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum SignalsCommand {
+pub(crate) enum CostsCommand {
     /// List the costs of each site, as far as they are known, and their age
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set the costs of this site; a cost that is not given stays as it is, and grows older
-    Set(SignalsSetArgs),
+    Set(CostsSetArgs),
     /// Forget the costs of this site
     Clear,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SignalsSetArgs {
+pub(crate) struct CostsSetArgs {
     /// Euros for a GPU-hour without its energy, of a class or of all others: `2.35`, `h200=3.10`
     #[arg(long, value_parser = parse_price, value_name = "[CLASS=]EUROS")]
     pub(crate) price: Vec<SetPriceRequest>,

@@ -19,20 +19,20 @@ use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::output::{self, Item, Listed, joined, note, texts};
 use crate::site::all;
 use args::{
-    DataAddArgs, DataCommand, LinkCommand, SignalsCommand, SignalsSetArgs, WeightsCommand,
+    CostsCommand, CostsSetArgs, DataAddArgs, DataCommand, LinkCommand, WeightsCommand,
     WeightsSetArgs,
 };
 
 /// `federation site costs …`.
-pub(crate) async fn run(app: &App, command: SignalsCommand) -> Outcome<()> {
+pub(crate) async fn run(app: &App, command: CostsCommand) -> Outcome<()> {
     match command {
-        SignalsCommand::Ls(format) => {
+        CostsCommand::Ls(format) => {
             let (views, stale) = all(app, Method::SiteList).await?;
-            let rows: Vec<SignalsRow<'_>> = views.sites.iter().map(SignalsRow).collect();
+            let rows: Vec<CostsRow<'_>> = views.sites.iter().map(CostsRow).collect();
             app.output(format).as_of(stale).list(&rows, Some(views.revision))
         }
-        SignalsCommand::Set(args) => set(app, args).await,
-        SignalsCommand::Clear => {
+        CostsCommand::Set(args) => set(app, args).await,
+        CostsCommand::Clear => {
             let nothing = SetCostsRequest {
                 prices: Vec::new(),
                 energy: None,
@@ -48,8 +48,8 @@ pub(crate) async fn run(app: &App, command: SignalsCommand) -> Outcome<()> {
     }
 }
 
-async fn set(app: &App, args: SignalsSetArgs) -> Outcome<()> {
-    let SignalsSetArgs { price: mut prices, energy, pue, carbon, water } = args;
+async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
+    let CostsSetArgs { price: mut prices, energy, pue, carbon, water } = args;
     let is_empty = prices.is_empty()
         && energy.is_none()
         && pue.is_none()
@@ -66,16 +66,16 @@ async fn set(app: &App, args: SignalsSetArgs) -> Outcome<()> {
             *class = existing.resolve_or_warn(class, "its price applies to nothing");
         }
     }
-    let said = SetCostsRequest { prices, energy, pue, carbon, water, clear: false };
-    let Empty {} = client.change(Method::SignalsSet, &said).await?;
+    let request = SetCostsRequest { prices, energy, pue, carbon, water, clear: false };
+    let Empty {} = client.change(Method::SignalsSet, &request).await?;
     client.close().await;
     note("peers are told with the next report; see `federation site costs ls`");
     Ok(())
 }
 
-async fn change(app: &App, method: Method, question: &impl Message) -> Outcome<()> {
+async fn change(app: &App, method: Method, request: &impl Message) -> Outcome<()> {
     let mut client = app.client()?;
-    let Empty {} = client.change(method, question).await?;
+    let Empty {} = client.change(method, request).await?;
     client.close().await;
     Ok(())
 }
@@ -201,9 +201,9 @@ fn figure_json(figure: CostFigure) -> Value {
     json!({ "value": figure.value, "age_ms": figure.age.0 })
 }
 
-struct SignalsRow<'a>(&'a SiteView);
+struct CostsRow<'a>(&'a SiteView);
 
-impl SignalsRow<'_> {
+impl CostsRow<'_> {
     fn prices(&self) -> Vec<String> {
         let prices = self.0.signals.iter().flat_map(|signals| &signals.prices);
         prices.map(price_text).collect()
@@ -221,7 +221,7 @@ impl SignalsRow<'_> {
     }
 }
 
-impl Listed for SignalsRow<'_> {
+impl Listed for CostsRow<'_> {
     const KIND: &'static str = "Signals";
     const HEADERS: &'static [&'static str] =
         &["SITE", "€/GPU-H", "€/KWH", "PUE", "G CO2/KWH", "L WATER/KWH", "OLDEST"];
@@ -262,26 +262,26 @@ struct WeightsRow(Weights);
 
 impl WeightsRow {
     fn details(&self) -> Vec<(&'static str, String)> {
-        let it = &self.0;
-        let stale_after = match it.stale_after {
+        let weights = &self.0;
+        let stale_after = match weights.stale_after {
             Millis::ZERO => "never".to_owned(),
             span => output::span(span),
         };
-        let rate = match it.work_rate_micro {
+        let rate = match weights.work_rate_micro {
             0 => "off".to_owned(),
             rate => decimal(rate.into(), 6),
         };
         vec![
-            ("An hour sooner", format!("{} €", euros(it.wait))),
-            ("Price", format!("× {}", decimal(it.price_permille.into(), 3))),
-            ("Energy", format!("× {}", decimal(it.energy_permille.into(), 3))),
-            ("Carbon", format!("{} €/kg", euros(it.carbon))),
-            ("Water", format!("{} €/l", euros(it.water))),
-            ("A GPU draws", format!("{} W", it.gpu_watts)),
+            ("An hour sooner", format!("{} €", euros(weights.wait))),
+            ("Price", format!("× {}", decimal(weights.price_permille.into(), 3))),
+            ("Energy", format!("× {}", decimal(weights.energy_permille.into(), 3))),
+            ("Carbon", format!("{} €/kg", euros(weights.carbon))),
+            ("Water", format!("{} €/l", euros(weights.water))),
+            ("A GPU draws", format!("{} W", weights.gpu_watts)),
             ("Stale after", stale_after),
-            ("Unknown wait", output::span(it.unknown_wait)),
+            ("Unknown wait", output::span(weights.unknown_wait)),
             ("Work rate", rate),
-            ("Longest wait at home", output::span(it.patience_max)),
+            ("Longest wait at home", output::span(weights.patience_max)),
         ]
     }
 }
@@ -291,13 +291,13 @@ impl Listed for WeightsRow {
     const HEADERS: &'static [&'static str] = &["WAIT", "PRICE", "ENERGY", "CARBON", "WATER"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let it = &self.0;
+        let weights = &self.0;
         vec![
-            Item::of(euros(it.wait)),
-            Item::of(decimal(it.price_permille.into(), 3)),
-            Item::of(decimal(it.energy_permille.into(), 3)),
-            Item::of(euros(it.carbon)),
-            Item::of(euros(it.water)),
+            Item::of(euros(weights.wait)),
+            Item::of(decimal(weights.price_permille.into(), 3)),
+            Item::of(decimal(weights.energy_permille.into(), 3)),
+            Item::of(euros(weights.carbon)),
+            Item::of(euros(weights.water)),
         ]
     }
 
@@ -306,18 +306,18 @@ impl Listed for WeightsRow {
     }
 
     fn json(&self) -> Value {
-        let it = &self.0;
+        let weights = &self.0;
         json!({
-            "wait_micro_euro": it.wait.0,
-            "price_permille": it.price_permille,
-            "energy_permille": it.energy_permille,
-            "carbon_micro_euro_per_kg": it.carbon.0,
-            "water_micro_euro_per_litre": it.water.0,
-            "gpu_watts": it.gpu_watts,
-            "stale_after_ms": it.stale_after.0,
-            "unknown_wait_ms": it.unknown_wait.0,
-            "work_rate_micro": it.work_rate_micro,
-            "patience_max_ms": it.patience_max.0,
+            "wait_micro_euro": weights.wait.0,
+            "price_permille": weights.price_permille,
+            "energy_permille": weights.energy_permille,
+            "carbon_micro_euro_per_kg": weights.carbon.0,
+            "water_micro_euro_per_litre": weights.water.0,
+            "gpu_watts": weights.gpu_watts,
+            "stale_after_ms": weights.stale_after.0,
+            "unknown_wait_ms": weights.unknown_wait.0,
+            "work_rate_micro": weights.work_rate_micro,
+            "patience_max_ms": weights.patience_max.0,
         })
     }
 }
