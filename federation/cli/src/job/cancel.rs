@@ -7,7 +7,7 @@ use specs::wire::listing::{JobCancel, JobFilter, StateCount};
 use specs::wire::method::Method;
 
 use super::args::JobCancelArgs;
-use super::status;
+use super::lookup;
 use super::view::{name, state_text};
 use crate::app::App;
 use crate::client::Client;
@@ -27,8 +27,8 @@ pub(crate) async fn run(app: &App, args: JobCancelArgs) -> Outcome<()> {
         Err(failure) if args.jobs.len() < 2 => return Err(failure),
         // A controller cancels all or nothing, so the request is repeated with the jobs that exist.
         Err(failure) => {
-            status::lookup_fault(failure)?;
-            let matches = status::read(&mut client, &args.jobs).await?;
+            lookup::lookup_fault(failure)?;
+            let matches = lookup::read(&mut client, &args.jobs).await?;
             let mut known = Vec::new();
             for (text, found) in args.jobs.into_iter().zip(matches) {
                 match found.fault {
@@ -44,7 +44,7 @@ pub(crate) async fn run(app: &App, args: JobCancelArgs) -> Outcome<()> {
     if let Some(done) = done {
         print(app.output(args.format), &done)?;
     }
-    status::report(faults, app.terminal())
+    lookup::report(faults, app.terminal())
 }
 
 async fn cancel(

@@ -10,9 +10,9 @@ use specs::wire::listing::{JobCheck, JobChecked};
 use specs::wire::method::Method;
 
 use super::args::{CheckFormat, JobCheckArgs};
-use super::file::{EnvValues, as_file, yaml};
+use super::describe::{gang, spec_rows};
+use super::export::{EnvValues, as_file, yaml};
 use super::input::{self, Input};
-use super::spec::{gang, spec_rows};
 use super::warnings;
 use crate::app::App;
 use crate::client::Client;

@@ -11,7 +11,7 @@ use specs::wire::method::Method;
 
 use super::args::FilterArgs;
 use super::cursor::Cursor;
-use super::status::is_unsupported;
+use super::lookup::is_unsupported;
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
 use crate::error::{Failure, Outcome};

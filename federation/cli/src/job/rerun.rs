@@ -6,14 +6,14 @@ use specs::job::JobSpec;
 use specs::output_files::placeholders;
 use specs::wire::client::JobView;
 
-use super::file::{EnvValues, editable_file};
+use super::export::{EnvValues, editable_file};
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::show::{self, Extent};
+use super::submit::{self, SubmitArgs};
 use super::view;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::job::submit::{self, SubmitArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct JobRerunArgs {

@@ -10,7 +10,7 @@ use specs::id::{JobName, NAME_LEN_MAX};
 use specs::job::{COMMAND_BYTES_MAX, JobSpec};
 use specs::jobfile::{self, Format};
 
-use super::spec::quoted;
+use super::describe::quoted;
 use crate::error::{Failure, Outcome};
 
 /// The shell command up to the interpreter. `$0` is the file name and `$1` the script. The

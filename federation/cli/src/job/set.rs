@@ -5,9 +5,9 @@ use specs::unit::Millis;
 use specs::wire::client::{JobSet, JobState, JobsSet};
 use specs::wire::method::Method;
 
+use super::view::name;
 use crate::app::App;
 use crate::error::Outcome;
-use crate::job::view::name;
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{note, span};
 

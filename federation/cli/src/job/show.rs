@@ -14,9 +14,9 @@ use specs::wire::method::Method;
 
 use super::args::{JobShowArgs, ShowFormat};
 use super::cancel::{by_state, count};
-use super::file::{EnvValues, as_file, job_file_text};
-use super::spec::{gang, spec_rows};
-use super::status;
+use super::describe::{gang, spec_rows};
+use super::export::{EnvValues, as_file, job_file_text};
+use super::lookup;
 use super::view::{cause_text, host_text, name, state_text};
 use crate::app::App;
 use crate::client::Client;
@@ -30,11 +30,12 @@ const ELEMENTS_LISTED_MAX: u32 = 50;
 
 /// The jobs that a text names; at least one.
 pub(crate) async fn select(client: &mut Client, text: &str) -> Outcome<Vec<JobView>> {
-    let views: JobViews = pages::all(client, Method::JobShow, |page| lookup(text, page)).await?;
+    let views: JobViews =
+        pages::all(client, Method::JobShow, |page| lookup_request(text, page)).await?;
     require_jobs(text, views).map(|views| views.jobs)
 }
 
-fn lookup(text: &str, page: Page) -> JobLookup {
+fn lookup_request(text: &str, page: Page) -> JobLookup {
     let page = OrDefault(page);
     JobLookup { text: text.to_owned(), page, limit: 0, spec: false, values: false }
 }
@@ -75,7 +76,7 @@ pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
         match read(&mut client, text, values, extent).await {
             Ok(jobs) => shown.push(jobs),
             Err(failure) if args.jobs.len() == 1 => return Err(failure),
-            Err(failure) => faults.push(status::lookup_fault(failure)?),
+            Err(failure) => faults.push(lookup::lookup_fault(failure)?),
         }
     }
     let output = app.output(FormatArgs { format, no_headers: args.no_headers });
@@ -99,7 +100,7 @@ pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
             }
         }
     }
-    status::report(faults, app.terminal())
+    lookup::report(faults, app.terminal())
 }
 
 pub(super) async fn read(
@@ -130,7 +131,7 @@ pub(super) async fn read(
 
 fn with_spec(text: &str, page: Page, values: EnvValues) -> JobLookup {
     let spec = page.after == Blob::default();
-    JobLookup { spec, values: values == EnvValues::Shown, ..lookup(text, page) }
+    JobLookup { spec, values: values == EnvValues::Shown, ..lookup_request(text, page) }
 }
 
 impl ShownJobs {

@@ -6,12 +6,12 @@ use specs::fault::Fault;
 use specs::unit::Millis;
 use specs::wire::listing::{JobMatch, JobStatus};
 
-use super::status;
+use super::lookup;
 use super::view::{cause_text, status_word};
+use super::wait;
 use crate::app::App;
 use crate::client::Client;
 use crate::error::Outcome;
-use crate::job::wait;
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output};
 
@@ -50,7 +50,7 @@ pub(crate) async fn run(app: &App, args: JobStateArgs) -> Outcome<()> {
     }
     let mut client = app.client()?;
     let matches = match app.timeout() {
-        Some(_) => status::read(&mut client, &args.jobs).await?,
+        Some(_) => lookup::read(&mut client, &args.jobs).await?,
         None => read_with_retries(&mut client, &args.jobs).await?,
     };
     client.close().await;
@@ -64,7 +64,7 @@ pub(crate) async fn run(app: &App, args: JobStateArgs) -> Outcome<()> {
         print_header(args.format)?;
         print_lines(output, &rows)?;
     }
-    status::report(unresolved.into_iter().map(|it| it.fault).collect(), app.terminal())
+    lookup::report(unresolved.into_iter().map(|it| it.fault).collect(), app.terminal())
 }
 
 async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
@@ -75,7 +75,7 @@ async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
     print_header(args.format)?;
     print_lines(output, &rows)?;
     let faults = unresolved.into_iter().map(|it| it.fault).collect();
-    let mut outcome = status::report(faults, app.terminal());
+    let mut outcome = lookup::report(faults, app.terminal());
     loop {
         rows.retain(|row| !row.status.state.is_terminal());
         if rows.is_empty() {
@@ -88,7 +88,7 @@ async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
         let matches = read_with_retries(&mut client, &ids).await?;
         let mut current = Vec::new();
         for (before, JobMatch { jobs, fault }) in rows.into_iter().zip(matches) {
-            outcome = outcome.and(status::report(Vec::from_iter(fault), app.terminal()));
+            outcome = outcome.and(lookup::report(Vec::from_iter(fault), app.terminal()));
             let Some(status) = jobs.into_iter().next() else { continue };
             let row = Row { query: before.query, status };
             if status_word(&status) != status_word(&before.status) {
@@ -101,7 +101,7 @@ async fn watch(app: &App, args: &JobStateArgs) -> Outcome<()> {
 }
 
 async fn read_with_retries(client: &mut Client, texts: &[String]) -> Outcome<Vec<JobMatch>> {
-    wait::with_retries(client, async |client| status::read(client, texts).await).await
+    wait::with_retries(client, async |client| lookup::read(client, texts).await).await
 }
 
 fn split(queries: &[String], matches: Vec<JobMatch>) -> (Vec<Row<'_>>, Vec<Unresolved<'_>>) {

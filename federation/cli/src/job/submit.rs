@@ -17,7 +17,7 @@ use specs::wire::method::Method;
 
 use super::flags::JobFlags;
 use super::input::{self, Input};
-use super::{graph, logs, wait, warnings};
+use super::{dependencies, logs, wait, warnings};
 use crate::app::App;
 use crate::client::Client;
 use crate::context;
@@ -45,7 +45,7 @@ pub(crate) async fn submit(
     mut inputs: Vec<Input>,
 ) -> Outcome<()> {
     check(args, &inputs)?;
-    graph::check_order(&inputs)?;
+    dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
     let mut client = app.client()?;
     check_site_version(&mut client, &inputs).await?;
@@ -161,7 +161,7 @@ async fn submit_many(
     let outcomes = if requests.iter().all(|it| it.spec.after.all.is_empty()) {
         client.submit_many(&requests).await
     } else {
-        graph::submit_in_order(client, &requests).await
+        dependencies::submit_in_order(client, &requests).await
     };
     let results: Vec<_> = outcomes
         .into_iter()

@@ -6,11 +6,11 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::{JobState, JobView, JobWait};
 use specs::wire::method::Method;
 
+use super::show::{details, select};
+use super::view::{self, state_word};
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
 use crate::error::{EXIT_NOT_THE_JOB, EXIT_TIMED_OUT, Failure, Outcome};
-use crate::job::show::{details, select};
-use crate::job::view::{self, state_word};
 use crate::output::{self, Output, note};
 
 /// The duration of one long poll. The loss of a controller is noticed after this long.

@@ -11,7 +11,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogChunk;
 use specs::wire::client::{JobState, JobView};
 
-use super::tap::{LogReader, ReadStatus};
+use super::reader::{LogReader, ReadStatus};
 use super::{LogsArgs, Selection, Tasks, one_of, print_last_errors};
 use crate::app::App;
 use crate::client::Client;
@@ -299,7 +299,7 @@ mod tests {
 
     use super::*;
     use crate::job::logs::Source;
-    use crate::job::logs::tap::Sink;
+    use crate::job::logs::reader::Sink;
 
     /// A job that has ended, or that continues in its second attempt.
     #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! ```
 
 mod follow;
-mod tap;
+mod reader;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::job::{show, view};
 use crate::output::note;
-use tap::{LogReader, ReadStatus, Sink};
+use reader::{LogReader, ReadStatus, Sink};
 
 pub(crate) use follow::follow_to_end;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use super::file::{EnvValues, mebibytes, own_attributes, retry_causes, script, span};
+use super::export::{EnvValues, mebibytes, own_attributes, retry_causes, script, span};
 use super::script::Script;
 use crate::output::{joined, moment};
 
