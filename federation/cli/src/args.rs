@@ -6,10 +6,12 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::context::ContextCommand;
+use crate::controller::ControllerCommand;
 use crate::controller::backup::{BackupArgs, RestoreArgs};
 use crate::controller::doctor::DoctorArgs;
+use crate::controller::init::InitArgs;
+use crate::controller::serve::ServeArgs;
 use crate::controller::upgrade::UpgradeCommand;
-use crate::controller::{ControllerCommand, InitArgs, ServeArgs};
 use crate::demo::{BenchArgs, DemoArgs};
 use crate::gpu::GpuCommand;
 use crate::job::JobCommand;
@@ -114,7 +116,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::controller::parse_lend;
+    use crate::controller::args::parse_lend;
     use crate::options::parse_span;
     use specs::unit::GpuCount;
     use specs::unit::Millis;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use federation_controller::ControllerError;
 use specs::fault::{Fault, FaultCode};
 use specs::jobfile::JobFileError;
 
@@ -153,6 +154,11 @@ impl From<io::Error> for Failure {
         }
         Self::new(FaultCode::Internal, format!("cannot write the output: {error}"))
     }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+pub(crate) fn refused(error: ControllerError) -> Failure {
+    Failure::from(error.fault().clone())
 }
 
 /// An error and its sources on one line.

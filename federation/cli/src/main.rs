@@ -49,7 +49,7 @@ use tracing_subscriber::filter::Targets;
 use crate::app::App;
 use crate::args::{Cli, Command};
 use crate::context::renewal;
-use crate::controller::{backup, doctor, upgrade};
+use crate::controller::{backup, doctor, init, serve, upgrade};
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::Terminal;
@@ -168,8 +168,8 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,
         Command::Bench(args) => Box::pin(demo::measure(app, args)).await,
-        Command::Init(args) => controller::init(app, *args),
-        Command::Serve(args) => controller::serve(app, args).await,
+        Command::Init(args) => init::run(app, *args),
+        Command::Serve(args) => serve::run(app, args).await,
         Command::Controller(command) => controller::run(app, command).await,
         Command::Backup(args) => Box::pin(backup::run(app, args)).await,
         Command::Restore(args) => Box::pin(backup::restore(app, *args)).await,

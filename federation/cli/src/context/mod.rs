@@ -23,8 +23,7 @@ use specs::unit::{Millis, Timestamp};
 
 use crate::app::App;
 use crate::client::Target;
-use crate::controller::refused;
-use crate::error::{Failure, Outcome, chain};
+use crate::error::{Failure, Outcome, chain, refused};
 use crate::input_file;
 use crate::options::{FormatArgs, Global};
 use crate::output::{Item, Listed, Mood, joined, note};

@@ -15,11 +15,12 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
+use super::args::Listen;
+use super::{absolute, how_to_run};
 use crate::app::{App, unless_interrupted};
 use crate::client::{Client, Target};
 use crate::context::{self, Config, Context};
-use crate::controller::{Listen, absolute, how_to_run, refused};
-use crate::error::{Failure, Outcome, note_change};
+use crate::error::{Failure, Outcome, note_change, refused};
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, moment, moment_ms, note};
 

@@ -12,9 +12,9 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView, NodeViews, SiteViews};
 use specs::wire::method::Method;
 
+use super::status::{ControllerRow, Survey, survey};
 use crate::app::App;
 use crate::client::Stale;
-use crate::controller::{ControllerRow, Survey, survey};
 use crate::error::{Failure, Outcome};
 use crate::node::{self, heard};
 use crate::options::{Format, FormatArgs};

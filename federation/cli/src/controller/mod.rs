@@ -1,86 +1,37 @@
-//! Controllers: `init`, `serve` and `controller …`.
+//! `federation controller …`: lists, adds, replaces and removes controllers.
 
+pub(crate) mod args;
 pub(crate) mod backup;
 pub(crate) mod doctor;
+pub(crate) mod init;
+pub(crate) mod serve;
+mod status;
 pub(crate) mod upgrade;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
 
-use clap::{Args, Subcommand};
-use fabric_daemon::{flag_file, systemd};
-use fabric_quic::env::abort_on_panic;
-use federation_controller::raft::CutLog;
-use federation_controller::{ControllerError, InitOptions, Joining, Ready, Reload};
-use serde_json::{Value, json};
+use clap::Subcommand;
+use fabric_daemon::systemd;
+use federation_controller::Joining;
+use serde_json::json;
 use specs::codec::Blob;
 use specs::fault::FaultCode;
-use specs::id::{ControllerId, Country, GpuClass, Revision, SiteId};
-use specs::site::{LendRule, Terms, TermsChange, Trust, each_address};
-use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::id::ControllerId;
+use specs::site::each_address;
 use specs::wire::client::{
-    ControllerAdd, ControllerAdded, ControllerRemove, ControllerStatus, ControllerTransfer,
-    ControllerTransferred, ControllerView, ControllerViews, Empty,
+    ControllerAdd, ControllerAdded, ControllerRemove, ControllerTransfer, ControllerTransferred,
+    ControllerView, ControllerViews, Empty,
 };
 use specs::wire::method::Method;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::App;
-use crate::client::{Client, Stale};
-use crate::context::{self, Config, Context};
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, Item, Listed, Mood, Output, note};
-
-/// How long a listing of the controllers waits for a leader before it accepts stale data.
-const LEADER_SPAN: Millis = Millis(4_000);
-/// How long a controller may take to report its status.
-const STATUS_SPAN: Millis = Millis(1_500);
-
-/// `federation init`.
-pub(crate) fn init(app: &App, args: InitArgs) -> Outcome<()> {
-    let InitArgs { site, listen, country, lend, trust, no_context, terms, check, .. } = args;
-    let Listen { listen, advertise, metrics, dir } = listen;
-    let dir = absolute(&dir)?;
-    let terms = terms.changes().onto(&Terms::of_new_site());
-    let options = InitOptions {
-        site: site.clone(),
-        listen,
-        advertise,
-        dir,
-        metrics,
-        country,
-        terms,
-        lend,
-        trust,
-    };
-    if !no_context {
-        check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
-    }
-    crate::gpu::classes::warn_of_unknown(&options.lend);
-    crate::gpu::classes::warn_of_shadowed(&options.lend);
-    if check {
-        federation_controller::check_init(&options).map_err(refused)?;
-        let summary = format!("site {site}, its first controller in {}", options.dir.display());
-        return output::line(&summary, "\n");
-    }
-    let staged = federation_controller::stage_init(app.env(), &options).map_err(refused)?;
-    let done = if no_context {
-        staged.commit().map_err(refused)?
-    } else {
-        let context = Context::of_admin(&staged.outcome().address, &staged.outcome().admin);
-        let done = context::commit_with(app, site.as_str(), context, staged)?;
-        note(&format!("context {site} is in {}", app.config_path()?.display()));
-        done
-    };
-    note(&format!(
-        "site {site} is founded; run its controller at {}:\n  {}",
-        done.address,
-        how_to_run(&options.dir)
-    ));
-    Ok(())
-}
+use crate::client::Client;
+use crate::context::{self, Config};
+use crate::error::{Failure, Outcome, refused};
+use crate::options::{Format, FormatArgs};
+use crate::output::{self, Output, note};
+use args::Listen;
+use status::{Survey, survey};
 
 /// The directory of the controller that the installed service runs.
 const SERVICE_DIR: &str = "/var/lib/spillway/controller";
@@ -91,73 +42,6 @@ pub(crate) fn how_to_run(dir: &Path) -> String {
     } else {
         format!("federation serve --dir {}", dir.display())
     }
-}
-
-/// Refuses to overwrite the context of an existing site with the same name.
-fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
-    let config = Config::load(path)?;
-    match config.contexts.get(name) {
-        // An interrupted `init` left this context. If it did finish, the directory is refused later.
-        Some(known) if known.credentials.parent() == Some(dir) => Ok(()),
-        Some(known) if known.credentials.exists() => {
-            let message = format!("there is a context {name} already, in {}", path.display());
-            Err(Failure::new(FaultCode::Conflict, message)
-                .with_hint("add --no-context, or name another file with --config"))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-/// `federation serve`: runs until SIGTERM or Ctrl-C.
-pub(crate) async fn serve(app: &App, args: ServeArgs) -> Outcome<()> {
-    if args.check {
-        let summary = federation_controller::check_startup(app.env(), &args.dir);
-        return output::line(&summary.map_err(refused)?, "\n");
-    }
-    abort_on_panic();
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
-    let running: Arc<OnceLock<Reload>> = Arc::default();
-    let reload = running.clone();
-    // On a terminal, SIGHUP means that the terminal has closed, and stops the controller. For a
-    // daemon it means that the log was rotated or the configuration has changed.
-    let log = app.log().filter(|_| !app.terminal().is_stderr).cloned();
-    let shutdown = async move {
-        loop {
-            tokio::select! {
-                _ = terminate.recv() => return,
-                _ = interrupt.recv() => return,
-                _ = hang_up.recv() => {
-                    let Some(log) = &log else { return };
-                    log.now();
-                    if let Some(reload) = reload.get() {
-                        reload.now();
-                    }
-                }
-            }
-        }
-    };
-    let cut_log = if args.accept_cut_log { CutLog::Accept } else { CutLog::Abstain };
-    let served = federation_controller::serve(
-        app.env().clone(),
-        &args.dir,
-        cut_log,
-        |up: &Ready| {
-            let _ = running.set(up.reload.clone());
-            announce_ready(app, up);
-        },
-        shutdown,
-    );
-    Box::pin(served).await.map_err(refused)
-}
-
-fn announce_ready(app: &App, up: &Ready) {
-    let address = up.address;
-    let metrics = up.metrics;
-    tracing::info!(site = %up.site, id = %up.id, %address, %metrics, "ready");
-    let status = format!("controller {} of {} at {address}", up.id, up.site);
-    systemd::ready(app.env(), &status);
 }
 
 pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
@@ -182,50 +66,6 @@ async fn list(app: &App, output: Output) -> Outcome<()> {
         let _ = add_servers(app, &addresses);
     }
     output.as_of(stale).list(&rows, Some(revision))
-}
-
-/// The controllers of a site, each with its own status.
-pub(crate) struct Survey {
-    pub(crate) rows: Vec<ControllerRow>,
-    pub(crate) revision: Revision,
-    pub(crate) stale: Option<Stale>,
-}
-
-/// Reads the members from the leader, or from any controller if there is no leader. Then requests
-/// the status of each member.
-pub(crate) async fn survey(app: &App) -> Outcome<Survey> {
-    let mut client = app.client_with_timeout_max(LEADER_SPAN)?;
-    let views: ControllerViews = match client.read(Method::ControllerList, &Empty {}).await {
-        Ok(views) => views,
-        Err(failure) if failure.code().is_some_and(is_leaderless) && !client.is_stale() => {
-            client.accept_stale();
-            client.read(Method::ControllerList, &Empty {}).await?
-        }
-        Err(failure) => return Err(failure),
-    };
-    let statuses = views.controllers.iter().map(|view| {
-        let method = Method::ControllerStatus;
-        client.call_at::<ControllerStatus>(&view.address, method, &Empty {}, STATUS_SPAN)
-    });
-    let statuses = futures::future::join_all(statuses).await;
-    let stale = client.close().await;
-    let last = statuses.iter().flatten().map(|status| status.last_log).max().unwrap_or(0);
-    let last = last.max(views.last_log);
-    let mut rows = Vec::new();
-    for (view, status) in views.controllers.into_iter().zip(statuses) {
-        // Another process may have the address.
-        let status = status.ok().filter(|status| status.id == view.id);
-        let stored = status.as_ref().map_or(view.matched, |status| status.last_log);
-        let lag = (status.is_some() || view.matched > 0).then(|| last.saturating_sub(stored));
-        rows.push(ControllerRow { view, status, lag });
-    }
-    Ok(Survey { rows, revision: views.revision, stale })
-}
-
-/// True if the site may have no leader at present.
-fn is_leaderless(code: FaultCode) -> bool {
-    [FaultCode::NotLeader, FaultCode::Timeout, FaultCode::Unreachable, FaultCode::Busy]
-        .contains(&code)
 }
 
 async fn add(
@@ -384,196 +224,6 @@ pub(crate) fn absolute(dir: &Path) -> Outcome<PathBuf> {
     std::path::absolute(dir).map_err(|error| Failure::file("use", dir, &error))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
-pub(crate) fn refused(error: ControllerError) -> Failure {
-    Failure::from(error.fault().clone())
-}
-
-impl TermsArgs {
-    /// The terms that were set on the command line.
-    pub(crate) fn changes(&self) -> TermsChange {
-        TermsChange {
-            node_lease: self.node_lease,
-            loan_term: self.loan_term,
-            suspect_node_after: self.suspect_node_after,
-            suspect_peer_after: self.suspect_peer_after,
-            grant_idle: self.grant_idle,
-            grant_term: self.grant_term,
-            heard_percent_min: self.heard_percent_min,
-            spill_after: self.spill_after,
-        }
-    }
-}
-
-/// A controller's membership record and its own status.
-pub(crate) struct ControllerRow {
-    pub(crate) view: ControllerView,
-    /// `None` if it did not respond.
-    pub(crate) status: Option<ControllerStatus>,
-    /// The number of log entries that it lacks. `None` if unknown.
-    pub(crate) lag: Option<u64>,
-}
-
-impl ControllerRow {
-    fn role(&self) -> &'static str {
-        match (self.view.leader, self.view.voter) {
-            (true, _) => "leader",
-            (false, true) => "voter",
-            (false, false) => "learner",
-        }
-    }
-
-    fn state(&self) -> (Mood, &'static str) {
-        match &self.status {
-            None => (Mood::Bad, "unreachable"),
-            Some(status) if status.is_full => (Mood::Bad, "disk full"),
-            Some(status) if status.recovering => (Mood::Busy, "restored"),
-            Some(_) if !self.view.voter => (Mood::Busy, "catching up"),
-            Some(_) => (Mood::Good, "ready"),
-        }
-    }
-}
-
-impl Listed for ControllerRow {
-    const KIND: &'static str = "Controller";
-    const HEADERS: &'static [&'static str] =
-        &["ID", "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "SNAPSHOT", "ASKED"];
-
-    fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let (mood, state) = self.state();
-        let status = self.status.as_ref();
-        vec![
-            Item::of(self.view.id),
-            Item::of(&self.view.address),
-            Item::of(self.role()),
-            Item::with(mood, state),
-            Item::maybe(self.lag),
-            Item::maybe(status.map(|status| status.applied)),
-            Item::maybe(status.map(|status| status.snapshot)),
-            Item::of(if self.view.own { "*" } else { "" }),
-        ]
-    }
-
-    fn name(&self) -> String {
-        self.view.id.to_string()
-    }
-
-    fn json(&self) -> Value {
-        let view = &self.view;
-        let status = self.status.as_ref();
-        json!({
-            "id": view.id.to_string(),
-            "address": view.address,
-            "role": self.role(),
-            "state": self.state().1,
-            "leader": view.leader,
-            "voter": view.voter,
-            "matched": view.matched,
-            "own": view.own,
-            "reachable": status.is_some(),
-            "lag": self.lag,
-            "applied": status.map(|status| status.applied),
-            "snapshot": status.map(|status| status.snapshot),
-            "term": status.map(|status| status.term),
-            "version": status.map(|status| status.version.clone()),
-            "heard_ms": view.heard.map(|heard| heard.0),
-        })
-    }
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Listen {
-    /// Where the controller listens (UDP)
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) listen: SocketAddr,
-    /// Where others reach it, if not at the address above; several with commas between them, such as
-    /// one for inside and one for outside
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) advertise: Option<String>,
-    /// Where to serve metrics (HTTP)
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) metrics: Option<SocketAddr>,
-    /// A directory for the controller's keys and log, not in use
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: PathBuf,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct InitArgs {
-    /// A TOML file that says what these flags would: `site = "berlin"`; flags go before it
-    #[arg(id = flag_file::ID, long = "file", value_name = "FILE")]
-    pub(crate) _file: Option<PathBuf>,
-    /// Say whether all of it is right, and found nothing
-    #[arg(long)]
-    pub(crate) check: bool,
-    /// The site's name
-    #[arg(long, value_name = "NAME")]
-    pub(crate) site: SiteId,
-    #[command(flatten)]
-    pub(crate) listen: Listen,
-    /// Where the site stands
-    #[arg(long, default_value = "DE")]
-    pub(crate) country: Country,
-    /// Lend up to MAX GPUs of a class, or of `all`, to peers; keep KEEP of the class free
-    #[arg(long, value_parser = parse_lend, value_name = "CLASS=MAX[:KEEP]")]
-    pub(crate) lend: Vec<LendRule>,
-    /// Run jobs on GPUs with a proof of their health, or also on those that were declared
-    #[arg(long, value_parser = parse_trust, default_value = "proven", value_name = "PROVEN|DECLARED")]
-    pub(crate) trust: Trust,
-    /// Write no context
-    #[arg(long)]
-    pub(crate) no_context: bool,
-    #[command(flatten)]
-    pub(crate) terms: TermsArgs,
-}
-
-/// Spans that all of a site's controllers agree on.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Terms")]
-pub(crate) struct TermsArgs {
-    /// How long a node keeps running jobs without contact with a controller; a new site has 5m
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) node_lease: Option<Millis>,
-    /// How long a peer keeps running a job without contact with this site; a new site has 15m
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) loan_term: Option<Millis>,
-    /// Silence after which a node gets no new jobs; a new site has 5s
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) suspect_node_after: Option<Millis>,
-    /// Silence after which a peer gets no new jobs; a new site has 8s
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) suspect_peer_after: Option<Millis>,
-    /// When an unused grant is given back; a new site has 30s
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) grant_idle: Option<Millis>,
-    /// When a silent peer's unused grant is taken back; a new site has 10m
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) grant_term: Option<Millis>,
-    /// Reclaim silent nodes only while at least this percentage of all nodes is reachable; a new site has 50
-    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "PERCENT")]
-    pub(crate) heard_percent_min: Option<u32>,
-    /// How long a job waits for its home before it may spill; a new site has 0s
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
-    pub(crate) spill_after: Option<Millis>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ServeArgs {
-    /// The directory that `init` or `controller add` wrote
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: PathBuf,
-    /// Check the configuration, the keys and the addresses, and start nothing; the controller may be running
-    #[arg(long)]
-    pub(crate) check: bool,
-    /// Vote although the end of the log was cut off, when other controllers are lost for good;
-    /// what only they and this one had acknowledged is lost
-    #[arg(long)]
-    pub(crate) accept_cut_log: bool,
-    /// Where the log goes instead of standard error; SIGHUP opens the file again
-    #[arg(long, value_name = "FILE")]
-    pub(crate) log_file: Option<PathBuf>,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum ControllerCommand {
     /// Prepare another controller; then run it with `federation serve`
@@ -606,27 +256,4 @@ pub(crate) enum ControllerCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-}
-
-fn parse_trust(text: &str) -> Result<Trust, String> {
-    let known = Trust::ALL.iter().copied();
-    let found = known.clone().find(|it| it.as_str() == text);
-    found.ok_or_else(|| {
-        let names: Vec<&str> = known.map(Trust::as_str).collect();
-        format!("`{text}` is none of {}", names.join(", "))
-    })
-}
-
-/// Parses a lending rule: `b200=8`, `b200=8:2`, `all=16`.
-pub(crate) fn parse_lend(text: &str) -> Result<LendRule, String> {
-    const HINT: &str = "write it as `b200=8`, `b200=8:2` or `all=16`";
-    let (class, numbers) = text.split_once('=').ok_or(HINT)?;
-    let (max, keep) = numbers.split_once(':').unwrap_or((numbers, "0"));
-    let class = match class {
-        "all" => None,
-        class => Some(class.parse::<GpuClass>().map_err(|error| error.to_string())?),
-    };
-    let gpus_max = GpuCount(max.parse().map_err(|_| HINT)?);
-    let keep_free = GpuCount(keep.parse().map_err(|_| HINT)?);
-    Ok(LendRule { to: None, class, gpus_max, keep_free })
 }

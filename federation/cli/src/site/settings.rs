@@ -6,7 +6,7 @@ use specs::site::{LendRule, LendRules, SiteSetRequest, SiteSettings, Terms};
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::controller::{TermsArgs, parse_lend};
+use crate::controller::args::{TermsArgs, parse_lend};
 use crate::error::Outcome;
 use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
 use crate::options::{Format, FormatArgs};

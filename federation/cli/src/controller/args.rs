@@ -1,0 +1,88 @@
+//! Arguments that several commands share: listen addresses, terms and lending rules.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use specs::id::GpuClass;
+use specs::site::{LendRule, TermsChange};
+use specs::unit::{GpuCount, Millis};
+
+use crate::options::parse_span;
+
+#[derive(Debug, Args)]
+pub(crate) struct Listen {
+    /// Where the controller listens (UDP)
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) listen: SocketAddr,
+    /// Where others reach it, if not at the address above; several with commas between them, such as
+    /// one for inside and one for outside
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
+    /// Where to serve metrics (HTTP)
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) metrics: Option<SocketAddr>,
+    /// A directory for the controller's keys and log, not in use
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+}
+
+impl TermsArgs {
+    /// The terms that were set on the command line.
+    pub(crate) fn changes(&self) -> TermsChange {
+        TermsChange {
+            node_lease: self.node_lease,
+            loan_term: self.loan_term,
+            suspect_node_after: self.suspect_node_after,
+            suspect_peer_after: self.suspect_peer_after,
+            grant_idle: self.grant_idle,
+            grant_term: self.grant_term,
+            heard_percent_min: self.heard_percent_min,
+            spill_after: self.spill_after,
+        }
+    }
+}
+
+/// Spans that all of a site's controllers agree on.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Terms")]
+pub(crate) struct TermsArgs {
+    /// How long a node keeps running jobs without contact with a controller; a new site has 5m
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) node_lease: Option<Millis>,
+    /// How long a peer keeps running a job without contact with this site; a new site has 15m
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) loan_term: Option<Millis>,
+    /// Silence after which a node gets no new jobs; a new site has 5s
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) suspect_node_after: Option<Millis>,
+    /// Silence after which a peer gets no new jobs; a new site has 8s
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) suspect_peer_after: Option<Millis>,
+    /// When an unused grant is given back; a new site has 30s
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) grant_idle: Option<Millis>,
+    /// When a silent peer's unused grant is taken back; a new site has 10m
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) grant_term: Option<Millis>,
+    /// Reclaim silent nodes only while at least this percentage of all nodes is reachable; a new site has 50
+    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "PERCENT")]
+    pub(crate) heard_percent_min: Option<u32>,
+    /// How long a job waits for its home before it may spill; a new site has 0s
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) spill_after: Option<Millis>,
+}
+
+/// Parses a lending rule: `b200=8`, `b200=8:2`, `all=16`.
+pub(crate) fn parse_lend(text: &str) -> Result<LendRule, String> {
+    const HINT: &str = "write it as `b200=8`, `b200=8:2` or `all=16`";
+    let (class, numbers) = text.split_once('=').ok_or(HINT)?;
+    let (max, keep) = numbers.split_once(':').unwrap_or((numbers, "0"));
+    let class = match class {
+        "all" => None,
+        class => Some(class.parse::<GpuClass>().map_err(|error| error.to_string())?),
+    };
+    let gpus_max = GpuCount(max.parse().map_err(|_| HINT)?);
+    let keep_free = GpuCount(keep.parse().map_err(|_| HINT)?);
+    Ok(LendRule { to: None, class, gpus_max, keep_free })
+}

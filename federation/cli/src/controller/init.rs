@@ -1,0 +1,114 @@
+//! `federation init`: founds a site with its first controller.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fabric_daemon::flag_file;
+use federation_controller::InitOptions;
+use specs::fault::FaultCode;
+use specs::id::{Country, SiteId};
+use specs::site::{LendRule, Terms, Trust};
+
+use super::args::{Listen, TermsArgs, parse_lend};
+use super::{absolute, how_to_run};
+use crate::app::App;
+use crate::context::{self, Config, Context};
+use crate::error::{Failure, Outcome, refused};
+use crate::gpu::classes;
+use crate::output::{self, note};
+
+pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
+    let InitArgs { site, listen, country, lend, trust, no_context, terms, check, .. } = args;
+    let Listen { listen, advertise, metrics, dir } = listen;
+    let dir = absolute(&dir)?;
+    let terms = terms.changes().onto(&Terms::of_new_site());
+    let options = InitOptions {
+        site: site.clone(),
+        listen,
+        advertise,
+        dir,
+        metrics,
+        country,
+        terms,
+        lend,
+        trust,
+    };
+    if !no_context {
+        check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
+    }
+    classes::warn_of_unknown(&options.lend);
+    classes::warn_of_shadowed(&options.lend);
+    if check {
+        federation_controller::check_init(&options).map_err(refused)?;
+        let summary = format!("site {site}, its first controller in {}", options.dir.display());
+        return output::line(&summary, "\n");
+    }
+    let staged = federation_controller::stage_init(app.env(), &options).map_err(refused)?;
+    let done = if no_context {
+        staged.commit().map_err(refused)?
+    } else {
+        let context = Context::of_admin(&staged.outcome().address, &staged.outcome().admin);
+        let done = context::commit_with(app, site.as_str(), context, staged)?;
+        note(&format!("context {site} is in {}", app.config_path()?.display()));
+        done
+    };
+    note(&format!(
+        "site {site} is founded; run its controller at {}:\n  {}",
+        done.address,
+        how_to_run(&options.dir)
+    ));
+    Ok(())
+}
+
+/// Refuses to overwrite the context of an existing site with the same name.
+fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
+    let config = Config::load(path)?;
+    match config.contexts.get(name) {
+        // An interrupted `init` left this context. If it did finish, the directory is refused later.
+        Some(known) if known.credentials.parent() == Some(dir) => Ok(()),
+        Some(known) if known.credentials.exists() => {
+            let message = format!("there is a context {name} already, in {}", path.display());
+            Err(Failure::new(FaultCode::Conflict, message)
+                .with_hint("add --no-context, or name another file with --config"))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// A TOML file that says what these flags would: `site = "berlin"`; flags go before it
+    #[arg(id = flag_file::ID, long = "file", value_name = "FILE")]
+    pub(crate) _file: Option<PathBuf>,
+    /// Say whether all of it is right, and found nothing
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// The site's name
+    #[arg(long, value_name = "NAME")]
+    pub(crate) site: SiteId,
+    #[command(flatten)]
+    pub(crate) listen: Listen,
+    /// Where the site stands
+    #[arg(long, default_value = "DE")]
+    pub(crate) country: Country,
+    /// Lend up to MAX GPUs of a class, or of `all`, to peers; keep KEEP of the class free
+    #[arg(long, value_parser = parse_lend, value_name = "CLASS=MAX[:KEEP]")]
+    pub(crate) lend: Vec<LendRule>,
+    /// Run jobs on GPUs with a proof of their health, or also on those that were declared
+    #[arg(long, value_parser = parse_trust, default_value = "proven", value_name = "PROVEN|DECLARED")]
+    pub(crate) trust: Trust,
+    /// Write no context
+    #[arg(long)]
+    pub(crate) no_context: bool,
+    #[command(flatten)]
+    pub(crate) terms: TermsArgs,
+}
+
+fn parse_trust(text: &str) -> Result<Trust, String> {
+    let known = Trust::ALL.iter().copied();
+    let found = known.clone().find(|it| it.as_str() == text);
+    found.ok_or_else(|| {
+        let names: Vec<&str> = known.map(Trust::as_str).collect();
+        format!("`{text}` is none of {}", names.join(", "))
+    })
+}

@@ -1,0 +1,85 @@
+//! `federation serve`: runs a controller, and handles its signals.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use clap::Args;
+use fabric_daemon::systemd;
+use fabric_quic::env::abort_on_panic;
+use federation_controller::raft::CutLog;
+use federation_controller::{Ready, Reload};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::app::App;
+use crate::error::{Failure, Outcome, refused};
+use crate::output;
+
+/// Runs until SIGTERM or Ctrl-C.
+pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
+    if args.check {
+        let summary = federation_controller::check_startup(app.env(), &args.dir);
+        return output::line(&summary.map_err(refused)?, "\n");
+    }
+    abort_on_panic();
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
+    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
+    let running: Arc<OnceLock<Reload>> = Arc::default();
+    let reload = running.clone();
+    // On a terminal, SIGHUP means that the terminal has closed, and stops the controller. For a
+    // daemon it means that the log was rotated or the configuration has changed.
+    let log = app.log().filter(|_| !app.terminal().is_stderr).cloned();
+    let shutdown = async move {
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => return,
+                _ = interrupt.recv() => return,
+                _ = hang_up.recv() => {
+                    let Some(log) = &log else { return };
+                    log.now();
+                    if let Some(reload) = reload.get() {
+                        reload.now();
+                    }
+                }
+            }
+        }
+    };
+    let cut_log = if args.accept_cut_log { CutLog::Accept } else { CutLog::Abstain };
+    let served = federation_controller::serve(
+        app.env().clone(),
+        &args.dir,
+        cut_log,
+        |up: &Ready| {
+            let _ = running.set(up.reload.clone());
+            announce_ready(app, up);
+        },
+        shutdown,
+    );
+    Box::pin(served).await.map_err(refused)
+}
+
+fn announce_ready(app: &App, up: &Ready) {
+    let address = up.address;
+    let metrics = up.metrics;
+    // Log filters select this line by its target.
+    tracing::info!(target: "federation::controller", site = %up.site, id = %up.id, %address, %metrics, "ready");
+    let status = format!("controller {} of {} at {address}", up.id, up.site);
+    systemd::ready(app.env(), &status);
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ServeArgs {
+    /// The directory that `init` or `controller add` wrote
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// Check the configuration, the keys and the addresses, and start nothing; the controller may be running
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Vote although the end of the log was cut off, when other controllers are lost for good;
+    /// what only they and this one had acknowledged is lost
+    #[arg(long)]
+    pub(crate) accept_cut_log: bool,
+    /// Where the log goes instead of standard error; SIGHUP opens the file again
+    #[arg(long, value_name = "FILE")]
+    pub(crate) log_file: Option<PathBuf>,
+}
