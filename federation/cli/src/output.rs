@@ -329,6 +329,11 @@ pub(crate) fn age(at: Timestamp, now: Timestamp) -> String {
     if at == Timestamp::ZERO { "-".into() } else { span(Millis(now.minus(at).0)) }
 }
 
+/// The time since the last heartbeat. A new leader does not know it until the next one.
+pub(crate) fn heard(heard: Option<Millis>) -> String {
+    heard.map_or_else(|| "not yet".into(), |since| format!("{} ago", span(since)))
+}
+
 /// Formats a timestamp in UTC. Empty if it is unset.
 pub(crate) fn moment(at: Timestamp) -> String {
     let millis = i64::try_from(at.0).unwrap_or(i64::MAX);

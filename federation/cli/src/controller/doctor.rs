@@ -16,9 +16,9 @@ use super::status::{ControllerRow, Survey, survey};
 use crate::app::App;
 use crate::client::Stale;
 use crate::error::{Failure, Outcome};
-use crate::node::{self, heard};
+use crate::node;
 use crate::options::{Format, FormatArgs};
-use crate::output::{Item, Listed, Mood, joined, note, span};
+use crate::output::{Item, Listed, Mood, heard, joined, note, span};
 use crate::site::{is_unreachable, recovery};
 
 /// A controller that lags by more entries than this is slow or was down.

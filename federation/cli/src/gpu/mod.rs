@@ -1,5 +1,9 @@
 //! `federation gpu …`.
 
+pub(crate) mod classes;
+mod limits;
+mod release;
+
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -15,13 +19,10 @@ use crate::app::App;
 use crate::client::Stale;
 use crate::client::pages;
 use crate::error::{Failure, Outcome};
-use crate::node::burn_in::{self, GpuLimitsArgs};
+use crate::node::burn_in;
 use crate::options::{FormatArgs, parse_gpu};
 use crate::output::{self, Item, Listed, Mood, Output, note};
-
-pub(crate) mod classes;
-mod release;
-
+use limits::GpuLimitsArgs;
 use release::ReleaseArgs;
 
 pub(crate) async fn run(app: &App, command: GpuCommand) -> Outcome<()> {
@@ -33,7 +34,7 @@ pub(crate) async fn run(app: &App, command: GpuCommand) -> Outcome<()> {
         GpuCommand::Show { node, index, format } => {
             show(app, &node, index, app.output(format)).await
         }
-        GpuCommand::Limits(args) => burn_in::limits(app, args).await,
+        GpuCommand::Limits(args) => limits::run(app, args).await,
         GpuCommand::Quarantine { node, index, why } => withhold(app, node, index, Some(why)).await,
         GpuCommand::Release(args) => release::run(app, args).await,
     }

@@ -1,13 +1,13 @@
-//! `federation node burn-in …` and `federation gpu limits`.
+//! `federation node burn-in …`.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::Subcommand;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
-use specs::gpu::{BoundUnit, BurnInEnd, BurnInResult, BurnInTier, GpuBound, HealthLimits};
+use specs::gpu::{BurnInEnd, BurnInResult, BurnInTier};
 use specs::id::{GpuIndex, NodeId};
 use specs::measure::{ComparisonGroup, DigestMismatch, Digests, OutlierSeverity, SlowMetric};
 use specs::unit::Timestamp;
-use specs::wire::client::{BurnInStart, Empty, GpuView, HealthLimitsView};
+use specs::wire::client::{BurnInStart, Empty, GpuView};
 use specs::wire::listing::GpuList;
 use specs::wire::method::Method;
 
@@ -192,92 +192,6 @@ impl Listed for BurnInRow {
     }
 }
 
-pub(crate) async fn limits(app: &App, args: GpuLimitsArgs) -> Outcome<()> {
-    let GpuLimitsArgs { retests, admissions, quarantined, quarantines, outliers, format } = args;
-    let mut client = app.client()?;
-    let view: HealthLimitsView = client.read(Method::HealthLimitsShow, &Empty {}).await?;
-    let bounds = [&retests, &admissions, &quarantined].into_iter().any(Option::is_some);
-    if bounds || quarantines.is_some() || outliers.is_some() {
-        let before = view.limits;
-        let limits = HealthLimits {
-            retests: retests.unwrap_or(before.retests),
-            admissions: admissions.unwrap_or(before.admissions),
-            quarantined: quarantined.unwrap_or(before.quarantined),
-            quarantines: quarantines.unwrap_or(before.quarantines),
-            withholds_outliers: outliers
-                .map_or(before.withholds_outliers, |it| it == OutlierPolicy::Withhold),
-        };
-        let Empty {} = client.change(Method::HealthLimitsSet, &limits).await?;
-        client.close().await;
-        note("the new limits apply now; burn-ins that already run continue");
-        return Ok(());
-    }
-    let stale = client.close().await;
-    let view = Limits(view);
-    app.output(format).as_of(stale).one(&view, Some(view.0.revision), || view.details())
-}
-
-struct Limits(HealthLimitsView);
-
-impl Limits {
-    fn details(&self) -> Vec<(&'static str, String)> {
-        let Self(view) = self;
-        vec![
-            ("GPUs", view.gpus.to_string()),
-            ("Retests at once", self.usage(view.retests, &view.limits.retests)),
-            ("Admissions at once", self.usage(view.admissions, &view.limits.admissions)),
-            ("Quarantined of a class", bound_text(&view.limits.quarantined)),
-            ("Quarantines in 10 min", view.limits.quarantines.to_string()),
-            ("Bad, jobs run on", view.spared.to_string()),
-            ("Outliers", outliers(&view.limits).into()),
-        ]
-    }
-
-    fn usage(&self, used: u32, bound: &GpuBound) -> String {
-        format!("{used} of {} ({})", bound.of(self.0.gpus.0), bound_text(bound))
-    }
-}
-
-/// The policy for GPUs that are far slower than their comparison group.
-fn outliers(limits: &HealthLimits) -> &'static str {
-    if limits.withholds_outliers { "withhold" } else { "report" }
-}
-
-fn bound_text(bound: &GpuBound) -> String {
-    match bound.unit {
-        BoundUnit::Gpus => bound.value.to_string(),
-        BoundUnit::Percent => format!("{}%", bound.value),
-    }
-}
-
-impl Listed for Limits {
-    const KIND: &'static str = "GpuLimits";
-    const HEADERS: &'static [&'static str] = &["WHAT", "LIMIT"];
-
-    fn row(&self, _now: Timestamp) -> Vec<Item> {
-        vec![Item::of("retests"), Item::of(bound_text(&self.0.limits.retests))]
-    }
-
-    fn name(&self) -> String {
-        "limits".to_owned()
-    }
-
-    fn json(&self) -> Value {
-        let Self(view) = self;
-        json!({
-            "gpus": view.gpus.0,
-            "retests": bound_text(&view.limits.retests),
-            "retests_permitted": view.retests,
-            "admissions": bound_text(&view.limits.admissions),
-            "admissions_permitted": view.admissions,
-            "quarantined": bound_text(&view.limits.quarantined),
-            "quarantines": view.limits.quarantines,
-            "spared": view.spared,
-            "outliers": outliers(&view.limits),
-        })
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum BurnInCommand {
     /// Want the GPUs of a node to be burnt in before anything runs on them again
@@ -298,53 +212,9 @@ pub(crate) enum BurnInCommand {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OutlierPolicy {
-    /// Name them, and use them
-    Report,
-    /// Start nothing more on them, as far as the limits allow
-    Withhold,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct GpuLimitsArgs {
-    /// Burn-ins at once of GPUs that could run jobs meanwhile: a number, or a share of all as `2%`
-    #[arg(long, value_parser = parse_bound, value_name = "N")]
-    pub(crate) retests: Option<GpuBound>,
-    /// Burn-ins at once of all other GPUs
-    #[arg(long, value_parser = parse_bound, value_name = "N")]
-    pub(crate) admissions: Option<GpuBound>,
-    /// GPUs of a class that agents alone may take out of service
-    #[arg(long, value_parser = parse_bound, value_name = "N")]
-    pub(crate) quarantined: Option<GpuBound>,
-    /// GPUs that agents alone may take out of service within ten minutes
-    #[arg(long, value_name = "N")]
-    pub(crate) quarantines: Option<u32>,
-    /// What becomes of GPUs that are far below others like them, or compute something else
-    #[arg(long, value_enum, value_name = "ACTION")]
-    pub(crate) outliers: Option<OutlierPolicy>,
-    #[command(flatten)]
-    pub(crate) format: FormatArgs,
-}
-
 fn parse_tier(text: &str) -> Result<BurnInTier, String> {
     let tier = BurnInTier::named(text).filter(|tier| *tier != BurnInTier::T0);
     tier.ok_or_else(|| {
         format!("`{text}` is none of idle, quick, admission and soak (t4, t1, t2, t3)")
     })
-}
-
-/// A number of GPUs, or a share: `12`, `2%`.
-fn parse_bound(text: &str) -> Result<GpuBound, String> {
-    let (unit, number) = match text.strip_suffix('%') {
-        Some(number) => (BoundUnit::Percent, number),
-        None => (BoundUnit::Gpus, text),
-    };
-    let value: u32 = number
-        .parse()
-        .map_err(|_| format!("`{text}` is neither a number of GPUs nor a share as `2%`"))?;
-    if unit == BoundUnit::Percent && value > 100 {
-        return Err(format!("`{text}` is more than all"));
-    }
-    Ok(GpuBound { unit, value })
 }

@@ -1,37 +1,36 @@
 //! `federation node …`.
 
 pub(crate) mod burn_in;
+mod drain;
 mod enrol;
 mod fence;
 mod outages;
 mod reboot;
 mod rename;
+mod wait;
 
 use clap::Subcommand;
 use federation_controller::{Finding, Findings};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{NodeId, Revision};
-use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
     Empty, NO_DEADLINE, NodeDrain, NodeRemove, NodeState, NodeView, NodeViews,
 };
 use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase};
 
-use crate::app::{App, unless_interrupted};
+use crate::app::App;
+use crate::client::Stale;
 use crate::client::pages;
-use crate::client::{Client, Stale};
-use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
-use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
+use crate::output::{self, Item, Listed, Mood, Output, heard, joined, note, texts};
 use crate::site::{cpus, memory};
 use burn_in::BurnInCommand;
 use enrol::{Enrolled, TokenCommand, parse_enrolled};
 use fence::FenceArgs;
-
-/// The poll interval while waiting for a drain or a reboot.
-const POLL_INTERVAL: Millis = Millis(1_000);
 
 pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
     match command {
@@ -59,7 +58,7 @@ pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
                 why: why.clone(),
                 deadline,
             });
-            drain(app, requests.collect(), wait).await
+            drain::run(app, requests.collect(), wait).await
         }
         NodeCommand::Resume { nodes } => {
             let requests = nodes.into_iter().map(|node| NodeDrain {
@@ -68,7 +67,7 @@ pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
                 why: String::new(),
                 deadline: None,
             });
-            drain(app, requests.collect(), false).await
+            drain::run(app, requests.collect(), false).await
         }
         NodeCommand::Fence(args) => fence::run(app, args).await,
         NodeCommand::Rm { node, force } => remove(app, node, force).await,
@@ -126,95 +125,6 @@ fn drain_text(view: &NodeView) -> String {
         _ if !view.draining => "false".into(),
         Timestamp(0) => drained.into(),
         at => format!("{drained}; jobs have to leave by {}", output::moment(at)),
-    }
-}
-
-async fn drain(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Outcome<()> {
-    let begun = app.env().clock.now();
-    let mut client = app.client_for_waiting()?;
-    let is_drain = requests.iter().any(|request| request.drain);
-    let before = if is_drain { Vec::new() } else { pages::nodes(&mut client).await?.nodes };
-    for (nth, request) in requests.iter().enumerate() {
-        let done: Outcome<Empty> = client.change(Method::NodeDrain, request).await;
-        if done.is_err() && nth > 0 {
-            let before: Vec<&NodeId> = requests[..nth].iter().map(|it| &it.node).collect();
-            note(&format!("done for {} before this failed", joined(&before)));
-        }
-        done?;
-    }
-    let nodes: Vec<NodeId> = requests.into_iter().map(|request| request.node).collect();
-    if !is_drain {
-        client.close().await;
-        nodes.iter().for_each(|node| note(&format!("{node} is used again")));
-        before.iter().filter(|view| nodes.contains(&view.node)).for_each(reboot::note_cancelled);
-        return Ok(());
-    }
-    let views = pages::nodes(&mut client).await?.nodes;
-    for view in views.iter().filter(|view| nodes.contains(&view.node)) {
-        note(&format!(
-            "{} starts nothing more{}; take it back with --undo",
-            view.node,
-            leaving(view)
-        ));
-    }
-    if waits {
-        let named = joined(&nodes);
-        let advice = format!("see what runs there: federation node show {}", nodes[0]);
-        let problem = format!("jobs still run on {named}");
-        wait_for(app, begun, until_empty(&mut client, &nodes), &problem, &advice).await?;
-        note(&format!("nothing runs on {named} any more"));
-    }
-    client.close().await;
-    Ok(())
-}
-
-/// Waits for `work` until Ctrl-C, or until `--timeout` has passed since `begun`.
-async fn wait_for(
-    app: &App,
-    begun: Instant,
-    work: impl Future<Output = Outcome<()>>,
-    problem: &str,
-    advice: &str,
-) -> Outcome<()> {
-    let work = unless_interrupted(work, || advice.to_owned());
-    let Some(span) = app.timeout() else { return work.await };
-    let left = begun.after(span).since(app.env().clock.now());
-    app.env().timeout(left, work).await.unwrap_or_else(|_| {
-        note(&format!("{problem} after {}; {advice}", output::span(span)));
-        Err(Failure::Exit(EXIT_TIMED_OUT))
-    })
-}
-
-/// Describes the eviction deadline of a drained node.
-fn leaving(view: &NodeView) -> String {
-    match view.evicts_at {
-        Timestamp(0) => String::new(),
-        at => format!(
-            "; what still runs there at {} is stopped, and starts elsewhere if it allows a retry",
-            output::local(at)
-        ),
-    }
-}
-
-/// Waits until no job is left on the nodes.
-async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
-    let mut reported = usize::MAX;
-    loop {
-        let mut drained = pages::nodes(client).await?.nodes;
-        drained.retain(|view| nodes.contains(&view.node));
-        if let Some(view) = drained.iter().find(|view| !view.draining) {
-            let message = format!("{} is used again: somebody took the drain back", view.node);
-            return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it once more"));
-        }
-        let left: usize = drained.iter().map(|view| view.jobs.len()).sum();
-        if left == 0 {
-            return Ok(());
-        }
-        if left != reported {
-            note(&format!("jobs that run there: {left}"));
-            reported = left;
-        }
-        client.env().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -295,11 +205,6 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     }
     reboot::examine(&mut to, &views.nodes, app.env().clock.wall());
     to.found
-}
-
-/// The time since the last heartbeat. A new leader does not know it until the next one.
-pub(crate) fn heard(heard: Option<Millis>) -> String {
-    heard.map_or_else(|| "not yet".into(), |span| format!("{} ago", output::span(span)))
 }
 
 impl Listed for NodeView {

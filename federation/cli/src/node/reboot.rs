@@ -11,7 +11,7 @@ use specs::wire::client::{Empty, NodeState, NodeView};
 use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase, RebootView};
 
-use super::{POLL_INTERVAL, wait_for};
+use super::wait::{POLL_INTERVAL, wait_for};
 use crate::app::App;
 use crate::client::Client;
 use crate::client::pages;

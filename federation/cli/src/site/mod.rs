@@ -23,9 +23,8 @@ use crate::client::pages;
 use crate::client::{Client, Stale};
 use crate::error::{Failure, Outcome};
 use crate::input_file;
-use crate::node::heard;
 use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, Item, Listed, Mood, Output, joined, moment_ms, note, texts};
+use crate::output::{self, Item, Listed, Mood, Output, heard, joined, moment_ms, note, texts};
 use settings::SiteSetArgs;
 use signals::args::{CostsCommand, DataCommand, LinkCommand, WeightsCommand};
 

@@ -1,0 +1,86 @@
+//! `federation node drain` and `federation node resume`.
+
+use specs::fault::FaultCode;
+use specs::id::NodeId;
+use specs::unit::Timestamp;
+use specs::wire::client::{Empty, NodeDrain, NodeView};
+use specs::wire::method::Method;
+
+use super::reboot;
+use super::wait::{POLL_INTERVAL, wait_for};
+use crate::app::App;
+use crate::client::{Client, pages};
+use crate::error::{Failure, Outcome};
+use crate::output::{self, joined, note};
+
+pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Outcome<()> {
+    let begun = app.env().clock.now();
+    let mut client = app.client_for_waiting()?;
+    let is_drain = requests.iter().any(|request| request.drain);
+    let before = if is_drain { Vec::new() } else { pages::nodes(&mut client).await?.nodes };
+    for (nth, request) in requests.iter().enumerate() {
+        let done: Outcome<Empty> = client.change(Method::NodeDrain, request).await;
+        if done.is_err() && nth > 0 {
+            let before: Vec<&NodeId> = requests[..nth].iter().map(|it| &it.node).collect();
+            note(&format!("done for {} before this failed", joined(&before)));
+        }
+        done?;
+    }
+    let nodes: Vec<NodeId> = requests.into_iter().map(|request| request.node).collect();
+    if !is_drain {
+        client.close().await;
+        nodes.iter().for_each(|node| note(&format!("{node} is used again")));
+        before.iter().filter(|view| nodes.contains(&view.node)).for_each(reboot::note_cancelled);
+        return Ok(());
+    }
+    let views = pages::nodes(&mut client).await?.nodes;
+    for view in views.iter().filter(|view| nodes.contains(&view.node)) {
+        note(&format!(
+            "{} starts nothing more{}; take it back with --undo",
+            view.node,
+            leaving(view)
+        ));
+    }
+    if waits {
+        let named = joined(&nodes);
+        let advice = format!("see what runs there: federation node show {}", nodes[0]);
+        let problem = format!("jobs still run on {named}");
+        wait_for(app, begun, until_empty(&mut client, &nodes), &problem, &advice).await?;
+        note(&format!("nothing runs on {named} any more"));
+    }
+    client.close().await;
+    Ok(())
+}
+
+/// Describes the eviction deadline of a drained node.
+fn leaving(view: &NodeView) -> String {
+    match view.evicts_at {
+        Timestamp(0) => String::new(),
+        at => format!(
+            "; what still runs there at {} is stopped, and starts elsewhere if it allows a retry",
+            output::local(at)
+        ),
+    }
+}
+
+/// Waits until no job is left on the nodes.
+async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
+    let mut reported = usize::MAX;
+    loop {
+        let mut drained = pages::nodes(client).await?.nodes;
+        drained.retain(|view| nodes.contains(&view.node));
+        if let Some(view) = drained.iter().find(|view| !view.draining) {
+            let message = format!("{} is used again: somebody took the drain back", view.node);
+            return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it once more"));
+        }
+        let left: usize = drained.iter().map(|view| view.jobs.len()).sum();
+        if left == 0 {
+            return Ok(());
+        }
+        if left != reported {
+            note(&format!("jobs that run there: {left}"));
+            reported = left;
+        }
+        client.env().sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,27 @@
+//! Waits for a drain or a reboot to complete.
+
+use specs::unit::{Instant, Millis};
+
+use crate::app::{App, unless_interrupted};
+use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use crate::output::{self, Output, note};
+
+/// The poll interval while waiting for a drain or a reboot.
+pub(super) const POLL_INTERVAL: Millis = Millis(1_000);
+
+/// Waits for `work` until Ctrl-C, or until `--timeout` has passed since `begun`.
+pub(super) async fn wait_for(
+    app: &App,
+    begun: Instant,
+    work: impl Future<Output = Outcome<()>>,
+    problem: &str,
+    advice: &str,
+) -> Outcome<()> {
+    let work = unless_interrupted(work, || advice.to_owned());
+    let Some(span) = app.timeout() else { return work.await };
+    let left = begun.after(span).since(app.env().clock.now());
+    app.env().timeout(left, work).await.unwrap_or_else(|_| {
+        note(&format!("{problem} after {}; {advice}", output::span(span)));
+        Err(Failure::Exit(EXIT_TIMED_OUT))
+    })
+}
