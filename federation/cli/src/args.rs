@@ -21,7 +21,9 @@ use crate::quota::QuotaCommand;
 use crate::replay::ReplayCommand;
 use crate::reservation::args::ReservationCommand;
 use crate::simulate::SimulateArgs;
-use crate::site::{InviteArgs, JoinArgs, ListCommand, SiteCommand};
+use crate::site::SiteCommand;
+use crate::site::lending::ListCommand;
+use crate::site::peering::{InviteArgs, JoinArgs};
 
 /// Run GPU jobs on a site and, when it is full, on the sites that lend to it.
 #[derive(Debug, Parser)]

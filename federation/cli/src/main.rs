@@ -43,7 +43,6 @@ use fabric_daemon::flag_file;
 use fabric_daemon::log::{self, Log};
 use fabric_quic::env::Env;
 use serde_json::json;
-use specs::fault::FaultCode;
 use tracing_subscriber::filter::Targets;
 
 use crate::app::App;
@@ -53,6 +52,7 @@ use crate::controller::{backup, doctor, init, serve, upgrade};
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::Terminal;
+use crate::site::{capacity, lending, peering};
 
 /// A controller's state is many small allocations, made by one thread and freed by others.
 #[global_allocator]
@@ -175,14 +175,14 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Restore(args) => Box::pin(backup::restore(app, *args)).await,
         Command::Doctor(args) => doctor::run(app, args).await,
         Command::Upgrade(command) => upgrade::run(app, command).await,
-        Command::Invite(args) => site::invite(app, args).await,
-        Command::Join(args) => site::join(app, args).await,
+        Command::Invite(args) => peering::invite(app, args).await,
+        Command::Join(args) => peering::join(app, args).await,
         Command::Site(command) => site::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
         Command::Gpu(command) => gpu::run(app, command).await,
-        Command::Capacity(format) => site::capacity(app, format).await,
-        Command::Grant(command) => site::grants(app, command).await,
-        Command::Loan(command) => site::loans(app, command).await,
+        Command::Capacity(format) => capacity::run(app, format).await,
+        Command::Grant(command) => lending::grants(app, command).await,
+        Command::Loan(command) => lending::loans(app, command).await,
         Command::Quota(command) => quota::run(app, command).await,
         Command::Reservation(command) => reservation::run(app, command).await,
         Command::Job(command) => job::run(app, command).await,

@@ -15,7 +15,7 @@ use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::FormatArgs;
 use crate::output::{self, Item, Listed, Output, moment, moment_ms, note};
-use crate::site::print_token;
+use crate::site::peering::print_token;
 
 /// The nodes that may use a token.
 #[derive(Debug, Clone)]

@@ -27,7 +27,7 @@ use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, heard, joined, note, texts};
-use crate::site::{cpus, memory};
+use crate::site::capacity::{cpus, memory};
 use burn_in::BurnInCommand;
 use enrol::{Enrolled, TokenCommand, parse_enrolled};
 use fence::FenceArgs;

@@ -4,7 +4,7 @@ use specs::unit::{Instant, Millis};
 
 use crate::app::{App, unless_interrupted};
 use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
-use crate::output::{self, Output, note};
+use crate::output::{self, note};
 
 /// The poll interval while waiting for a drain or a reboot.
 pub(super) const POLL_INTERVAL: Millis = Millis(1_000);

@@ -1,0 +1,131 @@
+//! `federation site data`: where data sets are stored, and where they may be used.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use specs::id::{Country, DataName, SiteId};
+use specs::signals::DataSet;
+use specs::unit::Timestamp;
+use specs::wire::client::{DataView, RemoveDataSetRequest, SetDataSetRequest, SiteView};
+use specs::wire::method::Method;
+
+use super::requests::{all, change};
+use crate::app::App;
+use crate::error::Outcome;
+use crate::options::FormatArgs;
+use crate::output::{Item, Listed, joined, texts};
+
+pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
+    match command {
+        DataCommand::Ls(format) => {
+            let (views, stale) = all(app, Method::SiteList).await?;
+            let mut rows = Vec::new();
+            for site in &views.sites {
+                rows.extend(site.data.iter().map(|data| DataRow { site, data }));
+            }
+            app.output(format).as_of(stale).list(&rows, Some(views.revision))
+        }
+        DataCommand::Add(args) => {
+            let DataAddArgs { name, size, countries, sites, absent } = args;
+            let set = DataSet { bytes: size.unwrap_or(0), held: !absent, countries, sites };
+            change(app, Method::DataSetSet, &SetDataSetRequest { name, set }).await
+        }
+        DataCommand::Rm { name } => {
+            change(app, Method::DataSetRemove, &RemoveDataSetRequest { name }).await
+        }
+    }
+}
+
+struct DataRow<'a> {
+    site: &'a SiteView,
+    data: &'a DataView,
+}
+
+impl Listed for DataRow<'_> {
+    const KIND: &'static str = "Data";
+    const HEADERS: &'static [&'static str] =
+        &["DATA", "SITE", "HELD", "BYTES", "COUNTRIES", "SITES ONLY"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let set = self.data.set.as_ref();
+        vec![
+            Item::of(&self.data.name),
+            Item::of(&self.site.site),
+            Item::of(if set.is_none_or(|set| set.held) { "yes" } else { "no" }),
+            Item::maybe(set.map(|set| set.bytes).filter(|bytes| *bytes > 0)),
+            Item::maybe(set.map(|set| joined(&set.countries)).filter(|text| !text.is_empty())),
+            Item::maybe(set.map(|set| joined(&set.sites)).filter(|text| !text.is_empty())),
+        ]
+    }
+
+    fn name(&self) -> String {
+        format!("{}/{}", self.site.site, self.data.name)
+    }
+
+    fn json(&self) -> Value {
+        let set = self.data.set.as_ref();
+        json!({
+            "data": self.data.name.as_str(),
+            "site": self.site.site.as_str(),
+            "held": set.is_none_or(|set| set.held),
+            "bytes": set.map(|set| set.bytes).filter(|bytes| *bytes > 0),
+            "countries": set.map(|set| texts(&set.countries)),
+            "sites": set.map(|set| texts(&set.sites)),
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DataCommand {
+    /// List the data sets of this site and its peers
+    #[command(visible_alias = "list")]
+    Ls(FormatArgs),
+    /// Say that this site holds a data set, how large it is and where it may be used; once more
+    /// changes all of it
+    Add(DataAddArgs),
+    /// Forget a data set and what it is bound to
+    #[command(visible_alias = "remove")]
+    Rm { name: DataName },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DataAddArgs {
+    /// Names with `/` between: `acme/corpus-2026`
+    pub(crate) name: DataName,
+    /// How large it is: `800Gi`, `2Ti`
+    #[arg(long, value_parser = parse_size, value_name = "SIZE")]
+    pub(crate) size: Option<u64>,
+    /// It may be used in these countries only, or in the Union (`EU`); may be given several times
+    #[arg(long = "country", value_name = "COUNTRY")]
+    pub(crate) countries: Vec<Country>,
+    /// It may be used at these sites only; may be given several times
+    #[arg(long = "site-only", value_name = "SITE")]
+    pub(crate) sites: Vec<SiteId>,
+    /// It does not lie here; only the rules count
+    #[arg(long)]
+    pub(crate) absent: bool,
+}
+
+fn parse_size(text: &str) -> Result<u64, String> {
+    const HINT: &str = "write it as `800Gi` or `2Ti`";
+    let units = [("Mi", 20), ("Gi", 30), ("Ti", 40)];
+    let found = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, *shift)));
+    let (digits, shift) = found.ok_or(HINT)?;
+    let count: u64 = digits.parse().map_err(|_| HINT)?;
+    if count == 0 || digits.starts_with('+') {
+        return Err(HINT.into());
+    }
+    count.checked_mul(1 << shift).ok_or_else(|| HINT.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_has_a_unit() {
+        assert_eq!(parse_size("2Ti"), Ok(2 << 40));
+        assert!(
+            ["0Gi", "2T", "Gi", "+1Gi", "99999999999Ti"].iter().all(|it| parse_size(it).is_err())
+        );
+    }
+}

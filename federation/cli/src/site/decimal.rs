@@ -1,0 +1,78 @@
+//! Parses and formats fixed-point numbers, such as prices in millionths of a euro.
+
+use specs::unit::MicroEuro;
+
+/// Parses a number with at most `places` decimal places, scaled by 10 to the power of `places`.
+fn parse_decimal(text: &str, places: usize) -> Result<u64, String> {
+    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
+    if is_number(whole)
+        && is_number(part)
+        && part.len() <= places
+        && let Ok(value) = format!("{whole}{part:0<places$}").parse()
+    {
+        return Ok(value);
+    }
+    Err(format!("write a number with at most {places} places, as `1.5`"))
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit())
+}
+
+pub(super) fn parse_thousandths(text: &str) -> Result<u64, String> {
+    parse_decimal(text, 3)
+}
+
+pub(super) fn parse_millionths(text: &str) -> Result<u64, String> {
+    parse_decimal(text, 6)
+}
+
+pub(super) fn parse_euros(text: &str) -> Result<MicroEuro, String> {
+    parse_millionths(text).map(MicroEuro)
+}
+
+/// Formats a fixed-point number with `places` decimal places, without trailing zeros.
+pub(super) fn decimal(value: u64, places: usize) -> String {
+    let digits = format!("{value:0>width$}", width = places + 1);
+    let (whole, part) = digits.split_at(digits.len() - places);
+    let part = part.trim_end_matches('0');
+    if part.is_empty() { whole.to_owned() } else { format!("{whole}.{part}") }
+}
+
+pub(super) fn euros(sum: MicroEuro) -> String {
+    decimal(sum.0, 6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decimal_is_exact() {
+        let cases = [
+            ("2.35", 6, Some(2_350_000)),
+            ("1.15", 3, Some(1_150)),
+            ("2", 3, Some(2_000)),
+            ("0.002", 6, Some(2_000)),
+            ("1.1234", 3, None),
+            ("-1", 3, None),
+            ("1.", 3, None),
+            (".5", 3, None),
+            ("1e3", 3, None),
+            ("", 3, None),
+            ("99999999999999999999", 3, None),
+        ];
+        for (text, places, value) in cases {
+            assert_eq!(parse_decimal(text, places).ok(), value, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn decimals_are_printed_without_trailing_zeros() {
+        let cases = [(2_350_000, 6, "2.35"), (1_000, 3, "1"), (5, 3, "0.005"), (213, 0, "213")];
+        for (value, places, text) in cases {
+            assert_eq!(decimal(value, places), text);
+        }
+        assert_eq!(decimal(0, 6), "0");
+    }
+}

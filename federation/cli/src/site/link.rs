@@ -1,0 +1,99 @@
+//! `federation site link`: the speed of the link to each peer.
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+use specs::id::SiteId;
+use specs::signals::{LINK_MBIT_DEFAULT, Link};
+use specs::unit::Timestamp;
+use specs::wire::client::{SetLinkRequest, SiteView};
+use specs::wire::method::Method;
+
+use super::requests::{all, change};
+use crate::app::App;
+use crate::error::Outcome;
+use crate::options::FormatArgs;
+use crate::output::{Item, Listed};
+
+pub(crate) async fn run(app: &App, command: LinkCommand) -> Outcome<()> {
+    match command {
+        LinkCommand::Ls(format) => {
+            let (views, stale) = all(app, Method::SiteList).await?;
+            let peers = views.sites.iter().filter(|site| !site.own);
+            let rows: Vec<LinkRow<'_>> = peers.map(LinkRow).collect();
+            app.output(format).as_of(stale).list(&rows, Some(views.revision))
+        }
+        LinkCommand::Set { peer, speed } => {
+            change(app, Method::LinkSet, &SetLinkRequest { peer, link: Some(speed) }).await
+        }
+        LinkCommand::Rm { peer } => {
+            change(app, Method::LinkSet, &SetLinkRequest { peer, link: None }).await
+        }
+    }
+}
+
+struct LinkRow<'a>(&'a SiteView);
+
+impl Listed for LinkRow<'_> {
+    const KIND: &'static str = "Link";
+    const HEADERS: &'static [&'static str] = &["PEER", "MBIT/S", "SAID"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let speed = self.0.link.as_ref().map(|link| link.mbit_per_second);
+        vec![
+            Item::of(&self.0.site),
+            Item::of(speed.unwrap_or(LINK_MBIT_DEFAULT)),
+            Item::of(if speed.is_some() { "yes" } else { "no" }),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.0.site.to_string()
+    }
+
+    fn json(&self) -> Value {
+        let speed = self.0.link.as_ref().map(|link| link.mbit_per_second);
+        json!({
+            "peer": self.0.site.as_str(),
+            "mbit_per_second": speed.unwrap_or(LINK_MBIT_DEFAULT),
+            "said": speed.is_some(),
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LinkCommand {
+    /// List how fast the links to peers are
+    #[command(visible_alias = "list")]
+    Ls(FormatArgs),
+    /// Set the speed of the link to a peer
+    Set {
+        peer: SiteId,
+        /// `10Gbit` or `500Mbit` a second
+        #[arg(value_parser = parse_speed)]
+        speed: Link,
+    },
+    /// Forget the configured speed; 1 Gbit/s is assumed
+    #[command(visible_alias = "remove")]
+    Rm { peer: SiteId },
+}
+
+fn parse_speed(text: &str) -> Result<Link, String> {
+    const HINT: &str = "write it as `10Gbit` or `500Mbit`";
+    let units = [("Mbit", 1), ("Gbit", 1_000)];
+    let found = units.iter().find_map(|(unit, mbit)| Some((text.strip_suffix(unit)?, *mbit)));
+    let (digits, mbit) = found.ok_or(HINT)?;
+    let count: u32 = digits.parse().map_err(|_| HINT)?;
+    let speed = count.checked_mul(mbit).filter(|speed| *speed > 0).ok_or(HINT)?;
+    Ok(Link { mbit_per_second: speed })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_speed_has_a_unit() {
+        assert_eq!(parse_speed("10Gbit"), Ok(Link { mbit_per_second: 10_000 }));
+        assert!(["0Gbit", "10", "10G", "9999999Gbit"].iter().all(|it| parse_speed(it).is_err()));
+    }
+}

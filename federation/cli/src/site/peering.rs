@@ -1,0 +1,135 @@
+//! `federation invite` and `federation join`: connect two sites.
+
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+use specs::fault::FaultCode;
+use specs::id::SiteId;
+use specs::unit::Millis;
+use specs::wire::client::{Empty, SiteInvite, SiteJoin, SiteJoined, SiteViews, TokenIssued};
+use specs::wire::method::Method;
+
+use super::is_connected;
+use crate::app::App;
+use crate::client::Client;
+use crate::error::{Failure, Outcome};
+use crate::input_file;
+use crate::options::{Format, FormatArgs, parse_span};
+use crate::output::{self, Output, moment_ms, note};
+
+/// Longest token that is read from stdin, in bytes.
+const TOKEN_BYTES_MAX: u64 = 16 << 10;
+/// How often `join` checks whether the new peer is connected.
+const POLL_INTERVAL: Millis = Millis(200);
+/// How many times it checks: five seconds in total.
+const POLLS_MAX: u32 = 25;
+
+/// `federation invite`: prints only the token on stdout.
+pub(crate) async fn invite(app: &App, args: InviteArgs) -> Outcome<()> {
+    let mut client = app.client()?;
+    let request = SiteInvite { peer: args.peer.clone(), ttl: args.ttl };
+    let issued: TokenIssued = client.change(Method::SiteInvite, &request).await?;
+    let site = client.site().clone();
+    client.close().await;
+    let invitee = args.peer.map_or_else(|| "one other site".into(), |peer| format!("site {peer}"));
+    let advice = format!(
+        "this token lets {invitee} join {site}, once, within {}; it is a secret. At the other site:\n  \
+         federation join TOKEN",
+        output::span(args.ttl)
+    );
+    print_token(app.output(args.format), &issued, &advice)
+}
+
+/// Prints the token on stdout, and instructions on stderr.
+pub(crate) fn print_token(output: Output, issued: &TokenIssued, advice: &str) -> Outcome<()> {
+    match output.format() {
+        Format::Json => {
+            let expires = moment_ms(issued.expires_at);
+            let body = json!({ "token": issued.token, "expires_ms": expires });
+            output.document("Token", body)
+        }
+        Format::Table | Format::Name => {
+            note(advice);
+            output::line(&issued.token, "\n")
+        }
+    }
+    .map_err(|failure| match failure {
+        Failure::Closed => failure,
+        Failure::Fault { .. } | Failure::JobFile(_) | Failure::Exit(_) => {
+            let message = format!("a token is made, and it is lost: {}", failure.message());
+            Failure::new(FaultCode::OutcomeUnknown, message).with_hint("make another")
+        }
+    })
+}
+
+/// `federation join`.
+pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
+    let mut token = args.token;
+    if token == "-" {
+        token = input_file::read_text(Path::new("-"), TOKEN_BYTES_MAX)?;
+    }
+    let token = token.trim().to_owned();
+    if token.is_empty() {
+        return Err(Failure::usage("there is no token")
+            .with_hint("`federation invite` at the other site prints one"));
+    }
+    let mut client = app.client()?;
+    let joined: SiteJoined = client.change(Method::SiteJoin, &SiteJoin { token }).await?;
+    let site = client.site().clone();
+    let SiteJoined { peer, repeated, remark } = joined;
+    let is_connected = until_connected(&mut client, &peer).await;
+    client.close().await;
+
+    match app.output(args.format).format() {
+        Format::Json => app.output(args.format).document(
+            "SiteJoined",
+            json!({ "site": site.as_str(), "peer": peer.as_str(), "repeated": repeated, "remark": remark }),
+        ),
+        Format::Table | Format::Name => {
+            let how = if repeated { "were joined already" } else { "are joined" };
+            note(&format!("{site} and {peer} {how}; see `federation site ls`"));
+            if !remark.is_empty() {
+                note(&remark);
+            }
+            if !is_connected {
+                note(&format!("{peer} is not connected yet; see `federation site show {peer}`"));
+            }
+            output::line(peer.as_str(), "\n")
+        }
+    }
+}
+
+/// Waits a moment for the link to a new peer, so that the next command finds it connected.
+async fn until_connected(client: &mut Client, peer: &SiteId) -> bool {
+    for _ in 0..POLLS_MAX {
+        let Ok(SiteViews { sites, .. }) = client.read(Method::SiteList, &Empty {}).await else {
+            return false;
+        };
+        if sites.iter().any(|view| view.site == *peer && is_connected(view)) {
+            return true;
+        }
+        client.env().sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InviteArgs {
+    /// The only site that may use the token
+    #[arg(long, value_name = "NAME")]
+    pub(crate) peer: Option<SiteId>,
+    /// How long the token is good for
+    #[arg(long, value_parser = parse_span, default_value = "1h", value_name = "SPAN")]
+    pub(crate) ttl: Millis,
+    #[command(flatten)]
+    pub(crate) format: FormatArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// The token that `federation invite` printed at the other site; `-` reads it from stdin
+    pub(crate) token: String,
+    #[command(flatten)]
+    pub(crate) format: FormatArgs,
+}

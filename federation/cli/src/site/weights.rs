@@ -1,0 +1,168 @@
+//! `federation site weights`: how this site weighs the costs of other sites.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use specs::signals::Weights;
+use specs::unit::{MicroEuro, Millis, Timestamp};
+use specs::wire::client::{SetWeightsRequest, SiteView};
+use specs::wire::method::Method;
+
+use super::decimal::{decimal, euros, parse_euros, parse_millionths, parse_thousandths};
+use super::requests::{all, change};
+use crate::app::App;
+use crate::error::{Failure, Outcome};
+use crate::options::{FormatArgs, parse_span};
+use crate::output::{self, Item, Listed};
+
+pub(crate) async fn run(app: &App, command: WeightsCommand) -> Outcome<()> {
+    match command {
+        WeightsCommand::Show(format) => {
+            let (views, stale) = all(app, Method::SiteList).await?;
+            let row = WeightsRow(own_weights(&views.sites));
+            app.output(format).as_of(stale).one(&row, Some(views.revision), || row.details())
+        }
+        WeightsCommand::Set(args) => {
+            let (views, _) = all(app, Method::SiteList).await?;
+            let weights = changed(own_weights(&views.sites), *args)?;
+            change(app, Method::WeightsSet, &SetWeightsRequest { weights }).await
+        }
+        WeightsCommand::Reset => {
+            change(app, Method::WeightsSet, &SetWeightsRequest { weights: Weights::default() })
+                .await
+        }
+    }
+}
+
+fn own_weights(sites: &[SiteView]) -> Weights {
+    sites.iter().find_map(|site| site.weights.clone()).unwrap_or_default()
+}
+
+fn changed(before: Weights, args: WeightsSetArgs) -> Outcome<Weights> {
+    Ok(Weights {
+        wait: args.wait.unwrap_or(before.wait),
+        price_permille: factor_or(args.price, before.price_permille)?,
+        energy_permille: factor_or(args.energy, before.energy_permille)?,
+        carbon: args.carbon.unwrap_or(before.carbon),
+        water: args.water.unwrap_or(before.water),
+        gpu_watts: args.gpu_watts.unwrap_or(before.gpu_watts),
+        stale_after: args.stale_after.unwrap_or(before.stale_after),
+        unknown_wait: args.unknown_wait.unwrap_or(before.unknown_wait),
+        work_rate_micro: factor_or(args.work_rate, before.work_rate_micro)?,
+        patience_max: args.patience_max.unwrap_or(before.patience_max),
+    })
+}
+
+/// The factor from the command line, or `before` if none was set.
+fn factor_or(value: Option<u64>, before: u32) -> Outcome<u32> {
+    let Some(value) = value else { return Ok(before) };
+    u32::try_from(value).map_err(|_| Failure::usage("the factor is far too large"))
+}
+
+struct WeightsRow(Weights);
+
+impl WeightsRow {
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let weights = &self.0;
+        let stale_after = match weights.stale_after {
+            Millis::ZERO => "never".to_owned(),
+            span => output::span(span),
+        };
+        let rate = match weights.work_rate_micro {
+            0 => "off".to_owned(),
+            rate => decimal(rate.into(), 6),
+        };
+        vec![
+            ("An hour sooner", format!("{} €", euros(weights.wait))),
+            ("Price", format!("× {}", decimal(weights.price_permille.into(), 3))),
+            ("Energy", format!("× {}", decimal(weights.energy_permille.into(), 3))),
+            ("Carbon", format!("{} €/kg", euros(weights.carbon))),
+            ("Water", format!("{} €/l", euros(weights.water))),
+            ("A GPU draws", format!("{} W", weights.gpu_watts)),
+            ("Stale after", stale_after),
+            ("Unknown wait", output::span(weights.unknown_wait)),
+            ("Work rate", rate),
+            ("Longest wait at home", output::span(weights.patience_max)),
+        ]
+    }
+}
+
+impl Listed for WeightsRow {
+    const KIND: &'static str = "Weights";
+    const HEADERS: &'static [&'static str] = &["WAIT", "PRICE", "ENERGY", "CARBON", "WATER"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let weights = &self.0;
+        vec![
+            Item::of(euros(weights.wait)),
+            Item::of(decimal(weights.price_permille.into(), 3)),
+            Item::of(decimal(weights.energy_permille.into(), 3)),
+            Item::of(euros(weights.carbon)),
+            Item::of(euros(weights.water)),
+        ]
+    }
+
+    fn name(&self) -> String {
+        "weights".to_owned()
+    }
+
+    fn json(&self) -> Value {
+        let weights = &self.0;
+        json!({
+            "wait_micro_euro": weights.wait.0,
+            "price_permille": weights.price_permille,
+            "energy_permille": weights.energy_permille,
+            "carbon_micro_euro_per_kg": weights.carbon.0,
+            "water_micro_euro_per_litre": weights.water.0,
+            "gpu_watts": weights.gpu_watts,
+            "stale_after_ms": weights.stale_after.0,
+            "unknown_wait_ms": weights.unknown_wait.0,
+            "work_rate_micro": weights.work_rate_micro,
+            "patience_max_ms": weights.patience_max.0,
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum WeightsCommand {
+    /// Show how this site weighs what others cost
+    Show(FormatArgs),
+    /// Change how it does; what is not given stays as it is
+    Set(Box<WeightsSetArgs>),
+    /// Weigh as a new site does
+    Reset,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WeightsSetArgs {
+    /// What it is worth to have a GPU an hour sooner [default: 1]
+    #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
+    pub(crate) wait: Option<MicroEuro>,
+    /// How much of a price counts [default: 1]
+    #[arg(long, value_parser = parse_thousandths, value_name = "FACTOR")]
+    pub(crate) price: Option<u64>,
+    /// How much of the price of energy counts [default: 1]
+    #[arg(long, value_parser = parse_thousandths, value_name = "FACTOR")]
+    pub(crate) energy: Option<u64>,
+    /// What a kilogram of carbon dioxide counts for [default: 0.08]
+    #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
+    pub(crate) carbon: Option<MicroEuro>,
+    /// What a litre of water counts for [default: 0.002]
+    #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
+    pub(crate) water: Option<MicroEuro>,
+    /// What a GPU and its share of the node draw [default: 1000]
+    #[arg(long, value_name = "WATTS")]
+    pub(crate) gpu_watts: Option<u32>,
+    /// Energy, carbon and water said longer ago count as not known; `0s`: never [default: 2h]
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) stale_after: Option<Millis>,
+    /// How long jobs are taken to wait at a full site that says nothing of it [default: 10m]
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) unknown_wait: Option<Millis>,
+    /// Make jobs that have used many GPU-hours wait longer at home: one that has used 1/RATE waits a day, and the
+    /// wait grows with the fourth power; 0 turns this off [default: 0]
+    #[arg(long, value_parser = parse_millionths, value_name = "RATE")]
+    pub(crate) work_rate: Option<u64>,
+    /// The longest that a job waits at home for what leaving costs [default: 1d]
+    #[arg(long = "max-home-wait", alias = "patience-max", value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) patience_max: Option<Millis>,
+}
