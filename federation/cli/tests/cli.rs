@@ -15,7 +15,7 @@ spec:
   run: {command: [sleep, '1']}
 ";
 
-/// A user's home, and the command within it.
+/// A temporary home directory in which the command runs.
 struct Home(tempfile::TempDir);
 
 impl Home {
@@ -39,21 +39,21 @@ impl Home {
         command
     }
 
-    fn run(&self, args: &[&str]) -> Said {
-        Said::from(self.command(args).stdin(Stdio::null()).output().unwrap())
+    fn run(&self, args: &[&str]) -> CommandResult {
+        CommandResult::from(self.command(args).stdin(Stdio::null()).output().unwrap())
     }
 
-    fn run_with_input(&self, args: &[&str], input: &str) -> Said {
+    fn run_with_input(&self, args: &[&str], input: &str) -> CommandResult {
         let mut command = self.command(args);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = piped.spawn().unwrap();
         // A command that refuses may have closed its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-        Said::from(child.wait_with_output().unwrap())
+        CommandResult::from(child.wait_with_output().unwrap())
     }
 
-    /// Founds a site whose controller does not run; nobody listens at the address.
-    fn found(&self, site: &str) -> Said {
+    /// Founds a site whose controller does not run. Nothing listens at the address.
+    fn found(&self, site: &str) -> CommandResult {
         let dir = self.path(site);
         self.run(&["init", "--site", site, "--listen", "127.0.0.1:9", "--dir", text(&dir)])
     }
@@ -63,15 +63,15 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// What a run left behind.
+/// The exit code and the output of a command.
 #[derive(Debug)]
-struct Said {
+struct CommandResult {
     code: i32,
     out: String,
     err: String,
 }
 
-impl From<Output> for Said {
+impl From<Output> for CommandResult {
     fn from(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Self {
@@ -82,8 +82,8 @@ impl From<Output> for Said {
     }
 }
 
-impl Said {
-    /// Checks the form of an error: what, perhaps a hint, the code; and nothing on stdout.
+impl CommandResult {
+    /// Checks the format of an error: message, optional hint and code, with nothing on stdout.
     #[track_caller]
     fn refused(&self, exit: i32, code: &str) -> &Self {
         assert_eq!((self.code, self.out.as_str()), (exit, ""), "{self:?}");
@@ -98,19 +98,19 @@ impl Said {
 fn a_mistake_in_a_job_file_is_shown_with_its_line_and_column() {
     let home = Home::new();
     let path = home.file("job.yaml", &GOOD.replace("spec:", "spec:\n  priority: 101"));
-    let said = home.run(&["job", "run", text(&path)]);
-    said.refused(2, "invalid-argument");
-    assert!(said.err.contains("job.yaml:5:13"), "{}", said.err);
-    assert!(said.err.contains("5 |   priority: 101\n  |             ^\n"), "{}", said.err);
+    let result = home.run(&["job", "run", text(&path)]);
+    result.refused(2, "invalid-argument");
+    assert!(result.err.contains("job.yaml:5:13"), "{}", result.err);
+    assert!(result.err.contains("5 |   priority: 101\n  |             ^\n"), "{}", result.err);
 }
 
 #[test]
-fn an_unknown_field_brings_the_known_one_that_is_closest() {
+fn an_unknown_field_suggests_the_closest_known_one() {
     let home = Home::new();
-    let said = home.run_with_input(&["job", "run", "-"], &GOOD.replace("run:", "runn:"));
-    said.refused(2, "invalid-argument");
-    assert!(said.err.contains("<stdin>:5:3"), "{}", said.err);
-    assert!(said.err.contains("  hint: did you mean `run`?"), "{}", said.err);
+    let result = home.run_with_input(&["job", "run", "-"], &GOOD.replace("run:", "runn:"));
+    result.refused(2, "invalid-argument");
+    assert!(result.err.contains("<stdin>:5:3"), "{}", result.err);
+    assert!(result.err.contains("  hint: did you mean `run`?"), "{}", result.err);
 }
 
 #[test]
@@ -119,10 +119,10 @@ fn a_file_that_is_absent_is_not_found() {
 }
 
 #[test]
-fn without_a_context_the_way_to_one_is_told() {
-    let said = Home::new().run(&["job", "ls"]);
-    said.refused(2, "invalid-argument");
-    assert!(said.err.contains("hint: make one with `federation init`"), "{}", said.err);
+fn a_missing_context_is_reported_with_a_hint() {
+    let result = Home::new().run(&["job", "ls"]);
+    result.refused(2, "invalid-argument");
+    assert!(result.err.contains("hint: make one with `federation init`"), "{}", result.err);
 }
 
 #[test]
@@ -133,8 +133,8 @@ fn founding_a_site_makes_a_context_that_only_its_owner_reads() {
     assert_eq!(home.found("giga").code, 0);
     let path = home.path(".config/spillway/config.toml");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    let said = home.run(&["context", "ls", "-o", "name"]);
-    assert_eq!((said.code, said.out.as_str()), (0, "berlin\ngiga\n"), "{said:?}");
+    let result = home.run(&["context", "ls", "-o", "name"]);
+    assert_eq!((result.code, result.out.as_str()), (0, "berlin\ngiga\n"), "{result:?}");
     let shown = |home: &Home| home.run(&["context", "show", "-o", "json"]).out;
     assert!(shown(&home).contains("\"name\": \"berlin\""), "{}", shown(&home));
     assert_eq!(home.run(&["context", "use", "giga"]).code, 0);
@@ -150,7 +150,7 @@ fn a_site_is_never_founded_twice_in_one_directory() {
     let dir = home.path("berlin");
     let args = ["init", "--no-context", "--site", "b", "--listen", "127.0.0.1:9", "--dir"];
     home.run(&[&args[..], &[text(&dir)]].concat()).refused(5, "conflict");
-    // Nor is the way to it lost to another site of that name.
+    // Another site of the same name does not overwrite the context either.
     let other = home.path("other");
     let args = ["init", "--site", "berlin", "--listen", "127.0.0.1:9", "--dir", text(&other)];
     home.run(&args).refused(5, "conflict");
@@ -158,34 +158,34 @@ fn a_site_is_never_founded_twice_in_one_directory() {
 }
 
 #[test]
-fn a_controller_that_is_down_is_unreachable_and_a_submission_is_not_in_doubt() {
+fn an_unreachable_controller_is_not_an_unknown_outcome() {
     let home = Home::new();
     assert_eq!(home.found("berlin").code, 0);
-    let said = home.run(&["job", "ls", "--timeout", "1s"]);
-    said.refused(7, "unreachable");
-    assert!(said.err.contains("request=req_"), "{}", said.err);
+    let result = home.run(&["job", "ls", "--timeout", "1s"]);
+    result.refused(7, "unreachable");
+    assert!(result.err.contains("request=req_"), "{}", result.err);
     let path = home.file("job.yaml", GOOD);
     let args = ["job", "run", text(&path), "--timeout", "1s", "--request-id", "r1"];
-    let said = home.run(&args);
-    said.refused(7, "unreachable");
-    assert!(said.err.contains("request=r1\n"), "{}", said.err);
+    let result = home.run(&args);
+    result.refused(7, "unreachable");
+    assert!(result.err.contains("request=r1\n"), "{}", result.err);
 }
 
 #[test]
-fn an_empty_token_is_a_mistake_of_use() {
+fn an_empty_token_is_a_usage_error() {
     let home = Home::new();
     home.run_with_input(&["join", "-"], "\n").refused(2, "invalid-argument");
 }
 
 #[test]
 fn the_schema_is_a_document_of_its_own() {
-    let said = Home::new().run(&["job", "schema"]);
-    let schema: serde_json::Value = serde_json::from_str(&said.out).unwrap();
+    let result = Home::new().run(&["job", "schema"]);
+    let schema: serde_json::Value = serde_json::from_str(&result.out).unwrap();
     assert_eq!(schema["properties"]["apiVersion"]["const"], "spillway/v1");
 }
 
 #[test]
-fn wrong_usage_ends_with_two_and_help_with_zero() {
+fn wrong_usage_exits_with_two_and_help_with_zero() {
     let home = Home::new();
     assert_eq!(home.run(&["job", "fly"]).code, 2);
     assert_eq!(home.run(&["job", "ls", "-o", "yaml"]).code, 2);
@@ -203,23 +203,23 @@ fn wrong_usage_ends_with_two_and_help_with_zero() {
 fn completions_and_the_version_need_no_configuration() {
     let home = Home::new();
     for shell in ["bash", "zsh", "fish"] {
-        let said = home.run(&["completion", shell]);
-        assert!(said.code == 0 && said.out.contains("federation"), "{shell}");
+        let result = home.run(&["completion", shell]);
+        assert!(result.code == 0 && result.out.contains("federation"), "{shell}");
     }
-    let said = home.run(&["version", "-o", "json"]);
-    let version: serde_json::Value = serde_json::from_str(&said.out).unwrap();
+    let result = home.run(&["version", "-o", "json"]);
+    let version: serde_json::Value = serde_json::from_str(&result.out).unwrap();
     assert_eq!(version["apiVersion"], "spillway/v1");
 }
 
 #[test]
-fn a_context_outlives_the_directory_of_the_controller_that_it_came_from() {
+fn a_context_outlives_the_controllers_data_directory() {
     let home = Home::new();
     home.found("berlin");
     let file = home.path(".config/spillway/config.toml");
     let dir = home.path("berlin");
     let now = fs::read_to_string(&file).unwrap();
     assert!(!now.contains(text(&dir)), "{now}");
-    // As earlier releases left it: the next command that asks the site mends it.
+    // The state that earlier releases left. The next command that contacts the site repairs it.
     let line = now.lines().find(|line| line.starts_with("credentials")).unwrap();
     let before = format!("credentials = \"{}/admin\"", text(&dir));
     fs::write(&file, now.replace(line, &before)).unwrap();

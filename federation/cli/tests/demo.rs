@@ -1,4 +1,4 @@
-//! The whole of it: two sites of real processes, jobs that spill, logs that come home.
+//! The demo end to end: two sites of real processes, spilled jobs, and logs read through the home.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::fs;
@@ -9,8 +9,8 @@ use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_federation");
 
-/// The demo starts the agent that lies beside the command, on the emulator. Testing the workspace
-/// builds both; testing this crate alone does not.
+/// The demo starts the agent from the command's directory, on the emulator. Testing the workspace
+/// builds both executables; testing only this crate does not.
 fn have_agent() {
     if Path::new(BINARY).with_file_name("gpu-agent").exists() {
         return;
@@ -22,16 +22,16 @@ fn have_agent() {
 }
 
 #[test]
-fn without_the_agent_nothing_begins_and_what_to_do_is_said() {
+fn a_missing_agent_is_reported_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
     let alone = dir.path().join("federation");
     fs::copy(BINARY, &alone).unwrap();
     let place = dir.path().join("place");
-    let said = Command::new(&alone).arg("demo").arg("--dir").arg(&place).output().unwrap();
-    let told = String::from_utf8_lossy(&said.stderr);
-    assert_eq!(said.status.code(), Some(3), "{told}");
-    assert!(told.contains("gpu-agent is not there"), "{told}");
-    assert!(told.contains("cargo install"), "{told}");
+    let output = Command::new(&alone).arg("demo").arg("--dir").arg(&place).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{stderr}");
+    assert!(stderr.contains("gpu-agent is not there"), "{stderr}");
+    assert!(stderr.contains("cargo install"), "{stderr}");
     assert!(!place.exists());
 }
 
@@ -39,21 +39,28 @@ fn without_the_agent_nothing_begins_and_what_to_do_is_said() {
 fn jobs_spill_to_another_site_and_come_home() {
     have_agent();
     let output = Command::new(BINARY).args(["demo", "-o", "json"]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    let told = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let document: Value =
-        serde_json::from_str(&told).unwrap_or_else(|error| panic!("{error}: {told}\n{said}"));
-    assert_eq!((&document["ok"], output.status.code()), (&true.into(), Some(0)), "{told}\n{said}");
-    assert!(document["spilled"].as_u64().unwrap() >= 4, "{told}");
+        serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}\n{stderr}"));
+    assert_eq!(
+        (&document["ok"], output.status.code()),
+        (&true.into(), Some(0)),
+        "{stdout}\n{stderr}"
+    );
+    assert!(document["spilled"].as_u64().unwrap() >= 4, "{stdout}");
     let gpus = &document["gpus"];
-    assert_eq!(gpus["proven"], 55, "{told}");
+    assert_eq!(gpus["proven"], 55, "{stdout}");
     let out = gpus["out_of_service"].as_array().unwrap();
-    assert_eq!(out.len(), 1, "{told}");
+    assert_eq!(out.len(), 1, "{stdout}");
     let sick = [&out[0]["node"], &out[0]["index"], &out[0]["state"]];
-    assert_eq!(sick, [&Value::from("g05"), &3.into(), &"quarantined".into()], "{told}");
+    assert_eq!(sick, [&Value::from("g05"), &3.into(), &"quarantined".into()], "{stdout}");
     let jobs = document["jobs"].as_array().unwrap();
-    assert!(jobs.len() >= 12, "{told}");
+    assert!(jobs.len() >= 12, "{stdout}");
     let away = jobs.iter().filter(|job| job["host"] != job["home"]);
-    assert!(away.clone().all(|job| job["exit_code"] == 0 && job["state"] == "finished"), "{told}");
+    assert!(
+        away.clone().all(|job| job["exit_code"] == 0 && job["state"] == "finished"),
+        "{stdout}"
+    );
     assert_eq!(Some(away.count()), document["spilled"].as_u64().map(|n| n.try_into().unwrap()));
 }

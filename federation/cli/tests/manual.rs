@@ -1,4 +1,4 @@
-//! The manual's commands run as they stand there, and its links lead somewhere.
+//! Runs the manual's commands as written, and checks its links.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::path::{Path, PathBuf};
@@ -17,7 +17,8 @@ fn commands(page: &str) -> String {
     blocks.by_ref().filter_map(|rest| rest.split("```").next()).collect()
 }
 
-/// Runs a page's commands in one shell, at addresses and in a folder of this test's own.
+/// Runs a page's commands in one shell, with addresses and a directory that are private to this
+/// test.
 fn run(page: &str) {
     let agent = Path::new(BINARY).with_file_name("gpu-agent");
     if !agent.exists() {
@@ -38,8 +39,9 @@ fn run(page: &str) {
     let strict =
         format!("set -euo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}");
     let output = Command::new("bash").arg("-c").arg(&strict).current_dir(root()).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
-    assert!(output.status.success(), "{page}: {}\n{}\n{}", output.status, said[0], said[1]);
+    let streams =
+        [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+    assert!(output.status.success(), "{page}: {}\n{}\n{}", output.status, streams[0], streams[1]);
 }
 
 #[test]
@@ -69,7 +71,7 @@ fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     let mut found = vec![root().join("README.md")];
     pages(&root().join("specs"), &mut found);
     assert!(found.len() > 40);
@@ -92,10 +94,10 @@ fn links_lead_somewhere() {
     assert!(broken.is_empty(), "these links lead nowhere:\n{}", broken.join("\n"));
 }
 
-/// True if a line is the heading that others link to by that name.
+/// True if the line is a heading with that anchor.
 fn is_heading(line: &str, place: &str) -> bool {
     let Some(text) = line.strip_prefix('#') else { return false };
-    let kept = text.trim_start_matches('#').trim().to_lowercase();
-    let kept = kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-    kept.collect::<String>().replace(' ', "-") == place
+    let slug = text.trim_start_matches('#').trim().to_lowercase();
+    let slug = slug.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+    slug.collect::<String>().replace(' ', "-") == place
 }

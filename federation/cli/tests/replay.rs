@@ -33,7 +33,7 @@ fn policies(report: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn placement_is_told_for_each_policy_and_seed_and_in_the_mean() {
+fn placement_is_reported_per_policy_and_seed_with_a_mean() {
     let nodes = sample("nodes.csv");
     let pods = sample("pods.csv");
     let files = ["fgd", "--nodes", nodes.to_str().unwrap(), "--pods", pods.to_str().unwrap()];
@@ -51,7 +51,7 @@ fn placement_is_told_for_each_policy_and_seed_and_in_the_mean() {
 }
 
 #[test]
-fn queueing_is_told_for_each_rule() {
+fn queueing_is_reported_per_policy() {
     let jobs = sample("jobs.csv");
     let jobs = ["queue", "--jobs", jobs.to_str().unwrap(), "--cluster", "one", "--nodes", "4"];
     let report = json(&jobs);
@@ -62,7 +62,7 @@ fn queueing_is_told_for_each_rule() {
 }
 
 #[test]
-fn spilling_is_told_for_each_rule_at_the_same_wait() {
+fn spilling_is_reported_per_policy_at_the_same_wait() {
     let jobs = sample("jobs.csv");
     let sizes = ["--home", "32", "--remote", "320", "--wait-budget", "5m"];
     let report = json(&[&["spill", "--jobs", jobs.to_str().unwrap()][..], &sizes[..]].concat());
@@ -84,7 +84,7 @@ fn a_terminal_gets_a_table() {
 }
 
 #[test]
-fn bad_input_ends_with_two_and_names_file_line_and_reason() {
+fn bad_input_exits_with_two_and_names_file_line_and_reason() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("jobs.csv");
     let cases = [

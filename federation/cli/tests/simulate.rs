@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// What scripts may rely on: every path of a report, and what stands there.
+/// The stable format of a report: every JSON path with its type.
 const SHAPE: &str = "\
 apiVersion string
 commands number
@@ -125,7 +125,7 @@ fn a_report_keeps_its_shape() {
     let report = json(&["--prices", prices.to_str().unwrap()]);
     let mut found = BTreeSet::new();
     shape(&report, "", &mut found);
-    // Whoever has no jobs has no waits.
+    // A site without jobs has no waits.
     found.retain(|line| !line.ends_with(" null"));
     let found: String = found.into_iter().map(|line| line + "\n").collect();
     assert_eq!(found, SHAPE);
@@ -150,7 +150,7 @@ fn equal_commands_print_equal_reports_and_all_jobs_are_in_them() {
 }
 
 #[test]
-fn a_question_gets_its_answer_with_all_that_was_tried() {
+fn a_sweep_reports_its_answer_and_all_trials() {
     let sweep = ["--sweep", "gigafactory=0..512", "--until", "p95_wait(berlin)<10m"];
     let report = json(&sweep);
     assert_eq!(report["kind"], "SimulationSweep");
@@ -170,14 +170,14 @@ fn a_question_gets_its_answer_with_all_that_was_tried() {
 }
 
 #[test]
-fn a_page_of_its_own_holds_the_plots_and_nothing_from_elsewhere() {
+fn the_html_report_is_self_contained() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("report.html");
     let (code, out, err) = two_sites(&["--html", path.to_str().unwrap()]);
     assert_eq!(code, 0, "{err}");
     assert!(out.starts_with("SITE") && out.contains("\nHOME"), "{out}");
     let page = fs::read_to_string(&path).unwrap();
-    // Of berlin six plots, of the gigafactory, which has no jobs of its own, two.
+    // Six plots for berlin, and two for the gigafactory, which has no jobs of its own.
     assert_eq!(page.matches("<svg").count(), 8);
     for word in ["<script", "http:", "https:", "url(", "@import", "NaN", "inf"] {
         assert!(!page.contains(word), "{word}");
@@ -191,7 +191,7 @@ fn a_page_of_its_own_holds_the_plots_and_nothing_from_elsewhere() {
 }
 
 #[test]
-fn bad_input_ends_with_two_and_says_what_and_where() {
+fn bad_input_exits_with_two_and_names_reason_and_location() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("jobs.csv");
     let site = ["--site", "berlin=2x8"];
@@ -247,7 +247,7 @@ spec:
     - {name: nobody leaves, policy: {spill: false}}
 ";
 
-/// What comes of a scenario of that text, beside which the jobs of the samples lie.
+/// Runs a scenario from a directory that also contains the sample jobs.
 fn scenario(text: &str, more: &[&str]) -> (i32, String, String) {
     let folder = tempfile::tempdir().unwrap();
     fs::copy(sample("jobs.csv"), folder.path().join("jobs.csv")).unwrap();
@@ -257,7 +257,7 @@ fn scenario(text: &str, more: &[&str]) -> (i32, String, String) {
 }
 
 #[test]
-fn a_scenario_tells_each_site_in_each_case() {
+fn a_scenario_reports_each_site_in_each_case() {
     let (code, out, err) = scenario(SCENARIO, &[]);
     assert_eq!(code, 0, "{err}");
     let lines: Vec<&str> = out.lines().collect();
@@ -273,7 +273,7 @@ fn a_scenario_tells_each_site_in_each_case() {
 }
 
 #[test]
-fn a_slip_in_a_scenario_ends_with_two_and_names_its_file_and_line() {
+fn an_invalid_scenario_exits_with_two_and_names_file_and_line() {
     let slips = [
         (
             SCENARIO.replace("gpusPerNode: 8}", "gpusPerNode: 8, colour: red}"),

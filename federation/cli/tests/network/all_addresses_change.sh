@@ -1,4 +1,4 @@
-# All controllers of both sites get other addresses, one after the other, under a running and a spilled job.
+# All controllers of both sites change their addresses in turn, while a local and a spilled job run.
 . "$CASES/prelude.sh"
 world; site b 10.1.0.2:7101; C1=$SERVED; site g 10.2.0.2:7201; G1=$SERVED; agent b b1 2; agent g g1 8; joined >/dev/null 2>&1; linked
 for c in 2 3; do patiently g controller add --listen 10.2.0.2:720$c --dir "$D/g$c" >/dev/null 2>&1; serve g g$c; eval "G$c=$LAST"; done

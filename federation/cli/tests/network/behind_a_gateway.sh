@@ -1,4 +1,4 @@
-# One site is behind a gateway that lets it out and nobody in. It lends or borrows all the same.
+# One site is behind a gateway that allows only outbound connections. It still lends or borrows.
 . "$CASES/prelude.sh"
 world
 case $1 in berlin) masquerade rb;; giga) masquerade rg;; esac

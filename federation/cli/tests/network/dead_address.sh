@@ -1,4 +1,4 @@
-# Of the addresses of giga's name the first belongs to a machine that is off.
+# The first address of giga's host name belongs to a machine that is off.
 . "$CASES/prelude.sh"
 world; names '10.2.0.99 giga.example' '10.2.0.2 giga.example'
 site b 10.1.0.2:7101; site g 0.0.0.0:7201 --advertise giga.example:7201

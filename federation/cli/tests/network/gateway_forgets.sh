@@ -1,4 +1,4 @@
-# A user behind a gateway follows a log. The gateway forgets the connection and gives it another port.
+# A user behind a gateway follows a log. The gateway drops its mapping, and assigns another port.
 . "$CASES/prelude.sh"
 world; fw rb 'add table ip n; add chain ip n p { type nat hook postrouting priority 100; }; add rule ip n p oifname wan masquerade random'
 site g 10.2.0.2:7201; agent g g1 8

@@ -1,8 +1,9 @@
-//! The link on networks as they are: gateways, firewalls, name servers and addresses that change. Each case is
-//! a script that makes its own network namespaces and runs real processes in them.
+//! The link between sites on realistic networks: gateways, firewalls, name servers and changing
+//! addresses. Each case is a script that creates its own network namespaces and runs real processes
+//! in them.
 //!
-//! The cases mostly wait, so that several run at a time, whichever test began them. They need root, iproute2,
-//! nft and python3; without, each test says so and passes.
+//! The cases mostly wait, so several run concurrently, also across tests. They need root, iproute2,
+//! nft and python3. Without them, each test prints a note and passes.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![allow(clippy::print_stderr, reason = "a test says that it was left out")]
 
@@ -12,13 +13,13 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 const FEDERATION: &str = env!("CARGO_BIN_EXE_federation");
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network");
-/// Scripts at a time: their processes share the machine's cores when they start.
+/// Maximum number of concurrent scripts: their processes share the machine's cores at start-up.
 const AT_A_TIME: usize = 4;
 
 static RUNNING: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
 
-/// What keeps the cases from running here.
+/// The prerequisite that this machine lacks, if any.
 fn missing() -> Option<&'static str> {
     let works = |program: &str, args: &[&str]| {
         Command::new(program).args(args).output().is_ok_and(|it| it.status.success())
@@ -54,7 +55,7 @@ fn run(case: &str, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs cases side by side, each with its arguments, and compares what they print.
+/// Runs cases concurrently, each with its arguments, and compares their output.
 #[track_caller]
 fn check(cases: &[(&str, &[&str], &str)]) {
     if let Some(missing) = missing() {
@@ -93,7 +94,7 @@ one: rc=0 ran at giga";
 }
 
 #[test]
-fn one_side_that_can_be_reached_is_enough() {
+fn one_reachable_side_is_enough() {
     let three = format!("leads: c1\n{LINKED}");
     check(&[
         ("behind_a_gateway", &["berlin"], LINKED),
@@ -104,7 +105,7 @@ fn one_side_that_can_be_reached_is_enough() {
 }
 
 #[test]
-fn addresses_are_followed() {
+fn address_changes_are_followed() {
     let new = "giga: connected, berlin: connected
 as giga knows it: 10.2.0.9:7201
 as berlin knows it: 10.2.0.9:7201
@@ -133,7 +134,7 @@ g1 ready";
 }
 
 #[test]
-fn whoever_asks_why_is_told() {
+fn network_errors_name_their_cause() {
     let gone =
         "error[conflict]: cannot listen on 10.1.0.2:7101: no device of this machine has the address
   hint: change `listen` in controller.toml";
@@ -159,6 +160,6 @@ run `federation site probe giga` there";
 }
 
 #[test]
-fn output_comes_as_fast_as_the_path_allows() {
+fn output_uses_the_bandwidth_of_a_long_path() {
     check(&[("far_output", &[], "giga: connected, berlin: connected\n20000000")]);
 }

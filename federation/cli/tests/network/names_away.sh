@@ -1,5 +1,5 @@
-# No name server answers for longer than a loan's term. Connections that are up stay, and what is started again
-# finds the addresses that worked last.
+# No name server responds for longer than a loan's term. Established connections stay up, and
+# restarted processes use the addresses that worked last.
 . "$CASES/prelude.sh"
 world; names '10.1.0.2 berlin.example' '10.2.0.2 giga.example'
 site b 0.0.0.0:7101 --advertise berlin.example:7101 --loan-term 20s; site g 0.0.0.0:7201 --advertise giga.example:7201 --loan-term 20s; G=$SERVED

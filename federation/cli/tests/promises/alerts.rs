@@ -1,5 +1,5 @@
-//! Alerts fire when their fault is made on purpose; more of them are in `monitoring`. `SpillwayLeaderStill` needs a
-//! bug, and was seen on a controller whose loop was held.
+//! Each alert fires when its fault is injected. More are tested in `monitoring`.
+//! `SpillwayLeaderStill` requires a bug, and was observed on a controller whose loop was blocked.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -18,7 +18,7 @@ use crate::work::{FOR_EVER, Work};
 
 #[test]
 fn faults_of_controllers_raise_their_alerts() {
-    if !Prometheus::is_here() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
@@ -40,11 +40,11 @@ fn faults_of_controllers_raise_their_alerts() {
 }
 
 #[test]
-fn a_certificate_that_nobody_renews_raises_its_alert() {
-    if !Prometheus::is_here() {
+fn an_unrenewed_certificate_raises_its_alert() {
+    if !Prometheus::is_installed() {
         return;
     }
-    // It lasts for 90 days, and a controller whose clock stands still never renews it.
+    // It is valid for 90 days, and a controller whose clock stands still never renews it.
     let Some(world) = World::days_ago(70) else { return };
     let site = world.site(SitePlan::small("berlin"));
     let prometheus = Prometheus::watch(&world, &[&site]);
@@ -52,9 +52,9 @@ fn a_certificate_that_nobody_renews_raises_its_alert() {
 }
 
 #[test]
-fn followers_that_stand_still_now_and_then_raise_the_alert_of_slow_commits() {
+fn stalled_followers_raise_the_alert_of_slow_commits() {
     const STILL: Duration = Duration::from_millis(1_300);
-    if !Prometheus::is_here() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
@@ -77,8 +77,8 @@ fn followers_that_stand_still_now_and_then_raise_the_alert_of_slow_commits() {
     });
 }
 
-/// Damages a record of the archive that has others before and behind it.
-fn rot(controller: &str) {
+/// Corrupts a record in the middle of the archive.
+fn corrupt_archive(controller: &str) {
     const HEAD_BYTES: usize = 40;
     let folder = Path::new(controller).join("archive");
     let entries = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
@@ -95,8 +95,8 @@ fn rot(controller: &str) {
 }
 
 #[test]
-fn a_damaged_archive_and_a_node_that_was_taken_out_and_asks_on_raise_their_alerts() {
-    if !Prometheus::is_here() {
+fn a_damaged_archive_and_a_removed_node_that_still_reports_raise_their_alerts() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
@@ -112,13 +112,13 @@ fn a_damaged_archive_and_a_node_that_was_taken_out_and_asks_on_raise_their_alert
     let archived = |site: &Site<'_>| site.list(&["job", "ls", "--archived"]).len();
     await_that("all have left", PATIENCE, || site.leader().is_some() && archived(&site) == 3);
     site.await_up();
-    rot(&dir);
-    // Nobody knows of it before somebody reads.
+    corrupt_archive(&dir);
+    // The damage is detected only by a read.
     ids.iter().for_each(|id| drop(site.run(&["job", "show", id])));
     let prometheus = Prometheus::watch(&world, &[&site]);
     prometheus.await_alert("berlin", "SpillwayArchiveIncomplete");
     let node = site.list(&["node", "ls"])[0]["node"].as_str().unwrap().to_owned();
-    site.run(&["node", "rm", &node, "--force"]).done();
+    site.run(&["node", "rm", &node, "--force"]).success();
     prometheus.await_alert("berlin", "SpillwayNodeUnknown");
     let alerts = prometheus.alerts();
     assert!(alerts.iter().all(|(_, name)| name != "SpillwayExchangesRefused"), "{alerts:?}");
@@ -126,7 +126,7 @@ fn a_damaged_archive_and_a_node_that_was_taken_out_and_asks_on_raise_their_alert
 
 #[test]
 fn faults_of_nodes_and_jobs_raise_their_alerts() {
-    if !Prometheus::is_here() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
@@ -135,31 +135,31 @@ fn faults_of_nodes_and_jobs_raise_their_alerts() {
     let site = &node.site;
     let prometheus = Prometheus::watch(&world, &[site]);
     let mut full = site.agent_of("b2");
-    full.start_with(&["--token-file", &world.file(&site.run(&["node", "enroll", "b2"]).done())]);
+    full.start_with(&["--token-file", &world.file(&site.run(&["node", "enroll", "b2"]).success())]);
     await_that("b2 is ready", PATIENCE, || {
         site.list(&["node", "ls"]).iter().any(|it| it["node"] == "b2" && it["state"] == "ready")
     });
     disk.fill();
     prometheus.await_alert("berlin", "SpillwayNodesUnsound");
 
-    // No agent may take a GPU out of service by itself: the job on a bad one runs on.
-    site.run(&["gpu", "limits", "--quarantined=0", "--quarantines=0"]).done();
+    // No agent may quarantine a GPU by itself, so the job on a faulty one continues.
+    site.run(&["gpu", "limits", "--quarantined=0", "--quarantines=0"]).success();
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     node.await_gpu(1, "healthy", BURN_IN_MAX);
     let id = site.submit(Work::new("on-a-bad-gpu", 2, FOR_EVER));
     site.await_running(&id, 1, PATIENCE);
     node.event(0, 79);
     prometheus.await_alert("berlin", "SpillwayGpusSpared");
-    site.run(&["gpu", "quarantine", "b1", "1", "--why", "on purpose"]).done();
+    site.run(&["gpu", "quarantine", "b1", "1", "--why", "on purpose"]).success();
     prometheus.await_alert("berlin", "SpillwayGpusBad");
 
     let text = Work::new("lost", 1, FOR_EVER).text(&world.path("witness"));
     let nowhere = text.replace("  run:\n", "  run:\n    workdir: /dev/null\n");
-    site.run(&["job", "cancel", &id]).done();
-    site.run(&["job", "run", &world.file(&nowhere)]).done();
+    site.run(&["job", "cancel", &id]).success();
+    site.run(&["job", "run", &world.file(&nowhere)]).success();
     // b2 is full, and its GPUs have no proof.
     prometheus.await_alert("berlin", "SpillwayQueueStands");
-    site.run(&["gpu", "release", "b1", "1"]).done();
+    site.run(&["gpu", "release", "b1", "1"]).success();
     prometheus.await_alert("berlin", "SpillwayJobsLost");
     node.agent.stop();
 }

@@ -12,25 +12,31 @@ fn operators_name_classes_as_jobs_do_and_are_warned_of_unknown_ones() {
     for command in
         [["site", "set", "--lend=b20=4"].as_slice(), &["site", "costs", "set", "--price=b20=3"]]
     {
-        let said = site.run(command);
-        assert!(said.err.contains("no node has GPUs of the class b20"), "{said:?}");
-        assert!(said.err.contains("this site's classes: b200"), "{said:?}");
-        said.done();
+        let result = site.run(command);
+        assert!(result.err.contains("no node has GPUs of the class b20"), "{result:?}");
+        assert!(result.err.contains("this site's classes: b200"), "{result:?}");
+        result.success();
     }
-    let said = site.run(&["site", "set", "--lend=all=4", "--lend=b200=0"]);
-    assert!(said.err.contains("the rule for b200 has no effect"), "{said:?}");
+    let result = site.run(&["site", "set", "--lend=all=4", "--lend=b200=0"]);
+    assert!(result.err.contains("the rule for b200 has no effect"), "{result:?}");
 
-    site.run(&["quota", "set", "acme", "--class=nvidia-b200", "--max=1"]).done();
-    assert!(site.run(&["quota", "show", "acme"]).done().contains("1 b200"));
-    let said = site.run(&["quota", "set", "acme", "--class=A100-80GB", "--max=1"]);
-    assert!(said.err.contains("class a100-80gb") && said.err.contains("are b200"), "{said:?}");
+    site.run(&["quota", "set", "acme", "--class=nvidia-b200", "--max=1"]).success();
+    assert!(site.run(&["quota", "show", "acme"]).success().contains("1 b200"));
+    let result = site.run(&["quota", "set", "acme", "--class=A100-80GB", "--max=1"]);
+    assert!(
+        result.err.contains("class a100-80gb") && result.err.contains("are b200"),
+        "{result:?}"
+    );
 
     let dir = world.text("paris");
     let lend = ["--lend=nvidia-b200=4", "--lend=b20=4"];
     let init = ["init", "--site=paris", "--listen", &free_address(), "--dir", &dir];
-    let said = world.run(&[init.as_slice(), &lend].concat());
-    assert!(said.err.contains("class b20 unless") && !said.err.contains("nvidia-"), "{said:?}");
-    said.done();
+    let result = world.run(&[init.as_slice(), &lend].concat());
+    assert!(
+        result.err.contains("class b20 unless") && !result.err.contains("nvidia-"),
+        "{result:?}"
+    );
+    result.success();
 }
 
 #[test]
@@ -40,8 +46,8 @@ fn a_warning_about_a_variable_does_not_print_its_value() {
         "apiVersion: spillway/v1\nkind: Job\nmetadata: {name: a}\nspec:\n  run:\n    command: ./train\n    \
          env: {TOKEN: hunter$SECRET}\n",
     );
-    let said = world.run(&["job", "check", &file]);
-    assert!(said.err.contains(":7: `spec.run.env.TOKEN`: `$…` is not expanded"), "{said:?}");
-    assert!(!said.err.contains("hunter") && !said.err.contains("SECRET"), "{said:?}");
-    said.done();
+    let result = world.run(&["job", "check", &file]);
+    assert!(result.err.contains(":7: `spec.run.env.TOKEN`: `$…` is not expanded"), "{result:?}");
+    assert!(!result.err.contains("hunter") && !result.err.contains("SECRET"), "{result:?}");
+    result.success();
 }

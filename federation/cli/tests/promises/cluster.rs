@@ -1,4 +1,4 @@
-//! Sites on this machine: a world holds them, and takes all of them down with it.
+//! Sites on this machine. A [`World`] owns them, and kills their processes when it is dropped.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::process::{Daemon, LOOK, await_some, await_that, send_all, with_environment};
+use crate::process::{Daemon, POLL_INTERVAL, await_some, await_that, send_all, with_environment};
 use crate::work::{Witness, Work};
 
 pub(crate) const FEDERATION: &str = env!("CARGO_BIN_EXE_federation");
-/// Worlds at a time: their processes share the machine's cores.
+/// Maximum number of concurrent worlds: their processes share the machine's cores.
 const WORLDS_MAX: usize = 3;
-/// How long what nothing disturbs may take, on a machine that has other things to do.
+/// The timeout for an undisturbed operation on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 static WORLDS: Mutex<usize> = Mutex::new(0);
@@ -29,22 +29,22 @@ static WORLD_ENDED: Condvar = Condvar::new();
 pub(crate) const SHORT_TERMS: &[&str] =
     &["--node-lease=8s", "--loan-term=16s", "--suspect-node-after=3s", "--suspect-peer-after=3s"];
 
-/// What a command left behind.
+/// The exit code and the output of a command.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct CommandResult {
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Said {
+impl CommandResult {
     #[track_caller]
-    pub(crate) fn done(self) -> String {
+    pub(crate) fn success(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.out
     }
 
-    /// Checks an error's exit code, its code, and that it is said in words.
+    /// Checks an error's exit code and fault code, and that it is a message and not a panic.
     #[track_caller]
     pub(crate) fn refused(&self, exit: i32, code: &str) -> &Self {
         assert_eq!(self.code, exit, "{self:?}");
@@ -54,7 +54,7 @@ impl Said {
     }
 }
 
-impl From<Output> for Said {
+impl From<Output> for CommandResult {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -64,17 +64,17 @@ impl From<Output> for Said {
     }
 }
 
-/// A directory, a configuration, and the right to run processes.
+/// A directory, a configuration file, and one of the [`WORLDS_MAX`] slots for running processes.
 pub(crate) struct World {
     dir: tempfile::TempDir,
     pub(crate) agent: PathBuf,
     files: AtomicU32,
-    /// For all of its processes.
+    /// Environment variables of all its processes.
     environment: Vec<(&'static str, PathBuf)>,
 }
 
 impl World {
-    /// Waits until another world may be.
+    /// Waits until a slot is free.
     pub(crate) fn new() -> Self {
         let agent = Path::new(FEDERATION).with_file_name("gpu-agent");
         assert!(
@@ -92,7 +92,8 @@ impl World {
         Self { dir, agent, files, environment: Vec::new() }
     }
 
-    /// A world whose wall clocks are late. None, after a word about it, where they cannot be set.
+    /// A world whose wall clocks are set back. Prints a note and returns `None` without
+    /// libfaketime.
     pub(crate) fn days_ago(days: u32) -> Option<Self> {
         let folders = fs::read_dir("/usr/lib").unwrap().flatten();
         let mut found = folders.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
@@ -110,7 +111,7 @@ impl World {
         Some(world)
     }
 
-    /// A program of this world that goes on until it is stopped.
+    /// A long-running process of this world.
     fn daemon(&self, name: &str, program: &Path, args: &[&str]) -> Daemon {
         let daemon = Daemon::new(name, program, args, &self.config());
         let environment = self.environment.iter();
@@ -140,13 +141,13 @@ impl World {
         command
     }
 
-    /// Runs a `federation` command to its end.
-    pub(crate) fn run(&self, args: &[&str]) -> Said {
+    /// Runs a `federation` command to completion.
+    pub(crate) fn run(&self, args: &[&str]) -> CommandResult {
         self.command(Path::new(FEDERATION), args).output().unwrap().into()
     }
 
-    /// Runs an agent's command to its end.
-    pub(crate) fn run_agent(&self, args: &[&str]) -> Said {
+    /// Runs a `gpu-agent` command to completion.
+    pub(crate) fn run_agent(&self, args: &[&str]) -> CommandResult {
         self.command(&self.agent, args).output().unwrap().into()
     }
 
@@ -154,12 +155,12 @@ impl World {
         Witness::read(&self.path("witness"))
     }
 
-    /// Lets the running or next attempt of a [`Work`] exit with 0.
+    /// Makes the running or next attempt of a [`Work`] exit with 0.
     pub(crate) fn finish(&self, id: &str) {
         fs::write(self.path(&format!("witness.{id}")), "").unwrap();
     }
 
-    /// A file with this text.
+    /// Writes the text to a new file, and returns its path.
     pub(crate) fn file(&self, text: &str) -> String {
         let nth = self.files.fetch_add(1, Ordering::Relaxed);
         let path = self.path(&format!("file-{nth}.yaml"));
@@ -184,7 +185,7 @@ impl World {
         site
     }
 
-    /// A home without room and a host that lends all it has, joined.
+    /// Two joined sites: a small home, and a host that lends all its GPUs.
     pub(crate) fn federation(
         &self,
         controllers: usize,
@@ -212,7 +213,7 @@ impl Drop for World {
         // Jobs outlive their agents.
         while begun.elapsed() < PATIENCE && !marked().is_empty() {
             send_all(&marked(), Signal::KILL);
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         let left = marked();
         *WORLDS.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
@@ -221,15 +222,15 @@ impl Drop for World {
     }
 }
 
-/// How a site is made.
+/// The configuration of a test site.
 #[derive(Clone, Copy)]
 pub(crate) struct SitePlan {
     pub(crate) name: &'static str,
     pub(crate) controllers: usize,
     pub(crate) nodes: usize,
-    /// Of each node.
+    /// GPUs per node.
     pub(crate) gpus: u32,
-    /// The nodes stand in so many racks, dealt out one after the other; nowhere if zero.
+    /// The number of racks, to which nodes are assigned round-robin. Zero means no topology.
     pub(crate) racks: usize,
     pub(crate) extra: &'static [&'static str],
     pub(crate) terms: &'static [&'static str],
@@ -241,7 +242,7 @@ impl SitePlan {
     }
 }
 
-/// A controller and where it is.
+/// A controller's process, address and data directory.
 pub(crate) struct Controller {
     pub(crate) daemon: Daemon,
     pub(crate) address: String,
@@ -251,7 +252,7 @@ pub(crate) struct Controller {
 impl Controller {
     /// How many of its starts have completed.
     fn starts(&self) -> usize {
-        self.daemon.said().matches(" ready site=").count()
+        self.daemon.log_text().matches(" ready site=").count()
     }
 }
 
@@ -281,13 +282,13 @@ impl Site<'_> {
         let metrics = free_address();
         let rest = ["--listen", &address, "--dir", &dir, "--metrics", &metrics];
         if nth == 1 {
-            let is_said = self.plan.extra.iter().any(|it| it.starts_with("--trust="));
-            let trust: &[&str] = if is_said { &[] } else { &["--trust=declared"] };
+            let has_trust = self.plan.extra.iter().any(|it| it.starts_with("--trust="));
+            let trust: &[&str] = if has_trust { &[] } else { &["--trust=declared"] };
             let args =
                 [&["init", "--site", name], &rest[..], trust, self.plan.extra, self.plan.terms];
-            world.run(&args.concat()).done();
+            world.run(&args.concat()).success();
         } else {
-            self.run_patiently(&[&["controller", "add"], &rest[..]].concat());
+            self.run_with_retries(&[&["controller", "add"], &rest[..]].concat());
         }
         let args = ["serve", "--dir", &dir];
         let log = format!("{name}-controller-{nth}");
@@ -309,7 +310,7 @@ impl Site<'_> {
     }
 
     fn add_node(&mut self, node: &str) {
-        let token = self.run_patiently(&["node", "enroll", node]);
+        let token = self.run_with_retries(&["node", "enroll", node]);
         let file = self.world.file(&token);
         let mut agent = self.agent_of(node);
         let place = self.plan.racks.checked_sub(1).map(|_| {
@@ -333,32 +334,32 @@ impl Site<'_> {
     }
 
     /// Runs a `federation` command at this site.
-    pub(crate) fn run(&self, args: &[&str]) -> Said {
+    pub(crate) fn run(&self, args: &[&str]) -> CommandResult {
         self.world.run(&[&["--context", self.plan.name], args].concat())
     }
 
     /// Runs a command that has to succeed, however long an election takes on a busy machine.
     #[track_caller]
-    pub(crate) fn run_patiently(&self, args: &[&str]) -> String {
+    pub(crate) fn run_with_retries(&self, args: &[&str]) -> String {
         let timeout = format!("--timeout={}s", PATIENCE.as_secs());
-        self.run(&[args, &[&timeout]].concat()).done()
+        self.run(&[args, &[&timeout]].concat()).success()
     }
 
     /// The document that a command prints.
     #[track_caller]
     pub(crate) fn json(&self, args: &[&str]) -> Value {
-        let out = self.run(&[args, &["-o", "json"]].concat()).done();
+        let out = self.run(&[args, &["-o", "json"]].concat()).success();
         serde_json::from_str(&out).unwrap()
     }
 
-    /// What a command lists; nothing while nobody answers.
+    /// The items that a command lists. Empty if no controller responds.
     pub(crate) fn list(&self, args: &[&str]) -> Vec<Value> {
-        let said = self.run(&[args, &["-o", "json", "--timeout", "15s"]].concat());
-        let document: Value = serde_json::from_str(&said.out).unwrap_or_default();
+        let result = self.run(&[args, &["-o", "json", "--timeout", "15s"]].concat());
+        let document: Value = serde_json::from_str(&result.out).unwrap_or_default();
         document["items"].as_array().cloned().unwrap_or_default()
     }
 
-    /// Which of the controllers leads, as far as one that is asked knows.
+    /// The index of the leader, according to the controller that responds.
     pub(crate) fn leader(&self) -> Option<usize> {
         let listed = self.list(&["controller", "ls"]);
         let leader = listed.iter().find(|it| it["leader"] == true)?;
@@ -384,16 +385,16 @@ impl Site<'_> {
         }
     }
 
-    /// Submits a job; its id.
+    /// Submits a job, and returns its id.
     #[track_caller]
     pub(crate) fn submit(&self, work: Work) -> String {
         let file = self.world.job_file(work);
-        self.run_patiently(&["job", "run", &file, "-o", "name"]).trim().to_owned()
+        self.run_with_retries(&["job", "run", &file, "-o", "name"]).trim().to_owned()
     }
 
     #[track_caller]
     pub(crate) fn job(&self, id: &str) -> Value {
-        serde_json::from_str(&self.run_patiently(&["job", "show", id, "-o", "json"])).unwrap()
+        serde_json::from_str(&self.run_with_retries(&["job", "show", id, "-o", "json"])).unwrap()
     }
 
     #[track_caller]
@@ -402,7 +403,7 @@ impl Site<'_> {
         await_some(&what, limit, || Some(self.job(id)).filter(|job| job["state"] == state))
     }
 
-    /// Waits until an attempt of a job has said that it runs.
+    /// Waits until an attempt of a job has recorded a heartbeat.
     #[track_caller]
     pub(crate) fn await_running(&self, id: &str, epoch: u64, limit: Duration) {
         let what = format!("{id} runs with epoch {epoch}");
@@ -414,20 +415,20 @@ impl Site<'_> {
 
     /// Checks that a job ended with 0 in its first attempt.
     #[track_caller]
-    pub(crate) fn ended_at_once(&self, id: &str) {
+    pub(crate) fn assert_first_attempt_succeeded(&self, id: &str) {
         let job = self.await_state(id, "finished", PATIENCE);
         assert_eq!((&job["exit_code"], &job["epoch"]), (&0.into(), &1.into()), "{job}");
         assert_eq!(job["attempts"].as_array().map(Vec::len), Some(1), "{job}");
     }
 
     pub(crate) fn joins(&self, inviter: &Site<'_>) {
-        let token = inviter.run_patiently(&["invite"]);
-        self.run_patiently(&["join", token.trim()]);
+        let token = inviter.run_with_retries(&["invite"]);
+        self.run_with_retries(&["join", token.trim()]);
     }
 }
 
 impl Pair<'_> {
-    /// Fills the home, so that what comes next spills; the id of the job that does.
+    /// Fills the home with a job, so that later jobs spill. Returns its id.
     pub(crate) fn fill_home(&self) -> String {
         let filler = Work { spill: false, ..Work::new("filler", 4, crate::work::FOR_EVER) };
         let id = self.home.submit(filler);
@@ -435,17 +436,17 @@ impl Pair<'_> {
         id
     }
 
-    /// Submits jobs at the home that run at the host; returns when they do.
+    /// Submits jobs at the home, and waits until they run at the host.
     #[track_caller]
     pub(crate) fn spill(&self, works: &[Work]) -> Vec<String> {
         let mut ids: Vec<String> = works.iter().map(|work| self.home.submit(*work)).collect();
         for (id, work) in ids.iter_mut().zip(works) {
             let mut job = self.home.await_state(id, "running", PATIENCE);
-            // On a busy machine a loan may be taken back before the host hears of it. That costs the job
-            // nothing, but these tests count attempts.
+            // On a busy machine a loan may be revoked before the host receives it. That does not
+            // harm the job, but these tests count attempts.
             while job["epoch"] != 1 {
                 eprintln!("it began anew before it ran, and is submitted again: {job}");
-                self.home.run(&["job", "cancel", id]).done();
+                self.home.run(&["job", "cancel", id]).success();
                 self.home.await_state(id, "cancelled", PATIENCE);
                 *id = self.home.submit(*work);
                 job = self.home.await_state(id, "running", PATIENCE);
@@ -457,8 +458,8 @@ impl Pair<'_> {
     }
 }
 
-/// An address of the loopback interface that nobody has. It lies below the ports that systems
-/// hand out by themselves, so that it stays free while its controller is down, and below the ports of jobs.
+/// An unused address on the loopback interface. Its port is below the ephemeral ports, so that it
+/// stays free while its controller is down, and below the ports of jobs.
 pub(crate) fn free_address() -> String {
     static NEXT: Mutex<u16> = Mutex::new(0);
     let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);

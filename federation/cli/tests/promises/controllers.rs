@@ -1,4 +1,4 @@
-//! Controllers are killed: leaders, all of a site at once, for a while.
+//! Controller failures: killed leaders, and outages of all controllers of a site.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,16 +9,18 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{FEDERATION, PATIENCE, Pair, Said, Site, SitePlan, World, free_address};
+use crate::cluster::{
+    CommandResult, FEDERATION, PATIENCE, Pair, Site, SitePlan, World, free_address,
+};
 use crate::process::{Daemon, await_some, await_that};
 use crate::work::{FOR_EVER, Work};
 
-/// Kills a site's leader, and says how long it takes until the site admits a job.
+/// Kills a site's leader, and prints how long it takes until the site admits a job.
 fn commit_after_leader_is_killed(site: &mut Site<'_>, what: &str) -> usize {
     let file = site.world.job_file(Work { spill: false, ..Work::new("next", 1, 1) });
     let killed = site.kill_leader();
     let begun = Instant::now();
-    site.run_patiently(&["job", "run", &file, "-o", "name"]);
+    site.run_with_retries(&["job", "run", &file, "-o", "name"]);
     let span = begun.elapsed();
     eprintln!("{what}: the next commit came {span:?} after the leader was killed");
     killed
@@ -37,19 +39,19 @@ fn killing_the_leaders_of_home_and_host_restarts_no_spilled_job() {
     pair.host.controllers[host].daemon.start();
     for id in &ids {
         world.finish(id);
-        pair.home.ended_at_once(id);
+        pair.home.assert_first_attempt_succeeded(id);
     }
     let witness = world.witness();
-    witness.has_no_two_copies();
+    witness.assert_no_overlap();
     for id in &ids {
         assert_eq!(witness.attempt(id, 1).unwrap().ends, 1);
     }
 }
 
 #[test]
-fn two_hundred_acknowledged_jobs_outlive_the_death_of_all_controllers() {
+fn two_hundred_acknowledged_jobs_survive_killing_all_controllers() {
     const JOBS: usize = 200;
-    const HANDS: usize = 4;
+    const CLIENTS: usize = 4;
     let world = World::new();
     let plan = SitePlan { controllers: 3, ..SitePlan::small("berlin") };
     let mut site = world.site(plan);
@@ -59,15 +61,16 @@ fn two_hundred_acknowledged_jobs_outlive_the_death_of_all_controllers() {
     let submit = |nth: usize| {
         let request = format!("request-{nth}");
         let args = ["job", "run", &file, "-o", "name", "--request-id", &request];
-        site.run_patiently(&args).trim().to_owned()
+        site.run_with_retries(&args).trim().to_owned()
     };
     let all = |from: usize, step: usize| -> Vec<(usize, String)> {
         (from..JOBS).step_by(step).map(|nth| (nth, submit(nth))).collect()
     };
     let begun = Instant::now();
     let mut submitted: Vec<(usize, String)> = thread::scope(|scope| {
-        let hands: Vec<_> = (0..HANDS).map(|nth| scope.spawn(move || all(nth, HANDS))).collect();
-        hands.into_iter().flat_map(|hand| hand.join().unwrap()).collect()
+        let clients: Vec<_> =
+            (0..CLIENTS).map(|nth| scope.spawn(move || all(nth, CLIENTS))).collect();
+        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
     let spent = begun.elapsed();
     site.kill_controllers();
@@ -84,14 +87,14 @@ fn two_hundred_acknowledged_jobs_outlive_the_death_of_all_controllers() {
     for (nth, id) in submitted.iter().step_by(10) {
         let request = format!("request-{nth}");
         let args = ["job", "run", &file, "-o", "name", "--request-id", &request];
-        assert_eq!(site.run_patiently(&args).trim(), id);
+        assert_eq!(site.run_with_retries(&args).trim(), id);
     }
     let listed = site.json(&["job", "ls", "--all"]);
     assert_eq!(listed["items"].as_array().unwrap().len(), JOBS + 1);
 }
 
 #[test]
-fn a_home_that_is_gone_for_a_while_finds_the_results_of_its_spilled_jobs() {
+fn a_home_receives_the_results_of_spilled_jobs_after_an_outage() {
     let world = World::new();
     let mut pair = world.federation(1, &[]);
     pair.fill_home();
@@ -108,12 +111,12 @@ fn a_home_that_is_gone_for_a_while_finds_the_results_of_its_spilled_jobs() {
     pair.home.start_controllers();
     for id in &ids {
         world.finish(id);
-        pair.home.ended_at_once(id);
+        pair.home.assert_first_attempt_succeeded(id);
     }
-    world.witness().has_no_two_copies();
+    world.witness().assert_no_overlap();
 }
 
-/// Follows a job's output; each line as it comes.
+/// Follows a job's output, and sends each line as it arrives.
 fn follow(pair: &Pair<'_>, id: &str) -> (std::process::Child, mpsc::Receiver<String>) {
     let args = ["--context", "berlin", "job", "logs", "-f", id];
     let mut command = pair.home.world.command(Path::new(FEDERATION), &args);
@@ -129,7 +132,7 @@ fn follow(pair: &Pair<'_>, id: &str) -> (std::process::Child, mpsc::Receiver<Str
 }
 
 #[test]
-fn followed_output_of_a_spilled_job_is_whole_although_leaders_die() {
+fn followed_output_of_a_spilled_job_is_complete_across_failovers() {
     const LINES: usize = 150;
     let world = World::new();
     let mut pair = world.federation(3, &[]);
@@ -148,13 +151,13 @@ fn followed_output_of_a_spilled_job_is_whole_although_leaders_die() {
     assert!(child.wait().unwrap().success());
     let expected: Vec<String> = (1..=LINES).map(|nth| format!("line {nth}")).collect();
     assert_eq!(seen, expected);
-    pair.home.ended_at_once(&ids[0]);
+    pair.home.assert_first_attempt_succeeded(&ids[0]);
     let job = pair.home.submit(Work { spill: false, ..Work::new("never", 4, FOR_EVER) });
-    pair.home.run(&["job", "cancel", &job]).done();
+    pair.home.run(&["job", "cancel", &job]).success();
 }
 
 #[test]
-fn job_files_submitted_together_count_once_each_when_the_leader_is_killed_meanwhile() {
+fn a_batch_is_admitted_exactly_once_across_a_failover() {
     const FILES: usize = 400;
     let world = World::new();
     let mut site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
@@ -173,15 +176,15 @@ fn job_files_submitted_together_count_once_each_when_the_leader_is_killed_meanwh
     let listed = |site: &Site<'_>| site.list(&["job", "ls", "--limit", "1000"]).len();
     await_that("the first are admitted", PATIENCE, || listed(&site) > 1);
     site.kill_leader();
-    let said: Said = submitting.wait_with_output().unwrap().into();
-    let printed = said.done();
+    let result: CommandResult = submitting.wait_with_output().unwrap().into();
+    let printed = result.success();
     let ids: BTreeSet<&str> = printed.lines().collect();
     assert_eq!((printed.lines().count(), ids.len()), (FILES, FILES));
     await_that("all are listed, and no more", PATIENCE, || listed(&site) == FILES + 1);
 }
 
 #[test]
-fn of_files_submitted_together_none_is_when_one_cannot_be_read() {
+fn one_unreadable_file_prevents_the_whole_batch() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let good = world.job_file(Work::new("good", 1, 1));
@@ -190,13 +193,13 @@ fn of_files_submitted_together_none_is_when_one_cannot_be_read() {
     site.run(&["job", "run", &good, &bad]).refused(2, "invalid-argument");
     site.run(&["job", "run", &good, &good, "--name", "x"]).refused(2, "invalid-argument");
     assert!(site.list(&["job", "ls", "--all"]).is_empty());
-    let said = site.run(&["job", "run", &good, &large, "-o", "name"]);
-    assert_eq!((said.code, said.out.lines().count()), (6, 1), "{said:?}");
-    assert!(said.err.contains(&format!("{large} was not submitted: ")), "{said:?}");
-    site.ended_at_once(said.out.trim());
+    let result = site.run(&["job", "run", &good, &large, "-o", "name"]);
+    assert_eq!((result.code, result.out.lines().count()), (6, 1), "{result:?}");
+    assert!(result.err.contains(&format!("{large} was not submitted: ")), "{result:?}");
+    site.assert_first_attempt_succeeded(result.out.trim());
 }
 
-/// A part of what a controller says whose place another process has.
+/// Part of the log line of a controller whose identity another process holds.
 const ASIDE: &str = "It takes part in nothing";
 
 /// A copy of a controller's directory with other addresses.
@@ -217,7 +220,7 @@ fn copy_of(site: &Site<'_>, nth: usize) -> Daemon {
     Daemon::new("copy", Path::new(FEDERATION), &["serve", "--dir", &new], &site.world.config())
 }
 
-/// Waits until the leader has heard from every controller lately.
+/// Waits until the leader has had recent contact with every controller.
 fn await_ready(site: &Site<'_>) {
     await_that("all controllers are ready", PATIENCE, || {
         let listed = site.list(&["controller", "ls"]);
@@ -227,7 +230,7 @@ fn await_ready(site: &Site<'_>) {
 }
 
 #[test]
-fn of_a_controller_and_its_copy_one_takes_part() {
+fn only_one_of_a_controller_and_its_copy_participates() {
     let world = World::new();
     let mut site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
     let copied = (await_some("one leads", PATIENCE, || site.leader()) + 1) % 3;
@@ -236,7 +239,7 @@ fn of_a_controller_and_its_copy_one_takes_part() {
     site.controllers[copied].daemon.start();
     await_ready(&site);
     copy.start();
-    await_that("the copy stands aside", PATIENCE, || copy.said().contains(ASIDE));
+    await_that("the copy stands aside", PATIENCE, || copy.log_text().contains(ASIDE));
     site.controllers[copied].daemon.stop();
     let old = site.controllers[copied].address.clone();
     await_that("the copy has the place of the one that is gone", PATIENCE, || {
@@ -246,14 +249,14 @@ fn of_a_controller_and_its_copy_one_takes_part() {
     site.await_up();
     site.controllers[copied].daemon.start();
     let original = &site.controllers[copied].daemon;
-    await_that("the original stands aside", PATIENCE, || original.said().contains(ASIDE));
+    await_that("the original stands aside", PATIENCE, || original.log_text().contains(ASIDE));
     site.kill_leader();
     let id = site.submit(Work::new("next", 1, 1));
-    site.ended_at_once(&id);
+    site.assert_first_attempt_succeeded(&id);
 }
 
 #[test]
-fn a_controller_that_was_refused_its_place_votes_when_the_leader_is_gone() {
+fn a_rejected_copy_votes_once_the_leader_is_gone() {
     let world = World::new();
     let mut site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
     site.await_up();
@@ -264,12 +267,12 @@ fn a_controller_that_was_refused_its_place_votes_when_the_leader_is_gone() {
     site.controllers[moved].daemon.start();
     await_ready(&site);
     copy.start();
-    await_that("the leader refuses it", PATIENCE, || copy.said().contains(ASIDE));
+    await_that("the leader refuses it", PATIENCE, || copy.log_text().contains(ASIDE));
     let leader = await_some("one leads", PATIENCE, || site.leader());
     let other = if leader == moved { (moved + 1) % 3 } else { leader };
     site.controllers[other].daemon.kill();
     site.controllers[moved].daemon.kill();
     await_that("the two that are left have a leader", PATIENCE, || site.leader().is_some());
     let id = site.submit(Work::new("next", 1, 1));
-    site.ended_at_once(&id);
+    site.assert_first_attempt_succeeded(&id);
 }

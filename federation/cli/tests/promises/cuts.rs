@@ -1,4 +1,4 @@
-//! A whole site falls silent and comes back.
+//! Partitions: a whole site becomes unreachable and then returns.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,16 +13,16 @@ use crate::work::{FOR_EVER, Work};
 const LOAN_TERM: Duration = Duration::from_secs(16);
 const NODE_LEASE: Duration = Duration::from_secs(8);
 
-/// What of the host falls silent.
+/// Which processes of the host are stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Silence {
-    /// Controllers and agents; supervisors and tasks go on.
+    /// Controllers and agents. Supervisors and tasks continue.
     Orders,
     /// Every process, as when a machine is suspended.
     Everything,
 }
 
-/// The processes that fall silent; controllers first, tasks last.
+/// The processes to stop: controllers first, tasks last.
 fn silenced(pair: &Pair<'_>, silence: Silence) -> Vec<u32> {
     let mut pids: Vec<u32> = pair.host.controllers.iter().map(|it| it.daemon.pid()).collect();
     for agent in &pair.host.agents {
@@ -35,7 +35,7 @@ fn silenced(pair: &Pair<'_>, silence: Silence) -> Vec<u32> {
 }
 
 /// Stops the host for longer than all its terms while it runs guests of each kind.
-fn fall_silent(silence: Silence) {
+fn stop_host(silence: Silence) {
     let world = World::new();
     let pair = world.federation(1, SHORT_TERMS);
     let filler = pair.fill_home();
@@ -49,7 +49,7 @@ fn fall_silent(silence: Silence) {
         early,
     ]);
     let (waiting, restarting) = ids.split_at(2);
-    pair.home.run(&["job", "cancel", &filler]).done();
+    pair.home.run(&["job", "cancel", &filler]).success();
     pair.home.await_state(&filler, "cancelled", PATIENCE);
     let pids = silenced(&pair, silence);
     let begun = Instant::now();
@@ -73,7 +73,7 @@ fn fall_silent(silence: Silence) {
     send_all(&daemons, Signal::CONT);
     ids.iter().for_each(|id| world.finish(id));
     for id in waiting {
-        pair.home.ended_at_once(id);
+        pair.home.assert_first_attempt_succeeded(id);
     }
     for id in restarting {
         let job = pair.home.await_state(id, "finished", PATIENCE);
@@ -81,28 +81,28 @@ fn fall_silent(silence: Silence) {
     }
     assert_eq!(pair.home.job(&restarting[0])["epoch"], 2);
     if silence == Silence::Orders {
-        world.witness().has_no_two_copies();
+        world.witness().assert_no_overlap();
     }
 }
 
 #[test]
-fn a_host_that_is_silent_too_long_loses_what_restarts_and_keeps_what_waits() {
-    fall_silent(Silence::Orders);
+fn a_long_partition_restarts_guests_unless_their_policy_is_wait() {
+    stop_host(Silence::Orders);
 }
 
 #[test]
-fn a_host_that_is_suspended_too_long_goes_on_only_with_what_waits() {
-    fall_silent(Silence::Everything);
+fn a_long_suspension_resumes_only_guests_with_the_policy_wait() {
+    stop_host(Silence::Everything);
 }
 
 #[test]
-fn a_cancelled_job_is_gone_at_its_host_before_it_is_called_cancelled() {
+fn a_job_is_reported_cancelled_only_after_it_has_stopped_at_its_host() {
     let world = World::new();
     let pair = world.federation(1, &[]);
     pair.fill_home();
     let ids = pair.spill(&[Work::new("unwanted", 2, FOR_EVER)]);
     let begun = Instant::now();
-    pair.home.run(&["job", "cancel", &ids[0]]).done();
+    pair.home.run(&["job", "cancel", &ids[0]]).success();
     await_that("the cancel is confirmed", PATIENCE, || {
         let is_gone = of_job(&ids[0], None).is_empty();
         let is_confirmed = pair.home.job(&ids[0])["state"] == "cancelled";
@@ -115,7 +115,7 @@ fn a_cancelled_job_is_gone_at_its_host_before_it_is_called_cancelled() {
 }
 
 #[test]
-fn a_cancel_during_a_cut_takes_effect() {
+fn a_cancel_during_a_partition_takes_effect() {
     let world = World::new();
     let pair = world.federation(1, SHORT_TERMS);
     pair.fill_home();
@@ -125,9 +125,9 @@ fn a_cancel_during_a_cut_takes_effect() {
     send_all(&pids, Signal::STOP);
     let begun = Instant::now();
     for id in &ids {
-        pair.home.run(&["job", "cancel", id]).done();
+        pair.home.run(&["job", "cancel", id]).success();
     }
-    // What restarts is over with its loan, heard or not.
+    // A job with the policy `restart` ends when its loan expires, even without contact.
     pair.home.await_state(&ids[0], "cancelled", PATIENCE);
     eprintln!("cancelled {:?} into the cut", begun.elapsed());
     assert!(of_job(&ids[0], None).is_empty());

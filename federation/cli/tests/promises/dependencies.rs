@@ -36,7 +36,7 @@ fn job_file(world: &World, name: &str, spec: &Value) -> String {
 
 fn submit(site: &Site<'_>, name: &str, spec: &Value) -> String {
     let file = job_file(site.world, name, spec);
-    site.run(&["job", "run", &file, "-o", "name"]).done().trim().to_owned()
+    site.run(&["job", "run", &file, "-o", "name"]).success().trim().to_owned()
 }
 
 fn submit_graph(home: &Site<'_>) {
@@ -116,29 +116,29 @@ fn dependencies_and_reservations_are_checked_at_submission() {
     refused.refused(3, "not-found");
     assert!(refused.err.contains("spec.after: there is no job `first`"), "{refused:?}");
 
-    site.run(&["quota", "set", "acme", "--max", "2"]).done();
+    site.run(&["quota", "set", "acme", "--max", "2"]).success();
     let reserved = json!({ "account": "acme", "reservation": "demo", "run": run });
     site.run(&["job", "run", &job_file(&world, "first", &reserved)]).refused(3, "not-found");
     let create = "reservation create demo --account acme --gpus 2 --start 1h --duration 1h";
-    site.run(&create.split(' ').collect::<Vec<_>>()).done();
+    site.run(&create.split(' ').collect::<Vec<_>>()).success();
     let first = submit(&site, "first", &reserved);
     assert_eq!(site.job(&first)["reason"], "waits for reservation demo");
 
     let repeatable = ["job", "run", &unknown, "--request-id", "once", "-o", "name"];
-    let second = site.run(&repeatable).done();
+    let second = site.run(&repeatable).success();
     // The name is ambiguous from here on.
     submit(&site, "first", &reserved);
-    assert_eq!(site.run(&repeatable).done(), second);
+    assert_eq!(site.run(&repeatable).success(), second);
     site.run(&["job", "run", &unknown]).refused(5, "conflict");
 
-    site.run(&["reservation", "delete", "demo"]).done();
+    site.run(&["reservation", "delete", "demo"]).success();
     assert_eq!(site.job(&first)["cause"], "reservation");
     assert_eq!(site.job(second.trim())["cause"], "dependency");
 
     files_of_one_command_depend_on_each_other(&site);
 }
 
-/// Older jobs are called `first` too, and have failed.
+/// Older jobs are also named `first`, and have failed.
 fn files_of_one_command_depend_on_each_other(site: &Site<'_>) {
     let run = json!({ "command": "true" });
     let first = job_file(site.world, "first", &json!({ "run": run }));
@@ -148,5 +148,5 @@ fn files_of_one_command_depend_on_each_other(site: &Site<'_>) {
         reversed.refused(2, "invalid-argument").err.contains("submitted later"),
         "{reversed:?}"
     );
-    site.run(&["job", "run", &first, &second, "--wait"]).done();
+    site.run(&["job", "run", &first, &second, "--wait"]).success();
 }

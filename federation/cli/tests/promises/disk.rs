@@ -1,11 +1,11 @@
-//! Small disks, which fill up.
+//! Small file systems for tests of full disks.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// A small file system of its own; gone with this.
+/// A small tmpfs that is unmounted on drop.
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
@@ -24,8 +24,8 @@ impl Disk {
 
     pub(crate) fn resize(&self, size: &str) {
         let options = format!("remount,size={size}");
-        let done = Command::new("mount").args(["-o", &options]).arg(&self.0).status();
-        assert!(done.unwrap().success());
+        let status = Command::new("mount").args(["-o", &options]).arg(&self.0).status();
+        assert!(status.unwrap().success());
     }
 
     pub(crate) fn fill(&self) {
@@ -34,7 +34,7 @@ impl Disk {
         while file.write_all(&block).is_ok() {}
     }
 
-    /// Takes some more room.
+    /// Uses up more space.
     pub(crate) fn write(&self, bytes: usize) {
         let file = File::options().create(true).append(true).open(self.0.join("filler"));
         file.unwrap().write_all(&vec![0; bytes]).unwrap();

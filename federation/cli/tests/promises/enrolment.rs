@@ -16,13 +16,13 @@ fn start(site: &Site<'_>, node: &str, token: &str) -> Daemon {
 }
 
 #[test]
-fn one_token_enrols_as_many_machines_as_it_says() {
+fn a_token_enrols_up_to_its_count_of_machines() {
     let world = World::new();
     let plan = SitePlan { nodes: 1, terms: SHORT_TERMS, ..SitePlan::small("berlin") };
     let berlin = world.site(plan);
     berlin.run(&["node", "enroll", "r*"]).refused(2, "invalid-argument");
     berlin.run(&["node", "enroll", "r1", "--count", "3"]).refused(2, "invalid-argument");
-    let token = world.file(&berlin.run(&["node", "enroll", "r[1-9]", "--count", "3"]).done());
+    let token = world.file(&berlin.run(&["node", "enroll", "r[1-9]", "--count", "3"]).success());
     let mut agents = ["r1", "r2", "r3"].map(|node| start(&berlin, node, &token));
     await_that("all have enrolled", PATIENCE, || ready(&berlin) == 4);
 
@@ -34,25 +34,25 @@ fn one_token_enrols_as_many_machines_as_it_says() {
     refused("r4").refused(5, "token-used");
     refused("s1").refused(2, "invalid-argument");
 
-    // A machine that is installed anew comes back by the same token.
+    // A reinstalled machine enrols again with the same token.
     agents[0].kill();
     fs::remove_dir_all(world.path("r1")).unwrap();
     agents[0] = start(&berlin, "r1", &token);
     await_that("it is back", PATIENCE, || {
-        agents[0].said().contains("enrolled") && ready(&berlin) == 4
+        agents[0].log_text().contains("enrolled") && ready(&berlin) == 4
     });
 }
 
 #[test]
-fn a_token_that_was_taken_back_enrols_nobody() {
+fn a_revoked_token_is_refused() {
     let world = World::new();
     let berlin = world.site(SitePlan::small("berlin"));
-    let token = world.file(&berlin.run(&["node", "enroll", "r[01-64]", "--ttl", "7d"]).done());
+    let token = world.file(&berlin.run(&["node", "enroll", "r[01-64]", "--ttl", "7d"]).success());
     let listed = berlin.list(&["node", "token", "ls"]);
     assert_eq!((&listed[0]["names"], &listed[0]["nodes_max"]), (&"r[01-64]".into(), &64.into()));
     assert_eq!(listed.len(), 1, "a token that was used is none any more: {listed:?}");
     let id = listed[0]["token"].as_str().unwrap();
-    berlin.run(&["node", "token", "rm", id]).done();
+    berlin.run(&["node", "token", "rm", id]).success();
     berlin.run(&["node", "token", "rm", id]).refused(3, "not-found");
     assert!(berlin.list(&["node", "token", "ls"]).is_empty());
     let dir = world.text("r01");

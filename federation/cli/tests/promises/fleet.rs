@@ -1,20 +1,21 @@
-//! What only other GPUs can tell of one, and what jobs demand of proofs. The GPUs are emulated.
+//! Faults that only a comparison between GPUs detects, and jobs that require proofs. The GPUs are
+//! emulated.
 
 use std::fs;
 
 use serde_json::Value;
 
-use crate::cluster::{Said, World};
+use crate::cluster::{CommandResult, World};
 use crate::health::{BURN_IN_MAX, Emulated};
 use crate::process::{await_some, await_that};
 use crate::work::Work;
 
 const SLOW: &str = "kind = \"slow-gpu\"\npermille = 1100\n";
-/// All SMs are wrong alike in one kernel.
+/// All SMs compute the same wrong result in one kernel.
 const WRONG: &str = "kind = \"wrong-under\"\nkernel = \"golden_bf16\"\nunit = \"tensor\"\nbit = 9\n\
                      every = 20\nseed = 4\n";
 
-/// Small ones: the fleet is what counts.
+/// The control file for small GPUs: only their number matters.
 fn gpus(count: usize, bad: Option<(usize, &str)>) -> String {
     let gpu = |nth: usize| {
         let fault = bad.filter(|it| it.0 == nth).map(|it| format!("[[gpu.fault]]\n{}", it.1));
@@ -23,7 +24,7 @@ fn gpus(count: usize, bad: Option<(usize, &str)>) -> String {
     (0..count).map(gpu).collect()
 }
 
-/// What of the GPU is behind: cycles, since its times are those of a busy machine and not compared.
+/// The GPU's slow metrics. Only cycles are compared, because times depend on the machine's load.
 fn behind(gpu: &Value) -> Vec<Value> {
     let all = gpu["behind"].as_array().cloned().unwrap_or_default();
     let name = |it: &Value| it["measure"].as_str().unwrap_or_default().to_owned();
@@ -32,11 +33,11 @@ fn behind(gpu: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn a_gpu_that_passes_by_itself_and_is_slower_than_all_others_is_held_back() {
+fn a_gpu_that_passes_but_is_slower_than_its_group_is_cordoned() {
     let world = World::new();
     let node = Emulated::with(&world, &gpus(10, Some((4, SLOW))));
     let limits = ["gpu", "limits", "--quarantined=50%", "--outliers=withhold"];
-    node.site.run(&limits).done();
+    node.site.run(&limits).success();
     let gpus = || node.site.list(&["gpu", "ls"]);
     let slow = await_some("the slow one is held back", BURN_IN_MAX, || {
         let gpus = gpus();
@@ -57,14 +58,14 @@ fn a_gpu_that_passes_by_itself_and_is_slower_than_all_others_is_held_back() {
         assert!(others.clone().all(|it| behind(it).is_empty()), "{gpus:?}");
         others.all(|it| it["fit"] == true)
     });
-    let show = node.site.run(&["gpu", "show", "b1", "4"]).done();
+    let show = node.site.run(&["gpu", "show", "b1", "4"]).success();
     assert!(show.contains("behind its fleet") && show.contains("% high"), "{show}");
-    let report = node.site.run(&["node", "burn-in", "report", "b1"]).done();
+    let report = node.site.run(&["node", "burn-in", "report", "b1"]).success();
     assert!(report.contains("MillicyclesPerStep"), "{report}");
 
-    // Repaired and let go, it is as good as the others.
+    // Once repaired and released, it matches the others.
     fs::write(node.path("control.toml"), self::gpus(10, None)).unwrap();
-    node.site.run(&["gpu", "release", "b1", "4"]).done();
+    node.site.run(&["gpu", "release", "b1", "4"]).success();
     await_that("it is fit again", BURN_IN_MAX, || {
         let gpu = node.gpu(4);
         gpu["fit"] == true && behind(&gpu).is_empty()
@@ -72,11 +73,11 @@ fn a_gpu_that_passes_by_itself_and_is_slower_than_all_others_is_held_back() {
 }
 
 #[test]
-fn a_gpu_of_which_all_sms_are_wrong_alike_passes_by_itself_and_is_found_by_its_fleet() {
+fn a_consistently_wrong_gpu_is_detected_by_comparison() {
     let world = World::new();
     let node = Emulated::with(&world, &gpus(10, Some((6, WRONG))));
     let limits = ["gpu", "limits", "--quarantined=50%", "--outliers=withhold"];
-    node.site.run(&limits).done();
+    node.site.run(&limits).success();
     let differs = |gpu: &Value| gpu["differs"].as_array().cloned().unwrap_or_default();
     let digests = |gpu: &Value| gpu["last_burn_in"]["digests"]["by_kernel"].clone();
     let gpus = await_some("all are compared, and one is held back", BURN_IN_MAX, || {
@@ -94,7 +95,7 @@ fn a_gpu_of_which_all_sms_are_wrong_alike_passes_by_itself_and_is_found_by_its_f
     assert_eq!((&found["kernel"], &found["lag"]), (&"golden_bf16".into(), &"fault".into()));
     assert_eq!(found["same"], found["peers"], "{found}");
 
-    // Of work that is the same for all, nine say one and the same, and the tenth but for one kernel.
+    // Nine GPUs have equal digests. The tenth differs in one kernel.
     for (nth, gpu) in gpus.iter().enumerate().filter(|it| it.0 != 6) {
         assert_eq!((digests(gpu), differs(gpu)), (digests(&gpus[0]), vec![]), "GPU {nth}");
     }
@@ -105,21 +106,21 @@ fn a_gpu_of_which_all_sms_are_wrong_alike_passes_by_itself_and_is_found_by_its_f
     let _ = [&mut its, &mut theirs].map(|it| it["golden_bf16"].take());
     assert_eq!(its, theirs);
     assert!(its.as_object().unwrap().len() >= 18, "{its}");
-    let show = node.site.run(&["gpu", "show", "b1", "6"]).done();
+    let show = node.site.run(&["gpu", "show", "b1", "6"]).success();
     assert!(show.contains("differs from its fleet"), "{show}");
-    let report = node.site.run(&["node", "burn-in", "report", "b1"]).done();
+    let report = node.site.run(&["node", "burn-in", "report", "b1"]).success();
     assert!(report.contains("golden_bf16 gives"), "{report}");
 
-    // Repaired and let go, it is as good as the others.
+    // Once repaired and released, it matches the others.
     fs::write(node.path("control.toml"), self::gpus(10, None)).unwrap();
-    node.site.run(&["gpu", "release", "b1", "6"]).done();
+    node.site.run(&["gpu", "release", "b1", "6"]).success();
     await_that("it is fit again", BURN_IN_MAX, || {
         let gpu = node.gpu(6);
         gpu["fit"] == true && differs(&gpu).is_empty()
     });
 }
 
-/// The proofs that the agent kept were made so long before.
+/// Makes the proofs that the agent has stored older by `millis`.
 fn age(kept: &std::path::Path, millis: u64) {
     let mut file: Value = serde_json::from_slice(&fs::read(kept).unwrap()).unwrap();
     for gpu in file["gpus"].as_array_mut().unwrap() {
@@ -130,14 +131,14 @@ fn age(kept: &std::path::Path, millis: u64) {
 }
 
 #[test]
-fn a_job_that_demands_young_proofs_is_held_until_a_burn_in_has_made_them() {
+fn a_job_that_requires_recent_proofs_waits_for_a_burn_in() {
     let world = World::new();
     let mut node = Emulated::with(&world, &gpus(2, None));
     let work = |name, health: &str| {
         let text = Work::new(name, 1, 1).text(&world.path("witness"));
         world.file(&text.replace("  time:", &format!("  health: {health}\n  time:")))
     };
-    let submit = |node: &Emulated<'_>, file: &str| -> Said {
+    let submit = |node: &Emulated<'_>, file: &str| -> CommandResult {
         node.site.run(&["job", "run", file, "-o", "name"])
     };
     for (health, named) in [
@@ -147,8 +148,8 @@ fn a_job_that_demands_young_proofs_is_held_until_a_burn_in_has_made_them() {
         ("{maxAge: 5s}", "not between 60 s"),
         ("{}", "demands nothing"),
     ] {
-        let said = submit(&node, &work("bad", health));
-        assert!(said.refused(2, "invalid-argument").err.contains(named), "{said:?}");
+        let result = submit(&node, &work("bad", health));
+        assert!(result.refused(2, "invalid-argument").err.contains(named), "{result:?}");
     }
     assert_eq!(node.site.list(&["job", "ls", "--all"]), Vec::<Value>::new());
 
@@ -159,34 +160,34 @@ fn a_job_that_demands_young_proofs_is_held_until_a_burn_in_has_made_them() {
     node.agent.kill();
     age(&node.path("b1/health.json"), 2 * 3_600_000);
     node.agent.start();
-    let boots = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
-    await_that("its next life is heard", BURN_IN_MAX, || boots() == Some(2.into()));
+    let incarnation = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
+    await_that("its next life is heard", BURN_IN_MAX, || incarnation() == Some(2.into()));
     (0..2).for_each(|gpu| drop(node.await_gpu(gpu, "healthy", BURN_IN_MAX)));
 
-    // Too young for a burn-in that nobody asked for: by its end the proof would be too old.
+    // The maximum age is too short for an automatic burn-in: the proof would be too old at its end.
     let file = work("young", "{tier: t2, maxAge: 4m}");
-    let young = submit(&node, &file).done().trim().to_owned();
-    let why = node.site.run(&["job", "why", &young]).done();
+    let young = submit(&node, &file).success().trim().to_owned();
+    let why = node.site.run(&["job", "why", &young]).success();
     assert!(why.contains("2 of 2 free GPUs have no t2 proof younger than 4 m"), "{why}");
     assert_eq!(node.site.job(&young)["state"], "queued");
-    node.site.run(&["node", "burn-in", "start", "b1", "--gpu=1"]).done();
+    node.site.run(&["node", "burn-in", "start", "b1", "--gpu=1"]).success();
     node.site.await_state(&young, "finished", BURN_IN_MAX);
-    // What the admissions found outlives the agent, and is told again in its own time.
+    // The admission results survive the restart of the agent, and are reported again eventually.
     assert!(number(&node, 0) <= admitted[0], "one GPU alone was burnt in");
     assert!(number(&node, 1) > admitted[1], "it was asked for");
 
-    // Within an age that can be met the site burns in by itself, both GPUs for both jobs.
+    // With an attainable maximum age, the site starts the burn-ins itself, on both GPUs.
     let both = Work::new("both", 2, 1).text(&world.path("witness"));
     let both = both.replace("  time:", "  health: {maxAge: 1h}\n  time:");
-    let both = submit(&node, &world.file(&both)).done().trim().to_owned();
+    let both = submit(&node, &world.file(&both)).success().trim().to_owned();
     node.site.await_state(&both, "finished", BURN_IN_MAX);
     assert!(number(&node, 0) > admitted[0], "nobody else asked for it");
 }
 
 #[test]
-fn what_burn_ins_found_outlives_agent_and_controller() {
+fn burn_in_results_survive_restarts_of_agent_and_controller() {
     let world = World::new();
-    // The second says of itself that it is more than it is.
+    // The second GPU reports a better product than it is.
     let named = gpus(1, None).replace("[[gpu]]", "[[gpu]]\nname = \"NVIDIA H200\"");
     let mut node = Emulated::with(&world, &format!("{}{named}", gpus(1, None)));
     (0..2).for_each(|gpu| drop(node.await_gpu(gpu, "healthy", BURN_IN_MAX)));
@@ -202,7 +203,7 @@ fn what_burn_ins_found_outlives_agent_and_controller() {
     });
     let why = |nth: usize| before[nth]["why"].as_str().unwrap_or_default();
     assert!(why(0).is_empty() && why(1).starts_with("baseline: "), "{before:?}");
-    let report = node.site.run(&["node", "burn-in", "report", "b1"]).done();
+    let report = node.site.run(&["node", "burn-in", "report", "b1"]).success();
     assert!(report.contains("h200-1"), "{report}");
     node.agent.kill();
     node.site.kill_controllers();
@@ -211,14 +212,14 @@ fn what_burn_ins_found_outlives_agent_and_controller() {
     node.agent.start();
     await_that("they are told again", BURN_IN_MAX, || last(&node) == before);
 
-    // A damaged file costs what it held, and nothing else.
+    // A damaged file loses only the results that it contained.
     node.agent.kill();
     fs::write(node.path("b1/results.json"), b"{\"site\": ").unwrap();
     node.agent.start();
-    let boots = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
-    await_that("its next life is heard", BURN_IN_MAX, || boots() == Some(3.into()));
+    let incarnation = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
+    await_that("its next life is heard", BURN_IN_MAX, || incarnation() == Some(3.into()));
     await_that("its log says so", BURN_IN_MAX, || {
-        node.agent.said().contains("earlier burn-ins are forgotten")
+        node.agent.log_text().contains("earlier burn-ins are forgotten")
     });
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     assert_eq!(last(&node), [Value::Null, Value::Null]);

@@ -1,5 +1,5 @@
-//! GPUs prove themselves before anything runs on them, and what turns bad is taken out of service.
-//! The GPUs are emulated: the agent and the kernels that it runs on them are the shipped ones.
+//! GPUs pass a burn-in before they run jobs, and GPUs that fail later are taken out of service. The
+//! GPUs are emulated. The agent and its kernels are the regular ones.
 
 use std::fs;
 use std::io::Write;
@@ -14,7 +14,7 @@ use crate::process::{Daemon, await_some, await_that};
 use crate::prometheus::{Prometheus, Sample};
 use crate::work::{FOR_EVER, Work};
 
-/// Burn-ins of small GPUs, on a machine that has other things to do.
+/// The timeout for burn-ins of small GPUs on a busy machine.
 pub(crate) const BURN_IN_MAX: Duration = Duration::from_secs(240);
 
 /// A site with one node that has emulated GPUs.
@@ -28,11 +28,11 @@ fn control(faults: [&str; 2]) -> String {
     faults.map(gpu).concat()
 }
 
-/// The agent of a node that is enrolled, on emulated GPUs: two, or what a control file says.
-pub(crate) fn emulated_agent(site: &Site<'_>, node: &str, says: Option<&str>) -> Daemon {
+/// Enrols a node and starts its agent on emulated GPUs: two, or those of the given control file.
+pub(crate) fn emulated_agent(site: &Site<'_>, node: &str, control_file: Option<&str>) -> Daemon {
     let world = site.world;
     if !world.path("lib").exists() {
-        // Where a build for tests leaves it too; beside the programs only `cargo build` puts one.
+        // A test build also writes it there. Only `cargo build` copies it next to the executables.
         let library = Path::new(FEDERATION).with_file_name("deps/libgpu_agent_emulator.so");
         assert!(library.is_file(), "{} is not built", library.display());
         fs::create_dir(world.path("lib")).unwrap();
@@ -40,10 +40,10 @@ pub(crate) fn emulated_agent(site: &Site<'_>, node: &str, says: Option<&str>) ->
             symlink(&library, world.path("lib").join(name)).unwrap();
         }
         let plain = control(["", ""]);
-        fs::write(world.path("control.toml"), says.unwrap_or(&plain)).unwrap();
+        fs::write(world.path("control.toml"), control_file.unwrap_or(&plain)).unwrap();
         fs::write(world.path("kernel.log"), "").unwrap();
     }
-    let token = world.file(&site.run(&["node", "enroll", node]).done());
+    let token = world.file(&site.run(&["node", "enroll", node]).success());
     let dir = world.text(node);
     let log = world.text("kernel.log");
     let args = ["run", "--dir", &dir, "--kernel-log", &log, "--burn-in-seconds=0"];
@@ -60,7 +60,7 @@ impl<'w> Emulated<'w> {
         Self::with(world, &control(["", ""]))
     }
 
-    /// With the GPUs that a control file says.
+    /// Uses the GPUs of the given control file.
     pub(crate) fn with(world: &'w World, control: &str) -> Self {
         let extra = &["--trust=proven"];
         let plan = SitePlan { nodes: 0, extra, ..SitePlan::small("berlin") };
@@ -82,12 +82,12 @@ impl<'w> Emulated<'w> {
         await_some(&what, limit, || Some(self.gpu(index)).filter(|it| it["state"] == state))
     }
 
-    /// Which GPU a job has.
+    /// The index of the job's GPU.
     fn place_of(&self, id: &str) -> Option<usize> {
         self.site.list(&["gpu", "ls"]).iter().position(|it| it["job"] == id)
     }
 
-    /// The driver tells the kernel's log of an event.
+    /// Appends an Xid event of the driver to the kernel log.
     pub(crate) fn event(&self, gpu: usize, xid: u32) {
         let mut log = fs::File::options().append(true).open(self.path("kernel.log")).unwrap();
         let place = gpu + 1;
@@ -96,7 +96,7 @@ impl<'w> Emulated<'w> {
 }
 
 #[test]
-fn a_gpu_that_turns_bad_under_a_job_is_quarantined_and_the_job_runs_on_another() {
+fn a_failing_gpu_is_quarantined_and_its_job_moves_to_another() {
     let world = World::new();
     let node = Emulated::new(&world);
     for gpu in 0..2 {
@@ -107,7 +107,7 @@ fn a_gpu_that_turns_bad_under_a_job_is_quarantined_and_the_job_runs_on_another()
     node.site.await_running(&id, 1, BURN_IN_MAX);
     let bad = await_some("it has a GPU", BURN_IN_MAX, || node.place_of(&id));
 
-    // An error of memory that was not corrected, seen by the counters.
+    // An uncorrected ECC error, detected through the counters.
     let fault = "[[gpu.fault]]\nkind = \"counter\"\ncounter = \"ecc-uncorrected\"\nby = 2";
     let faults = if bad == 0 { [fault, ""] } else { ["", fault] };
     let begun = Instant::now();
@@ -117,10 +117,10 @@ fn a_gpu_that_turns_bad_under_a_job_is_quarantined_and_the_job_runs_on_another()
     assert!(gpu["why"].as_str().unwrap().contains("eccUncorrected"), "{gpu}");
     assert_eq!((&gpu["fit"], &gpu["proof"]), (&false.into(), &Value::Null), "{gpu}");
 
-    // The job goes to the other GPU; nothing comes to this one.
+    // The job moves to the other GPU. No job is placed on this one.
     node.site.await_running(&id, 2, BURN_IN_MAX);
     assert_eq!(node.place_of(&id), Some(1 - bad));
-    world.witness().has_no_two_copies();
+    world.witness().assert_no_overlap();
     let waiting = node.site.submit(Work::new("waits", 1, 1));
     let second = node.site.job(&waiting);
     assert_eq!(second["state"], "queued", "{second}");
@@ -132,9 +132,9 @@ fn a_gpu_that_turns_bad_under_a_job_is_quarantined_and_the_job_runs_on_another()
     eprintln!("quarantined {:?} after the driver's event", begun.elapsed());
     assert_eq!(node.site.job(&waiting)["state"], "queued");
 
-    // Repaired, let go, burnt in: then it runs what waited.
+    // Once repaired, released and burnt in, it runs the queued job.
     fs::write(node.path("control.toml"), control(["", ""])).unwrap();
-    node.site.run(&["gpu", "release", "b1", &bad.to_string()]).done();
+    node.site.run(&["gpu", "release", "b1", &bad.to_string()]).success();
     node.await_gpu(bad, "healthy", BURN_IN_MAX);
     await_that("what waited runs", BURN_IN_MAX, || {
         world.witness().attempt(&waiting, 1).is_some() || node.place_of(&id) == Some(bad)
@@ -142,7 +142,7 @@ fn a_gpu_that_turns_bad_under_a_job_is_quarantined_and_the_job_runs_on_another()
 }
 
 #[test]
-fn a_burn_in_that_is_wanted_is_done_before_anything_runs_also_if_its_agent_was_away() {
+fn a_requested_burn_in_precedes_jobs_even_if_the_agent_was_down() {
     let world = World::new();
     let mut node = Emulated::new(&world);
     for gpu in 0..2 {
@@ -151,26 +151,26 @@ fn a_burn_in_that_is_wanted_is_done_before_anything_runs_also_if_its_agent_was_a
     node.site.run(&["node", "burn-in", "start", "b2"]).refused(3, "not-found");
     node.site.run(&["node", "burn-in", "start", "b1", "--gpu=7"]).refused(3, "not-found");
 
-    // Asked for while the agent answers.
+    // Requested while the agent is up.
     let first = |node: &Emulated<'_>| {
         node.site.list(&["node", "burn-in", "report", "b1"]).into_iter().next().unwrap_or_default()
     };
-    node.site.run(&["node", "burn-in", "start", "b1", "--gpu=0"]).done();
+    node.site.run(&["node", "burn-in", "start", "b1", "--gpu=0"]).success();
     assert_eq!(node.gpu(0)["fit"], false, "not before its result");
-    let done = await_some("it is burnt in", BURN_IN_MAX, || {
+    let burnt_in = await_some("it is burnt in", BURN_IN_MAX, || {
         Some(first(&node)).filter(|it| it["last"]["verdict"] == "passed" && it["wanted"].is_null())
     });
     assert_eq!(
-        (&done["last"]["tier"], &done["state"]),
+        (&burnt_in["last"]["tier"], &burnt_in["state"]),
         (&"t2".into(), &"healthy".into()),
-        "{done}"
+        "{burnt_in}"
     );
-    let number = done["last"]["number"].as_u64().unwrap();
+    let number = burnt_in["last"]["number"].as_u64().unwrap();
 
-    // Held back and let go while it is away: its proof is older than that.
+    // Quarantined and released while the agent is down: its proof predates the release.
     node.agent.kill();
-    node.site.run(&["gpu", "quarantine", "b1", "0"]).done();
-    node.site.run(&["gpu", "release", "b1", "0"]).done();
+    node.site.run(&["gpu", "quarantine", "b1", "0"]).success();
+    node.site.run(&["gpu", "release", "b1", "0"]).success();
     node.agent.start();
     let again = await_some("it is burnt in again", BURN_IN_MAX, || {
         let it = first(&node);
@@ -184,7 +184,7 @@ fn a_burn_in_that_is_wanted_is_done_before_anything_runs_also_if_its_agent_was_a
 }
 
 #[test]
-fn what_was_only_declared_runs_nothing_where_proofs_are_asked_for() {
+fn declared_gpus_run_nothing_at_a_site_that_requires_proofs() {
     let world = World::new();
     let plan = SitePlan { extra: &["--trust=proven"], ..SitePlan::small("berlin") };
     let site = world.site(plan);
@@ -194,12 +194,12 @@ fn what_was_only_declared_runs_nothing_where_proofs_are_asked_for() {
     });
     assert_eq!(gpu["state"], "discovered", "{gpu}");
     assert_eq!(site.job(&id)["state"], "queued");
-    let said = site.run(&["gpu", "quarantine", "b1", "7"]);
-    said.refused(3, "not-found");
+    let result = site.run(&["gpu", "quarantine", "b1", "7"]);
+    result.refused(3, "not-found");
 }
 
 #[test]
-fn gpus_are_let_go_by_cause_or_by_node_after_a_look_at_which() {
+fn gpus_are_released_by_cause_or_by_node_after_a_dry_run() {
     let world = World::new();
     let node = Emulated::new(&world);
     for gpu in 0..2 {
@@ -207,48 +207,48 @@ fn gpus_are_let_go_by_cause_or_by_node_after_a_look_at_which() {
     }
     node.event(1, 79);
     node.await_gpu(1, "quarantined", PATIENCE);
-    node.site.run(&["gpu", "quarantine", "b1", "0", "--why", "row 7 has no power"]).done();
+    node.site.run(&["gpu", "quarantine", "b1", "0", "--why", "row 7 has no power"]).success();
     let out = || {
         let all = node.site.list(&["gpu", "ls"]);
         all.iter().filter(|it| it["fit"] == false).count()
     };
     await_that("both are out", BURN_IN_MAX, || out() == 2);
 
-    let meant = |args: &[&str]| -> Vec<Value> {
+    let selected = |args: &[&str]| -> Vec<Value> {
         let args = [&["gpu", "release", "--dry-run"], args].concat();
         let index = |it: &Value| it["index"].clone();
         node.site.list(&args).iter().map(index).collect()
     };
-    assert_eq!(meant(&["--cause", "ROW 7"]), [0]);
-    assert_eq!(meant(&["--cause", "xid 79"]), [1]);
-    assert_eq!(meant(&["--cause", "row 8"]), [0; 0]);
-    assert_eq!(meant(&["b1"]), [0, 1]);
-    assert_eq!(meant(&["b1", "1"]), [1]);
+    assert_eq!(selected(&["--cause", "ROW 7"]), [0]);
+    assert_eq!(selected(&["--cause", "xid 79"]), [1]);
+    assert_eq!(selected(&["--cause", "row 8"]), [0; 0]);
+    assert_eq!(selected(&["b1"]), [0, 1]);
+    assert_eq!(selected(&["b1", "1"]), [1]);
     assert_eq!(out(), 2, "a look lets none go");
 
-    node.site.run(&["gpu", "release", "--cause", "row 7"]).done();
+    node.site.run(&["gpu", "release", "--cause", "row 7"]).success();
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     assert_eq!(out(), 1);
-    node.site.run(&["gpu", "release", "b1"]).done();
+    node.site.run(&["gpu", "release", "b1"]).success();
     node.await_gpu(1, "healthy", BURN_IN_MAX);
     // Nothing is left to do.
-    node.site.run(&["gpu", "release", "b1"]).done();
+    node.site.run(&["gpu", "release", "b1"]).success();
     node.site.run(&["gpu", "release", "b9"]).refused(3, "not-found");
 
-    // What is to be reset is let go too, and a hold for another reason stays.
+    // A GPU that needs a reset is released too. A cordon for another reason stays.
     node.event(0, 156);
     node.await_gpu(0, "suspect", PATIENCE);
-    node.site.run(&["gpu", "quarantine", "b1", "1", "--why", "ticket 7"]).done();
+    node.site.run(&["gpu", "quarantine", "b1", "1", "--why", "ticket 7"]).success();
     node.event(1, 95);
     node.await_gpu(1, "quarantined", PATIENCE);
-    assert_eq!(meant(&["--cause", "Xid"]), [0]);
-    node.site.run(&["gpu", "release", "--cause", "Xid"]).done();
+    assert_eq!(selected(&["--cause", "Xid"]), [0]);
+    node.site.run(&["gpu", "release", "--cause", "Xid"]).success();
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     assert_eq!(node.gpu(1)["withheld"], "ticket 7");
 }
 
 #[test]
-fn a_restarted_agent_shows_the_proof_that_it_kept() {
+fn a_restarted_agent_reports_its_stored_proof() {
     let world = World::new();
     let mut node = Emulated::new(&world);
     let proof = |node: &Emulated<'_>| node.gpu(0)["proof"].clone();
@@ -257,14 +257,14 @@ fn a_restarted_agent_shows_the_proof_that_it_kept() {
     let before = proof(&node);
     node.agent.kill();
     node.agent.start();
-    let boots = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
-    await_that("its next life is heard", BURN_IN_MAX, || boots() == Some(2.into()));
+    let incarnation = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
+    await_that("its next life is heard", BURN_IN_MAX, || incarnation() == Some(2.into()));
     let gpu = node.await_gpu(0, "healthy", BURN_IN_MAX);
     assert_eq!((&gpu["proof"], &gpu["fit"]), (&before, &true.into()), "{gpu}");
 }
 
-/// What the panels of the GPU maker's dashboard ask for (12239, "NVIDIA DCGM Exporter Dashboard"), whether
-/// each GPU has a line, and between which numbers these are.
+/// The queries of the GPU vendor's dashboard (12239, "NVIDIA DCGM Exporter Dashboard"), each with
+/// whether it has one series per GPU, and the range of plausible values.
 const PANELS: [(&str, bool, f64, f64); 8] = [
     ("DCGM_FI_DEV_GPU_TEMP{%}", true, 20.0, 90.0),
     ("avg(DCGM_FI_DEV_GPU_TEMP{%})", false, 20.0, 90.0),
@@ -277,21 +277,21 @@ const PANELS: [(&str, bool, f64, f64); 8] = [
 ];
 
 #[test]
-fn the_dashboard_of_the_gpus_maker_shows_the_gpus_of_an_agent() {
-    if !Prometheus::is_here() {
+fn the_vendors_dashboard_shows_the_gpus_of_an_agent() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
     let Emulated { mut site, agent } = Emulated::new(&world);
     await_that("the agent serves metrics", BURN_IN_MAX, || {
-        agent.said().contains("metrics=http://")
+        agent.log_text().contains("metrics=http://")
     });
     site.agents.push(agent);
     let prometheus = Prometheus::watch(&world, &[&site]);
-    // The choices that the dashboard offers above its panels.
+    // The variables that the dashboard offers above its panels.
     let all = "DCGM_FI_DEV_GPU_TEMP";
     let gpus = await_some("two GPUs are there", BURN_IN_MAX, || {
-        prometheus.ask(all).filter(|found| found.len() == 2)
+        prometheus.query(all).filter(|found| found.len() == 2)
     });
     let values = |label: &str| -> Vec<&str> {
         gpus.iter().map(|(labels, _)| labels.get(label).map_or("", String::as_str)).collect()
@@ -305,7 +305,7 @@ fn the_dashboard_of_the_gpus_maker_shows_the_gpus_of_an_agent() {
         let query = panel.replace('%', &chosen);
         let wanted = if is_each { 2 } else { 1 };
         let is_shown = |found: &Vec<Sample>| found.len() == wanted;
-        let found = await_some(&query, BURN_IN_MAX, || prometheus.ask(&query).filter(is_shown));
+        let found = await_some(&query, BURN_IN_MAX, || prometheus.query(&query).filter(is_shown));
         for (_, value) in found {
             assert!((least..=most).contains(&value), "{query} says {value}");
         }

@@ -1,4 +1,4 @@
-//! What people and disks do wrong.
+//! Invalid input from users, ports in use and full disks.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -13,7 +13,7 @@ fn jobs(site: &Site<'_>) -> usize {
 }
 
 #[test]
-fn a_job_that_makes_no_sense_or_fits_nowhere_is_not_admitted() {
+fn an_invalid_or_unplaceable_job_is_not_admitted() {
     let world = World::new();
     let home = world.site(SitePlan::small("berlin"));
     let host = world.site(SitePlan { extra: &["--lend=all=8"], ..SitePlan::small("giga") });
@@ -23,9 +23,9 @@ fn a_job_that_makes_no_sense_or_fits_nowhere_is_not_admitted() {
     run("apiVersion: [spillway/v1\nkind: {").refused(2, "invalid-argument");
     run("").refused(2, "invalid-argument");
     run(&good.replace("kind: Job", "kind: Jobb")).refused(2, "invalid-argument");
-    let said = run(&good.replace("onPartition", "onPartitoin"));
-    said.refused(2, "invalid-argument");
-    assert!(said.err.contains("did you mean `onPartition`"), "{said:?}");
+    let result = run(&good.replace("onPartition", "onPartitoin"));
+    result.refused(2, "invalid-argument");
+    assert!(result.err.contains("did you mean `onPartition`"), "{result:?}");
     run(&good.replace("count: 1", "count: -1")).refused(2, "invalid-argument");
     run(&good.replace("restart", "sometimes")).refused(2, "invalid-argument");
     await_that("the host's capacity is known", PATIENCE, || {
@@ -35,14 +35,14 @@ fn a_job_that_makes_no_sense_or_fits_nowhere_is_not_admitted() {
     let gang = good.replace("  resources", "  replicas: {nodes: 9}\n  resources");
     run(&gang).refused(6, "unplaceable");
     run(&good.replace("count: 1", "count: 1, model: h900")).refused(6, "unplaceable");
-    let said = run(&good.replace("count: 1}", "count: 1}, memory: 64Ti"));
-    said.refused(6, "unplaceable");
+    let result = run(&good.replace("count: 1}", "count: 1}, memory: 64Ti"));
+    result.refused(6, "unplaceable");
     let node = &home.list(&["node", "ls"])[0];
     let largest = format!("the largest node has {} MiB of memory", node["memory_mib"]);
-    assert!(said.err.contains(&largest), "{said:?}");
+    assert!(result.err.contains(&largest), "{result:?}");
     assert!(home.list(&["capacity"])[0]["cpu_milli"].as_u64() > Some(0));
     assert_eq!(jobs(&home), 0);
-    run(&good).done();
+    run(&good).success();
     assert_eq!(jobs(&home), 1);
     for what in ["show", "cancel", "wait", "logs", "why"] {
         home.run(&["job", what, "absent"]).refused(3, "not-found");
@@ -50,7 +50,7 @@ fn a_job_that_makes_no_sense_or_fits_nowhere_is_not_admitted() {
 }
 
 #[test]
-fn a_directory_in_use_is_not_founded_again_and_the_site_lives_on() {
+fn init_refuses_a_directory_in_use_without_harming_its_site() {
     let world = World::new();
     let mut site = world.site(SitePlan::small("berlin"));
     let dir = site.controllers[0].dir.clone();
@@ -73,15 +73,15 @@ fn a_directory_in_use_is_not_founded_again_and_the_site_lives_on() {
 }
 
 #[test]
-fn a_port_in_use_is_said_to_be_so_and_nothing_is_lost() {
+fn a_port_in_use_is_reported_and_nothing_is_lost() {
     let world = World::new();
     let address = free_address();
     let taken = UdpSocket::bind(&address).unwrap();
     let dir = world.text("berlin");
-    world.run(&["init", "--site", "berlin", "--listen", &address, "--dir", &dir]).done();
-    let said = world.run(&["serve", "--dir", &dir]);
-    said.refused(5, "conflict");
-    assert!(said.err.contains(&address), "{said:?}");
+    world.run(&["init", "--site", "berlin", "--listen", &address, "--dir", &dir]).success();
+    let result = world.run(&["serve", "--dir", &dir]);
+    result.refused(5, "conflict");
+    assert!(result.err.contains(&address), "{result:?}");
     drop(taken);
     let mut daemon =
         Daemon::new("berlin", Path::new(FEDERATION), &["serve", "--dir", &dir], &world.config());
@@ -90,20 +90,20 @@ fn a_port_in_use_is_said_to_be_so_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_site_that_is_founded_on_a_full_disk_can_be_founded_there_later() {
+fn init_on_a_full_disk_can_be_repeated() {
     let world = World::new();
     let Some(disk) = Disk::mount(world.path("disk"), "16k") else { return };
     let dir = disk.text("berlin");
     let address = free_address();
     let init = || world.run(&["init", "--site", "berlin", "--listen", &address, "--dir", &dir]);
     for _ in 0..2 {
-        let said = init();
-        said.refused(1, "disk-full");
-        assert!(said.err.contains("No space left"), "{said:?}");
+        let result = init();
+        result.refused(1, "disk-full");
+        assert!(result.err.contains("No space left"), "{result:?}");
     }
     world.run(&["job", "ls"]).refused(2, "invalid-argument");
     disk.resize("1m");
-    init().done();
+    init().success();
     let serve = || world.run(&["serve", "--dir", &dir]);
     disk.fill();
     serve().refused(1, "disk-full");
@@ -116,20 +116,20 @@ fn a_site_that_is_founded_on_a_full_disk_can_be_founded_there_later() {
 }
 
 #[test]
-fn a_controller_whose_disk_is_full_loses_nothing_that_it_acknowledged() {
+fn a_full_disk_loses_no_acknowledged_job() {
     const TRIES: usize = 20;
     let world = World::new();
     let Some(disk) = Disk::mount(world.path("berlin-controller-1"), "300m") else { return };
     let mut site = world.site(SitePlan::small("berlin"));
     let file = world.job_file(Work::new("many", 2, FOR_EVER));
     let submit = || site.run(&["job", "run", &file, "-o", "name", "--timeout", "3s"]);
-    let mut acknowledged = vec![site.run(&["job", "run", &file, "-o", "name"]).done()];
+    let mut acknowledged = vec![site.run(&["job", "run", &file, "-o", "name"]).success()];
     disk.fill();
     for _ in 0..TRIES {
-        let said = submit();
-        match said.code {
-            0 => acknowledged.push(said.out),
-            code => assert!([1, 7, 8].contains(&code), "{said:?}"),
+        let result = submit();
+        match result.code {
+            0 => acknowledged.push(result.out),
+            code => assert!([1, 7, 8].contains(&code), "{result:?}"),
         }
     }
     site.kill_controllers();
@@ -137,15 +137,19 @@ fn a_controller_whose_disk_is_full_loses_nothing_that_it_acknowledged() {
     let mut starved =
         Daemon::new("starved", Path::new(FEDERATION), &["serve", "--dir", &dir], &world.config());
     starved.start();
-    await_that("the controller says something", PATIENCE, || !starved.said().is_empty());
-    eprintln!("{} jobs acknowledged; then, with no room: {}", acknowledged.len(), starved.said());
+    await_that("the controller says something", PATIENCE, || !starved.log_text().is_empty());
+    eprintln!(
+        "{} jobs acknowledged; then, with no room: {}",
+        acknowledged.len(),
+        starved.log_text()
+    );
     starved.kill();
     disk.empty();
     site.start_controllers();
     site.await_up();
-    let known = site.run(&["job", "ls", "--all", "-o", "name"]).done();
+    let known = site.run(&["job", "ls", "--all", "-o", "name"]).success();
     for id in &acknowledged {
         assert!(known.contains(id.trim()), "{id} is lost");
     }
-    site.run(&["job", "run", &file]).done();
+    site.run(&["job", "run", &file]).success();
 }

@@ -17,12 +17,15 @@ fn a_spilled_driver_shows_its_ports_and_ends_its_gang() {
              until test -e {}; do sleep 0.1; done; exit 9\n",
             finish.display()
         ));
-        let id = pair.home.run(&["job", "run", &file, "-o", "name"]).done().trim().to_owned();
+        let id = pair.home.run(&["job", "run", &file, "-o", "name"]).success().trim().to_owned();
         let job = pair.home.await_state(&id, "running", PATIENCE);
         assert_eq!(job["host"], "giga");
         assert_eq!(job["ports"].as_array().unwrap().len(), 16);
         fs::write(finish, "").unwrap();
         assert_eq!(pair.home.await_state(&id, "finished", PATIENCE)["exit_code"], 9);
-        assert_eq!(pair.home.run(&["job", "logs", &id]).done(), format!("{}\n2\n", job["ports"]));
+        assert_eq!(
+            pair.home.run(&["job", "logs", &id]).success(),
+            format!("{}\n2\n", job["ports"])
+        );
     }
 }

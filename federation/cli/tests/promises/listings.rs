@@ -1,13 +1,13 @@
-//! What users see of their jobs, by the command line: long arrays, names, filters, checks.
+//! Jobs as the command line shows them: long arrays, names, filters and checks.
 
 use serde_json::{Value, json};
 
 use crate::cluster::{Site, SitePlan, World};
 
-/// A site whose only node takes nothing, so that all jobs wait.
+/// A site whose only node is drained, so that all jobs stay queued.
 fn full(world: &World) -> Site<'_> {
     let site = world.site(SitePlan::small("berlin"));
-    site.run(&["node", "drain", "b1"]).done();
+    site.run(&["node", "drain", "b1"]).success();
     site
 }
 
@@ -29,58 +29,58 @@ fn an_array_with_a_long_script_is_listed_shown_and_cancelled() {
     let world = World::new();
     let site = full(&world);
     let script = format!("true # {}", "x".repeat(60_000));
-    site.run(&["job", "run", &file(&world, "scan", 600, &script)]).done();
+    site.run(&["job", "run", &file(&world, "scan", 600, &script)]).success();
     let list = |args: &[&str]| {
         let ls = ["job", "ls", "-o", "name"];
-        count(&site.run(&[&ls[..], args].concat()).done())
+        count(&site.run(&[&ls[..], args].concat()).success())
     };
     assert_eq!((list(&[]), list(&["--state", "running"]), list(&["--stale"])), (600, 0, 600));
 
     let shown = site.json(&["job", "show", "scan"]);
     assert_eq!(shown["items"].as_array().map(Vec::len), Some(600));
     assert_eq!(shown["states"], json!({ "queued": 600 }));
-    let shown = site.run(&["job", "show", "scan"]).done();
+    let shown = site.run(&["job", "show", "scan"]).success();
     assert!(shown.contains("SEED, TOKEN") && !shown.contains("secret"), "{shown}");
     assert!(shown.contains("scan[49]") && !shown.contains("scan[50]"), "{shown}");
 
-    site.run(&["job", "cancel", "scan[3]", "scan[5]"]).done();
+    site.run(&["job", "cancel", "scan[3]", "scan[5]"]).success();
     assert_eq!((list(&[]), list(&["--state", "cancelled"])), (598, 2));
-    let said = site.run(&["job", "cancel", "--state", "queued"]);
-    assert!(said.out.contains("598 jobs: 598 cancelled"), "{said:?}");
-    let said = site.run(&["job", "cancel", "scan[0]"]);
-    assert!(said.code == 0 && said.err.contains("had already ended"), "{said:?}");
+    let result = site.run(&["job", "cancel", "--state", "queued"]);
+    assert!(result.out.contains("598 jobs: 598 cancelled"), "{result:?}");
+    let result = site.run(&["job", "cancel", "scan[0]"]);
+    assert!(result.code == 0 && result.err.contains("had already ended"), "{result:?}");
 }
 
 #[test]
-fn a_name_that_two_jobs_have_cancels_neither() {
+fn an_ambiguous_name_cancels_no_job() {
     let world = World::new();
     let site = full(&world);
     let train = file(&world, "train", 1, "true");
-    let submit = || site.run(&["job", "run", &train, "-o", "name"]).done().trim().to_owned();
+    let submit = || site.run(&["job", "run", &train, "-o", "name"]).success().trim().to_owned();
     let first = submit();
     let second = submit();
-    let said = site.run(&["job", "cancel", "train"]);
-    said.refused(5, "conflict");
-    assert!(said.err.contains(&first) && said.err.contains(&second), "{said:?}");
-    site.run(&["job", "cancel", &second]).done();
-    site.run(&["job", "cancel", "train"]).done();
+    let result = site.run(&["job", "cancel", "train"]);
+    result.refused(5, "conflict");
+    assert!(result.err.contains(&first) && result.err.contains(&second), "{result:?}");
+    site.run(&["job", "cancel", &second]).success();
+    site.run(&["job", "cancel", "train"]).success();
     assert_eq!(site.job(&first)["state"], "cancelled");
 
     let job = site.json(&["job", "show", &first]);
     assert_eq!(job["spec"]["run"]["env"], json!({ "SEED": Value::Null, "TOKEN": Value::Null }));
-    let told = site.run(&["job", "show", &first, "--env"]).done();
-    assert!(told.contains("TOKEN=secret"), "{told}");
+    let shown = site.run(&["job", "show", &first, "--env"]).success();
+    assert!(shown.contains("TOKEN=secret"), "{shown}");
 }
 
 #[test]
-fn a_check_says_what_was_understood_and_submits_nothing() {
+fn check_prints_the_parsed_job_and_submits_nothing() {
     let world = World::new();
     let site = full(&world);
     let sound = file(&world, "sound", 2, "echo a\necho b");
-    let said = site.run(&["job", "check", &sound]);
-    assert!(said.code == 0 && said.out.contains("berlin"), "{said:?}");
-    let yaml = site.run(&["job", "check", &sound, "-o", "yaml"]).done();
-    let again = site.run(&["job", "check", &world.file(&yaml), "-o", "yaml"]).done();
+    let result = site.run(&["job", "check", &sound]);
+    assert!(result.code == 0 && result.out.contains("berlin"), "{result:?}");
+    let yaml = site.run(&["job", "check", &sound, "-o", "yaml"]).success();
+    let again = site.run(&["job", "check", &world.file(&yaml), "-o", "yaml"]).success();
     assert!(yaml.contains("    command: |-\n      echo a\n      echo b\n"), "{yaml}");
     assert_eq!(yaml, again);
     let text = yaml.replace("count: 1", "count: 64");

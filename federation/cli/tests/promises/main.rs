@@ -1,5 +1,5 @@
-//! The promises, on real processes: clusters are started with the commands that an operator would
-//! type, and then their processes are killed, stopped and starved.
+//! Spillway's guarantees on real processes. Clusters are started with the commands that an operator
+//! would type. Then their processes are killed, stopped and starved of disk space.
 //!
 //! ```text
 //!   test ──▶ World: a directory, at most three worlds at a time
@@ -8,8 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! * A test ends only what its own world started, and nothing of a world outlives it.
-//! * Whether two copies ran is read off the tasks' own stamps, on the one clock they share.
+//! * A test kills only processes of its own world, and none of them outlives the world.
+//! * Overlapping copies of a job are detected from the tasks' own stamps, on their shared clock.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![allow(clippy::print_stderr, reason = "a test says what it measured")]
 #![allow(clippy::disallowed_methods, reason = "a test against processes lives in real time")]

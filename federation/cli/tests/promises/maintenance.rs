@@ -1,7 +1,7 @@
 //! Routine work of operators: reboots, renames, removals and restores.
 //!
-//! The reboot commands here only write to a file. A test plays the reboot by killing the agent and
-//! changing the file from which it reads the boot id.
+//! The reboot commands here only write to a file. A test simulates the reboot by killing the agent
+//! and changing the file from which it reads the boot id.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ use crate::health::{BURN_IN_MAX, Emulated};
 use crate::process::{Daemon, await_some, await_that};
 use crate::work::{FOR_EVER, Work};
 
-/// A node whose reboots the test plays.
+/// A node whose reboots the test simulates.
 struct Machine<'w> {
     world: &'w World,
     name: &'static str,
@@ -26,7 +26,7 @@ struct Machine<'w> {
 impl<'w> Machine<'w> {
     fn enrol(site: &Site<'w>, name: &'static str) -> Self {
         let world = site.world;
-        let token = world.file(&site.run(&["node", "enroll", name]).done());
+        let token = world.file(&site.run(&["node", "enroll", name]).success());
         fs::write(world.path(&format!("{name}.boot")), "first").unwrap();
         let mut machine = Self { world, name, token, agent: site.agent_of(name) };
         machine.start();
@@ -90,14 +90,15 @@ fn nodes_are_rebooted_in_turn_then_renamed_and_removed() {
     let mut site = world.site(SitePlan::small("berlin"));
     let refused = site.run(&["node", "drain", "--reboot", "b1"]);
     assert!(refused.refused(5, "conflict").err.contains("b1: its agent has no reboot command"));
-    site.run(&["node", "drain", "b1", "--reason", "new fan"]).done();
+    site.run(&["node", "drain", "b1", "--reason", "new fan"]).success();
     let mut busy = Machine::enrol(&site, "m1");
     let job = site.submit(Work::new("long", 1, FOR_EVER));
     site.await_running(&job, 1, PATIENCE);
     let mut idle = Machine::enrol(&site, "m2");
     site.run(&["node", "rename", "m1", "x1"]).refused(5, "conflict");
 
-    site.run(&["node", "drain", "--reboot", "--parallel=1", "--reason=kernel", "m1", "m2"]).done();
+    site.run(&["node", "drain", "--reboot", "--parallel=1", "--reason=kernel", "m1", "m2"])
+        .success();
     await_that("the idle node runs its command", PATIENCE, || idle.commands_run() == 1);
     assert_lists_outages(&site);
     site.kill_controllers();
@@ -112,7 +113,7 @@ fn nodes_are_rebooted_in_turn_then_renamed_and_removed() {
     assert_eq!([busy.commands_run(), idle.commands_run()], [0, 1]);
 
     fs::write(busy.file("fails"), "").unwrap();
-    site.run(&["job", "cancel", &job]).done();
+    site.run(&["job", "cancel", &job]).success();
     await_node(&site, "m1", "/reboot/phase", "failed");
     assert!(
         metrics(&site).contains(r#"spillway_node_reboot_phase_seconds{node="m1",phase="failed"}"#)
@@ -120,17 +121,17 @@ fn nodes_are_rebooted_in_turn_then_renamed_and_removed() {
     let again = site.run(&["node", "drain", "--reboot", "--wait", "--timeout=60s", "m1"]);
     assert!(again.refused(5, "conflict").err.contains("exit code 1"));
     assert_eq!(busy.commands_run(), 2);
-    site.run(&["node", "resume", "m1"]).done();
+    site.run(&["node", "resume", "m1"]).success();
     await_node(&site, "m1", "/state", "ready");
 
-    site.run(&["node", "rename", "m1", "x1"]).done();
+    site.run(&["node", "rename", "m1", "x1"]).success();
     await_node(&site, "x1", "/state", "ready");
     let incarnation = node(&site, "x1")["boot"].clone();
     // Its flags and its token still have the old name.
     busy.restart_agent();
     await_that("it reports again", PATIENCE, || node(&site, "x1")["boot"] != incarnation);
 
-    site.run(&["node", "rm", "m2"]).done();
+    site.run(&["node", "rm", "m2"]).success();
     let text = await_some("the removed node is noticed", PATIENCE, || {
         Some(metrics(&site)).filter(|it| it.contains(r#"spillway_node_unknown{node="m2"} 1"#))
     });
@@ -145,7 +146,7 @@ fn assert_lists_outages(site: &Site<'_>) {
     let outage = &listed[0]["outage"];
     assert_eq!([&outage["reason"], &outage["by"]], ["new fan", "admin"]);
     assert!(outage["since_ms"].is_u64(), "{outage}");
-    let table = site.run(&["node", "ls", "--reason"]).done();
+    let table = site.run(&["node", "ls", "--reason"]).success();
     assert!(table.contains("kernel; reboot ordered"), "{table}");
 }
 
@@ -157,14 +158,14 @@ fn a_renamed_node_keeps_the_proofs_and_quarantines_of_its_gpus() {
     node.await_gpu(1, "healthy", BURN_IN_MAX);
     node.event(1, 79);
     let quarantined = node.await_gpu(1, "quarantined", PATIENCE);
-    node.site.run(&["node", "rename", "b1", "x1"]).done();
+    node.site.run(&["node", "rename", "b1", "x1"]).success();
     let gpu = await_some("the GPU is usable again", PATIENCE, || {
         Some(node.gpu(0))
             .filter(|it| it["node"] == "x1" && it["fit"] == true && it["proof"].is_object())
     });
     assert_eq!(gpu["proof"], proven["proof"]);
     assert_eq!(node.gpu(1)["why"], quarantined["why"]);
-    node.site.ended_at_once(&node.site.submit(Work::new("after", 1, 1)));
+    node.site.assert_first_attempt_succeeded(&node.site.submit(Work::new("after", 1, 1)));
 }
 
 #[test]
@@ -175,13 +176,13 @@ fn the_peer_of_a_restored_site_shows_the_recovery() {
     let mut west = world.site(SitePlan { nodes: 0, terms, ..SitePlan::small("west") });
     west.joins(&east);
     let backup = world.text("backup");
-    west.run(&["backup", &backup]).done();
+    west.run(&["backup", &backup]).success();
     west.kill_controllers();
     let old = &west.controllers[0];
     let dir = world.text("restored");
     let metrics_address = free_address();
     let place = ["--listen", &old.address, "--metrics", &metrics_address, "--dir", &dir];
-    west.run(&[&["restore", &backup, "--authority", &old.dir], &place[..]].concat()).done();
+    west.run(&[&["restore", &backup, "--authority", &old.dir], &place[..]].concat()).success();
     let args = ["serve", "--dir", &dir];
     let mut restored = Daemon::new("restored", Path::new(FEDERATION), &args, &world.config());
     restored.start();
@@ -191,7 +192,7 @@ fn the_peer_of_a_restored_site_shows_the_recovery() {
         sites.find(|it| it["recovering"] == true && it["suspected"] == true)
     });
     assert!(peer["site"] == "west" && peer["recovers_until_ms"].is_u64(), "{peer}");
-    let shown = east.run(&["site", "show", "west"]).done();
+    let shown = east.run(&["site", "show", "west"]).success();
     assert!(shown.contains("recovers until") && !shown.contains("not trusted"), "{shown}");
     for site in [&east, &west] {
         let doctor = site.run(&["doctor"]);

@@ -1,5 +1,5 @@
-//! Prometheus watches two sites: its alerts know the faults that are made here, and the dashboards show the
-//! numbers that the command line does. Without Prometheus the test says so and passes.
+//! Prometheus scrapes two sites. Its alerts detect the injected faults, and the dashboards show the
+//! same numbers as the command line. Without Prometheus the test prints a note and passes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,13 +14,13 @@ use crate::prometheus::{DEPLOY, Prometheus, Sample};
 use crate::work::{FOR_EVER, Work};
 
 const DASHBOARDS: [&str; 4] = ["sites", "queue", "gpus", "controllers"];
-/// What these sites have none of: burn-ins, reservations, GPUs with a driver.
+/// Panels that stay empty: these sites have no burn-ins, reservations or GPUs with a driver.
 const EMPTY: [&str; 4] =
     ["Reserved GPUs", "Burn-ins, an hour", "How long burn-ins take", "Hottest GPUs"];
 
 /// A panel's title, labels of one of its lines, and the number that it should show.
 type Shown<'a> = (&'a str, &'a [(&'a str, &'a str)], u64);
-/// What the panels ask, by their titles.
+/// The queries of the panels, by title.
 fn queries() -> BTreeMap<String, Vec<String>> {
     let mut all = BTreeMap::new();
     for name in DASHBOARDS {
@@ -37,7 +37,7 @@ fn queries() -> BTreeMap<String, Vec<String>> {
     all
 }
 
-/// What panels show and should not, seen from the command line.
+/// The panels whose values differ from those of the command line.
 fn differences(prometheus: &Prometheus, pair: &Pair<'_>) -> Vec<String> {
     let queries = queries();
     let jobs = pair.home.list(&["job", "ls"]);
@@ -69,7 +69,7 @@ fn differences(prometheus: &Prometheus, pair: &Pair<'_>) -> Vec<String> {
     ];
     let mut found = Vec::new();
     for (title, labels, value) in expected {
-        let samples = prometheus.ask(&queries[title][0]).unwrap_or_default();
+        let samples = prometheus.query(&queries[title][0]).unwrap_or_default();
         let fits = |(its, _): &&Sample| {
             labels.iter().all(|(key, value)| its.get(*key).is_some_and(|it| it == value))
         };
@@ -81,7 +81,7 @@ fn differences(prometheus: &Prometheus, pair: &Pair<'_>) -> Vec<String> {
     found
 }
 
-/// Scrapes take a second, so that numbers agree only a while after a change.
+/// Scrapes are a second apart, so the numbers agree only some time after a change.
 #[track_caller]
 fn await_same(prometheus: &Prometheus, pair: &Pair<'_>) {
     let begun = Instant::now();
@@ -107,7 +107,7 @@ fn each_job_is_counted_once(prometheus: &Prometheus, home: &Site<'_>) {
     ];
     for (name, count) in expected {
         let shown = || {
-            let samples = prometheus.ask(&format!("sum({name}{{site=\"berlin\"}})"))?;
+            let samples = prometheus.query(&format!("sum({name}{{site=\"berlin\"}})"))?;
             samples.first().map(|(_, value)| value.to_string())
         };
         let what = format!("{name} is {count}, not {:?}", shown());
@@ -116,8 +116,8 @@ fn each_job_is_counted_once(prometheus: &Prometheus, home: &Site<'_>) {
 }
 
 #[test]
-fn prometheus_and_the_dashboards_say_what_the_command_line_shows() {
-    if !Prometheus::is_here() {
+fn prometheus_and_the_dashboards_agree_with_the_command_line() {
+    if !Prometheus::is_installed() {
         return;
     }
     let world = World::new();
@@ -128,14 +128,14 @@ fn prometheus_and_the_dashboards_say_what_the_command_line_shows() {
     let short = pair.home.submit(Work::new("short", 4, 3));
     pair.home.await_state(&short, "finished", PATIENCE);
     pair.home.submit(Work { spill: false, ..Work::new("waits", 4, FOR_EVER) });
-    pair.home.run(&["backup", &world.text("backup")]).done();
+    pair.home.run(&["backup", &world.text("backup")]).success();
 
     await_same(&prometheus, &pair);
     each_job_is_counted_once(&prometheus, &pair.home);
     for (title, queries) in queries() {
-        let shows = |query: &String| prometheus.ask(query).is_some_and(|it| !it.is_empty());
+        let shows = |query: &String| prometheus.query(query).is_some_and(|it| !it.is_empty());
         let is_expected = !EMPTY.contains(&title.as_str());
-        // What has just happened comes with the next scrape.
+        // Recent events appear with the next scrape.
         await_that(&format!("{title}: {queries:?}"), PATIENCE, || {
             queries.iter().all(shows) == is_expected
         });
@@ -145,7 +145,7 @@ fn prometheus_and_the_dashboards_say_what_the_command_line_shows() {
     await_that("no unfounded alert fires", PATIENCE, || {
         prometheus.alerts().iter().all(|(_, name)| !unfounded.contains(&name.as_str()))
     });
-    // Nobody has ever backed it up.
+    // This site has never been backed up.
     prometheus.await_alert("giga", "SpillwayBackupOld");
 
     let first = pair.home.kill_leader();
@@ -158,7 +158,7 @@ fn prometheus_and_the_dashboards_say_what_the_command_line_shows() {
     pair.host.kill_controllers();
     prometheus.await_alert("giga", "SpillwayNoLeader");
     prometheus.await_alert("berlin", "SpillwayPeerSilent");
-    // Who led goes on, and leads nobody.
+    // The leader stays up, but loses its quorum.
     let leader = await_some("one leads", PATIENCE, || pair.home.leader());
     for (nth, follower) in pair.home.controllers.iter_mut().enumerate() {
         if nth != leader && nth != first {

@@ -40,12 +40,13 @@ fn await_orphans_gone(id: &str) {
     eprintln!("the tasks were gone after {:?}", begun.elapsed());
 }
 
-/// Waits for the next attempt; the first must have left nothing behind. An attempt that was given
-/// up before it began counts as one.
+/// Waits for the next attempt, and checks that no process of the first remains. An attempt that was
+/// abandoned before it started also uses up an epoch.
 fn await_next(site: &Site<'_>, id: &str) {
     let begun = Instant::now();
     let runs_again = || {
-        // By name: of those that are being ended fewer are there at each look.
+        // Looks up each epoch separately: the processes of a terminating attempt dwindle between
+        // polls.
         let later = (2..12).any(|epoch| !of_job(id, Some(epoch)).is_empty());
         assert!(!later || of_job(id, Some(1)).is_empty(), "two attempts at once");
         later
@@ -59,7 +60,7 @@ fn await_next(site: &Site<'_>, id: &str) {
     eprintln!("the next attempt, epoch {last}, began {span:?} later");
     assert!(last >= 2, "{job}");
     let witness = site.world.witness();
-    witness.has_no_two_copies();
+    witness.assert_no_overlap();
     assert_eq!(witness.attempt(id, 1).unwrap().ends, 0);
     assert_eq!(witness.attempt(id, last).unwrap().ends, 1);
 }
@@ -74,7 +75,7 @@ fn jobs_run_on_while_their_agent_is_killed_or_restarted() {
     site.agents[0].stop();
     site.agents[0].start();
     world.finish(&id);
-    site.ended_at_once(&id);
+    site.assert_first_attempt_succeeded(&id);
 }
 
 #[test]
@@ -96,8 +97,8 @@ fn a_node_that_leaves_costs_its_jobs_no_retry() {
     let id = starts_job(&site);
     let nth = agent_that_runs(&site, &id);
     let dir = world.text(&format!("b{}", nth + 1));
-    let said = world.run_agent(&["leave", "--dir", &dir]).done();
-    assert!(said.contains("has left"), "{said}");
+    let result = world.run_agent(&["leave", "--dir", &dir]).success();
+    assert!(result.contains("has left"), "{result}");
     await_next(&site, &id);
     assert_ne!(agent_that_runs(&site, &id), nth);
     let job = site.job(&id);
@@ -106,7 +107,7 @@ fn a_node_that_leaves_costs_its_jobs_no_retry() {
 }
 
 #[test]
-fn the_last_that_a_job_wrote_outlives_its_node_and_its_host() {
+fn the_end_of_a_jobs_output_survives_the_loss_of_its_node_and_host() {
     let world = World::new();
     let mut pair = world.federation(1, &[]);
     let local = pair.home.submit(Work::new("local", 4, 3));
@@ -128,13 +129,13 @@ fn the_last_that_a_job_wrote_outlives_its_node_and_its_host() {
     }
     pair.host.kill_controllers();
     for (id, beats) in [(local, 3), (spilled, 20)] {
-        let written = pair.home.run(&["job", "logs", &id]).done();
+        let written = pair.home.run(&["job", "logs", &id]).success();
         let expected: String = (1..=beats).map(|beat| format!("line {beat}\n")).collect();
         assert_eq!(written, expected);
     }
 }
 
-/// A fence agent whose machines are the processes that have a folder.
+/// A fence agent that treats the processes of one agent directory as a machine.
 const FENCE_AGENT: &str = r#"
 case "$2" in
 --action=off) grep -lsa "SPILLWAY_AGENT_DIR=$1" /proc/[0-9]*/environ | cut -d/ -f3 | xargs -r kill -9 ;;
@@ -143,7 +144,7 @@ esac
 "#;
 
 #[test]
-fn what_a_fenced_node_had_runs_elsewhere_long_before_its_lease_is_over() {
+fn jobs_of_a_fenced_node_restart_before_their_lease_expires() {
     let world = World::new();
     let mut site = world.site(plan(2));
     let id = starts_job(&site);
@@ -166,15 +167,15 @@ fn at_the_deadline_of_a_drain_a_job_goes_to_another_node() {
     let site = world.site(plan(2));
     let id = starts_job(&site);
     let node = site.job(&id)["nodes"][0].as_str().unwrap().to_owned();
-    site.run(&["node", "drain", &node, "--deadline", "1s"]).done();
+    site.run(&["node", "drain", &node, "--deadline", "1s"]).success();
     await_next(&site, &id);
     assert_ne!(site.job(&id)["nodes"][0], node.as_str());
-    let shown = site.run(&["node", "show", &node]).done();
+    let shown = site.run(&["node", "show", &node]).success();
     assert!(shown.contains("jobs have to leave by"), "{shown}");
 }
 
 #[test]
-fn a_node_is_given_up_with_its_jobs_only_when_it_was_silent_for_long_enough() {
+fn forced_removal_of_a_busy_node_requires_a_long_silence() {
     let world = World::new();
     let mut site = world.site(short_lease_plan(2));
     let id = starts_job(&site);
@@ -189,7 +190,7 @@ fn a_node_is_given_up_with_its_jobs_only_when_it_was_silent_for_long_enough() {
 }
 
 #[test]
-fn an_agent_with_another_directory_ends_what_runs_from_the_first_one() {
+fn an_agent_with_a_new_directory_stops_the_tasks_of_the_old_one() {
     let world = World::new();
     let mut site = world.site(plan(1));
     let node = site.list(&["node", "ls"])[0]["node"].as_str().unwrap().to_owned();
@@ -203,10 +204,10 @@ fn an_agent_with_another_directory_ends_what_runs_from_the_first_one() {
             assert!(Command::new("cp").args(["-a", &old, &new]).status().unwrap().success());
             other.start();
         } else {
-            let token = world.file(&site.run(&["node", "enroll", &node]).done());
+            let token = world.file(&site.run(&["node", "enroll", &node]).success());
             let args = ["--token-file", &token];
             other.start_with(&args);
-            await_that("it refuses", PATIENCE, || other.said().contains("stop it first"));
+            await_that("it refuses", PATIENCE, || other.log_text().contains("stop it first"));
             other.kill();
             site.agents[0].kill();
             other.start_with(&args);
@@ -237,7 +238,7 @@ fn the_tasks_of_a_killed_supervisor_end_before_another_attempt_begins() {
 }
 
 #[test]
-fn an_agent_that_was_killed_with_its_supervisors_ends_their_tasks_when_it_is_back() {
+fn a_restarted_agent_stops_the_tasks_of_killed_supervisors() {
     let world = World::new();
     let mut site = world.site(plan(1));
     let id = starts_job(&site);
@@ -262,24 +263,24 @@ fn the_tasks_of_a_stopped_agent_end_before_another_attempt_begins() {
 }
 
 #[test]
-fn a_node_that_drains_finishes_what_it_runs_and_starts_nothing() {
+fn a_draining_node_finishes_its_jobs_and_starts_none() {
     let world = World::new();
     let site = world.site(plan(2));
     let id = starts_job(&site);
     let nth = agent_that_runs(&site, &id);
     let node = format!("b{}", nth + 1);
-    site.run(&["node", "drain", &node]).done();
+    site.run(&["node", "drain", &node]).success();
     let later = site.submit(Work::new("later", 2, 5));
     let job = site.await_state(&later, "finished", PATIENCE);
     assert_ne!(job["nodes"][0], node.as_str(), "{job}");
     world.finish(&id);
-    site.ended_at_once(&id);
+    site.assert_first_attempt_succeeded(&id);
     let waits = site.submit(Work { gpus: 4, ..Work::new("large", 4, FOR_EVER) });
     let waits_too = site.submit(Work { gpus: 4, ..Work::new("larger", 4, 5) });
     site.await_running(&waits, 1, PATIENCE);
     assert_ne!(site.job(&waits)["nodes"][0], node.as_str());
     assert_eq!(site.job(&waits_too)["state"], "queued");
-    site.run(&["node", "drain", &node, "--undo"]).done();
+    site.run(&["node", "drain", &node, "--undo"]).success();
     let job = site.await_state(&waits_too, "finished", PATIENCE);
     assert_eq!(job["nodes"][0], node.as_str(), "{job}");
     site.run(&["node", "drain", "nowhere"]).refused(3, "not-found");
@@ -290,17 +291,17 @@ fn a_second_agent_with_the_same_directory_is_refused_and_disturbs_nothing() {
     let world = World::new();
     let site = world.site(plan(1));
     let id = starts_job(&site);
-    let said = world.run_agent(&["run", "--dir", &world.text("b1"), "--declare", "b200:4"]);
-    said.refused(5, "conflict");
-    assert!(said.err.contains(&site.agents[0].pid().to_string()), "{said:?}");
+    let result = world.run_agent(&["run", "--dir", &world.text("b1"), "--declare", "b200:4"]);
+    result.refused(5, "conflict");
+    assert!(result.err.contains(&site.agents[0].pid().to_string()), "{result:?}");
     world.finish(&id);
-    site.ended_at_once(&id);
+    site.assert_first_attempt_succeeded(&id);
 }
 
 #[test]
-fn a_gang_that_requires_one_rack_lands_in_one_and_the_next_is_told_what_it_lacks() {
+fn a_gang_that_requires_one_rack_gets_one_or_a_reason() {
     let world = World::new();
-    // b1 and b3 stand in one rack, b2 and b4 in the other.
+    // b1 and b3 are in one rack, b2 and b4 in the other.
     let site = world.site(SitePlan { nodes: 4, racks: 2, ..SitePlan::small("berlin") });
     let gang = |name: &str, nodes: u32, topology: &str| {
         let text = format!(
@@ -317,24 +318,24 @@ fn a_gang_that_requires_one_rack_lands_in_one_and_the_next_is_told_what_it_lacks
         nodes.map(|node| node.as_str().unwrap().to_owned()).collect::<BTreeSet<_>>()
     };
     let set = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<BTreeSet<_>>();
-    // Of free nodes that are alike any may be taken.
-    let drain = |node: &str| site.run(&["node", "drain", node]).done();
-    let undrain = |node: &str| site.run(&["node", "drain", node, "--undo"]).done();
+    // The planner may choose any of several equal free nodes.
+    let drain = |node: &str| site.run(&["node", "drain", node]).success();
+    let undrain = |node: &str| site.run(&["node", "drain", node, "--undo"]).success();
     let _ = ["b2", "b3", "b4"].map(drain);
-    let alone = gang("alone", 1, "").done();
+    let alone = gang("alone", 1, "").success();
     assert_eq!(nodes_of(alone.trim()), set(&["b1"]));
     undrain("b2");
-    let beside = gang("beside", 1, "").done();
+    let beside = gang("beside", 1, "").success();
     assert_eq!(nodes_of(beside.trim()), set(&["b2"]));
     let _ = ["b3", "b4"].map(undrain);
     // Two nodes are free, in different racks.
-    let first = gang("first", 2, "sameRack: require").done();
+    let first = gang("first", 2, "sameRack: require").success();
     let why = site.json(&["job", "why", first.trim()]);
-    let said = why["sites"][0]["constraint"].as_str().unwrap_or_default().to_owned();
+    let constraint = why["sites"][0]["constraint"].as_str().unwrap_or_default().to_owned();
     let expected =
         "rack-local: the job asks 2 nodes with 2 GPUs free in one rack, and none has more than 1";
-    assert_eq!(said, expected, "{why}");
-    site.run(&["job", "cancel", alone.trim()]).done();
+    assert_eq!(constraint, expected, "{why}");
+    site.run(&["job", "cancel", alone.trim()]).success();
     assert_eq!(nodes_of(first.trim()), set(&["b1", "b3"]));
     gang("second", 3, "sameRack: require").refused(6, "unplaceable");
 }

@@ -1,4 +1,4 @@
-//! What operators do to a group of controllers, and what they do wrong.
+//! Operations on a group of controllers, and operators' mistakes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,15 +9,17 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{Controller, FEDERATION, PATIENCE, Said, Site, SitePlan, World, free_address};
+use crate::cluster::{
+    CommandResult, Controller, FEDERATION, PATIENCE, Site, SitePlan, World, free_address,
+};
 use crate::process::{Daemon, await_some, await_that, catches};
 use crate::work::{FOR_EVER, Work};
 
-/// Terms so short that a test can wait until all that ran before a restore is surely over.
+/// Terms so short that a test can wait until all leases from before a restore have expired.
 const TERMS: &[&str] =
     &["--node-lease=8s", "--loan-term=8s", "--suspect-node-after=3s", "--suspect-peer-after=3s"];
 
-/// Every file below a directory, with its bytes; but for what a start writes each time.
+/// Every file below a directory with its contents, except the files that each start writes.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
@@ -32,14 +34,14 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Runs what must not work, and checks that it changes nothing below a directory.
+/// Runs a command that must fail, and checks that it changes nothing below a directory.
 #[track_caller]
-fn unchanged(dir: &str, run: impl FnOnce() -> Said) -> Said {
+fn unchanged(dir: &str, run: impl FnOnce() -> CommandResult) -> CommandResult {
     let before = contents(Path::new(dir));
-    let said = run();
-    assert!(contents(Path::new(dir)) == before, "{dir} has changed: {said:?}");
-    assert!(said.code != 0 && said.err.contains("hint: "), "{said:?}");
-    said
+    let result = run();
+    assert!(contents(Path::new(dir)) == before, "{dir} has changed: {result:?}");
+    assert!(result.code != 0 && result.err.contains("hint: "), "{result:?}");
+    result
 }
 
 fn ids(site: &Site<'_>) -> Vec<String> {
@@ -47,15 +49,15 @@ fn ids(site: &Site<'_>) -> Vec<String> {
     listed.iter().map(|it| it["id"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Findings of a doctor, with its exit code.
+/// The exit code and the findings of `federation doctor`.
 fn findings(site: &Site<'_>, args: &[&str]) -> (i32, Vec<Value>) {
-    let said = site.run(&[&["doctor", "-o", "json"], args].concat());
-    let document: Value = serde_json::from_str(&said.out).unwrap_or_default();
-    (said.code, document["items"].as_array().cloned().unwrap_or_default())
+    let result = site.run(&[&["doctor", "-o", "json"], args].concat());
+    let document: Value = serde_json::from_str(&result.out).unwrap_or_default();
+    (result.code, document["items"].as_array().cloned().unwrap_or_default())
 }
 
 #[test]
-fn a_dead_controller_is_replaced_and_without_a_majority_only_old_answers_come() {
+fn a_dead_controller_is_replaced_and_a_minority_serves_only_stale_reads() {
     let world = World::new();
     let plan = SitePlan { controllers: 3, nodes: 0, ..SitePlan::small("berlin") };
     let mut site = world.site(plan);
@@ -95,14 +97,14 @@ fn a_dead_controller_is_replaced_and_without_a_majority_only_old_answers_come() 
             .iter()
             .any(|it| it["id"] == dead_id.as_str() && it["heard_ms"].as_u64() > Some(3_000))
     });
-    let said = site.run(&["controller", "remove", &third_id]);
-    said.refused(5, "conflict");
-    assert!(said.err.contains("2 voters of which 1 answer, and 2 must"), "{said:?}");
+    let result = site.run(&["controller", "remove", &third_id]);
+    result.refused(5, "conflict");
+    assert!(result.err.contains("2 voters of which 1 answer, and 2 must"), "{result:?}");
     let (code, found) = findings(&site, &[]);
     assert_eq!(code, 1, "{found:?}");
     assert!(found.iter().any(|it| it["check"] == "majority" && it["level"] == "warn"));
 
-    let id = replace(&site, &dead_id).done();
+    let id = replace(&site, &dead_id).success();
     let mut daemon =
         Daemon::new("new", Path::new(FEDERATION), &["serve", "--dir", &dir], &world.config());
     daemon.start();
@@ -117,76 +119,84 @@ fn a_dead_controller_is_replaced_and_without_a_majority_only_old_answers_come() 
     again.refused(3, "not-found");
     old.daemon.start();
     await_that("it says that it was removed", PATIENCE, || {
-        old.daemon.said().contains("this controller was removed from its site")
+        old.daemon.log_text().contains("this controller was removed from its site")
     });
     drop(old);
 
     for controller in &mut site.controllers[..2] {
         controller.daemon.kill();
     }
-    only_old_answers_come(&world, &site, id.trim());
+    assert_only_stale_reads(&world, &site, id.trim());
 }
 
-/// Of a site of which one controller of three is left, with that id.
-fn only_old_answers_come(world: &World, site: &Site<'_>, id: &str) {
+/// Checks a site in which only the controller `id` of three is left.
+fn assert_only_stale_reads(world: &World, site: &Site<'_>, id: &str) {
     let ls = |more: &[&str]| site.run(&[&["node", "ls", "--timeout", "4s"], more].concat());
-    let said = ls(&[]);
-    assert_eq!(said.code, 7, "{said:?}");
-    assert!(said.err.contains("--stale"), "{said:?}");
-    let said = ls(&["--stale", "-o", "json"]).done();
-    let said: Value = serde_json::from_str(&said).unwrap();
-    assert!(said["stale"] == true && said["revision"].as_u64() > Some(0), "{said}");
-    assert!(said["age_ms"].is_u64() && said["controller"] == id, "{said}");
-    let said = site.json(&["controller", "ls"]);
-    assert_eq!(said["stale"], true, "{said}");
+    let result = ls(&[]);
+    assert_eq!(result.code, 7, "{result:?}");
+    assert!(result.err.contains("--stale"), "{result:?}");
+    let result = ls(&["--stale", "-o", "json"]).success();
+    let result: Value = serde_json::from_str(&result).unwrap();
+    assert!(result["stale"] == true && result["revision"].as_u64() > Some(0), "{result}");
+    assert!(result["age_ms"].is_u64() && result["controller"] == id, "{result}");
+    let result = site.json(&["controller", "ls"]);
+    assert_eq!(result["stale"], true, "{result}");
     let unreachable = |it: &&Value| it["state"] == "unreachable";
-    assert_eq!(said["items"].as_array().unwrap().iter().filter(unreachable).count(), 2, "{said}");
+    assert_eq!(
+        result["items"].as_array().unwrap().iter().filter(unreachable).count(),
+        2,
+        "{result}"
+    );
     let (code, found) = findings(site, &[]);
     assert_eq!(code, 1, "{found:?}");
     let file = world.text("stale.backup");
     site.run(&["backup", &file, "--timeout", "4s"]).refused(7, "not-leader");
     assert!(!Path::new(&file).exists());
-    site.run(&["backup", &file, "--stale"]).done();
+    site.run(&["backup", &file, "--stale"]).success();
     site.run(&["node", "drain", "absent", "--stale"]).refused(2, "invalid-argument");
 }
 
 #[test]
-fn a_controller_reads_its_settings_again_and_keeps_to_those_it_has_if_they_make_no_sense() {
+fn a_controller_reloads_its_settings_and_ignores_invalid_ones() {
     let world = World::new();
     let site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
     let controller = &site.controllers[0];
     let file = Path::new(&controller.dir).join("controller.toml");
     let text = fs::read_to_string(&file).unwrap();
-    for (more, says) in [
+    for (more, expected_text) in [
         ("\n[ended_jobs]\nkeep = 7\n", "jobs: 7"),
         ("\n[ended_jobs]\nkeep = seven\n", "the configuration stays as it was"),
     ] {
         fs::write(&file, format!("{text}{more}")).unwrap();
         controller.daemon.send(Signal::HUP);
-        await_that(says, PATIENCE, || controller.daemon.said().contains(says));
+        await_that(expected_text, PATIENCE, || {
+            controller.daemon.log_text().contains(expected_text)
+        });
     }
     fs::write(&file, text.replace("metrics = ", "metrics = \"127.0.0.1:1\" # ")).unwrap();
     controller.daemon.send(Signal::HUP);
     let later = "changed=\"metrics\"";
-    await_that("what needs a start is told", PATIENCE, || controller.daemon.said().contains(later));
-    site.run(&["job", "ls"]).done();
+    await_that("what needs a start is told", PATIENCE, || {
+        controller.daemon.log_text().contains(later)
+    });
+    site.run(&["job", "ls"]).success();
 }
 
 #[test]
-fn a_site_that_is_lost_goes_on_from_its_backup_and_runs_nothing_twice() {
+fn a_lost_site_is_restored_from_its_backup_and_runs_nothing_twice() {
     let world = World::new();
     let mut site = world.site(SitePlan { terms: TERMS, ..SitePlan::small("berlin") });
     let job = site.submit(Work::new("work", 2, FOR_EVER));
     site.await_running(&job, 1, PATIENCE);
     let file = world.text("berlin.backup");
-    site.run(&["backup", &file]).done();
+    site.run(&["backup", &file]).success();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let bytes = fs::read(&file).unwrap();
     site.run(&["backup", &file]).refused(5, "conflict");
     assert_eq!(fs::read(&file).unwrap(), bytes);
-    site.run(&["backup", &file, "--force"]).done();
+    site.run(&["backup", &file, "--force"]).success();
     let shown: Value = {
-        let out = world.run(&["backup", "show", &file, "-o", "json"]).done();
+        let out = world.run(&["backup", "show", &file, "-o", "json"]).success();
         serde_json::from_str(&out).unwrap()
     };
     assert_eq!((&shown["site"], &shown["jobs"]), (&"berlin".into(), &1.into()), "{shown}");
@@ -212,17 +222,17 @@ fn a_site_that_is_lost_goes_on_from_its_backup_and_runs_nothing_twice() {
         fs::write(&damaged, bytes).unwrap();
         world.run(&["backup", "show", &damaged]).refused(2, "invalid-argument");
     }
-    let said = restore(&file, &dir, &old);
-    said.refused(5, "conflict");
-    assert!(said.err.contains("still run"), "{said:?}");
+    let result = restore(&file, &dir, &old);
+    result.refused(5, "conflict");
+    assert!(result.err.contains("still run"), "{result:?}");
     let other = world.text("paris");
-    world.run(&["init", "--site", "paris", "--listen", &free_address(), "--dir", &other]).done();
+    world.run(&["init", "--site", "paris", "--listen", &free_address(), "--dir", &other]).success();
     site.kill_controllers();
     unchanged(&old, || restore(&file, &old, &old)).refused(5, "conflict");
     unchanged(&other, || restore(&file, &dir, &other)).refused(5, "conflict");
     assert!(!Path::new(&dir).exists(), "nothing is left of what was refused");
 
-    restore(&file, &dir, &old).done();
+    restore(&file, &dir, &old).success();
     let args = ["serve", "--dir", &dir];
     let mut daemon = Daemon::new("restored", Path::new(FEDERATION), &args, &world.config());
     daemon.start();
@@ -234,14 +244,14 @@ fn a_site_that_is_lost_goes_on_from_its_backup_and_runs_nothing_twice() {
         (job["state"] == "running").then(|| job["epoch"].as_u64().unwrap())
     });
     assert!(epoch > 1_000, "{epoch}");
-    world.witness().has_no_two_copies();
+    world.witness().assert_no_overlap();
     let (code, found) = findings(&site, &["--dir", &dir]);
     assert_eq!(code, 0, "{found:?}");
     let id = ids(&site).remove(0);
     assert_eq!(id, "c1000");
     let listen = free_address();
     let dir = world.text("second");
-    let added = site.run(&["controller", "add", "--listen", &listen, "--dir", &dir]).done();
+    let added = site.run(&["controller", "add", "--listen", &listen, "--dir", &dir]).success();
     assert_eq!(added.trim(), "c1001");
 }
 
@@ -251,7 +261,7 @@ fn old_backups_are_pruned_and_an_interrupted_one_leaves_nothing() {
     let site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
     let dir = world.text("dated");
     let files: Vec<String> =
-        (0..3).map(|_| site.run(&["backup", &dir, "--keep", "2"]).done()).collect();
+        (0..3).map(|_| site.run(&["backup", &dir, "--keep", "2"]).success()).collect();
     let kept: Vec<bool> = files.iter().map(|file| Path::new(file.trim()).exists()).collect();
     assert_eq!(kept, [false, true, true]);
 
@@ -277,7 +287,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 #[test]
-fn a_directory_that_is_not_a_controllers_own_is_refused_and_left_alone() {
+fn a_foreign_or_damaged_data_directory_is_refused_and_left_unchanged() {
     let world = World::new();
     let mut site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
     let mut other = world.site(SitePlan { nodes: 0, ..SitePlan::small("paris") });
@@ -289,14 +299,14 @@ fn a_directory_that_is_not_a_controllers_own_is_refused_and_left_alone() {
     let theirs = Path::new(&theirs);
     let serve = || world.run(&["serve", "--dir", &own]);
     let swap = |from: &Path, to: &Path| {
-        let done = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
-        assert!(done.success());
+        let status = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
+        assert!(status.success());
     };
     let kept = world.path("kept");
-    let refused = |what: &str, code: i32, said: &str| {
+    let refused = |what: &str, code: i32, message: &str| {
         let refusal = unchanged(&own, serve);
         assert_eq!(refusal.code, code, "{what}: {refusal:?}");
-        assert!(refusal.err.contains(said), "{what}: {refusal:?}");
+        assert!(refusal.err.contains(message), "{what}: {refusal:?}");
         let (code, found) = findings(&site, &["--dir", &own]);
         assert_eq!(code, 1, "{what}: {found:?}");
         fs::remove_dir_all(own_path).unwrap();
@@ -355,7 +365,7 @@ fn a_directory_that_is_not_a_controllers_own_is_refused_and_left_alone() {
 }
 
 #[test]
-fn an_ended_job_leaves_for_the_archive_and_is_found_there_with_its_output() {
+fn an_ended_job_is_archived_with_its_output() {
     let world = World::new();
     let mut site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
     let id = site.submit(Work::new("old", 1, 3));
@@ -383,16 +393,16 @@ fn an_ended_job_leaves_for_the_archive_and_is_found_there_with_its_output() {
 }
 
 #[test]
-fn a_setting_that_no_controller_knows_keeps_it_from_starting() {
+fn an_invalid_setting_prevents_the_start_of_a_controller() {
     let world = World::new();
     let listen = free_address();
     let dir = world.text("c1");
-    world.run(&["init", "--site", "berlin", "--listen", &listen, "--dir", &dir]).done();
+    world.run(&["init", "--site", "berlin", "--listen", &listen, "--dir", &dir]).success();
     let path = Path::new(&dir).join("controller.toml");
     let text = fs::read_to_string(&path).unwrap();
     for (line, named) in [("keep = -1", "keep"), ("kept = 1", "kept")] {
         fs::write(&path, format!("{text}[ended_jobs]\n{line}\n")).unwrap();
-        let said = unchanged(&dir, || world.run(&["serve", "--dir", &dir]));
-        assert!(said.err.contains("controller.toml") && said.err.contains(named), "{said:?}");
+        let result = unchanged(&dir, || world.run(&["serve", "--dir", &dir]));
+        assert!(result.err.contains("controller.toml") && result.err.contains(named), "{result:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Tokens and joins: each is good once, for one, and a join that is interrupted ends in one
+//! Tokens and joins. A token is valid once, for one party, and an interrupted join results in one
 //! peering.
 
 use std::fs;
@@ -28,7 +28,7 @@ fn a_join_that_is_interrupted_and_repeated_ends_in_one_peering() {
     let names = ["joiner-a", "joiner-b", "joiner-c", "joiner-d", "joiner-e"];
     for (name, millis) in names.into_iter().zip([0, 15, 30, 45, 60]) {
         let mut joiner = world.site(bare(name));
-        let token = inviter.run(&["invite"]).done().trim().to_owned();
+        let token = inviter.run(&["invite"]).success().trim().to_owned();
         let args = ["--context", name, "join", &token, "--timeout", "2s"];
         let mut command = world.command(Path::new(FEDERATION), &args);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -37,39 +37,40 @@ fn a_join_that_is_interrupted_and_repeated_ends_in_one_peering() {
         child.wait().unwrap();
         eprintln!("{name}: the inviter knew {} peers when it was killed", peers(&inviter).len());
         joiner.start_controllers();
-        joiner.run(&["join", &token]).done();
+        joiner.run(&["join", &token]).success();
         assert_eq!(peers(&joiner), ["inviter"]);
         assert_eq!(peers(&inviter).iter().filter(|peer| *peer == name).count(), 1);
-        joiner.run(&["join", &token]).done();
+        joiner.run(&["join", &token]).success();
         assert_eq!(peers(&joiner), ["inviter"]);
     }
     assert_eq!(peers(&inviter), names);
 }
 
 #[test]
-fn a_join_that_the_inviter_did_not_live_to_answer_can_be_repeated() {
+fn a_join_can_be_repeated_after_an_outage_of_the_inviter() {
     let world = World::new();
     let mut inviter = world.site(bare("inviter"));
     let joiner = world.site(bare("joiner"));
-    let token = inviter.run(&["invite"]).done().trim().to_owned();
+    let token = inviter.run(&["invite"]).success().trim().to_owned();
     inviter.kill_controllers();
-    let said = joiner.run(&["join", &token]);
-    assert!([7, 8].contains(&said.code) && said.err.contains("error["), "{said:?}");
-    eprintln!("with the inviter away: {}", said.err);
+    let result = joiner.run(&["join", &token]);
+    assert!([7, 8].contains(&result.code) && result.err.contains("error["), "{result:?}");
+    eprintln!("with the inviter away: {}", result.err);
     assert!(peers(&joiner).is_empty());
     inviter.start_controllers();
     inviter.await_up();
-    joiner.run(&["join", &token]).done();
+    joiner.run(&["join", &token]).success();
     assert_eq!((peers(&joiner), peers(&inviter)), (vec!["inviter".into()], vec!["joiner".into()]));
 }
 
 #[test]
-fn a_token_that_is_expired_used_forged_or_misplaced_joins_nobody() {
+fn expired_used_forged_or_misplaced_tokens_are_refused() {
     let world = World::new();
     let berlin = world.site(bare("berlin"));
     let giga = world.site(bare("giga"));
     let paris = world.site(bare("paris"));
-    let invite = |args: &[&str]| berlin.run(&[&["invite"], args].concat()).done().trim().to_owned();
+    let invite =
+        |args: &[&str]| berlin.run(&[&["invite"], args].concat()).success().trim().to_owned();
 
     let old = invite(&["--ttl", "1s"]);
     thread::sleep(Duration::from_millis(1_500));
@@ -82,15 +83,15 @@ fn a_token_that_is_expired_used_forged_or_misplaced_joins_nobody() {
     giga.run(&["join", token.get(..token.len() / 2).unwrap()]).refused(4, "token-invalid");
     berlin.run(&["join", &token]).refused(5, "conflict");
     let bound = invite(&["--peer", "paris"]);
-    let said = giga.run(&["join", &bound]);
-    assert!([4, 5].contains(&said.code), "{said:?}");
-    let enrol = berlin.run(&["node", "enroll", "b1"]).done();
+    let result = giga.run(&["join", &bound]);
+    assert!([4, 5].contains(&result.code), "{result:?}");
+    let enrol = berlin.run(&["node", "enroll", "b1"]).success();
     giga.run(&["join", enrol.trim()]).refused(4, "token-invalid");
     for site in [&berlin, &giga, &paris] {
         assert!(peers(site).is_empty());
     }
 
-    giga.run(&["join", &token]).done();
+    giga.run(&["join", &token]).success();
     paris.run(&["join", &token]).refused(5, "token-used");
     assert!(peers(&paris).is_empty());
     assert_eq!((peers(&berlin), peers(&giga)), (vec!["giga".into()], vec!["berlin".into()]));
@@ -106,7 +107,7 @@ fn forge(token: &str) -> String {
 }
 
 #[test]
-fn an_agent_of_one_site_gets_nothing_from_another() {
+fn an_agent_of_one_site_is_rejected_by_another() {
     let world = World::new();
     let mut berlin = world.site(SitePlan::small("berlin"));
     let giga = world.site(bare("giga"));
@@ -116,7 +117,7 @@ fn an_agent_of_one_site_gets_nothing_from_another() {
     agent.kill();
 
     // A token of the other site.
-    let token = world.file(&giga.run(&["node", "enroll", "b1"]).done());
+    let token = world.file(&giga.run(&["node", "enroll", "b1"]).success());
     let args = [&["run", "--dir", &dir, "--token-file", &token], &gpus[..]].concat();
     world.run_agent(&args).refused(5, "conflict");
 
@@ -133,13 +134,13 @@ fn an_agent_of_one_site_gets_nothing_from_another() {
     let mut strange = berlin.agent_of("b1");
     strange.start();
     await_that("the agent says whom it does not trust", PATIENCE, || {
-        strange.said().contains("giga") || strange.said().contains("no orders came")
+        strange.log_text().contains("giga") || strange.log_text().contains("no orders came")
     });
-    eprintln!("{}", strange.said().lines().last().unwrap_or_default());
+    eprintln!("{}", strange.log_text().lines().last().unwrap_or_default());
     assert!(giga.list(&["node", "ls"]).is_empty());
     strange.kill();
 
-    // As it was, it still works; so does the token that was refused.
+    // With its original configuration the agent still works, and so does the refused token.
     fs::write(&path, text).unwrap();
     agent.start();
     berlin.await_up();
@@ -149,10 +150,10 @@ fn an_agent_of_one_site_gets_nothing_from_another() {
 }
 
 #[test]
-fn an_enrolment_token_is_good_once_for_its_node() {
+fn an_enrolment_token_is_valid_once_for_its_node() {
     let world = World::new();
     let berlin = world.site(SitePlan::small("berlin"));
-    let token = world.file(&berlin.run(&["node", "enroll", "b2"]).done());
+    let token = world.file(&berlin.run(&["node", "enroll", "b2"]).success());
     let mut second = berlin.agent_of("b2");
     second.start_with(&["--token-file", &token]);
     await_that("both nodes are ready", PATIENCE, || {
@@ -164,10 +165,10 @@ fn an_enrolment_token_is_good_once_for_its_node() {
         world.run_agent(&args)
     };
     enrol(&token).refused(5, "token-used");
-    let old = berlin.run(&["node", "enroll", "b3", "--ttl", "1s"]).done();
+    let old = berlin.run(&["node", "enroll", "b3", "--ttl", "1s"]).success();
     thread::sleep(Duration::from_millis(1_500));
     enrol(&world.file(&old)).refused(5, "token-expired");
-    let forged = forge(berlin.run(&["node", "enroll", "b3"]).done().trim());
+    let forged = forge(berlin.run(&["node", "enroll", "b3"]).success().trim());
     enrol(&world.file(&forged)).refused(4, "token-invalid");
     world.run_agent(&["run", "--dir", &dir]).refused(2, "invalid-argument");
     assert_eq!(berlin.list(&["node", "ls"]).len(), 2);

@@ -1,4 +1,4 @@
-//! A job of higher priority takes the GPUs of one that may be stopped, on real processes.
+//! A job of higher priority preempts a preemptible one, on real processes.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::process::await_that;
 use crate::work::{FOR_EVER, Work};
 
 #[test]
-fn a_job_makes_way_for_an_urgent_one_and_goes_on_when_that_has_ended() {
+fn a_preempted_job_resumes_after_the_urgent_one_has_ended() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let plain = site.submit(Work::new("plain", 2, FOR_EVER));
@@ -24,25 +24,25 @@ fn a_job_makes_way_for_an_urgent_one_and_goes_on_when_that_has_ended() {
     assert_eq!(job["attempts"][0]["preempted_by"], urgent.as_str(), "{job}");
     let why = site.run(&["job", "why", &plain]);
     assert!([&why.out, &why.err].iter().any(|text| text.contains(&urgent)), "{why:?}");
-    let shown = site.run(&["job", "show", &plain]).done();
+    let shown = site.run(&["job", "show", &plain]).success();
     assert!(shown.contains(&format!("preempted by {urgent} at ")), "{shown}");
     let job = site.job(&urgent);
     assert_eq!(job["preempted"][0], plain.as_str(), "{job}");
 
     world.finish(&urgent);
-    site.ended_at_once(&urgent);
+    site.assert_first_attempt_succeeded(&urgent);
     site.await_running(&plain, 2, PATIENCE);
     let witness = world.witness();
-    witness.has_no_two_copies();
+    witness.assert_no_overlap();
     let first = witness.attempt(&plain, 1).unwrap();
     let between = witness.attempt(&urgent, 1).unwrap();
     assert!(first.last <= between.first, "both had the GPUs at once: {first:?}, {between:?}");
-    site.run(&["job", "cancel", &plain]).done();
+    site.run(&["job", "cancel", &plain]).success();
     site.await_state(&plain, "cancelled", PATIENCE);
 }
 
 #[test]
-fn who_has_saved_its_work_makes_way_before_one_that_began_later() {
+fn a_checkpointed_job_is_preempted_before_a_younger_one() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let saves = site.submit(Work { saves: true, ..Work::new("saves", 1, FOR_EVER) });
@@ -53,7 +53,7 @@ fn who_has_saved_its_work_makes_way_before_one_that_began_later() {
     let began = site.job(&other)["started_ms"].clone();
     await_that("what was saved is told", PATIENCE, || later(&site.job(&saves)["saved_ms"], &began));
     assert!(site.job(&other)["saved_ms"].is_null());
-    assert!(site.run(&["job", "show", &saves]).done().contains("Saved"));
+    assert!(site.run(&["job", "show", &saves]).success().contains("Saved"));
 
     let urgent = site.submit(Work { priority: 90, ..Work::new("urgent", 1, FOR_EVER) });
     site.await_running(&urgent, 1, PATIENCE);
@@ -65,11 +65,11 @@ fn who_has_saved_its_work_makes_way_before_one_that_began_later() {
     );
     assert_eq!(site.job(&other)["preemptions"], 0);
     world.finish(&urgent);
-    site.ended_at_once(&urgent);
+    site.assert_first_attempt_succeeded(&urgent);
     site.await_running(&saves, 2, PATIENCE);
-    world.witness().has_no_two_copies();
+    world.witness().assert_no_overlap();
     for job in [&saves, &other] {
-        site.run(&["job", "cancel", job]).done();
+        site.run(&["job", "cancel", job]).success();
         site.await_state(job, "cancelled", PATIENCE);
     }
 }

@@ -1,4 +1,4 @@
-//! Processes: those that a test starts, and those that come of them.
+//! The processes that a test starts, and their descendants.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,31 +8,31 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Between two looks at something that is awaited.
-pub(crate) const LOOK: Duration = Duration::from_millis(50);
+/// The poll interval of all waits.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of a log that a failure shows.
 const LOG_LINES: usize = 15;
 
-/// Looks until there is something, or fails the test.
+/// Polls until there is a value, or fails the test.
 #[track_caller]
-pub(crate) fn await_some<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn await_some<T>(what: &str, limit: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(begun.elapsed() < limit, "still not after {limit:?}: {what}");
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Looks until it is so, or fails the test.
+/// Polls until the condition holds, or fails the test.
 #[track_caller]
-pub(crate) fn await_that(what: &str, limit: Duration, mut look: impl FnMut() -> bool) {
-    await_some(what, limit, || look().then_some(()));
+pub(crate) fn await_that(what: &str, limit: Duration, mut poll: impl FnMut() -> bool) {
+    await_some(what, limit, || poll().then_some(()));
 }
 
-/// Sends a signal; a process that is gone needs none.
+/// Sends a signal. A process that has exited is ignored.
 pub(crate) fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, signal);
@@ -78,7 +78,7 @@ impl Daemon {
         }
     }
 
-    /// Gives it a variable in all its lives.
+    /// Sets an environment variable for every start.
     pub(crate) fn with(mut self, name: &'static str, path: PathBuf) -> Self {
         self.environment.push((name, path));
         self
@@ -116,7 +116,7 @@ impl Daemon {
         child.wait().unwrap();
     }
 
-    /// Asks it to end, and waits until it has.
+    /// Sends SIGTERM, and waits for the exit.
     pub(crate) fn stop(&mut self) {
         self.send(Signal::TERM);
         self.child.take().unwrap().wait().unwrap();
@@ -126,7 +126,7 @@ impl Daemon {
         send(self.pid(), signal);
     }
 
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn log_text(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
@@ -138,8 +138,8 @@ impl Drop for Daemon {
             let _ = child.wait();
         }
         if thread::panicking() {
-            let said = self.said();
-            let lines: Vec<&str> = said.lines().collect();
+            let log = self.log_text();
+            let lines: Vec<&str> = log.lines().collect();
             let last = &lines[lines.len().saturating_sub(LOG_LINES)..];
             eprintln!("--- {}\n{}", self.name, last.join("\n"));
         }
@@ -154,8 +154,7 @@ fn pids() -> Vec<u32> {
     pids
 }
 
-/// Processes whose environment holds all of these texts. Those that are gone and not yet reaped
-/// have none.
+/// Processes whose environment contains all of these strings. Zombies have no environment.
 pub(crate) fn with_environment(texts: &[&str]) -> Vec<u32> {
     let holds = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
@@ -176,11 +175,11 @@ pub(crate) fn of_job(job: &str, epoch: Option<u64>) -> Vec<u32> {
 
 fn parent(pid: u32) -> Option<u32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in brackets, may hold anything.
+    // The name, in parentheses, may contain any character.
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// All that a process started, and what came of that; supervisors before their tasks.
+/// All descendants of a process, supervisors before their tasks.
 pub(crate) fn descendants(of: u32) -> Vec<u32> {
     let all: Vec<(u32, u32)> =
         pids().into_iter().filter_map(|pid| Some((pid, parent(pid)?))).collect();

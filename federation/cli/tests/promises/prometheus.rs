@@ -1,4 +1,4 @@
-//! Debian's Prometheus, which scrapes the processes of a test and judges the shipped rules.
+//! Debian's Prometheus, which scrapes the processes of a test and evaluates the shipped rules.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,17 +23,17 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// False, after a word about it, on a machine without Prometheus.
-    pub(crate) fn is_here() -> bool {
-        let is_here = Command::new("prometheus").arg("--version").output().is_ok();
-        if !is_here {
+    /// Prints a note and returns false on a machine without Prometheus.
+    pub(crate) fn is_installed() -> bool {
+        let is_installed = Command::new("prometheus").arg("--version").output().is_ok();
+        if !is_installed {
             eprintln!("left out: there is no prometheus");
         }
-        is_here
+        is_installed
     }
 
-    /// Scrapes every process of these sites once a second. What the rules count in minutes, hours and days
-    /// takes seconds here.
+    /// Scrapes every process of these sites once a second. The rules' minutes, hours and days are
+    /// shortened to seconds.
     pub(crate) fn watch(world: &World, sites: &[&Site<'_>]) -> Self {
         let mut controllers = String::new();
         let mut agents = String::new();
@@ -47,13 +47,13 @@ impl Prometheus {
                 controllers += &target(fs::read_to_string(file).unwrap().trim());
             }
             for agent in &site.agents {
-                let log = agent.said();
+                let log = agent.log_text();
                 let (_, rest) = log.split_once("metrics=http://").unwrap();
                 agents += &target(rest.split_once("/metrics").unwrap().0);
             }
         }
         let rules = fs::read_to_string(format!("{DEPLOY}/prometheus/spillway.rules.yml")).unwrap();
-        let rules = world.file(&hurried(&rules));
+        let rules = world.file(&shorten_spans(&rules));
         let config = world.file(&format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}
 rule_files: ['{rules}']
@@ -76,12 +76,12 @@ scrape_configs:
         let processes: usize =
             sites.iter().map(|site| site.controllers.len() + site.agents.len()).sum();
         await_that("all processes are scraped", PATIENCE, || {
-            it.ask("up == 1").is_some_and(|up| up.len() == processes)
+            it.query("up == 1").is_some_and(|up| up.len() == processes)
         });
         it
     }
 
-    /// The `data` of an answer.
+    /// The `data` of a response.
     fn get(&self, path: &str) -> Option<Value> {
         let mut stream = TcpStream::connect(&self.address).ok()?;
         write!(stream, "GET /api/v1/{path} HTTP/1.0\r\n\r\n").ok()?;
@@ -93,8 +93,8 @@ scrape_configs:
         Some(body["data"].clone())
     }
 
-    /// None while it does not answer.
-    pub(crate) fn ask(&self, query: &str) -> Option<Vec<Sample>> {
+    /// Returns `None` while Prometheus does not respond.
+    pub(crate) fn query(&self, query: &str) -> Option<Vec<Sample>> {
         let query: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let data = self.get(&format!("query?query={query}"))?;
         let sample = |it: &Value| {
@@ -121,7 +121,7 @@ scrape_configs:
 }
 
 /// Shortens the spans of rules, so that a test can wait for them: to two scrapes at least.
-fn hurried(rules: &str) -> String {
+fn shorten_spans(rules: &str) -> String {
     let mut text = String::new();
     let mut digits = String::new();
     for letter in rules.chars() {
@@ -150,5 +150,5 @@ fn hurried(rules: &str) -> String {
 #[test]
 fn spans_of_rules_are_shortened_and_other_numbers_stay() {
     let rules = "x[6h] and y offset 15m, for: 1d, z > 3 * 86400";
-    assert_eq!(hurried(rules), "x[6000ms] and y offset 6000ms, for: 3000ms, z > 3 * 86400");
+    assert_eq!(shorten_spans(rules), "x[6000ms] and y offset 6000ms, for: 3000ms, z > 3 * 86400");
 }

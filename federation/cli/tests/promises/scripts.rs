@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cluster::{FEDERATION, Said, SitePlan, World};
+use crate::cluster::{CommandResult, FEDERATION, SitePlan, World};
 
 fn script(world: &World, name: &str, text: &str) -> String {
     fs::write(world.path(name), text).unwrap();
@@ -18,18 +18,18 @@ fn script_runs_as_a_file_with_its_arguments_and_environment() {
     let text = "#!/bin/bash -e\nprintf '[%s]' \"${BASH_SOURCE##*/}\" \"$@\"\n(exit 7)\nexit 0\n";
     let train = script(&world, "train.sh", text);
     let flags = ["job", "run", "--follow", "--gpus", "2", "--time", "2h", "--label", "team=vision"];
-    let said = site.run(&[&flags[..], &[&train, "--lr", "a 'b' $c", ""]].concat());
-    assert_eq!(said.out, "[train.sh][--lr][a 'b' $c][]", "{said:?}");
-    assert_eq!(said.code, 7);
+    let result = site.run(&[&flags[..], &[&train, "--lr", "a 'b' $c", ""]].concat());
+    assert_eq!(result.out, "[train.sh][--lr][a 'b' $c][]", "{result:?}");
+    assert_eq!(result.code, 7);
     let job = site.job("train.sh");
     assert_eq!(job["gpus"], 2);
     assert_eq!(job["labels"]["team"], "vision");
     assert_eq!(job["spec"]["time"]["limit"], "2h");
 
-    // Awk takes no script as text, and each task writes a copy of its own.
+    // Awk has no `-c` option, and each task writes its own copy of the script.
     let awk = script(&world, "rank.awk", "#!/usr/bin/awk -f\nBEGIN { print ENVIRON[\"RANK\"] }\n");
-    site.run(&["job", "run", "--wait", "--tasks-per-node", "2", &awk]).done();
-    assert_eq!(site.run(&["job", "logs", "rank.awk", "--task", "1"]).done(), "1\n");
+    site.run(&["job", "run", "--wait", "--tasks-per-node", "2", &awk]).success();
+    assert_eq!(site.run(&["job", "logs", "rank.awk", "--task", "1"]).success(), "1\n");
 
     script(&world, "greet", "#!/bin/bash\ngreet \"$WHO\"; cat greet.txt\n");
     fs::write(world.path("greet.txt"), "from here\n").unwrap();
@@ -37,12 +37,15 @@ fn script_runs_as_a_file_with_its_arguments_and_environment() {
     let mut command = world.command(Path::new(FEDERATION), &args);
     command.current_dir(world.path("")).env("WHO", "ada").env("RANK", "9");
     command.env("BASH_FUNC_greet%%", "() { echo \"hello $1 $RANK\"; }");
-    assert_eq!(Said::from(command.output().unwrap()).done(), "hello ada 0\nfrom here\n");
+    assert_eq!(
+        CommandResult::from(command.output().unwrap()).success(),
+        "hello ada 0\nfrom here\n"
+    );
 
     let slurm = script(&world, "slurm.sh", "#!/bin/bash\n#SBATCH --nodes=2\ntrue\n");
     for command in ["run", "check"] {
-        let said = site.run(&["job", command, "--gpus", "1", &slurm]);
-        assert!(said.refused(2, "invalid-argument").err.contains("Slurm"), "{said:?}");
+        let result = site.run(&["job", command, "--gpus", "1", &slurm]);
+        assert!(result.refused(2, "invalid-argument").err.contains("Slurm"), "{result:?}");
     }
     assert_eq!(site.list(&["job", "ls", "--all"]).len(), 3);
 }

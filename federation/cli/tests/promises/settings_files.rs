@@ -4,7 +4,7 @@ use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use crate::cluster::{FEDERATION, PATIENCE, Said, SitePlan, World, free_address};
+use crate::cluster::{CommandResult, FEDERATION, PATIENCE, SitePlan, World, free_address};
 use crate::process::{Daemon, await_that};
 
 /// Terms of the libraries that read the files, and advice that is out of proportion to a typing error.
@@ -29,17 +29,17 @@ fn edited(text: &str, change: &str) -> String {
 
 /// Asserts a refusal that points at the last line of the file.
 #[track_caller]
-fn assert_explained(said: &Said, file: &str, message: &str) {
+fn assert_explained(result: &CommandResult, file: &str, message: &str) {
     let line = fs::read_to_string(file).unwrap().lines().count();
-    assert_eq!(said.code, 2, "{message}: {said:?}");
-    assert!(said.err.contains(message), "{message}: {said:?}");
-    assert!(said.err.contains(&format!("{file}:{line}:")), "{said:?}");
-    assert!(!UNWANTED.iter().any(|word| said.err.contains(word)), "{said:?}");
+    assert_eq!(result.code, 2, "{message}: {result:?}");
+    assert!(result.err.contains(message), "{message}: {result:?}");
+    assert!(result.err.contains(&format!("{file}:{line}:")), "{result:?}");
+    assert!(!UNWANTED.iter().any(|word| result.err.contains(word)), "{result:?}");
 }
 
 fn found(world: &World) -> String {
     let dir = world.text("c1");
-    world.run(&["init", "--site", "berlin", "--listen", &free_address(), "--dir", &dir]).done();
+    world.run(&["init", "--site", "berlin", "--listen", &free_address(), "--dir", &dir]).success();
     dir
 }
 
@@ -94,14 +94,14 @@ fn init_file_errors_name_the_line_and_the_key() {
     for (change, message) in cases {
         fs::write(&file, edited(&good, change)).unwrap();
         let mut init = world.command(Path::new(FEDERATION), &["init", "--file", &file]);
-        let said = init.current_dir(world.path("")).output().unwrap().into();
-        assert_explained(&said, &file, message);
+        let result = init.current_dir(world.path("")).output().unwrap().into();
+        assert_explained(&result, &file, message);
     }
     let mut init = world.command(Path::new(FEDERATION), &["init", "--file", &file, "--dir=~/site"]);
     fs::write(&file, &good).unwrap();
-    let said: Said = init.current_dir(world.path("")).output().unwrap().into();
-    assert!(said.code == 2 && said.err.contains("--dir: the `~` in `~/site`"), "{said:?}");
-    world.run(&["init", "--file", &file, "--check"]).done();
+    let result: CommandResult = init.current_dir(world.path("")).output().unwrap().into();
+    assert!(result.code == 2 && result.err.contains("--dir: the `~` in `~/site`"), "{result:?}");
+    world.run(&["init", "--file", &file, "--check"]).success();
     assert_eq!(fs::read_dir(world.path("")).unwrap().count(), 1, "only the file exists");
 }
 
@@ -128,13 +128,13 @@ fn agent_toml_errors_name_the_line_and_the_key() {
     ];
     for (change, message) in cases {
         fs::write(&file, edited(&good, change)).unwrap();
-        let said = world.run_agent(&check);
-        assert_explained(&said, &file, message);
-        assert!(!said.err.contains("hunter2"), "{said:?}");
+        let result = world.run_agent(&check);
+        assert_explained(&result, &file, message);
+        assert!(!result.err.contains("hunter2"), "{result:?}");
     }
     let log = world.text("agent.log");
     fs::write(&file, format!("{good}\nreset_command = false\nlog_file = '{log}'")).unwrap();
-    world.run_agent(&check).done();
+    world.run_agent(&check).success();
     assert!(!Path::new(&log).exists());
 
     let stored = world.text("agent/agent.toml");
@@ -196,15 +196,15 @@ fn unusable_addresses_are_refused_by_every_command() {
         let mut lines: Vec<Vec<&str>> = commands.iter().map(|it| [*it, &place].concat()).collect();
         lines.push(vec!["context", "set", "--server", address]);
         for line in lines {
-            let said = world.run(&line);
-            said.refused(2, "invalid-argument");
-            assert!(said.err.contains(message), "{line:?}: {said:?}");
+            let result = world.run(&line);
+            result.refused(2, "invalid-argument");
+            assert!(result.err.contains(message), "{line:?}: {result:?}");
         }
     }
     assert!(!Path::new(&dir).exists());
     let usable = "10.0.0.1:7101, c1.example.org:7101,[fd00::1]:7101,fd00::1:7101";
     let place = ["--listen", "0.0.0.0:7101", "--advertise", usable, "--dir", &dir];
-    world.run(&[&["init", "--site", "giga", "--check"], &place[..]].concat()).done();
+    world.run(&[&["init", "--site", "giga", "--check"], &place[..]].concat()).success();
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn serve_check_validates_a_running_controller() {
     let log = world.text("check.log");
     let check = ["serve", "--dir", &controller.dir, "--check", "--log-file", &log];
     let summary = format!("controller c1 of berlin at {}\n", controller.address);
-    assert_eq!(world.run(&check).done(), summary);
+    assert_eq!(world.run(&check).success(), summary);
 
     let file = format!("{}/controller.toml", controller.dir);
     let good = fs::read_to_string(&file).unwrap();
@@ -229,12 +229,12 @@ fn serve_check_validates_a_running_controller() {
         (format!("advertise = '{},outside'", controller.address), "`outside` names no port"),
     ] {
         fs::write(&file, edited(&good, &change)).unwrap();
-        let said = world.run(&check);
-        assert!(said.code != 0 && said.err.contains(message), "{change}: {said:?}");
+        let result = world.run(&check);
+        assert!(result.code != 0 && result.err.contains(message), "{change}: {result:?}");
     }
     let moved = free_address();
     fs::write(&file, edited(&good, &format!("listen = '{moved}'"))).unwrap();
-    assert_eq!(world.run(&check).done(), format!("controller c1 of berlin at {moved}\n"));
+    assert_eq!(world.run(&check).success(), format!("controller c1 of berlin at {moved}\n"));
     assert_eq!(fs::read(&reached_at).unwrap(), before);
     assert!(!Path::new(&log).exists());
     assert_eq!(site.leader(), Some(0));

@@ -14,7 +14,7 @@ fn init_and_restore_leave_nothing_if_the_context_cannot_be_written() {
     let world = World::new();
     let site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
     let backup = world.text("berlin.backup");
-    site.run(&["backup", &backup]).done();
+    site.run(&["backup", &backup]).success();
     // Not even root can open a directory as the lock file.
     fs::create_dir(world.path("blocked.toml.lock")).unwrap();
     let blocked = world.text("blocked.toml");
@@ -24,10 +24,10 @@ fn init_and_restore_leave_nothing_if_the_context_cannot_be_written() {
     for command in commands {
         let dir = world.text(command[0]);
         let line = [command, &["--listen", "127.0.0.1:9", "--dir", &dir]].concat();
-        let said = world.run(&[&line[..], &["--config", &blocked]].concat());
-        assert!(said.code != 0 && said.err.contains("nothing was changed"), "{said:?}");
+        let result = world.run(&[&line[..], &["--config", &blocked]].concat());
+        assert!(result.code != 0 && result.err.contains("nothing was changed"), "{result:?}");
         assert!(!Path::new(&dir).exists(), "{command:?}");
-        world.run(&[&line[..], &["--config", &world.text("other.toml")]].concat()).done();
+        world.run(&[&line[..], &["--config", &world.text("other.toml")]].concat()).success();
     }
 }
 
@@ -38,7 +38,7 @@ fn a_killed_init_can_be_repeated() {
     let address = free_address();
     let init = ["init", "--site", "berlin", "--listen", &address, "--dir", &dir];
     let check = ["serve", "--dir", &dir, "--check"];
-    // The lock on the configuration holds `init` after it has written the keys.
+    // The lock on the configuration blocks `init` after it has written the keys.
     let lock = File::create(world.path("config.toml.lock")).unwrap();
     lock.lock().unwrap();
     let mut first = Daemon::new("init", Path::new(FEDERATION), &init, &world.config());
@@ -48,9 +48,9 @@ fn a_killed_init_can_be_repeated() {
     assert!(second.refused(5, "conflict").err.contains("another command"), "{second:?}");
     first.kill();
     drop(lock);
-    let said = world.run(&check);
-    assert!(said.refused(3, "not-found").err.contains("has not finished"), "{said:?}");
-    world.run(&init).done();
+    let result = world.run(&check);
+    assert!(result.refused(3, "not-found").err.contains("has not finished"), "{result:?}");
+    world.run(&init).success();
 
     // The state one step later: the context is written, and the directory is not yet committed.
     let config = fs::read_to_string(world.config()).unwrap();
@@ -59,11 +59,11 @@ fn a_killed_init_can_be_repeated() {
     assert_ne!(inside, config);
     fs::write(world.config(), inside).unwrap();
     fs::rename(world.path("c1/controller.toml"), world.path("c1").join(MARKER)).unwrap();
-    world.run(&init).done();
-    world.run(&check).done();
+    world.run(&init).success();
+    world.run(&check).success();
 
     world.run(&init).refused(5, "conflict");
-    world.run(&check).done();
+    world.run(&check).success();
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn init_deletes_nothing_that_an_interrupted_setup_did_not_write() {
     let world = World::new();
     let dir = world.text("c1");
     let init = ["init", "--no-context", "--site", "a", "--listen", "127.0.0.1:9", "--dir", &dir];
-    world.run(&init).done();
+    world.run(&init).success();
     fs::remove_file(world.path("c1/controller.toml")).unwrap();
     world.run(&init).refused(5, "conflict");
     fs::write(world.path("c1").join(MARKER), "").unwrap();
@@ -97,8 +97,8 @@ fn a_controller_with_a_dead_disk_is_replaced_at_its_address() {
     site.controllers[2].daemon.kill();
     fs::remove_dir_all(&dir).unwrap();
     fs::create_dir_all(Path::new(&dir).join("lost+found")).unwrap();
-    let said = site.run(&["controller", "add", "--listen", &address, "--dir", &dir]);
-    assert!(said.refused(5, "conflict").err.contains("controller replace c3"), "{said:?}");
+    let result = site.run(&["controller", "add", "--listen", &address, "--dir", &dir]);
+    assert!(result.refused(5, "conflict").err.contains("controller replace c3"), "{result:?}");
     // A request that never reached the site does not tie the directory to its address.
     let unsent =
         ["--listen", "127.0.0.1:9", "--dir", &dir, "--server", &address, "--timeout", "1s"];

@@ -10,7 +10,7 @@ use crate::health::{BURN_IN_MAX, emulated_agent};
 use crate::process::{await_some, await_that};
 use crate::work::{FOR_EVER, Work};
 
-/// Longer than what is granted stays idle, and than a home waits for a better host.
+/// Longer than a grant stays idle, and than a home waits for a better host.
 const LONG_ENOUGH: Duration = Duration::from_secs(8);
 
 fn site<'w>(
@@ -23,11 +23,11 @@ fn site<'w>(
 }
 
 #[test]
-fn a_job_leaves_for_gpus_whose_proofs_its_home_has_verified_and_for_no_others() {
+fn a_job_spills_only_to_gpus_with_verified_proofs() {
     let world = World::new();
     let berlin = site(&world, "berlin", 0, &["--trust=proven"]);
     let giga = site(&world, "giga", 0, &["--trust=proven", "--lend=all=64", "--country=NL"]);
-    // What it has was declared, and nobody has proven it.
+    // Its GPUs are declared, and have no proofs.
     let paris = site(&world, "paris", 1, &["--trust=declared", "--lend=all=64", "--country=FR"]);
     let _agent = emulated_agent(&giga, "g1", None);
     for host in [&giga, &paris] {
@@ -44,29 +44,29 @@ fn a_job_leaves_for_gpus_whose_proofs_its_home_has_verified_and_for_no_others() 
         assert_eq!(berlin.job(id)["host"], "giga");
     }
 
-    // Grants say of how many GPUs the home has verified proofs.
+    // Grants report for how many GPUs the home has verified proofs.
     let sum =
         |grants: &[Value], of: &str| grants.iter().filter_map(|it| it[of].as_u64()).sum::<u64>();
-    let told = || {
+    let giga_grants = || {
         let grants = berlin.list(&["grant", "ls"]);
         grants.into_iter().filter(|it| it["host"] == "giga").collect::<Vec<_>>()
     };
     let grants = await_some("both GPUs are verified", PATIENCE, || {
-        Some(told()).filter(|it| sum(it, "gpus_verified") == 2)
+        Some(giga_grants()).filter(|it| sum(it, "gpus_verified") == 2)
     });
     assert_eq!(sum(&grants, "gpus"), 2, "{grants:?}");
-    let table = berlin.run(&["grant", "ls"]).done();
+    let table = berlin.run(&["grant", "ls"]).success();
     let gpus = &grants[0]["gpus"];
     assert!(table.contains("VERIFIED") && table.contains(&format!(" {gpus}/{gpus} ")), "{table}");
 
-    // Now only the other host has room.
+    // Now only the other host has free GPUs.
     let works = [Work::new("waits", 1, 1), Work { health, ..Work::new("demands-too", 1, 1) }];
     let waiting = works.map(|work| berlin.submit(work));
     let expected = "0 of 2 GPUs there have a proof to show, the job asks 1";
     for id in &waiting {
         await_some("what binds is told", PATIENCE, || {
-            let said = berlin.run(&["job", "why", id]);
-            [said.out, said.err].concat().contains(expected).then_some(())
+            let result = berlin.run(&["job", "why", id]);
+            [result.out, result.err].concat().contains(expected).then_some(())
         });
     }
     thread::sleep(LONG_ENOUGH);
@@ -75,10 +75,10 @@ fn a_job_leaves_for_gpus_whose_proofs_its_home_has_verified_and_for_no_others() 
         assert_eq!((&job["state"], &job["epoch"]), (&"queued".into(), &0.into()), "{job}");
         assert!(world.witness().attempt(id, 1).is_none());
     }
-    berlin.run(&["job", "cancel", &plain]).done();
+    berlin.run(&["job", "cancel", &plain]).success();
     for id in &waiting {
         let job = berlin.await_state(id, "finished", PATIENCE);
         assert_eq!(job["attempts"][0]["host"], "giga", "{job}");
     }
-    world.witness().has_no_two_copies();
+    world.witness().assert_no_overlap();
 }

@@ -1,4 +1,4 @@
-//! Jobs that say when they run, and what is read off that.
+//! Jobs that record when they run, and the analysis of those records.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,14 +9,14 @@ use std::path::Path;
 pub(crate) struct Work {
     pub(crate) name: &'static str,
     pub(crate) gpus: u32,
-    /// How often it beats before it ends.
+    /// The number of heartbeats before it ends.
     pub(crate) beats: u32,
     pub(crate) on_partition: &'static str,
     pub(crate) spill: bool,
     pub(crate) priority: u32,
-    /// What it demands of proofs, as in a job file.
+    /// Its requirements on proofs, as in a job file.
     pub(crate) health: Option<&'static str>,
-    /// Says at each beat that it has saved its work.
+    /// Signals a checkpoint at each heartbeat.
     pub(crate) saves: bool,
 }
 
@@ -75,7 +75,7 @@ spec:
     }
 }
 
-/// What one attempt said of itself; times in hundredths of a second since the machine started.
+/// The records of one attempt. Times are in hundredths of a second since the machine started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) first: u64,
@@ -86,7 +86,7 @@ pub(crate) struct Attempt {
     pub(crate) site: String,
 }
 
-/// What all tasks said: by job, by epoch.
+/// The records of all tasks, by job and epoch.
 pub(crate) struct Witness(BTreeMap<String, BTreeMap<u64, Attempt>>);
 
 impl Witness {
@@ -120,7 +120,7 @@ impl Witness {
 
     /// No attempt started twice, and none ran when a later one did.
     #[track_caller]
-    pub(crate) fn has_no_two_copies(&self) {
+    pub(crate) fn assert_no_overlap(&self) {
         for (job, attempts) in &self.0 {
             for (epoch, attempt) in attempts {
                 assert!(attempt.starts <= 1, "{job}, epoch {epoch} started twice: {attempts:?}");
