@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::cluster::{PATIENCE, Site, SitePlan, World};
-use crate::disk::Disk;
+use crate::harness::cluster::{PATIENCE, Site, SitePlan, World};
+use crate::harness::disk::Disk;
+use crate::harness::process::{await_that, send_all};
+use crate::harness::prometheus::Prometheus;
+use crate::harness::work::{FOR_EVER, Work};
 use crate::health::{BURN_IN_MAX, Emulated};
-use crate::process::{await_that, send_all};
-use crate::prometheus::Prometheus;
-use crate::work::{FOR_EVER, Work};
 
 #[test]
 fn faults_of_controllers_raise_their_alerts() {

@@ -5,8 +5,8 @@ use std::fs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{PATIENCE, Site, SitePlan, World};
-use crate::process::await_that;
+use crate::harness::cluster::{PATIENCE, Site, SitePlan, World};
+use crate::harness::process::await_that;
 
 /// A job of the graph.
 struct Step {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::cluster::{PATIENCE, SHORT_TERMS, Site, SitePlan, World};
-use crate::process::{Daemon, await_that};
+use crate::harness::cluster::{PATIENCE, SHORT_TERMS, Site, SitePlan, World};
+use crate::harness::process::{Daemon, await_that};
 
 fn ready(site: &Site<'_>) -> usize {
     site.list(&["node", "ls"]).iter().filter(|it| it["state"] == "ready").count()

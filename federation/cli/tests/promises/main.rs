@@ -15,31 +15,27 @@
 #![allow(clippy::disallowed_methods, reason = "a test against processes lives in real time")]
 
 mod alerts;
+mod bad_input;
 mod classes;
-mod cluster;
-mod controllers;
-mod cuts;
+mod controller_failures;
+mod controller_operations;
 mod dependencies;
-mod disk;
 mod enrolment;
 mod fleet;
+mod harness;
 mod health;
-mod input;
 mod launchers;
 mod listings;
 mod maintenance;
 mod monitoring;
 mod nodes;
-mod operate;
+mod partitions;
 mod peering;
 mod preemption;
-mod process;
-mod prometheus;
 mod reservation;
 mod scripts;
 mod settings_files;
 mod setup;
-mod shown;
+mod verified_proofs;
 mod waits;
-mod work;
 mod workflows;

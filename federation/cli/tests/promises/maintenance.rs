@@ -10,10 +10,10 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World, free_address};
+use crate::harness::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World, free_address};
+use crate::harness::process::{Daemon, await_some, await_that};
+use crate::harness::work::{FOR_EVER, Work};
 use crate::health::{BURN_IN_MAX, Emulated};
-use crate::process::{Daemon, await_some, await_that};
-use crate::work::{FOR_EVER, Work};
 
 /// A node whose reboots the test simulates.
 struct Machine<'w> {

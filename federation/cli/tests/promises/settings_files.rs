@@ -4,8 +4,8 @@ use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use crate::cluster::{CommandResult, FEDERATION, PATIENCE, SitePlan, World, free_address};
-use crate::process::{Daemon, await_that};
+use crate::harness::cluster::{CommandResult, FEDERATION, PATIENCE, SitePlan, World, free_address};
+use crate::harness::process::{Daemon, await_that};
 
 /// Terms of the libraries that read the files, and advice that is out of proportion to a typing error.
 const UNWANTED: [&str; 9] = [

@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use crate::cluster::{FEDERATION, PATIENCE, SitePlan, World, free_address};
-use crate::process::{Daemon, await_that};
+use crate::harness::cluster::{FEDERATION, PATIENCE, SitePlan, World, free_address};
+use crate::harness::process::{Daemon, await_that};
 
 /// The file that marks a directory as incomplete.
 const MARKER: &str = "unfinished-setup";

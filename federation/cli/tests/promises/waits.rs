@@ -11,8 +11,8 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::cluster::{CommandResult, FEDERATION, PATIENCE, Site, SitePlan, World};
-use crate::process::await_that;
+use crate::harness::cluster::{CommandResult, FEDERATION, PATIENCE, Site, SitePlan, World};
+use crate::harness::process::await_that;
 
 /// Exit codes of jobs, including some that the command also uses itself.
 const CODES: [i32; 10] = [7, 0, 124, 4, 3, 125, 1, 8, 42, 137];

@@ -7,8 +7,8 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{CommandResult, FEDERATION, PATIENCE, Site, SitePlan, World};
-use crate::process::await_that;
+use crate::harness::cluster::{CommandResult, FEDERATION, PATIENCE, Site, SitePlan, World};
+use crate::harness::process::await_that;
 
 const UNKNOWN_ID: &str = "job_00000000000000000000000000000001";
 

@@ -3,10 +3,10 @@
 use std::net::UdpSocket;
 use std::path::Path;
 
-use crate::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World, free_address};
-use crate::disk::Disk;
-use crate::process::{Daemon, await_that};
-use crate::work::{FOR_EVER, Work};
+use crate::harness::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World, free_address};
+use crate::harness::disk::Disk;
+use crate::harness::process::{Daemon, await_that};
+use crate::harness::work::{FOR_EVER, Work};
 
 fn jobs(site: &Site<'_>) -> usize {
     site.json(&["job", "ls", "--all"])["items"].as_array().unwrap().len()

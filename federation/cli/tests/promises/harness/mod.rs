@@ -1,0 +1,7 @@
+//! The harness of these tests: sites of real processes, the jobs that they run, and helpers.
+
+pub(crate) mod cluster;
+pub(crate) mod disk;
+pub(crate) mod process;
+pub(crate) mod prometheus;
+pub(crate) mod work;
