@@ -124,7 +124,7 @@ mod tests {
     use specs::unit::Millis;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn the_command_line_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_of_lending_names_a_class_a_limit_and_what_stays() {
+    fn a_lending_rule_has_a_class_a_limit_and_a_reserve() {
         let rule = parse_lend("b200=8:2").unwrap();
         assert_eq!((rule.gpus_max, rule.keep_free), (GpuCount(8), GpuCount(2)));
         assert_eq!(rule.class.unwrap().as_str(), "b200");

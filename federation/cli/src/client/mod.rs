@@ -60,7 +60,8 @@ pub(crate) struct Target {
 pub(crate) struct Stale {
     pub(crate) controller: ControllerId,
     pub(crate) revision: Revision,
-    /// Time since the controller's last contact with a leader. `None` if it had none since it started.
+    /// Time since the controller's last contact with a leader. `None` if it had none since it
+    /// started.
     pub(crate) heard: Option<Millis>,
 }
 

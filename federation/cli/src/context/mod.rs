@@ -160,10 +160,11 @@ pub(crate) fn store(path: &Path, name: &str, context: Context) -> Outcome<()> {
     })
 }
 
-/// Writes the context of a new controller's directory, and then commits the directory. On failure neither remains.
+/// Writes the context of a new controller's directory, and then commits the directory. On failure
+/// neither remains.
 ///
-/// Until the commit, the context refers to credentials inside the directory. A process that is killed in between
-/// leaves a context that the repeated command recognises by that.
+/// Until the commit, the context refers to credentials inside the directory. A process that is
+/// killed in between leaves a context that the repeated command recognises by that.
 pub(crate) fn commit_with<T>(
     app: &App,
     name: &str,

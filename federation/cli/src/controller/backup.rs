@@ -108,7 +108,8 @@ async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> 
     unless_interrupted(work, String::new).await
 }
 
-/// Creates a directory for backups, and returns the site's name: several sites may share the directory.
+/// Creates a directory for backups, and returns the site's name: several sites may share the
+/// directory.
 fn prepare_directory(app: &App, dir: &Path) -> Outcome<String> {
     let site = app.target()?.credentials.identity().site().map(ToString::to_string);
     fabric_daemon::private::create_dir(dir).map_err(|error| Failure::file("make", dir, &error))?;
@@ -128,15 +129,16 @@ async fn write_scheduled(app: &App, file: &Path) -> Outcome<u64> {
     written.map(|(_, bytes)| bytes)
 }
 
-/// True if a file is a backup of the site, by its name: `berlin-2026-12-20T143000.000Z.spillway-backup`.
+/// True if a file is a backup of the site, by its name:
+/// `berlin-2026-12-20T143000.000Z.spillway-backup`.
 fn is_backup_of(name: &str, site: &str) -> bool {
     let time =
         name.strip_suffix(SUFFIX).and_then(|name| name.strip_prefix(site)?.strip_prefix('-'));
     time.is_some_and(|time| time.len() == TIME_LENGTH && time.ends_with('Z'))
 }
 
-/// Removes all but the newest backups of the site. Files that are dated after `written` come from a wrong clock; they stay,
-/// and do not count.
+/// Removes all but the newest backups of the site. Files that are dated after `written` come from a
+/// wrong clock; they stay, and do not count.
 fn remove_old(written: &Path, site: &str, keep: u32) {
     let Some(dir) = written.parent() else { return };
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

@@ -64,7 +64,8 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
 fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
     let config = Config::load(path)?;
     match config.contexts.get(name) {
-        // An interrupted `init` left this context. If it did finish, the directory is refused later.
+        // An interrupted `init` left this context. If it did finish, the directory is refused
+        // later.
         Some(known) if known.credentials.parent() == Some(dir) => Ok(()),
         Some(known) if known.credentials.exists() => {
             let message = format!("there is a context {name} already, in {}", path.display());

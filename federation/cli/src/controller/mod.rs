@@ -120,8 +120,8 @@ async fn add(
 
 const REPEAT_HINT: &str = "repeat the same command: it continues where it stopped";
 
-/// Returns true if the directory holds an unfinished request for `address`. A request for another address is
-/// discarded, unless the site has accepted it.
+/// Returns true if the directory holds an unfinished request for `address`. A request for another
+/// address is discarded, unless the site has accepted it.
 async fn resume_pending(client: &mut Client, dir: &Path, address: &str) -> Outcome<bool> {
     let Some(pending) = federation_controller::pending_member(dir) else { return Ok(false) };
     if pending == address {

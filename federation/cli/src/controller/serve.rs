@@ -61,7 +61,7 @@ pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
 fn announce_ready(app: &App, up: &Ready) {
     let address = up.address;
     let metrics = up.metrics;
-    // Log filters select this line by its target.
+    // The target is part of the log format, so it does not follow the module path.
     tracing::info!(target: "federation::controller", site = %up.site, id = %up.id, %address, %metrics, "ready");
     let status = format!("controller {} of {} at {address}", up.id, up.site);
     systemd::ready(app.env(), &status);

@@ -178,7 +178,8 @@ impl Workspace {
         self.run_with_input(args, None).await
     }
 
-    /// Like [`Workspace::run`], with data on stdin. A token is a secret and must not be an argument.
+    /// Like [`Workspace::run`], with data on stdin. A token is a secret and must not be an
+    /// argument.
     pub(super) async fn run_with_input(
         &self,
         args: &[&str],

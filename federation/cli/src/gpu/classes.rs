@@ -35,7 +35,8 @@ impl SiteClasses {
         Ok(Self(classes))
     }
 
-    /// The site's name for the GPUs that a job would receive for `name`. Prints a note if it differs.
+    /// The site's name for the GPUs that a job would receive for `name`. Prints a note if it
+    /// differs.
     pub(crate) fn resolve(&self, name: &GpuClass) -> GpuClass {
         let resolved = self.find(name).unwrap_or_else(|| name.clone());
         if resolved != *name {
@@ -44,7 +45,8 @@ impl SiteClasses {
         resolved
     }
 
-    /// Like [`Self::resolve`], with a warning if no node has the class. `effect` is the consequence.
+    /// Like [`Self::resolve`], with a warning if no node has the class. `effect` is the
+    /// consequence.
     pub(crate) fn resolve_or_warn(&self, name: &GpuClass, effect: &str) -> GpuClass {
         if self.find(name).is_none() {
             let classes: Vec<&str> = self.0.iter().map(GpuClass::as_str).collect();
@@ -70,7 +72,8 @@ impl SiteClasses {
     }
 }
 
-/// Warns about lend rules of a new site that match no class that a driver reports. The site has no nodes yet.
+/// Warns about lend rules of a new site that match no class that a driver reports. The site has no
+/// nodes yet.
 pub(crate) fn warn_of_unknown(rules: &[LendRule]) {
     for name in rules.iter().filter_map(|rule| rule.class.as_ref()) {
         let hint = match usual_class(name.as_str()) {

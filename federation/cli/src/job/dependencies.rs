@@ -27,7 +27,8 @@ pub(crate) fn check_order(inputs: &[Input]) -> Outcome<()> {
     Ok(())
 }
 
-/// Submits one job after the other, so that each can name the earlier ones. Stops at the first error.
+/// Submits one job after the other, so that each can name the earlier ones. Stops at the first
+/// error.
 pub(crate) async fn submit_in_order(
     client: &mut Client,
     requests: &[JobSubmit],

@@ -324,7 +324,8 @@ mod tests {
 
     use super::*;
 
-    /// Checks the round trip. The printed file always has a priority, even if the original had none.
+    /// Checks the round trip. The printed file always has a priority, even if the original had
+    /// none.
     fn again(spec: &JobSpec) {
         let spec = &JobSpec { is_priority_default: false, ..spec.clone() };
         let tree = as_file(spec, EnvValues::Shown);

@@ -129,8 +129,8 @@ impl JobFlags {
         JobSpec::try_from(file)
     }
 
-    /// Adds the variables of `--export ALL`. Their values are literal, so the checks for mistakes in
-    /// job files do not apply to them.
+    /// Adds the variables of `--export ALL`. Their values are literal, so the checks for mistakes
+    /// in job files do not apply to them.
     pub(crate) fn export_to(&self, spec: &mut JobSpec) -> Outcome<()> {
         if !self.export.as_ref().is_some_and(|which| which.eq_ignore_ascii_case("ALL")) {
             return Ok(());
@@ -287,7 +287,8 @@ fn absolute(path: &path::Path, field: &str) -> Result<String, JobFileError> {
     text.map_err(|_| JobFileError::new(Path::of(field), "the path is not valid UTF-8"))
 }
 
-/// A relative path is below the job's working directory if it has one, and below the current directory otherwise.
+/// A relative path is below the job's working directory if it has one, and below the current
+/// directory otherwise.
 fn output_pattern(pattern: &str, workdir: &str, field: &str) -> Result<String, JobFileError> {
     if pattern.is_empty() || pattern.starts_with(['/', '~']) || !workdir.is_empty() {
         return Ok(pattern.to_owned());

@@ -28,8 +28,9 @@ pub(crate) struct Input {
     pub(crate) spec: JobSpec,
 }
 
-/// Inserts `--` before the script of a command line, so that clap leaves the script's arguments alone.
-/// Flags after a job file remain flags. A pipe can be read only once, so it is not examined here.
+/// Inserts `--` before the script of a command line, so that clap leaves the script's arguments
+/// alone. Flags after a job file remain flags. A pipe can be read only once, so it is not examined
+/// here.
 pub(crate) fn protect_script_arguments(mut line: Vec<OsString>) -> Vec<OsString> {
     let Some(first) = first_operand(&line) else { return line };
     let path = Path::new(&line[first]);

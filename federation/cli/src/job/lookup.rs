@@ -41,8 +41,8 @@ pub(super) async fn read(client: &mut Client, texts: &[String]) -> Outcome<Vec<J
     Ok(matches)
 }
 
-/// True if the controller does not know the method. An older leader reports a forwarded request with
-/// an unknown method as invalid.
+/// True if the controller does not know the method. An older leader reports a forwarded request
+/// with an unknown method as invalid.
 pub(super) fn is_unsupported(failure: &Failure) -> bool {
     matches!(failure.code(), Some(FaultCode::Unimplemented | FaultCode::InvalidArgument))
 }

@@ -30,7 +30,8 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// The value of a long option; empty if it is the last word. `-` and `_` in its name are the same.
+    /// The value of a long option; empty if it is the last word. `-` and `_` in its name are the
+    /// same.
     pub(super) fn option(&self, name: &str) -> Option<&str> {
         let mut words = self.arguments.iter();
         while let Some(word) = words.next() {

@@ -77,7 +77,8 @@ fn element(array: &JobSpec, job: &JobView) -> Outcome<Input> {
         element_pattern(&array.output_files.stdout, array.name(), job.array_index);
     spec.output_files.0.stderr =
         element_pattern(&array.output_files.stderr, array.name(), job.array_index);
-    // Under the array's name, this job would stand for the whole array in `--after` and `job state`.
+    // Under the array's name, this job would stand for the whole array in `--after` and `job
+    // state`.
     if array.name() == job.spec.name() {
         spec.set_name(&element_name(array.name(), job.array_index)?);
     }
@@ -90,7 +91,8 @@ fn element_name(array: &str, index: u32) -> Outcome<JobName> {
     JobName::new(&format!("{kept}{suffix}")).map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// The element's own output file. A file that all elements share gets the index as a suffix, since a single job would replace it.
+/// The element's own output file. A file that all elements share gets the index as a suffix, since
+/// a single job would replace it.
 fn element_pattern(pattern: &str, array: &str, index: u32) -> String {
     let is_shared = !placeholders(pattern).any(|c| matches!(c, 'a' | 'j'));
     let parts =

@@ -1,8 +1,8 @@
 //! A script that is submitted without a job file.
 //!
-//! The script travels as an argument of a short shell command, which writes it to a file on the node
-//! and executes its interpreter. Agents therefore need no support for scripts, and the script has a
-//! real `$0` or `__file__`.
+//! The script travels as an argument of a short shell command, which writes it to a file on the
+//! node and executes its interpreter. Agents therefore need no support for scripts, and the script
+//! has a real `$0` or `__file__`.
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ pub(crate) fn is_script(text: &str, file_name: &str) -> bool {
 
 impl Script {
     /// # Errors
-    /// The script has directives of a batch system, which would be ignored silently, or is too long.
+    /// The script is too long, or has batch system directives, which would be ignored silently.
     pub(crate) fn new(path: &Path, text: &str, arguments: Vec<String>) -> Outcome<Self> {
         let name = crate::input_file::name(path);
         for (number, line) in (1..).zip(text.lines()) {
@@ -90,7 +90,8 @@ impl Script {
         command
     }
 
-    /// A command that passes the script to its interpreter as text, for the analysis of its programs.
+    /// A command that passes the script to its interpreter as text, for the analysis of its
+    /// programs.
     pub(crate) fn inline_command(&self) -> Vec<String> {
         let mut command: Vec<String> =
             interpreter(&self.text).into_iter().map(str::to_owned).collect();
@@ -111,8 +112,8 @@ impl Script {
     }
 }
 
-/// Starts a script through Bash if the job has variables that `/bin/sh` may drop, such as the exported
-/// function `BASH_FUNC_module%%`.
+/// Starts a script through Bash if the job has variables that `/bin/sh` may drop, such as the
+/// exported function `BASH_FUNC_module%%`.
 pub(crate) fn preserve_environment(spec: &mut JobSpec) {
     let needs_bash = spec.env.keys().any(|name| !is_shell_identifier(name));
     if needs_bash && Script::from_command(&spec.command).is_some() {

@@ -145,7 +145,8 @@ impl ShownJobs {
     }
 }
 
-/// One list for several texts. Of an array, only the first element has the spec, which can be large.
+/// One list for several texts. Of an array, only the first element has the spec, which can be
+/// large.
 fn print_list(output: Output, shown: &[ShownJobs]) -> Outcome<()> {
     let mut items = Vec::new();
     for jobs in shown {

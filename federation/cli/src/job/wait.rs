@@ -84,8 +84,8 @@ fn note_foreign_exit_code(why: &str) {
     note(&format!("{why}; exit code {EXIT_NOT_THE_JOB} is not the job's own"));
 }
 
-/// Retries until a response or a final fault, for up to [`SILENCE_MAX`]. A job survives an outage of
-/// its controllers, and so should a wait for it. Prints a note if the outage lasts.
+/// Retries until a response or a final fault, for up to [`SILENCE_MAX`]. A job survives an outage
+/// of its controllers, and so should a wait for it. Prints a note if the outage lasts.
 pub(crate) async fn with_retries<T>(
     client: &mut Client,
     mut send: impl AsyncFnMut(&mut Client) -> Outcome<T>,
@@ -159,8 +159,8 @@ pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
     }
 }
 
-/// The exit code for a job that has ended. Prints on stderr why the job failed, and whether the code
-/// is not the job's own.
+/// The exit code for a job that has ended. Prints on stderr why the job failed, and whether the
+/// code is not the job's own.
 pub(crate) fn exit_code_of(job: &JobView) -> u8 {
     let name = view::name(job);
     let because = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };

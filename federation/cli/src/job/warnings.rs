@@ -11,7 +11,8 @@ use super::script::Script;
 use crate::input_file;
 use crate::output::note;
 
-/// Programs and Python modules that use several GPUs from one task without being a [`LauncherKind`].
+/// Programs and Python modules that use several GPUs from one task without being a
+/// [`LauncherKind`].
 const MULTI_GPU_PROGRAMS: &[&str] = &[
     "axolotl",
     "colossalai",
@@ -47,7 +48,8 @@ pub(crate) fn print(file: &Path, spec: &JobSpec) {
     }
 }
 
-/// Prints the warnings about how a job file is written. The source line is left out, because it may hold a secret.
+/// Prints the warnings about how a job file is written. The source line is left out, because it may
+/// hold a secret.
 pub(super) fn print_of_text(text: &str, name: &str) {
     for warning in jobfile::warnings(text, Format::of(name), name) {
         let line = warning.place().map_or(1, |place| place.line);
@@ -314,7 +316,8 @@ fn tests_variable(program: &Program, variable: &str) -> bool {
     }
 }
 
-/// True if the program may start a process for each GPU. A trainer that is given the node's rank does that itself.
+/// True if the program may start a process for each GPU. A trainer that is given the node's rank
+/// does that itself.
 fn may_launch(program: &Program) -> bool {
     launcher_kind(program).is_some()
         || program.is_script()

@@ -1,4 +1,5 @@
-//! Jobs that start after other jobs, with names, output files and reservations as workflows use them.
+//! Jobs that start after other jobs, with names, output files and reservations as workflows use
+//! them.
 
 use std::fs;
 

@@ -7,7 +7,8 @@ use std::path::Path;
 use crate::harness::cluster::{CommandResult, FEDERATION, PATIENCE, SitePlan, World, free_address};
 use crate::harness::process::{Daemon, await_that};
 
-/// Terms of the libraries that read the files, and advice that is out of proportion to a typing error.
+/// Terms of the libraries that read the files, and advice that is out of proportion to a typing
+/// error.
 const UNWANTED: [&str; 9] = [
     "unknown field",
     "u64",

@@ -1,4 +1,5 @@
-//! A controller's directory is set up completely or not at all, and a dead controller's address can be reused.
+//! A controller's directory is set up completely or not at all, and a dead controller's address can
+//! be reused.
 
 use std::fs::{self, File};
 use std::path::Path;

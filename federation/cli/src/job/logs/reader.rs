@@ -17,8 +17,8 @@ use crate::output::{self, note};
 /// A longer line is split into several prefixed lines.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// The initial read-ahead in chunks, unless the stream is long-polled. It costs a few extra requests
-/// for short output, and saves a round trip per chunk for long output from a distant site.
+/// The initial read-ahead in chunks, unless the stream is long-polled. It costs a few extra
+/// requests for short output, and saves a round trip per chunk for long output from a distant site.
 const AHEAD_FIRST: usize = 4;
 /// The maximum read-ahead, below a controller's limit of concurrent requests per user. It sustains
 /// 500 Mbit/s at a round trip of 200 ms.

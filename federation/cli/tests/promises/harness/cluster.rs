@@ -26,8 +26,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 static WORLDS: Mutex<usize> = Mutex::new(0);
 static WORLD_ENDED: Condvar = Condvar::new();
 
-/// Only for tests that wait for a lease to expire: on a busy machine, a short lease may also expire by accident. It covers three
-/// reports that time out. `PATIENCE` is longer than all these terms together, and shorter than the default lease.
+/// Only for tests that wait for a lease to expire: on a busy machine, a short lease may also expire
+/// by accident. It covers three reports that time out. `PATIENCE` is longer than all these terms
+/// together, and shorter than the default lease.
 pub(crate) const SHORT_TERMS: &[&str] =
     &["--node-lease=8s", "--loan-term=16s", "--suspect-node-after=3s", "--suspect-peer-after=3s"];
 
@@ -378,7 +379,8 @@ impl Site<'_> {
         self.controllers.iter_mut().for_each(|it| it.daemon.kill());
     }
 
-    /// Returns when all have read their logs, which may take longer than a command's default timeout.
+    /// Returns when all have read their logs, which may take longer than a command's default
+    /// timeout.
     pub(crate) fn start_controllers(&mut self) {
         let before: Vec<usize> = self.controllers.iter().map(Controller::starts).collect();
         self.controllers.iter_mut().for_each(|it| it.daemon.start());
