@@ -12,8 +12,8 @@
     reason = "these are symbols of the shared library, whatever module they are in"
 )]
 
-mod copy;
 mod launch;
+mod memory;
 mod query;
 
 use std::cell::Cell;

@@ -42,18 +42,18 @@
 //! Deliberately absent: caches, memory ordering, races (blocks and warps run in order), streams that
 //! overlap, wgmma and tcgen05.
 
-#[cfg(test)]
-mod baselines;
 pub mod control;
 mod cuda;
 mod device;
 pub mod fault;
+#[cfg(test)]
+mod kernel_tests;
 mod machine;
 mod nvml;
+#[cfg(test)]
+mod other_tools_tests;
 pub mod plant;
 mod ptx;
-#[cfg(test)]
-mod shipped;
 
 use std::io;
 use std::os::unix::fs::symlink;

@@ -29,8 +29,8 @@ const GPU_IS_LOST: c_uint = 15;
 const VERSION_MISMATCH: c_uint = 18;
 const UNKNOWN: c_uint = 999;
 
-mod more;
-mod profile;
+mod profiling;
+mod telemetry;
 
 static CONTROL: Mutex<Option<Control>> = Mutex::new(None);
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use super::Stop;
 use crate::fault::{Fault, Trigger};
 
-mod weak;
+mod weak_cells;
 
-use weak::Weak;
+use weak_cells::Weak;
 
 /// What a kernel reads and writes.
 pub(crate) struct Memory {

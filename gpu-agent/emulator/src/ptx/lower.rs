@@ -8,7 +8,7 @@ use super::op::{
     AtomKind, Bin32, Bin64, Class, Compare, Float, Fragments, Half, Instruction, Logic, MmaKind,
     Op, Reg, ShuffleSource, Space, Un32, Un64, Width,
 };
-use super::text::{Entry, Operand, Statement, bytes_of};
+use super::parser::{Entry, Operand, Statement, bytes_of};
 
 /// What a thread can read of its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,14 +2,14 @@
 
 mod lower;
 mod op;
-mod text;
+mod parser;
 
 pub(crate) use lower::{Kernel, Special, lower};
 pub(crate) use op::{
     AtomKind, Bin32, Bin64, Class, Compare, Float, Fragments, Half, Instruction, Logic, MmaKind,
     Op, ShuffleSource, Space, Un32, Un64, Width,
 };
-pub(crate) use text::parse;
+pub(crate) use parser::parse;
 
 use thiserror::Error;
 
@@ -48,6 +48,6 @@ impl Module {
     pub(crate) fn load(text: &str) -> Result<Self, PtxError> {
         let entries = parse(text)?;
         let kernels: Result<Vec<Kernel>, PtxError> = entries.iter().map(lower).collect();
-        Ok(Self { target: text::target(text), kernels: kernels? })
+        Ok(Self { target: parser::target(text), kernels: kernels? })
     }
 }

@@ -9,7 +9,7 @@
 use crate::control::Gpu;
 use crate::device::Device;
 use crate::fault::{Fault, UnitKind};
-use crate::shipped;
+use crate::kernel_tests;
 
 const MIB: u64 = 1 << 20;
 
@@ -62,7 +62,7 @@ fn an_address_line_that_repeats_the_memory_is_found_by_the_shipped_kernels_alone
         let fault = Fault::Alias { address: MIB, to: MIB + away * MIB, bytes: MIB / 8 };
         assert_eq!(dcgm_memory(&mut device(vec![fault.clone()])), 0);
         assert_eq!(dcgm_memtest(&mut device(vec![fault.clone()])), 0);
-        let found = shipped::pass(&mut device(vec![fault]), "address", 9, 0);
+        let found = kernel_tests::pass(&mut device(vec![fault]), "address", 9, 0);
         assert!(!found.is_empty());
     }
 }
@@ -74,7 +74,7 @@ fn a_low_bit_and_no_number_at_all_are_found_by_the_shipped_kernels_alone() {
         let wrong = f32::from_bits(right.to_bits() ^ 1 << bit);
         assert!(!gpu_burn_counts(right, wrong), "bit {bit}");
         let fault = Fault::FlakySm { sm: 1, unit: UnitKind::Tensor, bit, every: 20, seed: 3 };
-        assert_eq!(shipped::wrong_sms(fault, "tensor_bf16"), [1], "bit {bit}");
+        assert_eq!(kernel_tests::wrong_sms(fault, "tensor_bf16"), [1], "bit {bit}");
     }
     assert!(gpu_burn_counts(1.5, 2.5));
     assert!(!gpu_burn_counts(1.5, f32::NAN), "what is no number is never counted");
