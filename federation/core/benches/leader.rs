@@ -1,5 +1,5 @@
-//! The cost of a leader's look, of which there are up to 50 a second: with nothing new, after one
-//! job has ended on a full site with a long queue, and when it watches over its nodes as well; and
+//! The cost of one poll of a leader, of which there are up to 50 a second: with no change, after
+//! one job has ended on a full site with a long queue, and with the periodic check of nodes. Also
 //! the cost of a report to a peer.
 //!
 //! `cargo bench -p federation-core --bench leader`
@@ -7,7 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time;
@@ -19,7 +18,7 @@ use federation_core::{
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{GpuIndex, Incarnation, JobId, NodeId, TokenId};
-use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
+use specs::job::JobSpec;
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Inventory, Outcome};
@@ -35,10 +34,9 @@ fn node_id(n: u64) -> NodeId {
     format!("dgx-{n:05}").parse().unwrap()
 }
 
-/// Gangs of a few shapes, and each with a text of its own.
+/// Gangs of a few shapes, each with a distinct name and command.
 fn spec(n: u64) -> JobSpec {
     JobSpec {
-        class: JobClass::Training,
         nodes: [1, 1, 2, 4][usize::try_from(n % 4).unwrap()],
         tasks_per_node: 8,
         gpus_per_node: GpuCount(GPUS.into()),
@@ -48,11 +46,6 @@ fn spec(n: u64) -> JobSpec {
         workdir: "/data/train".into(),
         grace: Millis(10_000),
         retries: 10,
-        on_partition: OnPartition::Restart,
-        placement: PlacementSpec { sites: vec![], residency: vec![], spill: true },
-        time_limit: Millis(0),
-        labels: BTreeMap::new(),
-        needs: OrDefault::default(),
         ..JobSpec::named(&format!("train-{n}").parse().unwrap())
     }
 }
@@ -65,12 +58,12 @@ struct Site {
 }
 
 impl Site {
-    /// All GPUs are taken, and so many jobs wait.
+    /// A site whose GPUs are all allocated, with `waiting` queued jobs.
     fn full(nodes: u64, waiting: u64) -> Self {
         let spec = SiteSpec {
             site: "giga".parse().unwrap(),
             country: "DE".parse().unwrap(),
-            // The agents of a benchmark are not heard.
+            // The nodes of this benchmark never report.
             terms: Terms { suspect_node_after: Millis(86_400_000), ..Terms::default() },
             lend: vec![],
             trust: None,
@@ -145,7 +138,7 @@ impl Site {
         }));
     }
 
-    /// The oldest lease ends.
+    /// Ends the oldest lease.
     fn end_one(&mut self) {
         let lease = self.state.leases.values().next().unwrap().clone();
         for part in lease.parts {
@@ -167,7 +160,7 @@ impl Site {
         }
     }
 
-    /// A question to a peer after one job has ended; the time that it takes, in microseconds.
+    /// Ends one job and builds a report to a peer. Returns the report's cost in microseconds.
     fn report(&mut self) -> f64 {
         self.end_one();
         let home = "berlin".parse().unwrap();
@@ -176,7 +169,7 @@ impl Site {
         start.elapsed().as_secs_f64() * 1e6
     }
 
-    /// One look around, and what follows from it; the time of the look, in microseconds.
+    /// Polls once and applies the commands. Returns the poll's cost in microseconds.
     fn cycle(&mut self) -> f64 {
         let start = time::Instant::now();
         let (commands, alarms) = self.leader.poll_commands(self.now, AT, &self.state);
@@ -187,7 +180,7 @@ impl Site {
     }
 }
 
-/// Other work on the machine disturbs a few looks.
+/// The median ignores the few polls that other work on the machine disturbs.
 fn median(mut times: Vec<f64>) -> f64 {
     times.sort_by(f64::total_cmp);
     times[times.len() / 2]

@@ -1,21 +1,20 @@
-//! GPUs of one make beside each other: whose numbers are worse than those of the others, and whose
-//! digests are not theirs.
+//! Compares the GPUs of each comparison group, to find those with worse metrics or other digests.
 //!
 //! ```text
-//!   results of burn-ins ─▶ import ─▶ runs of each GPU ─▶ numbers of a make, in order ─▶ spread
-//!                                        │ │    └───────▶ digests of a make, counted ──────┤
-//!                                        │ └────────── judge ◀─────────────────────────────┘
-//!                                        └──────────────▶ └─▶ found
+//!   burn-in results ─▶ import ─▶ runs of each GPU ─▶ sorted values of a group ─▶ spread
+//!                                   │ │    └───────▶ digest counts of a group ─────┤
+//!                                   │ └────────── evaluate ◀───────────────────────┘
+//!                                   └──────────────▶ └─▶ findings
 //! ```
 //!
-//! The last [`RUNS`] burn-ins of a GPU are known; its latest value of a number stands for it among the
-//! others. The findings follow from the runs alone, in whatever order they came: a GPU that was judged
-//! before others came is judged again ([`Comparison::advance`]), a few nodes at a time.
+//! The last [`RUNS`] burn-ins of each GPU are stored, and its latest value of a metric represents it
+//! in its group. The findings depend only on the runs, not on their order of arrival: when new runs
+//! arrive, all GPUs are evaluated again ([`Comparison::advance`]), a few nodes at a time.
 //!
 //! # Invariants
-//! * The numbers of a make are the latest of each GPU whose latest run was of it
+//! * A group holds the latest value of each GPU whose run with that value was in the group
 //!   ([`Comparison::violations`]).
-//! * The memory for one GPU is bounded, whatever its agent says.
+//! * The memory for one GPU is bounded, whatever its agent reports.
 
 mod cordon;
 mod digests;
@@ -37,13 +36,13 @@ use specs::measure::{
 };
 
 use digests::{DigestReport, Digests};
-use grading::{Grade, RUNS, Spread, lag};
+use grading::{Grade, RUNS, Spread, lag, saturate};
 use sorted_numbers::SortedNumbers;
 
-/// Most names of numbers that are compared at a site; what comes after is not.
+/// Most metrics that are compared at a site. Further ones are ignored.
 const NAMES_MAX: usize = 512;
 
-/// A name, by its place among all.
+/// The index of a metric name.
 type NameIndex = u16;
 
 /// The measurements of a passed burn-in.
@@ -52,24 +51,23 @@ struct BurnInRun {
     number: Revision,
     make: Arc<ComparisonGroup>,
     is_capped: bool,
-    // Invariant: in the order of names, none twice.
+    // Invariant: sorted by name, without duplicates.
     numbers: Vec<(NameIndex, u64)>,
-    /// Its digests, as far as no later run gives them anew.
-    said: Option<DigestReport>,
+    /// Its digests, except those that a later run has replaced.
+    digests: Option<DigestReport>,
 }
 
 #[derive(Debug, Clone)]
 struct GpuRuns {
     uuid: String,
-    /// The last is the latest; at most [`RUNS`].
+    /// At most [`RUNS`], the latest last.
     runs: Vec<BurnInRun>,
 }
 
-/// The numbers of all GPUs of a make that have a name, and what they are like if that was asked for
-/// since they changed.
+/// The values of one metric in one group, with their spread, which is cached until they change.
 #[derive(Debug, Clone, Default)]
 struct GroupNumbers {
-    ranked: SortedNumbers,
+    sorted: SortedNumbers,
     spread: Option<Spread>,
 }
 
@@ -84,19 +82,19 @@ struct Meaning {
 pub(crate) struct GpuResults<'a> {
     pub index: GpuIndex,
     pub uuid: &'a str,
-    /// The last is the latest.
+    /// The latest last.
     pub results: Vec<&'a BurnInResult>,
 }
 
 /// The findings against a GPU, compared with others of its group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GpuFindings {
-    /// The gravest first, as of numbers.
+    /// Both lists have the most severe entry first.
     differs: Vec<DigestMismatch>,
     behind: Vec<SlowMetric>,
 }
 
-/// The fault of a GPU. Wrong is graver than slow.
+/// The fault of a GPU. A wrong digest is more severe than a slow metric.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum GpuFault<'a> {
     Differs(&'a DigestMismatch),
@@ -107,32 +105,34 @@ pub(crate) enum GpuFault<'a> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Comparison {
     names: BTreeMap<String, NameIndex>,
-    /// By their places.
+    /// By index.
     meanings: Vec<(String, Meaning)>,
-    makes: BTreeMap<Arc<ComparisonGroup>, BTreeMap<NameIndex, GroupNumbers>>,
+    groups: BTreeMap<Arc<ComparisonGroup>, BTreeMap<NameIndex, GroupNumbers>>,
     nodes: BTreeMap<NodeId, BTreeMap<GpuIndex, GpuRuns>>,
     digests: Digests,
-    found: BTreeMap<NodeId, BTreeMap<GpuIndex, GpuFindings>>,
-    /// The node that was judged last, and how many are to be judged until all are again.
-    judged: Option<NodeId>,
+    findings: BTreeMap<NodeId, BTreeMap<GpuIndex, GpuFindings>>,
+    /// The node that was evaluated again last.
+    cursor: Option<NodeId>,
+    /// How many nodes must be evaluated again until all findings are current.
     stale: usize,
-    /// Nodes of which something came since; they are judged first.
+    /// Nodes with new results. They are evaluated first.
     fresh: BTreeSet<NodeId>,
 }
 
 impl GpuRuns {
-    /// The latest word on each number.
+    /// The latest value of each metric.
     fn latest(&self) -> impl Iterator<Item = (NameIndex, u64, &Arc<ComparisonGroup>)> {
         self.runs.iter().enumerate().flat_map(|(nth, run)| {
             let later = self.runs.get(nth + 1..).unwrap_or_default();
-            let is_latest = move |name| later.iter().all(|run| run.number_of(name).is_none());
-            let numbers = run.numbers.iter().filter(move |it| is_latest(it.0));
+            let numbers = run.numbers.iter();
+            let numbers =
+                numbers.filter(|(name, _)| later.iter().all(|it| it.number_of(*name).is_none()));
             numbers.map(|(name, value)| (*name, *value, &run.make))
         })
     }
 
-    fn said(&self) -> impl Iterator<Item = &DigestReport> {
-        self.runs.iter().filter_map(|run| run.said.as_ref())
+    fn digests(&self) -> impl Iterator<Item = &DigestReport> {
+        self.runs.iter().filter_map(|run| run.digests.as_ref())
     }
 }
 
@@ -141,17 +141,12 @@ impl GpuFindings {
         self.differs.is_empty() && self.behind.is_empty()
     }
 
-    /// The gravest fault, if there is one.
+    /// The most severe fault, if there is one.
     pub(crate) fn fault(&self) -> Option<GpuFault<'_>> {
-        let differs = self
-            .differs
-            .first()
-            .filter(|it| it.lag == OutlierSeverity::Fault)
-            .map(GpuFault::Differs);
-        let behind = || {
-            self.behind.first().filter(|it| it.lag == OutlierSeverity::Fault).map(GpuFault::Behind)
-        };
-        differs.or_else(behind)
+        if let Some(mismatch) = self.differs.first().filter(|it| it.lag == OutlierSeverity::Fault) {
+            return Some(GpuFault::Differs(mismatch));
+        }
+        self.behind.first().filter(|it| it.lag == OutlierSeverity::Fault).map(GpuFault::Behind)
     }
 
     /// The severity of the worst metric.
@@ -169,7 +164,7 @@ impl GpuFault<'_> {
     const DIFFERS: &'static str = "differs from its fleet: ";
     const BEHIND: &'static str = "behind its fleet: ";
 
-    /// True if a GPU was taken out of service for such a fault.
+    /// True if the reason of a cordon is such a fault.
     pub(crate) fn is_reason(why: &str) -> bool {
         why.starts_with(Self::DIFFERS) || why.starts_with(Self::BEHIND)
     }
@@ -192,77 +187,77 @@ impl BurnInRun {
 }
 
 impl Comparison {
-    /// Takes in an agent's results for all of its GPUs. GPUs that it does not name are forgotten.
-    pub(crate) fn import(&mut self, node: &NodeId, told: &[GpuResults<'_>]) {
+    /// Imports an agent's results for all of its GPUs. GPUs that it does not list are forgotten.
+    pub(crate) fn import(&mut self, node: &NodeId, reported: &[GpuResults<'_>]) {
         let mut gpus = self.nodes.remove(node).unwrap_or_default();
-        let is_named = |index: &GpuIndex, known: &GpuRuns| {
-            told.iter().any(|it| it.index == *index && it.uuid == known.uuid)
-        };
-        let gone: Vec<GpuIndex> =
-            gpus.iter().filter(|(index, it)| !is_named(index, it)).map(|it| *it.0).collect();
-        for known in gone.iter().filter_map(|index| gpus.remove(index)) {
-            self.leave(&known);
-        }
-        for it in told {
-            let before = gpus.remove(&it.index);
+        gpus.retain(|index, known| {
+            let is_listed =
+                reported.iter().any(|gpu| gpu.index == *index && gpu.uuid == known.uuid);
+            if !is_listed {
+                self.remove_from_groups(known);
+            }
+            is_listed
+        });
+        for gpu in reported {
+            let before = gpus.remove(&gpu.index);
             let before =
-                before.unwrap_or_else(|| GpuRuns { uuid: it.uuid.into(), runs: Vec::new() });
+                before.unwrap_or_else(|| GpuRuns { uuid: gpu.uuid.into(), runs: Vec::new() });
             let mut after = before.clone();
-            for result in &it.results {
+            for result in &gpu.results {
                 self.add(&mut after.runs, result);
             }
             if after.runs != before.runs {
-                self.leave(&before);
-                self.enter(&after);
+                self.remove_from_groups(&before);
+                self.add_to_groups(&after);
             }
             if !after.runs.is_empty() {
-                gpus.insert(it.index, after);
+                gpus.insert(gpu.index, after);
             }
         }
         if gpus.is_empty() {
-            self.found.remove(node);
+            self.findings.remove(node);
         } else {
             self.nodes.insert(node.clone(), gpus);
             self.fresh.insert(node.clone());
         }
     }
 
-    /// True if something of it is not known yet.
+    /// True if the result can be compared and has not been imported.
     pub(crate) fn lacks(&self, node: &NodeId, index: GpuIndex, result: &BurnInResult) -> bool {
         let known = self.nodes.get(node).and_then(|gpus| gpus.get(&index));
         let mut runs = known.into_iter().flat_map(|known| &known.runs);
-        is_of_use(result) && runs.all(|run| run.number != result.number)
+        is_comparable(result) && runs.all(|run| run.number != result.number)
     }
 
-    /// Adds a result to what is known, in its place, if it is none of the earliest.
+    /// Inserts a result in order, unless it is known or older than all [`RUNS`] stored ones.
     fn add(&mut self, runs: &mut Vec<BurnInRun>, result: &BurnInResult) {
         let at = runs.partition_point(|run| run.number < result.number);
         let is_known = runs.get(at).is_some_and(|run| run.number == result.number);
         let is_early = at == 0 && runs.len() >= RUNS;
-        let make = result.make.as_ref().filter(|_| !is_known && !is_early && is_of_use(result));
+        let make = result.make.as_ref().filter(|_| !is_known && !is_early && is_comparable(result));
         let Some(make) = make else { return };
         let numbers = result.numbers.iter().take(NUMBERS_MAX);
         let named = numbers.filter(|(_, value)| **value > 0);
-        let numbers = named.filter_map(|(name, value)| Some((self.name(name)?, *value)));
+        let numbers = named.filter_map(|(name, value)| Some((self.index_of(name)?, *value)));
         let mut numbers: Vec<(NameIndex, u64)> = numbers.collect();
         numbers.sort_unstable();
-        let known = self.makes.get_key_value(make).map(|(make, _)| make.clone());
+        let known = self.groups.get_key_value(make).map(|(make, _)| make.clone());
         let make = known.unwrap_or_else(|| Arc::new(make.clone()));
         let number = result.number;
         let is_capped = result.capped;
-        let said = self.digests.read(result);
-        runs.insert(at, BurnInRun { number, make, is_capped, numbers, said });
+        let digests = self.digests.read(result);
+        runs.insert(at, BurnInRun { number, make, is_capped, numbers, digests });
         runs.drain(..runs.len().saturating_sub(RUNS));
-        digests::keep_latest(runs.iter_mut().map(|run| &mut run.said));
+        digests::keep_latest(runs.iter_mut().map(|run| &mut run.digests));
     }
 
-    /// The place of a name; none if it means nothing, or there are too many.
-    fn name(&mut self, name: &str) -> Option<NameIndex> {
+    /// The index of a metric. None if its meaning is unknown, or there are too many.
+    fn index_of(&mut self, name: &str) -> Option<NameIndex> {
         if let Some(known) = self.names.get(name) {
             return Some(*known);
         }
         let is_more_better = is_more_better(name).filter(|_| name.len() <= NAME_BYTES_MAX)?;
-        let place = NameIndex::try_from(self.meanings.len()).ok()?;
+        let index = NameIndex::try_from(self.meanings.len()).ok()?;
         if self.meanings.len() >= NAMES_MAX {
             return None;
         }
@@ -270,50 +265,50 @@ impl Comparison {
         let is_shared = is_shared(name);
         let meaning = Meaning { is_more_better, follows_clock, is_shared };
         self.meanings.push((name.into(), meaning));
-        self.names.insert(name.into(), place);
-        Some(place)
+        self.names.insert(name.into(), index);
+        Some(index)
     }
 
-    fn enter(&mut self, known: &GpuRuns) {
+    fn add_to_groups(&mut self, known: &GpuRuns) {
         self.stale = self.nodes.len() + 1;
         for (name, value, make) in known.latest() {
-            let numbers = self.makes.entry(make.clone()).or_default().entry(name).or_default();
-            numbers.ranked.insert(value);
+            let numbers = self.groups.entry(make.clone()).or_default().entry(name).or_default();
+            numbers.sorted.insert(value);
             numbers.spread = None;
         }
-        known.said().for_each(|said| self.digests.enter(said));
+        known.digests().for_each(|report| self.digests.add(report));
     }
 
-    fn leave(&mut self, known: &GpuRuns) {
+    fn remove_from_groups(&mut self, known: &GpuRuns) {
         self.stale = self.nodes.len() + 1;
         for (name, value, make) in known.latest() {
-            let Some(names) = self.makes.get_mut(make) else { continue };
+            let Some(names) = self.groups.get_mut(make) else { continue };
             if let Some(numbers) = names.get_mut(&name) {
-                numbers.ranked.remove(value);
+                numbers.sorted.remove(value);
                 numbers.spread = None;
-                if numbers.ranked.is_empty() {
+                if numbers.sorted.is_empty() {
                     names.remove(&name);
                 }
             }
             if names.is_empty() {
-                self.makes.remove(make);
+                self.groups.remove(make);
             }
         }
-        known.said().for_each(|said| self.digests.leave(said));
+        known.digests().for_each(|report| self.digests.subtract(report));
     }
 
     fn spread(&mut self, make: &ComparisonGroup, name: NameIndex) -> Option<Spread> {
-        let numbers = self.makes.get_mut(make)?.get_mut(&name)?;
-        Some(*numbers.spread.get_or_insert_with(|| numbers.ranked.spread()))
+        let numbers = self.groups.get_mut(make)?.get_mut(&name)?;
+        Some(*numbers.spread.get_or_insert_with(|| numbers.sorted.spread()))
     }
 
-    /// Judges the GPUs of a node.
-    fn judge(&mut self, node: &NodeId) {
+    /// Recomputes the findings for a node's GPUs.
+    fn evaluate(&mut self, node: &NodeId) {
         let Some(gpus) = self.nodes.remove(node) else { return };
         let mut all = BTreeMap::new();
         for (index, known) in &gpus {
-            let behind = self.behind_of(known);
-            let differs = self.digests.differing(known.said());
+            let behind = self.find_slow_metrics(known);
+            let differs = self.digests.mismatches(known.digests());
             let found = GpuFindings { differs, behind };
             if !found.is_empty() {
                 all.insert(*index, found);
@@ -321,14 +316,14 @@ impl Comparison {
         }
         self.nodes.insert(node.clone(), gpus);
         if all.is_empty() {
-            self.found.remove(node);
+            self.findings.remove(node);
         } else {
-            self.found.insert(node.clone(), all);
+            self.findings.insert(node.clone(), all);
         }
     }
 
-    /// The GPU's slow numbers, the gravest first.
-    fn behind_of(&mut self, known: &GpuRuns) -> Vec<SlowMetric> {
+    /// The GPU's slow metrics, the most severe first.
+    fn find_slow_metrics(&mut self, known: &GpuRuns) -> Vec<SlowMetric> {
         let mut found = Vec::new();
         for (name, value, make) in known.latest() {
             let Some(meaning) = self.meanings.get(usize::from(name)).map(|it| it.1) else {
@@ -340,22 +335,22 @@ impl Comparison {
             }
             let grades = self.grades(known, name, meaning);
             let Some((lag, runs)) = lag(&grades, meaning.is_shared) else { continue };
-            let count = |it: usize| u32::try_from(it).unwrap_or(u32::MAX);
             found.push(SlowMetric {
                 measure: self.meanings[usize::from(name)].0.clone(),
                 lag,
                 value,
                 median: spread.median,
-                peers: count(spread.count.saturating_sub(1)),
+                peers: saturate(spread.count.saturating_sub(1)),
                 permille: spread.permille(meaning.is_more_better, value),
-                runs: count(runs),
+                runs: saturate(runs),
             });
         }
         found.sort_by_key(|it| (it.lag != OutlierSeverity::Fault, core::cmp::Reverse(it.permille)));
         found
     }
 
-    /// How a number stands in each run that has it, the latest first.
+    /// The metric's grade in each run that has it, the latest first, and whether a power cap
+    /// explains it.
     fn grades(&mut self, known: &GpuRuns, name: NameIndex, meaning: Meaning) -> Vec<(Grade, bool)> {
         let mut grades = Vec::new();
         for run in known.runs.iter().rev() {
@@ -369,18 +364,18 @@ impl Comparison {
         grades
     }
 
-    /// Judges those of which something came, and some nodes again if numbers of others have come since;
-    /// of these, forgets those that `is_there` does not know.
+    /// Evaluates the nodes with new results, and up to `nodes` others whose findings are stale. Of
+    /// these others, the GPUs for which `exists` is false are forgotten.
     pub(crate) fn advance(
         &mut self,
         nodes: usize,
-        is_there: impl Fn(&NodeId, GpuIndex, &str) -> bool,
+        exists: impl Fn(&NodeId, GpuIndex, &str) -> bool,
     ) {
         for node in core::mem::take(&mut self.fresh) {
-            self.judge(&node);
+            self.evaluate(&node);
         }
         for _ in 0..nodes.min(self.stale).min(self.nodes.len()) {
-            let after = match &self.judged {
+            let after = match &self.cursor {
                 None => self.nodes.keys().next(),
                 Some(last) => {
                     let from = (core::ops::Bound::Excluded(last), core::ops::Bound::Unbounded);
@@ -389,41 +384,41 @@ impl Comparison {
             };
             let Some(node) = after.or_else(|| self.nodes.keys().next()).cloned() else { return };
             self.stale -= 1;
-            self.forget(&node, |index, uuid| is_there(&node, index, uuid));
-            self.judge(&node);
-            self.judged = Some(node);
+            self.forget(&node, |index, uuid| exists(&node, index, uuid));
+            self.evaluate(&node);
+            self.cursor = Some(node);
         }
     }
 
-    fn forget(&mut self, node: &NodeId, is_there: impl Fn(GpuIndex, &str) -> bool) {
+    fn forget(&mut self, node: &NodeId, exists: impl Fn(GpuIndex, &str) -> bool) {
         let Some(gpus) = self.nodes.get_mut(node) else { return };
-        let is_gone = |it: &(&GpuIndex, &GpuRuns)| !is_there(*it.0, &it.1.uuid);
-        let gone: Vec<GpuIndex> = gpus.iter().filter(is_gone).map(|it| *it.0).collect();
+        let gone = gpus.iter().filter(|(index, known)| !exists(**index, &known.uuid));
+        let gone: Vec<GpuIndex> = gone.map(|(index, _)| *index).collect();
         let gone: Vec<GpuRuns> = gone.iter().filter_map(|index| gpus.remove(index)).collect();
         if gpus.is_empty() {
             self.nodes.remove(node);
-            self.found.remove(node);
+            self.findings.remove(node);
         }
-        gone.iter().for_each(|known| self.leave(known));
+        gone.iter().for_each(|known| self.remove_from_groups(known));
     }
 
-    fn found(&self, node: &NodeId, index: GpuIndex) -> Option<&GpuFindings> {
-        self.found.get(node).and_then(|gpus| gpus.get(&index))
+    fn findings_of(&self, node: &NodeId, index: GpuIndex) -> Option<&GpuFindings> {
+        self.findings.get(node).and_then(|gpus| gpus.get(&index))
     }
 
-    /// The GPU's slow numbers, the gravest first.
+    /// The GPU's slow metrics, the most severe first.
     pub(crate) fn slow_metrics(&self, node: &NodeId, index: GpuIndex) -> &[SlowMetric] {
-        self.found(node, index).map_or(&[], |found| &found.behind)
+        self.findings_of(node, index).map_or(&[], |found| &found.behind)
     }
 
-    /// The GPU's digests that others do not have, the gravest first.
+    /// The digests in which the GPU differs from its group, the most severe first.
     pub(crate) fn mismatches(&self, node: &NodeId, index: GpuIndex) -> &[DigestMismatch] {
-        self.found(node, index).map_or(&[], |found| &found.differs)
+        self.findings_of(node, index).map_or(&[], |found| &found.differs)
     }
 
-    /// All GPUs against which others say something.
+    /// All GPUs with findings.
     pub(crate) fn all_findings(&self) -> impl Iterator<Item = (&NodeId, GpuIndex, &GpuFindings)> {
-        self.found
+        self.findings
             .iter()
             .flat_map(|(node, gpus)| gpus.iter().map(move |(index, found)| (node, *index, found)))
     }
@@ -449,19 +444,19 @@ impl Comparison {
             }
         }
         let has: BTreeSet<(Arc<ComparisonGroup>, NameIndex)> = self
-            .makes
+            .groups
             .iter()
             .flat_map(|(make, names)| names.keys().map(|name| (make.clone(), *name)))
             .collect();
         let all = self.nodes.values().flat_map(BTreeMap::values);
-        let mut found = self.digests.violations(all.flat_map(GpuRuns::said));
+        let mut found = self.digests.violations(all.flat_map(GpuRuns::digests));
         if has != expected.keys().cloned().collect() {
             found.push(format!("{} numbers are known, not {}", has.len(), expected.len()));
         }
-        for ((make, name), ranked) in &expected {
-            let numbers = self.makes.get(make).and_then(|names| names.get(name));
-            let spread = numbers.map(|numbers| numbers.ranked.spread());
-            if spread != Some(ranked.spread()) {
+        for ((make, name), sorted) in &expected {
+            let numbers = self.groups.get(make).and_then(|names| names.get(name));
+            let spread = numbers.map(|numbers| numbers.sorted.spread());
+            if spread != Some(sorted.spread()) {
                 found.push(format!("number {name} of {}: {spread:?}", make.product));
             }
         }
@@ -469,8 +464,8 @@ impl Comparison {
     }
 }
 
-/// True if it can be compared with others.
-fn is_of_use(result: &BurnInResult) -> bool {
+/// True if the result can be compared with others.
+fn is_comparable(result: &BurnInResult) -> bool {
     let is_short = result.make.as_ref().is_some_and(ComparisonGroup::is_short);
     let has_digests = result.digests.as_ref().is_some_and(|it| !it.by_kernel.is_empty());
     result.end == BurnInEnd::Passed && is_short && (has_digests || !result.numbers.is_empty())

@@ -1,7 +1,7 @@
-//! Which nodes are reserved for whom, and why others cannot be. The choice is made outside the log,
-//! which asks the same of each node again.
+//! Chooses the nodes of a reservation, or explains why it cannot be met. The choice is made outside
+//! the log, and `apply` checks each node again.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -18,20 +18,20 @@ use crate::state::State;
 /// An operator's request.
 #[derive(Debug, Clone, Copy)]
 pub enum ReserveAsk<'a> {
-    /// Nodes that together have at least so many.
+    /// Any nodes that together have at least this many GPUs.
     Gpus(GpuCount),
     Nodes(&'a [NodeId]),
 }
 
-/// GPUs that cannot be reserved, by why.
+/// The numbers of GPUs that cannot be reserved, by reason.
 #[derive(Debug, Clone, Default)]
 struct UnreservableGpus {
     unusable: u32,
     granted: u32,
     reserved: u32,
     busy: u32,
-    /// Jobs on the nodes that have them.
-    jobs: BTreeMap<JobId, ()>,
+    /// The jobs on the busy nodes.
+    jobs: BTreeSet<JobId>,
 }
 
 impl UnreservableGpus {
@@ -43,12 +43,12 @@ impl UnreservableGpus {
             ReservationConflict::Reserved(_) => self.reserved += gpus,
             ReservationConflict::Busy(job) => {
                 self.busy += gpus;
-                self.jobs.insert(job, ());
+                self.jobs.insert(job);
             }
         }
     }
 
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         let kinds = [
             (self.busy, "on nodes with jobs that may run into it"),
             (self.reserved, "reserved in that time"),
@@ -62,18 +62,17 @@ impl UnreservableGpus {
     }
 }
 
-/// The nodes for a reservation: those that nobody is on at present before others, neighbours
-/// together.
+/// The nodes for a reservation: idle nodes before busy ones, and within each, by hall and rack.
 ///
 /// # Errors
-/// It cannot be met; the message tells how much could be, and what the rest is held by.
+/// It cannot be met. The message states how many GPUs are available, and why the others are not.
 pub fn choose(
     state: &State,
     ask: ReserveAsk<'_>,
     window: &Window<'_>,
 ) -> Result<Vec<NodeId>, Fault> {
     let wanted = match ask {
-        // Each is looked at when the log decides.
+        // Each node is checked when the command is applied.
         ReserveAsk::Nodes(nodes) => {
             let mut nodes = nodes.to_vec();
             nodes.sort();
@@ -81,26 +80,26 @@ pub fn choose(
         }
         ReserveAsk::Gpus(wanted) => wanted,
     };
-    let mut able = Vec::new();
+    let mut candidates = Vec::new();
     let mut total = 0u32;
-    let mut missed = UnreservableGpus::default();
+    let mut unreservable = UnreservableGpus::default();
     for node in state.nodes.values() {
         let there = rules::reservation::gpus_of(state, node, window.class).0;
         total = total.saturating_add(there);
         match hindrance(state, node, window) {
             Ok(gpus) => {
-                missed.unusable += there.saturating_sub(gpus.0);
+                unreservable.unusable += there.saturating_sub(gpus.0);
                 let is_busy = state.leases_of(&node.id).next().is_some();
                 let facts = &node.facts;
-                able.push(((is_busy, &facts.hall, &facts.rack, &node.id), gpus));
+                candidates.push(((is_busy, &facts.hall, &facts.rack, &node.id), gpus));
             }
-            Err(why) => missed.count(there, why),
+            Err(why) => unreservable.count(there, why),
         }
     }
-    able.sort_unstable();
+    candidates.sort_unstable();
     let mut nodes = Vec::new();
     let mut gpus = GpuCount::ZERO;
-    for ((.., node), there) in &able {
+    for ((.., node), there) in &candidates {
         if gpus >= wanted {
             break;
         }
@@ -111,22 +110,23 @@ pub fn choose(
         nodes.sort();
         return Ok(nodes);
     }
-    Err(too_few(wanted, (gpus, total), window, &missed))
+    Err(too_few(wanted, gpus, total, window, &unreservable))
 }
 
 fn too_few(
     wanted: GpuCount,
-    (able, total): (GpuCount, u32),
+    available: GpuCount,
+    total: u32,
     window: &Window<'_>,
-    missed: &UnreservableGpus,
+    unreservable: &UnreservableGpus,
 ) -> Fault {
     let class = window.class.map_or_else(String::new, |class| alloc::format!(" of {class}"));
-    let told = missed.told();
-    let told = if told.is_empty() { told } else { alloc::format!(": {told}") };
+    let reasons = unreservable.describe();
+    let reasons = if reasons.is_empty() { reasons } else { alloc::format!(": {reasons}") };
     let message = alloc::format!(
-        "{wanted} GPUs{class} cannot be reserved then: of {total} here {able} can{told}"
+        "{wanted} GPUs{class} cannot be reserved then: of {total} here {available} can{reasons}"
     );
-    let hint = match missed.jobs.keys().next() {
+    let hint = match unreservable.jobs.first() {
         _ if wanted.0 > total => alloc::format!("the site has {total}: ask for fewer"),
         Some(job) => alloc::format!(
             "`--ignore-jobs` lets them run on, {job} for one, and `--stop-jobs` stops them at its start; or a \
@@ -137,7 +137,7 @@ fn too_few(
     Fault::new(FaultCode::Unplaceable, message).with_hint(hint)
 }
 
-/// Reservations that are over at that time, to be deleted.
+/// The commands that delete the reservations which have ended by that time.
 pub(crate) fn over(state: &State, at: Timestamp) -> impl Iterator<Item = DeleteReservation> + '_ {
     let over = state.reservations.iter().filter(move |(_, it)| it.end <= at);
     let over_at = if state.version < ClusterVersion::ENDINGS { Timestamp(0) } else { at };

@@ -1,9 +1,9 @@
-//! Digests of GPUs of one make beside each other: the same work, done by equal kernels, gives one
-//! digest. A GPU with another digest is wrong, however much its own SMs agree.
+//! Compares digests within a comparison group. The same work with the same kernels yields the same
+//! digest, so a GPU with another digest is wrong even if all its SMs agree.
 //!
-//! The driver compiles the kernels. Sums have a fixed order and arithmetic says how it rounds, but the
-//! compiler decides how `ex2.approx` and its like are put together. That is taken to change only with
-//! the first number of the driver's version, so only equal ones are compared.
+//! The driver compiles the kernels. Sums have a fixed order and arithmetic specifies its rounding,
+//! but the compiler decides how instructions such as `ex2.approx` are implemented. That is assumed
+//! to change only with the driver's major version, so only equal major versions are compared.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,35 +16,35 @@ use specs::measure::{
     ComparisonGroup, DIGESTS_MAX, DigestMismatch, NAME_BYTES_MAX, OutlierSeverity,
 };
 
-use super::grading::PEERS_MIN;
+use super::grading::{PEERS_MIN, saturate};
 
-/// Most names of kernels that are compared at a site; what comes after is not.
+/// Most kernel names that are compared at a site. Further ones are ignored.
 const KERNELS_MAX: usize = 256;
-/// Most digests of a GPU that are named as different: a few say enough.
+/// Most mismatches that are reported for one GPU.
 pub(crate) const DIFFERS_MAX: usize = 4;
-/// So many of so many others must say one and the same for who says something else to be at fault:
-/// three quarters, so that two of nine that are wrong alike are found all the same.
+/// The fraction of the other GPUs that must agree on one digest for a mismatch to be a fault. Three
+/// quarters still finds two of nine GPUs that have the same defect.
 const CLEAR: (usize, usize) = (3, 4);
 
-/// A kernel, by its place among all.
+/// The index of a kernel name.
 type Kernel = u16;
 
-/// Work that gives one digest for each kernel: what GPUs must have in common, and the recipe.
+/// The GPUs and the recipe for which each kernel has one correct digest.
 type DigestGroup = (ComparisonGroup, u32);
 
 /// The digests of one burn-in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DigestReport {
-    work: Arc<DigestGroup>,
-    // Invariant: in the order of kernels, none twice.
+    group: Arc<DigestGroup>,
+    // Invariant: sorted by kernel, without duplicates.
     digests: Vec<(Kernel, u64)>,
 }
 
-/// All GPUs' digests of one kernel, each counted once.
+/// How many GPUs have each digest of one kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct KernelDigests {
     counts: BTreeMap<u64, usize>,
-    // Invariant: the same, the most common last.
+    // Invariant: the same entries, the most common last.
     ranked: BTreeSet<(usize, u64)>,
     // Invariant: the sum of all counts.
     all: usize,
@@ -53,13 +53,13 @@ struct KernelDigests {
 /// The digests of a site's GPUs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Digests {
-    places: BTreeMap<String, Kernel>,
-    /// By their places.
+    indexes: BTreeMap<String, Kernel>,
+    /// By index.
     kernels: Vec<String>,
-    works: BTreeMap<Arc<DigestGroup>, BTreeMap<Kernel, KernelDigests>>,
+    groups: BTreeMap<Arc<DigestGroup>, BTreeMap<Kernel, KernelDigests>>,
 }
 
-/// A digest that others have in place of a GPU's own.
+/// The digest that other GPUs have instead of a GPU's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Disagreement {
     lag: OutlierSeverity,
@@ -69,31 +69,31 @@ struct Disagreement {
 }
 
 impl KernelDigests {
-    fn count(&mut self, word: u64, change: impl Fn(usize) -> usize) {
-        let before = self.counts.remove(&word).unwrap_or(0);
-        self.ranked.remove(&(before, word));
+    fn count(&mut self, digest: u64, change: impl Fn(usize) -> usize) {
+        let before = self.counts.remove(&digest).unwrap_or(0);
+        self.ranked.remove(&(before, digest));
         let after = change(before);
         if after > 0 {
-            self.counts.insert(word, after);
-            self.ranked.insert((after, word));
+            self.counts.insert(digest, after);
+            self.ranked.insert((after, digest));
         }
         self.all = self.all + after - before;
     }
 
-    fn insert(&mut self, word: u64) {
-        self.count(word, |it| it + 1);
+    fn insert(&mut self, digest: u64) {
+        self.count(digest, |it| it + 1);
     }
 
-    fn remove(&mut self, word: u64) {
-        self.count(word, |it| it.saturating_sub(1));
+    fn remove(&mut self, digest: u64) {
+        self.count(digest, |it| it.saturating_sub(1));
     }
 
-    /// The evidence of the others against one of the digests. A warning to all who are not more than
-    /// those who agree on something else: nobody knows who is right.
-    fn against(&self, word: u64) -> Option<Disagreement> {
+    /// The evidence of the other GPUs against a digest, if another digest is at least as common.
+    /// Without a clear majority it is only a warning, because the correct digest is unknown.
+    fn against(&self, digest: u64) -> Option<Disagreement> {
         let peers = self.all.saturating_sub(1);
-        let own = self.counts.get(&word).copied().unwrap_or(0);
-        let (same, common) = *self.ranked.iter().rev().find(|it| it.1 != word)?;
+        let own = self.counts.get(&digest).copied().unwrap_or(0);
+        let (same, common) = *self.ranked.iter().rev().find(|it| it.1 != digest)?;
         if peers < PEERS_MIN || same < own {
             return None;
         }
@@ -103,98 +103,94 @@ impl KernelDigests {
     }
 }
 
-/// A kernel's digest counts in the last run that has it, and is kept of no other. The last run is the
-/// latest.
+/// Removes each kernel's digest from all runs but the latest that has it. The latest run is last.
 pub(crate) fn keep_latest<'a>(runs: impl DoubleEndedIterator<Item = &'a mut Option<DigestReport>>) {
     let mut later: BTreeSet<Kernel> = BTreeSet::new();
     for run in runs.rev() {
-        if let Some(said) = run {
-            said.digests.retain(|(kernel, _)| later.insert(*kernel));
-            *run = run.take().filter(|said| !said.digests.is_empty());
+        if let Some(report) = run {
+            report.digests.retain(|(kernel, _)| later.insert(*kernel));
+            *run = run.take().filter(|report| !report.digests.is_empty());
         }
     }
 }
 
 impl Digests {
-    /// The digests in a result; none if nothing of it can be compared.
+    /// The digests in a result. None if none of them can be compared.
     pub(super) fn read(&mut self, result: &BurnInResult) -> Option<DigestReport> {
         let make = result.make.as_ref()?;
-        let told = result.digests.as_ref()?;
-        let told = told.by_kernel.iter().take(DIGESTS_MAX);
-        let mut digests: Vec<(Kernel, u64)> =
-            told.filter_map(|(kernel, digest)| Some((self.place(kernel)?, *digest))).collect();
+        let reported = result.digests.as_ref()?;
+        let reported = reported.by_kernel.iter().take(DIGESTS_MAX);
+        let mut digests: Vec<(Kernel, u64)> = reported
+            .filter_map(|(kernel, digest)| Some((self.index_of(kernel)?, *digest)))
+            .collect();
         digests.sort_unstable();
-        let work = (make.of_digests(), result.digests.as_ref()?.recipe);
-        let known = self.works.get_key_value(&work).map(|(work, _)| work.clone());
-        let work = known.unwrap_or_else(|| Arc::new(work));
-        (!digests.is_empty()).then_some(DigestReport { work, digests })
+        let group = (make.of_digests(), result.digests.as_ref()?.recipe);
+        let known = self.groups.get_key_value(&group).map(|(group, _)| group.clone());
+        let group = known.unwrap_or_else(|| Arc::new(group));
+        (!digests.is_empty()).then_some(DigestReport { group, digests })
     }
 
-    fn place(&mut self, kernel: &str) -> Option<Kernel> {
-        if let Some(known) = self.places.get(kernel) {
+    fn index_of(&mut self, kernel: &str) -> Option<Kernel> {
+        if let Some(known) = self.indexes.get(kernel) {
             return Some(*known);
         }
-        let place = Kernel::try_from(self.kernels.len()).ok()?;
+        let index = Kernel::try_from(self.kernels.len()).ok()?;
         if self.kernels.len() >= KERNELS_MAX || kernel.len() > NAME_BYTES_MAX {
             return None;
         }
         self.kernels.push(kernel.into());
-        self.places.insert(kernel.into(), place);
-        Some(place)
+        self.indexes.insert(kernel.into(), index);
+        Some(index)
     }
 
-    pub(super) fn enter(&mut self, said: &DigestReport) {
-        let words = self.works.entry(said.work.clone()).or_default();
-        for (kernel, digest) in &said.digests {
-            words.entry(*kernel).or_default().insert(*digest);
+    pub(super) fn add(&mut self, report: &DigestReport) {
+        let counted = self.groups.entry(report.group.clone()).or_default();
+        for (kernel, digest) in &report.digests {
+            counted.entry(*kernel).or_default().insert(*digest);
         }
     }
 
-    pub(super) fn leave(&mut self, said: &DigestReport) {
-        let Some(kernels) = self.works.get_mut(&said.work) else { return };
-        for (kernel, digest) in &said.digests {
-            if let Some(words) = kernels.get_mut(kernel) {
-                words.remove(*digest);
-                if words.all == 0 {
+    pub(super) fn subtract(&mut self, report: &DigestReport) {
+        let Some(kernels) = self.groups.get_mut(&report.group) else { return };
+        for (kernel, digest) in &report.digests {
+            if let Some(counted) = kernels.get_mut(kernel) {
+                counted.remove(*digest);
+                if counted.all == 0 {
                     kernels.remove(kernel);
                 }
             }
         }
         if kernels.is_empty() {
-            self.works.remove(&said.work);
+            self.groups.remove(&report.group);
         }
     }
 
-    /// The GPU's digests that others do not have, the gravest first; a few of them.
-    pub(super) fn differing<'a>(
+    /// A few of the digests in which a GPU differs from its group, the most severe first.
+    pub(super) fn mismatches<'a>(
         &self,
-        said: impl Iterator<Item = &'a DigestReport>,
+        reports: impl Iterator<Item = &'a DigestReport>,
     ) -> Vec<DigestMismatch> {
-        let count = |it: usize| u32::try_from(it).unwrap_or(u32::MAX);
         let mut found = Vec::new();
-        for said in said {
-            let Some(kernels) = self.works.get(&said.work) else { continue };
-            for (kernel, digest) in &said.digests {
-                let against = kernels.get(kernel).and_then(|words| words.against(*digest));
-                let (Some(it), Some(name)) = (against, self.kernels.get(usize::from(*kernel)))
-                else {
-                    continue;
-                };
+        for report in reports {
+            let Some(kernels) = self.groups.get(&report.group) else { continue };
+            for (kernel, digest) in &report.digests {
+                let against = kernels.get(kernel).and_then(|counted| counted.against(*digest));
+                let Some(against) = against else { continue };
+                let Some(name) = self.kernels.get(usize::from(*kernel)) else { continue };
                 found.push(DigestMismatch {
                     kernel: name.clone(),
-                    lag: it.lag,
+                    lag: against.lag,
                     digest: *digest,
-                    common: it.common,
-                    same: count(it.same),
-                    peers: count(it.peers),
+                    common: against.common,
+                    same: saturate(against.same),
+                    peers: saturate(against.peers),
                 });
             }
         }
         found.sort_by(|a, b| {
-            let key = |it: &DigestMismatch| {
-                (it.lag != OutlierSeverity::Fault, core::cmp::Reverse(it.same))
-            };
-            key(a).cmp(&key(b)).then_with(|| a.kernel.cmp(&b.kernel))
+            let is_warning = a.lag != OutlierSeverity::Fault;
+            let by_severity = is_warning.cmp(&(b.lag != OutlierSeverity::Fault));
+            by_severity.then(b.same.cmp(&a.same)).then_with(|| a.kernel.cmp(&b.kernel))
         });
         found.truncate(DIFFERS_MAX);
         found
@@ -203,15 +199,15 @@ impl Digests {
     /// Counts that do not follow from the reports. Linear: for tests and for simulation.
     pub(super) fn violations<'a>(
         &self,
-        said: impl Iterator<Item = &'a DigestReport>,
+        reports: impl Iterator<Item = &'a DigestReport>,
     ) -> Vec<String> {
         let mut expected = Self::default();
-        said.for_each(|said| expected.enter(said));
-        if self.works == expected.works {
+        reports.for_each(|report| expected.add(report));
+        if self.groups == expected.groups {
             return Vec::new();
         }
-        let has = self.works.len();
-        let wants = expected.works.len();
+        let has = self.groups.len();
+        let wants = expected.groups.len();
         [format!("digests of {has} works are not those that were told, of {wants}")].into()
     }
 }
@@ -222,21 +218,21 @@ mod tests {
 
     use super::*;
 
-    fn words(counts: &[(u64, usize)]) -> KernelDigests {
+    fn counted(counts: &[(u64, usize)]) -> KernelDigests {
         let mut it = KernelDigests::default();
-        for (word, count) in counts {
-            (0..*count).for_each(|_| it.insert(*word));
+        for (digest, count) in counts {
+            (0..*count).for_each(|_| it.insert(*digest));
         }
         it
     }
 
-    fn lag(counts: &[(u64, usize)], word: u64) -> Option<OutlierSeverity> {
-        words(counts).against(word).map(|it| it.lag)
+    fn lag(counts: &[(u64, usize)], digest: u64) -> Option<OutlierSeverity> {
+        counted(counts).against(digest).map(|it| it.lag)
     }
 
     #[test]
-    fn who_says_something_else_than_a_clear_majority_is_at_fault() {
-        let it = words(&[(7, 8), (9, 1)]);
+    fn a_digest_against_a_clear_majority_is_a_fault() {
+        let it = counted(&[(7, 8), (9, 1)]);
         let against = Disagreement { lag: OutlierSeverity::Fault, common: 7, same: 8, peers: 8 };
         assert_eq!((it.against(9), it.against(7)), (Some(against), None));
         // Also if some others are wrong, alike or not; three quarters are clear, less is not.
@@ -247,12 +243,12 @@ mod tests {
     }
 
     #[test]
-    fn among_few_nothing_is_said_and_without_a_majority_nobody_is_at_fault() {
+    fn a_small_group_has_no_findings_and_a_split_one_only_warnings() {
         assert_eq!(lag(&[(7, 7), (9, 1)], 9), None);
-        for word in [7, 9] {
-            assert_eq!(lag(&[(7, 6), (9, 6)], word), Some(OutlierSeverity::Warning));
+        for digest in [7, 9] {
+            assert_eq!(lag(&[(7, 6), (9, 6)], digest), Some(OutlierSeverity::Warning));
         }
-        let all_differ: Vec<(u64, usize)> = (0..20).map(|word| (word, 1)).collect();
+        let all_differ: Vec<(u64, usize)> = (0..20).map(|digest| (digest, 1)).collect();
         assert_eq!(lag(&all_differ, 3), Some(OutlierSeverity::Warning));
         assert_eq!(lag(&[(7, 1_000)], 7), None);
     }
@@ -264,19 +260,19 @@ mod tests {
         ) {
             let mut it = KernelDigests::default();
             let mut all = Vec::new();
-            for (word, adds) in steps {
+            for (digest, adds) in steps {
                 if adds {
-                    it.insert(word);
-                    all.push(word);
-                } else if let Some(at) = all.iter().position(|it| *it == word) {
+                    it.insert(digest);
+                    all.push(digest);
+                } else if let Some(at) = all.iter().position(|it| *it == digest) {
                     it.remove(all.swap_remove(at));
                 }
-                let count = |word| all.iter().filter(|it| **it == word).count();
+                let count = |digest| all.iter().filter(|it| **it == digest).count();
                 let counts: Vec<(u64, usize)> =
-                    (0..5).map(|word| (word, count(word))).filter(|it| it.1 > 0).collect();
-                prop_assert_eq!(&it, &words(&counts));
-                let is_at_fault = |word: &&u64| {
-                    it.against(**word).is_some_and(|it| it.lag == OutlierSeverity::Fault)
+                    (0..5).map(|digest| (digest, count(digest))).filter(|it| it.1 > 0).collect();
+                prop_assert_eq!(&it, &counted(&counts));
+                let is_at_fault = |digest: &&u64| {
+                    it.against(**digest).is_some_and(|it| it.lag == OutlierSeverity::Fault)
                 };
                 let faults = all.iter().filter(is_at_fault).count();
                 prop_assert!(faults * 4 <= all.len() + 3, "{} of {:?}", faults, counts);

@@ -1,35 +1,35 @@
-//! When a number is worse than those of others. A function of numbers alone.
+//! Grades one value against those of its comparison group.
 //!
-//! Robust statistics: the median, and the median of the distances from it (MAD), which a few GPUs
-//! that are far off do not move. 1.4826 MADs of a normal distribution are its standard deviation.
+//! It uses robust statistics, which a few outliers do not move: the median, and the median absolute
+//! deviation (MAD). For a normal distribution, 1.4826 MADs are one standard deviation.
 
 use specs::measure::OutlierSeverity;
 
-/// Others that there must be, or else nothing is said.
+/// The least number of other GPUs for a comparison.
 pub(crate) const PEERS_MIN: usize = 8;
-/// Burn-ins in a row in which a number must be behind to be a fault although it is not far behind.
+/// A slightly slow metric is a fault after this many burn-ins in a row.
 pub(crate) const RUNS: usize = 3;
 
 /// Four standard deviations in MADs, in ten-thousandths: 4 × 1.4826.
 const FAR: u128 = 59_304;
-/// A MAD is taken to be at least one in so many of the median: GPUs that are all alike are no
-/// reason to blame one for a trifle.
+/// The MAD counts as at least the median divided by this, so that a tiny difference in a uniform
+/// group is no outlier.
 const MAD_MIN: u128 = 200;
-/// How much worse than the median, in per cent of it, is a warning, and is a fault at once.
+/// The deficits, in per cent of the median, for a warning and for an immediate fault.
 const WARNING: u128 = 2;
 const FAULT: u128 = 8;
 
 /// Median and spread of the numbers of a comparison group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spread {
-    /// How many there are, with the one that is judged.
+    /// The number of values, including the one that is graded.
     pub count: usize,
     pub median: u64,
     /// The median of the distances from the median.
     pub mad: u64,
 }
 
-/// How a number stands beside others. The order is that of gravity.
+/// How a value compares with its group. Ordered by severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Grade {
     Sound,
@@ -38,7 +38,7 @@ pub(crate) enum Grade {
 }
 
 impl Spread {
-    /// How much worse than the median; nothing if it is better.
+    /// How much worse than the median the value is. Zero if it is better.
     fn deficit(&self, is_more_better: bool, value: u64) -> u64 {
         if is_more_better {
             self.median.saturating_sub(value)
@@ -53,39 +53,42 @@ impl Spread {
         u32::try_from(deficit / u128::from(self.median.max(1))).unwrap_or(u32::MAX)
     }
 
-    /// How far it is behind. A GPU near the others, measured by their spread, is sound, even if its
-    /// value is low: a number that differs so much from GPU to GPU says nothing of one.
+    /// A value within the group's spread is sound even if it is low: a metric that varies that much
+    /// between GPUs is no evidence against one.
     pub(crate) fn grade(&self, is_more_better: bool, value: u64) -> Grade {
         if self.count <= PEERS_MIN || self.median == 0 {
             return Grade::Sound;
         }
-        let deficit = self.deficit(is_more_better, value).into();
-        let median = self.median.into();
-        let mads = |it: u128| it * 10_000 * MAD_MIN;
-        let is_far = mads(deficit) > FAR * (u128::from(self.mad) * MAD_MIN).max(median);
-        let is_worse_by = |percent: u128| deficit * 100 > median * percent;
-        match (is_far, is_worse_by(WARNING), is_worse_by(FAULT)) {
-            (true, _, true) => Grade::VeryLow,
-            (true, true, false) => Grade::Low,
-            (false, _, _) | (true, false, false) => Grade::Sound,
+        let deficit = u128::from(self.deficit(is_more_better, value));
+        let median = u128::from(self.median);
+        let scaled_mad = (u128::from(self.mad) * MAD_MIN).max(median);
+        let is_far = deficit * 10_000 * MAD_MIN > FAR * scaled_mad;
+        if !is_far || deficit * 100 <= median * WARNING {
+            return Grade::Sound;
         }
+        if deficit * 100 > median * FAULT { Grade::VeryLow } else { Grade::Low }
     }
 }
 
-/// The severity that follows from a number's grades, the last first, each with whether a cap of power
-/// explains it: how far the GPU is behind, and for how many runs it has been. A number that is shared
-/// with others is never a fault after one run.
+/// The severity of a metric, and for how many runs it has been low. `grades` has the latest run
+/// first, each with whether a power cap explains it. A metric of a shared resource is never a fault
+/// after a single run.
 pub(crate) fn lag(grades: &[(Grade, bool)], is_shared: bool) -> Option<(OutlierSeverity, usize)> {
     let (last, is_explained) = *grades.first()?;
-    let is_low = |it: &&(Grade, bool)| it.0 > Grade::Sound;
-    let runs = grades.iter().take(RUNS).take_while(is_low).count();
-    let is_often = grades.iter().take_while(|it| it.0 > Grade::Sound && !it.1).count() >= RUNS;
+    let low = grades.iter().take_while(|(grade, _)| *grade > Grade::Sound);
+    let runs = low.clone().take(RUNS).count();
+    let is_persistent = low.take_while(|(_, is_explained)| !is_explained).count() >= RUNS;
     match last {
         Grade::Sound => None,
         Grade::VeryLow if !is_explained && !is_shared => Some((OutlierSeverity::Fault, runs)),
-        Grade::Low | Grade::VeryLow if is_often => Some((OutlierSeverity::Fault, runs)),
+        Grade::Low | Grade::VeryLow if is_persistent => Some((OutlierSeverity::Fault, runs)),
         Grade::Low | Grade::VeryLow => Some((OutlierSeverity::Warning, runs)),
     }
+}
+
+/// A count as it is reported.
+pub(crate) fn saturate(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

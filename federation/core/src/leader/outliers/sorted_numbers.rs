@@ -1,17 +1,17 @@
-//! Numbers in order: one more or less costs about the same among ten as among a hundred thousand, and
-//! so does the median, and the median of the distances from it.
+//! A sorted multiset. Insertion, removal, the median and the median absolute deviation cost about
+//! the same for a hundred thousand numbers as for ten.
 
 use alloc::vec::Vec;
 
 use super::grading::Spread;
 
-/// Most numbers that lie together: so many are moved for one.
+/// The largest chunk, which bounds how many numbers one insertion moves.
 const CHUNK_MAX: usize = 512;
 
-/// A sorted bag of numbers.
+/// A sorted multiset of numbers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SortedNumbers {
-    // Invariant: no chunk is empty, and all that lies in one is at most what lies in the next.
+    // Invariant: no chunk is empty, and no number in a chunk exceeds any in the next.
     chunks: Vec<Vec<u64>>,
     count: usize,
 }
@@ -31,7 +31,7 @@ impl SortedNumbers {
         self.split(at);
     }
 
-    /// Larger than all.
+    /// Adds a value that is larger than all others.
     fn append(&mut self, value: u64) {
         match self.chunks.last_mut() {
             Some(chunk) => chunk.push(value),
@@ -46,7 +46,7 @@ impl SortedNumbers {
         self.chunks.insert(at + 1, upper);
     }
 
-    /// Removes one that is equal, if there is one.
+    /// Removes one occurrence of the value, if there is one.
     pub(crate) fn remove(&mut self, value: u64) {
         let at = self.chunks.partition_point(|chunk| chunk.last().is_some_and(|it| *it < value));
         let Some(chunk) = self.chunks.get_mut(at) else { return };
@@ -69,10 +69,10 @@ impl SortedNumbers {
     }
 }
 
-/// Where what lies.
+/// Looks up numbers by rank.
 struct Places<'a> {
     chunks: &'a [Vec<u64>],
-    /// How many numbers lie up to the end of each chunk.
+    /// The cumulative length at the end of each chunk.
     ends: Vec<usize>,
 }
 
@@ -85,32 +85,35 @@ impl<'a> Places<'a> {
         Self { chunks, ends: ends.collect() }
     }
 
-    /// The number before which there are so many.
+    /// The number of this rank, counted from zero.
     fn nth(&self, nth: usize) -> Option<u64> {
         let at = self.ends.partition_point(|end| *end <= nth);
         let chunk = self.chunks.get(at)?;
         chunk.get(nth + chunk.len() - self.ends.get(at)?).copied()
     }
 
-    /// The distances that grow to the left of the middle, and those that grow from it on to the right,
-    /// are in order: of both together, the one before which there are `middle`.
+    /// The median absolute deviation. The distances from the median are sorted on each side of
+    /// `middle`, so a binary search finds the one of rank `middle` in both sides together.
     fn mad(&self, middle: usize, median: u64) -> u64 {
-        let at = |nth: usize| self.nth(nth).unwrap_or(u64::MAX).abs_diff(median);
-        // Up to the wanted place, `left` numbers lie to the left; the others from the middle on.
+        // Of the distances up to that rank, `left` are from the left side.
         let mut low = 0;
         let mut high = middle;
         while low < high {
             let left = low.midpoint(high);
-            // One more of the left is nearer than the last that is taken of the right.
-            if at(middle - 1 - left) < at(2 * middle - left) {
+            // The next number on the left is nearer than the last one included on the right.
+            if self.distance(middle - 1 - left, median) < self.distance(2 * middle - left, median) {
                 low = left + 1;
             } else {
                 high = left;
             }
         }
         let left = low;
-        let last_left = if left > 0 { at(middle - left) } else { 0 };
-        last_left.max(at(2 * middle - left))
+        let last_left = if left > 0 { self.distance(middle - left, median) } else { 0 };
+        last_left.max(self.distance(2 * middle - left, median))
+    }
+
+    fn distance(&self, rank: usize, median: u64) -> u64 {
+        self.nth(rank).unwrap_or(u64::MAX).abs_diff(median)
     }
 }
 
@@ -132,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn medians_are_those_of_a_sorted_list(
+        fn the_spread_equals_that_of_a_sorted_list(
             steps in prop::collection::vec((0_u64..60, any::<bool>()), 0..300),
             scale in 1_u64..1_000_000_000,
         ) {
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn many_numbers_lie_in_chunks_and_are_still_in_order() {
+    fn numbers_stay_sorted_across_chunks() {
         let mut ranked = SortedNumbers::default();
         let mut all = Vec::new();
         let mut x = 1_u64;

@@ -64,13 +64,13 @@ fn giving(number: u64, digests: &[(&str, u64)]) -> BurnInResult {
     BurnInResult { digests, ..result(number, &[(MEMORY, 4_000_000)]) }
 }
 
-/// The kernels of which others say something else, and how grave that is.
+/// The kernels whose digests differ from the group's, with their severities.
 fn differing(it: &Comparison, nth: usize) -> Vec<(&str, OutlierSeverity)> {
     let found = it.mismatches(&node(nth), GpuIndex(0)).iter();
     found.map(|it| (it.kernel.as_str(), it.lag)).collect()
 }
 
-/// So many sound ones.
+/// Adds sound GPUs.
 fn fleet(nodes: usize) -> Comparison {
     let mut it = Comparison::default();
     for nth in 0..nodes {
@@ -82,7 +82,7 @@ fn fleet(nodes: usize) -> Comparison {
 }
 
 #[test]
-fn who_is_behind_is_found_also_if_it_came_before_the_others() {
+fn a_slow_gpu_is_found_even_if_it_reported_first() {
     let mut it = Comparison::default();
     tell(&mut it, 99, &[result(1, &[(MEMORY, 3_600_000)])]);
     for nth in 0..8 {
@@ -98,7 +98,7 @@ fn who_is_behind_is_found_also_if_it_came_before_the_others() {
 }
 
 #[test]
-fn other_makes_are_no_peers() {
+fn other_groups_are_not_compared() {
     let mut it = fleet(12);
     let other = BurnInResult { make: Some(make(580)), ..result(1, &[(MEMORY, 100)]) };
     tell(&mut it, 99, &[other]);
@@ -129,7 +129,7 @@ fn more_cycles_are_worse_and_a_cap_of_power_is_no_fault() {
 }
 
 #[test]
-fn three_warnings_in_a_row_are_a_fault_whatever_the_order_they_are_told_in() {
+fn three_warnings_in_a_row_are_a_fault_in_any_order_of_arrival() {
     let low = |number| result(number, &[(MEMORY, 3_800_000)]);
     let short = BurnInResult { tier: BurnInTier::T4, ..result(6, &[("x", 1)]) };
     for told in [vec![low(3), low(5), low(7)], vec![low(7), low(5), low(3)]] {
@@ -153,7 +153,7 @@ fn three_warnings_in_a_row_are_a_fault_whatever_the_order_they_are_told_in() {
 }
 
 #[test]
-fn who_gives_another_digest_than_its_make_is_at_fault_at_once_also_if_it_came_first() {
+fn a_wrong_digest_is_a_fault_at_once_even_if_reported_first() {
     let mut it = Comparison::default();
     let wrong = giving(1, &[("golden", 6), ("unit", 5)]);
     tell(&mut it, 99, core::slice::from_ref(&wrong));
@@ -167,7 +167,7 @@ fn who_gives_another_digest_than_its_make_is_at_fault_at_once_also_if_it_came_fi
     assert!(*of == node(99) && matches!(found.fault(), Some(GpuFault::Differs(_))));
     assert_eq!((it.all_findings().count(), it.violations()), (1, vec![]));
 
-    // A digest that a shorter burn-in does not give stands; the latest one counts.
+    // A digest remains if a shorter burn-in lacks it. Otherwise the latest one counts.
     tell(&mut it, 99, &[giving(2, &[("unit", 5)])]);
     assert_eq!(differing(&it, 99), [("golden", OutlierSeverity::Fault)]);
     tell(&mut it, 99, &[giving(3, &[("golden", 7), ("unit", 4)]), wrong]);
@@ -176,7 +176,7 @@ fn who_gives_another_digest_than_its_make_is_at_fault_at_once_also_if_it_came_fi
 }
 
 #[test]
-fn digests_are_compared_within_what_may_change_them_and_no_further() {
+fn digests_are_compared_only_within_their_group() {
     let mut it = Comparison::default();
     let of =
         |make: ComparisonGroup| BurnInResult { make: Some(make), ..giving(1, &[("golden", 6)]) };
@@ -223,7 +223,7 @@ fn digests_are_bounded_and_a_few_of_them_are_named() {
 }
 
 #[test]
-fn what_is_gone_is_forgotten() {
+fn removed_gpus_are_forgotten() {
     let mut it = fleet(12);
     tell(&mut it, 60, &[result(1, &[(MEMORY, 3_000_000)])]);
     it.import(&node(60), &[GpuResults { index: GpuIndex(0), uuid: "GPU-b", results: vec![] }]);
@@ -236,7 +236,7 @@ fn what_is_gone_is_forgotten() {
 }
 
 #[test]
-fn what_an_agent_says_is_bounded() {
+fn the_memory_for_reported_results_is_bounded() {
     let mut it = Comparison::default();
     for nth in 0..20 {
         let names: Vec<String> = (0..200).map(|n| format!("x{nth}y{n}")).collect();
@@ -253,11 +253,11 @@ fn what_an_agent_says_is_bounded() {
 
 proptest! {
     #[test]
-    fn what_is_said_follows_from_what_was_told_whatever_the_order(
+    fn findings_do_not_depend_on_the_order_of_reports(
         told in prop::collection::vec((0_usize..16, 1_u64..9), 1..80),
         turn in any::<prop::sample::Index>(),
     ) {
-        // A result has one content, however often it is told.
+        // A result has one content, however often it is reported.
         let of = |nth: usize, number: u64| {
             let seed = nth as u64 * 31 + number * 7;
             let value = if seed.is_multiple_of(11) { 900_000 } else { 1_000_000 + seed % 3 };
@@ -273,7 +273,7 @@ proptest! {
         for (nth, number) in &told {
             tell(&mut first, *nth, &[of(*nth, *number)]);
         }
-        // Now all that an agent knows comes at once, of one after the other, from another one on.
+        // Now each agent reports all its results at once, starting with another node.
         let mut other = told.clone();
         other.rotate_left(turn.index(told.len()));
         for (nth, _) in &other {

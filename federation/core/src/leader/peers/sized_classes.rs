@@ -1,5 +1,6 @@
-//! Sized classes in a host's report. A home below [`SIZED_SINCE`] compares class names for equality, so the fields that it reads name
-//! models (`a100`). [`SizedClasses`] holds the exact classes (`a100-80gb`) for the other homes.
+//! Sized classes in a host's report. A home below [`SIZED_SINCE`] compares class names for equality,
+//! so the fields that it reads name models (`a100`). [`SizedClasses`] holds the exact classes
+//! (`a100-80gb`) for the other homes.
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};

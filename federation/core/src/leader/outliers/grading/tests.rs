@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::leader::outliers::sorted_numbers::SortedNumbers;
 
-/// As the rule is written in books.
+/// The textbook formula.
 #[expect(clippy::cast_precision_loss, reason = "numbers of a test are small")]
 fn by_the_book(is_more_better: bool, all: &[u64], value: u64) -> Option<Grade> {
     let middle = |mut of: Vec<u64>| {
@@ -43,7 +43,7 @@ fn spread(all: &[u64]) -> Spread {
 
 proptest! {
     #[test]
-    fn the_rule_is_that_of_the_books(
+    fn grades_match_the_textbook_formula(
         base in 1_000_u64..2_000_000,
         noise in 1_u64..2_000,
         draws in prop::collection::vec((0_u64..10_000, 0_u64..100), 1..80),
@@ -75,7 +75,7 @@ proptest! {
 }
 
 #[test]
-fn with_too_few_peers_nothing_is_said() {
+fn a_small_group_has_no_findings() {
     let fleet = |sound: usize| [alloc::vec![1_000; sound], alloc::vec![700]].concat();
     assert_eq!(spread(&fleet(7)).grade(true, 700), Grade::Sound);
     assert_eq!(spread(&fleet(8)).grade(true, 700), Grade::VeryLow);
@@ -83,7 +83,7 @@ fn with_too_few_peers_nothing_is_said() {
 }
 
 #[test]
-fn a_little_is_a_warning_and_much_a_fault_and_a_trifle_nothing() {
+fn the_grade_grows_with_the_deficit() {
     let alike = spread(&[10_000; 20]);
     let grades = [9_900, 9_710, 9_700, 9_200, 9_199].map(|it| alike.grade(true, it));
     assert_eq!(grades, [Grade::Sound, Grade::Sound, Grade::Low, Grade::Low, Grade::VeryLow]);
@@ -93,7 +93,7 @@ fn a_little_is_a_warning_and_much_a_fault_and_a_trifle_nothing() {
 }
 
 #[test]
-fn what_differs_from_gpu_to_gpu_blames_none() {
+fn a_widely_spread_metric_blames_no_gpu() {
     let all: Vec<u64> = (0..40).map(|it| 8_000 + it * 100).collect();
     assert!(all.iter().all(|it| spread(&all).grade(true, *it) == Grade::Sound));
 }
