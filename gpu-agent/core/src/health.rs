@@ -1,27 +1,28 @@
-//! The life of each GPU of a node: what is known of its health, and what to find out next.
+//! The health state machine of a node's GPUs, and the choice of the next burn-in or reset.
 //!
 //! ```text
 //!   discovered ─▶ burning in ─▶ healthy ⇄ suspect ─▶ quarantined ─▶ rma
 //!        ▲                                                │  ▲
 //!        └─ its proof has expired;            resetting ◀─┘  └─ no reset helped
-//!           let go by an operator; reset ◀──────────┘
+//!           released by an operator; reset ◀────────┘
 //! ```
 //!
-//! Only what follows from a GPU counts against it. A driver that refuses or is not ready, another process
-//! that has the GPU, heat and power of the machine, and crashes of programs are none of that: the GPU may
-//! take nothing new for a while, what runs on it runs on, and it is never quarantined for them.
+//! Only evidence about the GPU itself counts against it. A driver that refuses calls or is not
+//! ready, another process on the GPU, the machine's heat and power, and application crashes do not.
+//! For these the GPU may accept no new attempts for a while, but its running attempts continue and
+//! it is never quarantined.
 //!
 //! # Invariants
-//! * Healthy is only what passed a burn-in and has a proof of it that has not expired.
-//! * From quarantine nothing leads to health but a burn-in *and*, before it, an operator's word, or
-//!   a reset where the driver asked for one and the operator said how it is done.
-//! * A GPU that an attempt uses is neither burnt in nor reset. At most one GPU of a node is burnt in
-//!   for a proof at a time, and at most one for a short check.
-//! * Idle moments are used for at most a hundredth.
-//! * Where the site gives permits, nothing but idle moments is used without one, and each is
-//!   answered: by what came of it, or by why nothing did.
-//! * No answer is never a pass. Answers that make no sense [`TRIES_MAX`] times in a row are a quarantine;
-//!   a burn-in that could not be tried is tried again, after pauses that grow.
+//! * A GPU is healthy only if it passed a burn-in and the proof has not expired.
+//! * A quarantined GPU becomes healthy only through a burn-in. Before that, an operator must
+//!   release it, or it must be reset at the driver's request with the operator's reset command.
+//! * A GPU that an attempt uses is neither burnt in nor reset. At a time, at most one GPU of a node
+//!   is burnt in for a proof, and at most one for a short check.
+//! * Idle checks use at most 1 % of a GPU's idle time.
+//! * If the site issues permits, only idle checks run without one. Each permit is answered, with a
+//!   result or with the reason why there is none.
+//! * A missing result is never a pass. [`TRIES_MAX`] inconclusive burn-ins in a row lead to a
+//!   quarantine. A burn-in that could not run is retried with exponential backoff.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -30,7 +31,7 @@ use alloc::vec::Vec;
 
 use specs::gpu::{
     BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, GpuHealth, GpuReport, GpuState, NUMBERS_MAX,
-    ProofSummary, SignedProof,
+    SignedProof,
 };
 use specs::id::{GpuIndex, Revision};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -54,56 +55,56 @@ pub use reset::{Recovery, ResetLevel};
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 
-/// How long a proof holds.
+/// How long a proof is valid.
 pub const PROOF_SPAN: Millis = Millis(7 * DAY);
-/// How long before its end a proof is renewed where the site gives permits, and how much earlier
-/// at most: proofs that were made on one day are not renewed on one.
+/// How long before its expiry a proof is renewed, if the site issues permits.
 const RENEWED_BEFORE: Millis = Millis(DAY);
+/// The largest jitter of a renewal. Proofs from the same day are renewed on different days.
 const RENEWED_EARLIER_MAX: u64 = 2 * DAY;
-/// Burn-ins whose answers may make no sense, one after the other.
+/// The number of inconclusive burn-ins in a row that leads to a quarantine.
 pub const TRIES_MAX: u32 = 3;
-/// Readings of the counters that may stay unanswered, one after the other.
+/// The number of unanswered counter readings in a row after which a GPU counts as unreachable.
 pub const SILENCES_MAX: u32 = 3;
-/// The first pause after a burn-in that could not be tried; each is twice as long as the last.
+/// The first delay after a burn-in that could not run. It doubles with each retry.
 pub const RETRY_FIRST: Millis = Millis(10_000);
 pub const RETRY_MAX: Millis = Millis(10 * MINUTE);
-/// How far apart the short burn-ins of a suspect are, and how long it must have been quiet before the clean one
-/// that ends the suspicion.
+/// The interval between the short burn-ins of a suspect GPU. It must also have had no warning for
+/// this long before a passed burn-in clears it.
 pub const CLEAN_SPAN: Millis = Millis(10 * MINUTE);
-/// People whose programs crashed on a GPU within a span: so many are a reason to look at it.
+/// A GPU is checked if programs of this many users crashed on it within [`PROGRAM_EVENTS_SPAN`].
 const SUBMITTERS_MAX: usize = 2;
 const PROGRAM_EVENTS_SPAN: Millis = Millis(DAY);
-/// Quarantines within a span after which it is to be replaced.
+/// A GPU is to be replaced after this many quarantines within [`QUARANTINES_SPAN`].
 const QUARANTINES_MAX: usize = 3;
 const QUARANTINES_SPAN: Millis = Millis(14 * DAY);
 
-/// What is added to a reason when there is no rung left.
+/// Appended to the reason when all reset levels have been tried.
 const NO_HELP: &str = "; no reset helped";
 
-/// One in so many idle moments of a span is used.
+/// Idle checks use one part in this many of the idle time.
 const IDLE_SHARE: u64 = 100;
-/// The least time of a check in an idle moment, in the count of such spans.
+/// The least duration that an idle check counts for.
 const SLICE_MIN: Millis = Millis(1_000);
 
-/// Milliseconds of this life's clock. Events of an earlier life may lie before its zero.
+/// Milliseconds on this incarnation's clock. Events of an earlier incarnation may be negative.
 type Moment = i64;
 
 fn moment(at: Instant) -> Moment {
     Moment::try_from(at.0).unwrap_or(Moment::MAX)
 }
 
-fn span(it: Millis) -> Moment {
-    Moment::try_from(it.0).unwrap_or(Moment::MAX)
+fn span(duration: Millis) -> Moment {
+    Moment::try_from(duration.0).unwrap_or(Moment::MAX)
 }
 
-/// How burn-ins and resets are done here.
+/// The node's settings for burn-ins and resets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// A GPU that was never proven, or was reset or repaired, is soaked.
+    /// A GPU that was never proven, or was reset or repaired, needs a soak test.
     pub soaks: bool,
-    /// How long nothing must have used a GPU before its idle moments are used.
+    /// How long a GPU must have been idle before idle checks run on it.
     pub idle_after: Millis,
-    /// There is a command that resets.
+    /// A reset command is configured.
     pub resets: bool,
 }
 
@@ -116,54 +117,54 @@ impl Default for Policy {
 /// The evidence about a GPU.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Evidence {
-    /// A burn-in found no fault. The proof is what its agent signed; the warning is the gravest, empty
-    /// if there is none, and changes nothing: it is for people.
+    /// A burn-in found no fault. `warning` is its most severe warning, or empty. It is only
+    /// informational.
     Passed { tier: BurnInTier, proof: SignedProof, warning: String },
     /// A burn-in, or the counters, found a fault.
     Fault(String),
-    /// A burn-in found nothing but what a reset cures.
+    /// A burn-in found only problems that a reset fixes.
     NeedsReset(String),
-    /// Something is to be looked at.
+    /// The GPU should be checked.
     Warning(String),
-    /// The answers of a burn-in make no sense.
+    /// A burn-in was inconclusive.
     Unknown(String),
-    /// A burn-in could not be tried, or not judged, for a reason that is none of the GPU's.
+    /// A burn-in could not be run or judged, for a reason outside the GPU.
     Hindered {
         why: String,
         /// Jobs would fail for the same reason.
         stops_jobs: bool,
     },
-    /// The counters were read. What they say, if anything, follows.
+    /// The counters were read. Any findings follow as further evidence.
     Answered,
     /// The counters could not be read in time, or the driver does not know the GPU.
     Silent,
-    /// The driver's library answers, and refuses: that is no word on any GPU.
+    /// The management library returned an error. That is no evidence about any GPU.
     Refused(String),
-    /// The driver told of an event.
+    /// The driver reported an event.
     Event {
         event: DriverEvent,
-        /// Whose job used the GPU; empty if that is not known.
+        /// The submitter of the job that used the GPU. Empty if unknown.
         submitter: String,
     },
     /// Rows of its memory are to be remapped at the next reset.
     RemapPending,
     /// No spare rows are left of its memory.
     WornOut(String),
-    /// The driver's recommendation to bring it back.
+    /// The recovery action that the driver recommends.
     Recovery(Recovery),
 }
 
 impl Evidence {
-    /// An event of which nothing but its number is known.
+    /// An event of which only the code is known.
     #[must_use]
     pub fn event(code: u32) -> Self {
         Self::Event { event: DriverEvent::of(code), submitter: String::new() }
     }
 
-    /// What a burn-in says; `sound` makes the proof of a GPU that passed, with a warning or none.
+    /// The evidence from a burn-in. `sound` builds it for a GPU that passed, from the warning.
     #[must_use]
-    pub fn of_burn_in(it: BurnInConclusion, sound: impl FnOnce(String) -> Self) -> Self {
-        match it {
+    pub fn of_burn_in(conclusion: BurnInConclusion, sound: impl FnOnce(String) -> Self) -> Self {
+        match conclusion {
             BurnInConclusion::Sound { warning } => sound(warning),
             BurnInConclusion::Fault(why) => Self::Fault(why),
             BurnInConclusion::NeedsReset(why) => Self::NeedsReset(why),
@@ -173,52 +174,52 @@ impl Evidence {
     }
 }
 
-/// A burn-in that is wanted.
+/// A burn-in to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BurnIn {
     pub gpu: GpuIndex,
     pub tier: BurnInTier,
-    /// Which check of an idle moment it is: they take turns.
+    /// Selects the idle check to run. The checks rotate.
     pub turn: u32,
 }
 
-/// A reset that is wanted.
+/// A reset to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reset {
     pub gpu: GpuIndex,
     pub rung: ResetLevel,
 }
 
-/// The memory of a former life of the agent, from its disk. Spans are what was left then.
+/// A GPU's health as an earlier incarnation stored it on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptHealth {
     pub health: GpuHealth,
     pub proof: Option<SignedProof>,
-    /// How long the proof holds yet.
+    /// The remaining validity of the proof.
     pub valid_for: Millis,
     pub history: History,
 }
 
-/// The events of a GPU in earlier lives of the agent. Spans are how long ago.
+/// A GPU's events in earlier incarnations. The durations are their ages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     pub quarantines: Vec<Millis>,
     pub resets: Vec<(ResetLevel, Millis)>,
-    /// The reset that would bring it back.
+    /// The reset that it needs.
     pub needs: Option<ResetLevel>,
-    /// Its next proof is a soak, where there are soaks.
+    /// Its next proof needs a soak test, if the policy has them.
     pub needs_soak: bool,
-    /// The machine was started since.
+    /// The machine has been restarted since.
     pub is_restarted: bool,
-    /// The rules ([`RULES`]) that it was quarantined by; zero for those of earlier releases.
+    /// The version of the quarantine rules ([`RULES`]). Zero for earlier releases.
     pub rules: u32,
 }
 
-/// A burn-in that is under way.
+/// A burn-in in progress.
 #[derive(Debug, Clone, Copy)]
 struct Burning {
-    it: BurnIn,
-    /// The permit's; none where the site gives none, and for idle moments.
+    burn_in: BurnIn,
+    /// The number of its permit. None for an idle check, and if the site issues no permits.
     number: Option<Revision>,
     since: Instant,
 }
@@ -227,22 +228,24 @@ struct Burning {
 #[derive(Debug, Clone)]
 pub struct Health {
     gpus: BTreeMap<GpuIndex, Gpu>,
+    /// The site requires proofs.
     is_asked: bool,
     policy: Policy,
+    /// The site requests the results of earlier burn-ins.
     tells_earlier: bool,
     /// GPUs that attempts use.
     busy: BTreeSet<GpuIndex>,
     burning: BTreeMap<GpuIndex, Burning>,
-    /// The site's permits; none if it knows nothing of permits.
+    /// The site's permits. None if the site does not support them.
     permits: Option<Vec<BurnInPermit>>,
-    /// The time, and what it is for people.
+    /// The latest monotonic time, and the wall-clock time that corresponds to it.
     now: Instant,
     wall: Timestamp,
 }
 
 impl Health {
-    /// At the beginning of an agent's life. If a GPU was burning in or suspect then, only the worst
-    /// is believed.
+    /// The state at the start of an incarnation. A GPU that was burning in or suspect loses its
+    /// proof.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -262,13 +265,13 @@ impl Health {
         }
     }
 
-    /// The same, with a policy.
+    /// Sets the policy.
     #[must_use]
     pub fn with(self, policy: Policy) -> Self {
         Self { policy, ..self }
     }
 
-    /// Spreads over days when proofs are renewed, by a number that differs from node to node.
+    /// Spreads the renewal of proofs over days. `by` is a seed that differs between nodes.
     #[must_use]
     pub fn staggered(mut self, by: u64) -> Self {
         for (index, gpu) in &mut self.gpus {
@@ -278,7 +281,7 @@ impl Health {
         self
     }
 
-    /// With what earlier lives found, the latest last.
+    /// Adds the burn-in results of earlier incarnations, the latest last.
     #[must_use]
     pub fn remembering(mut self, results: BTreeMap<GpuIndex, Vec<BurnInResult>>) -> Self {
         for (index, results) in results {
@@ -288,17 +291,17 @@ impl Health {
         self
     }
 
-    /// True if the site wants to be told what earlier burn-ins found.
+    /// Sets whether reports include the results of earlier burn-ins.
     pub fn handle_curiosity(&mut self, tells_earlier: bool) {
         self.tells_earlier = tells_earlier;
     }
 
-    /// Burn-in results that the next life should know.
+    /// The burn-in results to store for the next incarnation.
     pub fn results(&self) -> impl Iterator<Item = (GpuIndex, &[BurnInResult])> {
         self.gpus.iter().map(|(index, gpu)| (*index, gpu.results.as_slice()))
     }
 
-    /// Takes in the site's orders, and which GPUs attempts use.
+    /// Applies the site's orders, and records which GPUs attempts use.
     pub fn handle_wishes(
         &mut self,
         is_asked: bool,
@@ -311,12 +314,12 @@ impl Health {
         for (index, gpu) in &mut self.gpus {
             let is_withheld = withheld.contains(index);
             let is_quarantined = matches!(gpu.state, GpuState::Quarantined | GpuState::Rma);
-            let is_let_go = gpu.is_withheld && !is_withheld && !is_quarantined;
-            // What the site sees as suspect is let go, too.
+            let is_uncordoned = gpu.is_withheld && !is_withheld && !is_quarantined;
+            // A release applies to every GPU that is reported as suspect.
             let is_hindered = gpu.state == GpuState::Healthy && gpu.obstacle().is_some();
             let is_suspect = gpu.state == GpuState::Suspect || is_hindered;
             let is_out = is_quarantined || is_suspect;
-            if is_let_go || (is_out && released.contains(index)) {
+            if is_uncordoned || (is_out && released.contains(index)) {
                 gpu.needs_soak |= is_quarantined;
                 gpu.needs = None;
                 gpu.forget_proof("an operator let it go; it must be burnt in");
@@ -325,14 +328,15 @@ impl Health {
         }
     }
 
-    /// Takes in the site's permits. A permit that nothing can come of is answered at once.
+    /// Replaces the site's permits. A permit for a GPU that cannot be burnt in is answered at once.
     pub fn handle_permits(
         &mut self,
         now: Instant,
         wall: Timestamp,
         permits: Option<&[BurnInPermit]>,
     ) {
-        (self.now, self.wall) = (now, wall);
+        self.now = now;
+        self.wall = wall;
         self.permits = permits.map(<[_]>::to_vec);
         for permit in permits.unwrap_or_default() {
             let mut under_way = self.burning.values();
@@ -343,23 +347,27 @@ impl Health {
             }
             if let Some(why) = gpu.bars_burn_ins() {
                 let why = String::from(why);
-                gpu.answer(permit, BurnInEnd::Interrupted, why, (wall, Millis::ZERO));
+                gpu.answer(permit, BurnInEnd::Interrupted, why, wall, Millis::ZERO);
             }
         }
     }
 
-    /// A burn-in that must end before its end; whoever ended it says so.
+    /// The GPU of a burn-in that has lost its permit. The caller stops that burn-in and then calls
+    /// [`Health::handle_interrupted`].
     #[must_use]
     pub fn poll_interrupt(&self) -> Option<GpuIndex> {
         let permits = self.permits.as_ref()?;
-        let is_named = |it: &Burning| {
-            permits.iter().any(|of| of.index == it.it.gpu && Some(of.number) == it.number)
-        };
-        let mut bound = self.burning.values().filter(|it| it.it.tier != BurnInTier::T4);
-        bound.find(|it| !is_named(it)).map(|it| it.it.gpu)
+        for Burning { burn_in, number, .. } in self.burning.values() {
+            let is_permitted =
+                permits.iter().any(|it| it.index == burn_in.gpu && Some(it.number) == *number);
+            if burn_in.tier != BurnInTier::T4 && !is_permitted {
+                return Some(burn_in.gpu);
+            }
+        }
+        None
     }
 
-    /// Something was learnt of a GPU.
+    /// Applies evidence about a GPU.
     pub fn handle_evidence(&mut self, now: Instant, index: GpuIndex, evidence: Evidence) {
         let end = match &evidence {
             Evidence::Passed { warning, .. } => Some((BurnInEnd::Passed, warning.clone())),
@@ -380,12 +388,12 @@ impl Health {
         };
         let burnt = end.as_ref().and_then(|_| self.end_burn_in(now, index));
         let wall = self.wall_at(now);
-        // Whether it is the GPU or the driver that is silent shows by the others.
+        // The other GPUs show whether this GPU or the whole driver is unresponsive.
         let answered_at = self.gpus.iter().filter(|(it, _)| **it != index);
         let others = answered_at.filter_map(|(_, gpu)| gpu.answered_at).max();
         let Some(gpu) = self.gpus.get_mut(&index) else { return };
         let is_hindered = matches!(evidence, Evidence::Hindered { .. });
-        gpu.learn(now, evidence, others);
+        gpu.handle_evidence(now, evidence, others);
         let is_newly_hindered = is_hindered && gpu.is_newly_hindered();
         gpu.is_to_be_measured = false;
         let end =
@@ -393,7 +401,7 @@ impl Health {
         if let Some((burnt, (end, why))) = burnt.zip(end)
             && let Some(permit) = burnt.permit()
         {
-            gpu.answer(&permit, end, why, (wall, now.since(burnt.since)));
+            gpu.answer(&permit, end, why, wall, now.since(burnt.since));
             gpu.is_to_be_measured = true;
         }
         if is_newly_hindered {
@@ -402,37 +410,43 @@ impl Health {
         }
     }
 
-    /// Takes in the measurements of the last burn-in. True if it was judged, and is to be kept.
-    pub fn handle_numbers(&mut self, index: GpuIndex, it: Compared) -> bool {
+    /// Adds the measurements of the last burn-in. Returns true if that burn-in has a verdict, so that
+    /// its result should be stored.
+    pub fn handle_numbers(&mut self, index: GpuIndex, compared: Compared) -> bool {
         let Some(gpu) = self.gpus.get_mut(&index) else { return false };
-        // The numbers of an idle moment are nobody's.
-        let is_its = core::mem::take(&mut gpu.is_to_be_measured);
-        let Some(last) = gpu.last.as_mut().filter(|_| is_its) else { return false };
-        last.numbers = it.measured.0.into_iter().take(NUMBERS_MAX).collect();
-        (last.make, last.capped, last.digests) = (it.make, it.is_capped, it.digests);
-        results::is_judged(last) && {
-            results::add(&mut gpu.results, last.clone());
-            true
+        // The measurements of an idle check belong to no result.
+        let is_expected = core::mem::take(&mut gpu.is_to_be_measured);
+        let Some(last) = gpu.last.as_mut().filter(|_| is_expected) else { return false };
+        last.numbers = compared.measured.0.into_iter().take(NUMBERS_MAX).collect();
+        last.make = compared.make;
+        last.capped = compared.is_capped;
+        last.digests = compared.digests;
+        if !results::is_judged(last) {
+            return false;
         }
+        results::add(&mut gpu.results, last.clone());
+        true
     }
 
-    /// A burn-in ended before its end: nothing was learnt.
+    /// Records that a burn-in was stopped early, without a result.
     pub fn handle_interrupted(&mut self, now: Instant, index: GpuIndex) {
         let burnt = self.end_burn_in(now, index);
         let wall = self.wall_at(now);
         let Some(gpu) = self.gpus.get_mut(&index) else { return };
         if gpu.state == GpuState::BurningIn {
-            gpu.go_back(now);
+            gpu.restore_state(now);
         }
-        if let Some((permit, burnt)) = burnt.and_then(|it| Some((it.permit()?, it))) {
+        if let Some(burnt) = burnt
+            && let Some(permit) = burnt.permit()
+        {
             let why = String::from("it was ended before its end");
-            gpu.answer(&permit, BurnInEnd::Interrupted, why, (wall, now.since(burnt.since)));
+            gpu.answer(&permit, BurnInEnd::Interrupted, why, wall, now.since(burnt.since));
         }
     }
 
     fn end_burn_in(&mut self, now: Instant, index: GpuIndex) -> Option<Burning> {
         let burnt = self.burning.remove(&index)?;
-        if burnt.it.tier == BurnInTier::T4
+        if burnt.burn_in.tier == BurnInTier::T4
             && let Some(gpu) = self.gpus.get_mut(&index)
         {
             let took = now.since(burnt.since).max(SLICE_MIN);
@@ -442,14 +456,14 @@ impl Health {
         Some(burnt)
     }
 
-    /// A reset ended; with a reason if it did not work.
+    /// Records the outcome of a reset.
     pub fn handle_reset(&mut self, index: GpuIndex, outcome: Result<(), String>) {
         let Some(gpu) = self.gpus.get_mut(&index) else { return };
         if gpu.state != GpuState::Resetting {
             return;
         }
         match outcome {
-            Ok(()) => gpu.come_back("it was reset; it must be burnt in"),
+            Ok(()) => gpu.recover("it was reset; it must be burnt in"),
             Err(why) => {
                 gpu.state = GpuState::Quarantined;
                 gpu.why = format!("a reset did not work: {why}");
@@ -457,14 +471,15 @@ impl Health {
         }
     }
 
-    /// Time has passed: proofs expire, and idle moments grow.
+    /// Expires proofs, and tracks how long GPUs have been idle.
     pub fn handle_timeout(&mut self, now: Instant) {
-        (self.wall, self.now) = (self.wall_at(now), now);
+        self.wall = self.wall_at(now);
+        self.now = now;
         for (index, gpu) in &mut self.gpus {
             if gpu.state == GpuState::Healthy && now >= gpu.expires_at {
                 gpu.forget_proof("its proof has expired");
             }
-            let is_proving = self.burning.get(index).is_some_and(|it| it.it.tier.proves());
+            let is_proving = self.burning.get(index).is_some_and(|it| it.burn_in.tier.proves());
             if is_proving || self.busy.contains(index) {
                 gpu.idle_since = None;
             } else {
@@ -473,77 +488,78 @@ impl Health {
         }
     }
 
-    /// The next burn-in, if one is due; it is under way from here on.
+    /// The next burn-in, if one is due. It counts as in progress from now on.
     pub fn poll_burn_in(&mut self, now: Instant) -> Option<BurnIn> {
-        // Suspected GPUs are looked at first, and idle moments are used last.
-        let all = [&[BurnInTier::T1][..], &[BurnInTier::T2, BurnInTier::T3], &[BurnInTier::T4]];
-        let permitted = self.permitted();
-        let (index, tier, number) =
-            permitted.or_else(|| all.iter().find_map(|tiers| self.next(now, tiers)))?;
+        let (index, tier, number) = match self.next_permit() {
+            Some(permit) => (permit.index, permit.tier, Some(permit.number)),
+            None => {
+                // Checks of suspect GPUs are first, and idle checks are last.
+                let (index, tier) = self
+                    .next_due(now, &[BurnInTier::T1])
+                    .or_else(|| self.next_due(now, &[BurnInTier::T2, BurnInTier::T3]))
+                    .or_else(|| self.next_due(now, &[BurnInTier::T4]))?;
+                (index, tier, None)
+            }
+        };
         let gpu = self.gpus.get_mut(&index)?;
-        let is_moment = tier == BurnInTier::T4 && number.is_none();
-        // A suspect stays one, whatever a burn-in finds beside.
-        if matches!(gpu.state, GpuState::Discovered | GpuState::Healthy) && !is_moment {
+        let is_idle_check = tier == BurnInTier::T4 && number.is_none();
+        // A suspect GPU stays suspect during a burn-in.
+        if matches!(gpu.state, GpuState::Discovered | GpuState::Healthy) && !is_idle_check {
             gpu.state = GpuState::BurningIn;
             gpu.why = format!("{tier} is under way");
         }
-        let it = BurnIn { gpu: index, tier, turn: gpu.turn };
-        self.burning.insert(index, Burning { it, number, since: now });
-        Some(it)
+        let burn_in = BurnIn { gpu: index, tier, turn: gpu.turn };
+        self.burning.insert(index, Burning { burn_in, number, since: now });
+        Some(burn_in)
     }
 
     fn wall_at(&self, now: Instant) -> Timestamp {
         Timestamp(self.wall.0.saturating_add(now.since(self.now).0))
     }
 
-    /// Nothing uses it, and no other is burnt in for the same.
+    /// True if the GPU is unused, and no burn-in of the same kind (proof or check) is in progress.
     fn may_begin(&self, index: GpuIndex, tier: BurnInTier) -> bool {
         let is_used = self.busy.contains(&index) || self.burning.contains_key(&index);
         let mut others = self.burning.values();
-        !is_used && others.all(|it| it.it.tier.proves() != tier.proves())
+        !is_used && others.all(|other| other.burn_in.tier.proves() != tier.proves())
     }
 
-    fn permitted(&self) -> Option<(GpuIndex, BurnInTier, Option<Revision>)> {
-        let is_open = |it: &&BurnInPermit| {
-            let gpu = self.gpus.get(&it.index);
-            self.may_begin(it.index, it.tier)
-                && gpu.is_some_and(|gpu| {
-                    let is_due = gpu.bars_burn_ins().is_none() && gpu.may_be_tried(self.now);
-                    is_due && !gpu.has_answered(it.number)
-                })
-        };
-        let permit = self.permits.as_ref()?.iter().find(is_open)?;
-        Some((permit.index, permit.tier, Some(permit.number)))
+    /// The first unanswered permit whose burn-in can begin.
+    fn next_permit(&self) -> Option<&BurnInPermit> {
+        self.permits.as_ref()?.iter().find(|permit| {
+            let Some(gpu) = self.gpus.get(&permit.index) else { return false };
+            self.may_begin(permit.index, permit.tier)
+                && gpu.bars_burn_ins().is_none()
+                && gpu.may_be_tried(self.now)
+                && !gpu.has_answered(permit.number)
+        })
     }
 
-    /// The next burn-in without a permit: idle moments alone where the site gives permits.
-    fn next(
-        &self,
-        now: Instant,
-        tiers: &[BurnInTier],
-    ) -> Option<(GpuIndex, BurnInTier, Option<Revision>)> {
-        let is_free = self.permits.is_none() || tiers == [BurnInTier::T4];
-        if !self.is_asked || !is_free {
+    /// The next burn-in of these tiers that needs no permit. If the site issues permits, only idle
+    /// checks need none.
+    fn next_due(&self, now: Instant, tiers: &[BurnInTier]) -> Option<(GpuIndex, BurnInTier)> {
+        let needs_permit = self.permits.is_some() && tiers != [BurnInTier::T4];
+        if !self.is_asked || needs_permit {
             return None;
         }
-        let next = |(index, gpu): (&GpuIndex, &Gpu)| {
+        let due = self.gpus.iter().filter_map(|(index, gpu)| {
             let tier = gpu.due(now, self.policy).filter(|tier| tiers.contains(tier))?;
             let may_begin = !gpu.is_withheld && self.may_begin(*index, tier);
             may_begin.then_some((gpu.tested_at, *index, tier))
-        };
-        // Those that are tried again and again must not keep others waiting.
-        let (_, index, tier) = self.gpus.iter().filter_map(next).min_by_key(|(at, ..)| *at)?;
-        Some((index, tier, None))
+        });
+        // The least recently tested GPU is first, so that retries of one starve no other.
+        let (_, index, tier) = due.min_by_key(|(tested_at, ..)| *tested_at)?;
+        Some((index, tier))
     }
 
-    /// True if nothing can come of a burn-in of it any more.
+    /// True if the GPU is quarantined, so that a burn-in of it is pointless.
     #[must_use]
     pub fn is_barred(&self, index: GpuIndex) -> bool {
         self.gpus.get(&index).is_some_and(Gpu::is_quarantined)
     }
 
-    /// The next reset, if one is due; it is under way from here on. Nothing uses its GPU, and if the
-    /// machine is restarted, nothing uses any.
+    /// The next reset, if one is due. It counts as in progress from now on. Its GPU is unused, and
+    /// for a restart of the machine all GPUs are.
     pub fn poll_reset(&mut self, now: Instant) -> Option<Reset> {
         let is_under_way = self.gpus.values().any(|gpu| gpu.state == GpuState::Resetting);
         if !self.is_asked || !self.policy.resets || is_under_way {
@@ -554,7 +570,7 @@ impl Health {
             let is_free = !self.busy.contains(index) && !self.burning.contains_key(index);
             let is_open = matches!(gpu.state, GpuState::Quarantined | GpuState::Suspect);
             let Some(needed) = gpu.needs.filter(|_| is_free && is_open) else { continue };
-            match gpu.ladder.rung(moment(now), needed) {
+            match gpu.escalation.next_level(moment(now), needed) {
                 None => {
                     gpu.needs = None;
                     if !gpu.why.ends_with(NO_HELP) {
@@ -562,7 +578,7 @@ impl Health {
                     }
                 }
                 Some(rung) if rung == ResetLevel::Gpu || is_node_free => {
-                    gpu.ladder.note(moment(now), rung);
+                    gpu.escalation.record(moment(now), rung);
                     gpu.state = GpuState::Resetting;
                     gpu.proof = None;
                     gpu.why = format!("a reset is under way ({rung}): {}", gpu.why);
@@ -574,76 +590,80 @@ impl Health {
         None
     }
 
-    /// GPUs that a proof vouches for, and that work as far as is known.
+    /// The GPUs that have a valid proof and no known problem.
     pub fn healthy(&self) -> impl Iterator<Item = GpuIndex> {
-        let is_healthy = |gpu: &Gpu| gpu.state == GpuState::Healthy && gpu.obstacle().is_none();
-        self.gpus.iter().filter(move |(_, gpu)| is_healthy(gpu)).map(|(index, _)| *index)
+        self.gpus
+            .iter()
+            .filter(|(_, gpu)| gpu.state == GpuState::Healthy && gpu.obstacle().is_none())
+            .map(|(index, _)| *index)
     }
 
-    /// The report to the site.
+    /// The reports to the site.
     #[must_use]
     pub fn reports(&self) -> Vec<GpuReport> {
-        let report = |(index, gpu): (&GpuIndex, &Gpu)| {
-            let is_open = match gpu.state {
-                GpuState::Healthy | GpuState::Discovered | GpuState::BurningIn => true,
-                GpuState::Suspect | GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => {
-                    false
-                }
-            };
-            let (state, why) = match gpu.obstacle() {
-                _ if gpu.is_withheld && is_open => {
-                    (GpuState::Suspect, String::from("its site holds it back"))
-                }
-                Some(why) if gpu.state == GpuState::Healthy => (GpuState::Suspect, why.into()),
-                Some(why) if gpu.state == GpuState::Discovered => (gpu.state, why.into()),
-                Some(_) | None => (gpu.state, gpu.advised(self.policy)),
-            };
-            let is_shown = matches!(state, GpuState::Healthy | GpuState::Suspect);
-            let proof = gpu.proof.clone().filter(|_| is_shown);
-            let due = gpu
-                .wants(self.now, self.policy)
-                .filter(|_| self.permits.is_some() && !gpu.is_withheld);
-            let health = GpuHealth::new(*index, state, why);
-            let last = gpu.last.clone();
-            let passed = proof.as_ref().and_then(|proof| gpu.passed(self.now, proof));
-            let earlier = self.tells_earlier.then(|| results::before(&gpu.results, &last));
-            GpuReport { health, proof, due, last, passed, earlier }
-        };
-        self.gpus.iter().map(report).collect()
+        self.gpus.iter().map(|(index, gpu)| self.report(*index, gpu)).collect()
     }
 
-    /// True if reports say something else than those that were told: a proof that grows older is no news.
+    fn report(&self, index: GpuIndex, gpu: &Gpu) -> GpuReport {
+        let is_in_service = match gpu.state {
+            GpuState::Healthy | GpuState::Discovered | GpuState::BurningIn => true,
+            GpuState::Suspect | GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => {
+                false
+            }
+        };
+        let (state, why) = match gpu.obstacle() {
+            _ if gpu.is_withheld && is_in_service => {
+                (GpuState::Suspect, String::from("its site holds it back"))
+            }
+            Some(why) if gpu.state == GpuState::Healthy => (GpuState::Suspect, why.into()),
+            Some(why) if gpu.state == GpuState::Discovered => (gpu.state, why.into()),
+            Some(_) | None => (gpu.state, gpu.reason_with_advice(self.policy)),
+        };
+        let sends_proof = matches!(state, GpuState::Healthy | GpuState::Suspect);
+        let proof = gpu.proof.clone().filter(|_| sends_proof);
+        let requests_permits = self.permits.is_some() && !gpu.is_withheld;
+        GpuReport {
+            health: GpuHealth::new(index, state, why),
+            due: gpu.needed_permit(self.now, self.policy).filter(|_| requests_permits),
+            last: gpu.last.clone(),
+            passed: proof.as_ref().and_then(|proof| gpu.proof_summary(self.now, proof)),
+            earlier: self.tells_earlier.then(|| results::before(&gpu.results, gpu.last.as_ref())),
+            proof,
+        }
+    }
+
+    /// True if the reports differ from those that were sent, apart from the ages of proofs.
     #[must_use]
-    pub fn is_news(reports: &[GpuReport], told: &[GpuReport]) -> bool {
-        let is_as_told = |(now, told): (&GpuReport, &GpuReport)| {
-            let GpuReport { health, proof, due, last, passed, earlier } = now;
-            let of = |passed: &Option<ProofSummary>| passed.map(|it| (it.tier, it.at));
-            *health == told.health
-                && *proof == told.proof
-                && *due == told.due
-                && *last == told.last
-                && of(passed) == of(&told.passed)
-                && *earlier == told.earlier
-        };
-        reports.len() != told.len() || !reports.iter().zip(told).all(is_as_told)
+    pub fn is_news(reports: &[GpuReport], sent: &[GpuReport]) -> bool {
+        reports.len() != sent.len() || !reports.iter().zip(sent).all(|(a, b)| is_same_report(a, b))
     }
 
-    /// The memory for the next life of the agent.
+    /// The state to store for the next incarnation.
     #[must_use]
     pub fn kept(&self, now: Instant) -> Vec<KeptHealth> {
-        let kept = |(index, gpu): (&GpuIndex, &Gpu)| KeptHealth {
+        let kept = self.gpus.iter().map(|(index, gpu)| KeptHealth {
             health: GpuHealth::new(*index, gpu.state, gpu.why.clone()),
             proof: gpu.proof.clone(),
             valid_for: gpu.expires_at.since(now),
             history: gpu.history(now),
-        };
-        self.gpus.iter().map(kept).collect()
+        });
+        kept.collect()
     }
+}
+
+fn is_same_report(report: &GpuReport, sent: &GpuReport) -> bool {
+    let GpuReport { health, proof, due, last, passed, earlier } = report;
+    *health == sent.health
+        && *proof == sent.proof
+        && *due == sent.due
+        && *last == sent.last
+        && passed.map(|it| (it.tier, it.at)) == sent.passed.map(|it| (it.tier, it.at))
+        && *earlier == sent.earlier
 }
 
 impl Burning {
     fn permit(&self) -> Option<BurnInPermit> {
-        let BurnIn { gpu, tier, .. } = self.it;
+        let BurnIn { gpu, tier, .. } = self.burn_in;
         self.number.map(|number| BurnInPermit { index: gpu, number, tier })
     }
 }

@@ -1,5 +1,5 @@
-//! An agent's decisions: which attempts to start and to stop, when it must stop them by itself, and
-//! its reports; the judgement of burn-ins, and where each GPU is in its life. No IO, no clock.
+//! An agent's decisions: which attempts to start, stop and fence, what to report, how to judge a
+//! burn-in, and which state each GPU is in. No IO and no clock.
 //!
 //! ```text
 //!   NodeOrders ─▶ handle_orders ┐                 ┌▶ poll_action: Start, Stop, Kill, Extend
@@ -8,13 +8,13 @@
 //! ```
 //!
 //! # Invariants
-//! * An attempt that may run out has a deadline, counted from when the agent *asked* the question
-//!   whose answer last named it, never from when the answer came. The shell must be able to kill
-//!   its processes at the deadline without the agent ([`Action::Extend`]).
-//! * Orders are obeyed in the order of their revisions; older ones, and those for another life of
-//!   the agent, change nothing.
-//! * An attempt that ended is remembered until orders that answer a report of its end no longer
-//!   name it. So a lease is never started twice.
+//! * An attempt that can expire has a deadline. It counts from when the agent *sent* the report
+//!   whose answer last listed the attempt, never from when that answer arrived. The shell must be
+//!   able to kill the processes at the deadline without the agent ([`Action::Extend`]).
+//! * Orders are applied in the order of their revisions. Older orders, and orders for another
+//!   incarnation, change nothing.
+//! * An ended attempt is remembered until the answer to a report of its end no longer lists it. So
+//!   a lease is never started twice.
 //!
 //! Deliberately absent: processes, files and devices (`gpu-agent-daemon`).
 #![no_std]

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_for_an_earlier_incarnation_is_ignored() {
+    fn an_order_for_an_earlier_boot_is_ignored() {
         let mut rebooter = Rebooter::new("second".into(), true, rebooting().attempt().cloned());
         assert!(!rebooter.handle_order(NOW, order(7, "first")));
         assert!(!rebooter.is_rebooting());

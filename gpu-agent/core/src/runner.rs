@@ -1,4 +1,4 @@
-//! The runner: orders in, actions out; fences itself.
+//! The runner: turns orders into actions, and fences attempts whose lease has expired.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,28 +18,28 @@ use specs::wire::agent::{
 
 use crate::reboot::Rebooter;
 
-/// Questions remembered while their answers are on the way.
+/// Most reports that are remembered while their answers are pending.
 const ASKED_MAX: usize = 64;
 
-/// The part of a lease before whose end its attempts are warned.
+/// Attempts are warned in the last of this many equal parts of their lease.
 const WARNING_PART: u64 = 10;
 
 /// The shell's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "the queue of actions is drained at once")]
 pub enum Action {
-    /// Start the attempt's processes; kill them at the deadline unless it is extended. None for
-    /// an attempt that may go on for ever.
+    /// Start the attempt's processes, and kill them at the deadline unless it is extended. An
+    /// attempt without a deadline may run for ever.
     Start { lease: LeaseId, known: KnownAttempt, launch: Launch, deadline: Option<Instant> },
-    /// Move the deadline. It may also come nearer.
+    /// Move the deadline, possibly to an earlier time.
     Extend { lease: LeaseId, deadline: Option<Instant> },
-    /// Ask the processes to end, and kill them after the grace their job gives them.
+    /// Signal the processes to end, and kill them after their job's grace period.
     Stop { lease: LeaseId },
-    /// Let the attempt run for this long, counted from its start; zero for no limit.
+    /// Set the attempt's time limit, which counts from its start. Zero means no limit.
     Limit { lease: LeaseId, time_limit: Millis },
     /// Kill the processes at once: the deadline has passed.
     Kill { lease: LeaseId },
-    /// Nothing will be asked about the attempt again; its output may go in time.
+    /// The site is done with the attempt. Its output may be deleted eventually.
     Forget { lease: LeaseId },
     /// Store [`Rebooter::attempt`] durably, then start the reboot command.
     Reboot,
@@ -53,13 +53,13 @@ pub struct KnownAttempt {
     pub epoch: Epoch,
 }
 
-/// An attempt that runs on from an earlier process of the same life.
+/// An attempt that an earlier process of the same incarnation started, and that still runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptedAttempt {
     pub lease: LeaseId,
-    /// Whether it was told to end.
+    /// Whether it was signalled to end.
     pub is_stopping: bool,
-    /// When it is killed unless that is extended; none if never.
+    /// When it is killed unless the deadline is extended. None if never.
     pub deadline: Option<Instant>,
     /// See [`Runner::limit`].
     pub limit: Option<Instant>,
@@ -70,14 +70,14 @@ pub struct AdoptedAttempt {
     pub time_limit: Millis,
 }
 
-/// A limit that is counted from a question.
+/// The bound on an attempt's deadline. It counts from when a report was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Limit {
-    /// None but the node's lease.
+    /// Only the node's lease.
     NodeLease,
-    /// The node's lease, and this.
+    /// The node's lease, and this time.
     At(Instant),
-    /// None at all.
+    /// No bound.
     Open,
 }
 
@@ -98,14 +98,14 @@ struct Attempt {
     limit: Limit,
     /// Until when the node's lease covers it.
     covered_until: Instant,
-    /// How long before its deadline its processes are asked to end.
+    /// How long before its deadline its processes are signalled to end.
     warning: Millis,
     outcome: Option<Outcome>,
     /// Its deadline has passed and its kill was ordered.
     fenced: bool,
     started_at: Timestamp,
     ended_at: Timestamp,
-    /// As the site last said it.
+    /// According to the site's last orders.
     time_limit: Millis,
 }
 
@@ -114,8 +114,9 @@ impl Attempt {
         self.limit.within(self.covered_until)
     }
 
-    /// Its processes are asked to end in the last part of the time that the latest answer gave: after a term was
-    /// shortened, answers extend nothing until the old one is almost over. True if that is another moment now.
+    /// Sets the warning to the last part of the term that the latest answer granted. That term
+    /// counts, because after it was shortened, answers extend nothing until the old one has almost
+    /// expired. Returns true if the warning has changed.
     fn warn_late(&mut self, asked_at: Instant, given: Option<Instant>) -> bool {
         let term = given.map_or(Millis::ZERO, |given| given.since(asked_at));
         let before = core::mem::replace(&mut self.warning, Millis(term.0 / WARNING_PART));
@@ -133,15 +134,15 @@ impl Attempt {
     }
 }
 
-/// A question that was asked.
+/// A report that awaits its answer.
 #[derive(Debug, Clone)]
 struct PendingReport {
     at: Instant,
-    /// Attempts that it showed as ended.
+    /// The attempts that it listed as ended.
     ended: BTreeSet<LeaseId>,
 }
 
-/// One life of an agent.
+/// The attempts and the reports of one incarnation.
 #[derive(Debug, Clone)]
 pub struct Runner {
     node: NodeId,
@@ -160,18 +161,18 @@ pub struct Runner {
     is_asked_for_proofs: bool,
     withheld: BTreeSet<GpuIndex>,
     released: BTreeSet<GpuIndex>,
-    /// None if the site knows nothing of permits.
+    /// None if the site does not support permits.
     permits: Option<Vec<BurnInPermit>>,
     tells_earlier: bool,
-    /// Until when the orders last obeyed hold.
+    /// When the last applied orders expire.
     covered_until: Instant,
     rebooter: Rebooter,
     actions: VecDeque<Action>,
 }
 
 impl Runner {
-    /// A new life. `ended` is what earlier lives left: results that were never reported, and
-    /// orphans, which the shell has ended before.
+    /// Starts a new incarnation. `ended` are the attempts of earlier ones: results that were never
+    /// reported, and orphans that the shell has already killed.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -218,8 +219,8 @@ impl Runner {
         }
     }
 
-    /// The same life in another process: its attempts run on, and its questions are numbered on from `asked`, which
-    /// must lie behind all earlier ones.
+    /// Continues an incarnation in a new process, with its running attempts. Questions are numbered
+    /// from `asked`, which must exceed all earlier numbers.
     #[must_use]
     pub fn resumed(
         mut self,
@@ -270,7 +271,7 @@ impl Runner {
         })
     }
 
-    /// The end of an attempt's own term, such as a loan's, beside which the node's lease counts; none if it has none.
+    /// The end of an attempt's own term, such as a loan's, which applies besides the node's lease.
     #[must_use]
     pub fn limit(&self, lease: LeaseId) -> Option<Instant> {
         match self.attempts.get(&lease)?.limit {
@@ -279,7 +280,7 @@ impl Runner {
         }
     }
 
-    /// True if the site knows all that became of attempts here.
+    /// True if no attempt runs, and the site has acknowledged all ends.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.attempts.is_empty()
@@ -290,55 +291,56 @@ impl Runner {
         self.attempts.iter().filter(|(_, it)| it.has_ended()).map(|(lease, _)| *lease)
     }
 
-    /// When an attempt's processes are asked to end unless its deadline is extended: in the last tenth of the lease.
+    /// When an attempt's processes are signalled to end unless its deadline is extended: in the
+    /// last tenth of the lease.
     #[must_use]
     pub fn warn_at(&self, lease: LeaseId) -> Option<Instant> {
         let attempt = self.attempts.get(&lease)?;
         Some(Instant(attempt.deadline()?.0.saturating_sub(attempt.warning.0)))
     }
 
-    /// Sets the health of the node's GPUs; none where nobody looks after it.
+    /// Sets the health of the node's GPUs. Empty if it is not monitored.
     pub fn set_health(&mut self, health: Vec<GpuReport>) {
         self.health = health;
     }
 
-    /// Why nothing new can start here; none if it can.
+    /// Sets the reason why no new attempt can start here, or clears it.
     pub fn set_trouble(&mut self, trouble: Option<NodeTrouble>) {
         self.trouble = trouble;
     }
 
-    /// When attempts last saved their work; of those that have ended, nothing is told.
-    pub fn set_checkpoints(&mut self, checkpoints: Vec<Checkpoint>) {
-        let runs = |it: &Checkpoint| self.attempts.get(&it.lease).is_some_and(|it| !it.has_ended());
-        self.checkpoints = checkpoints.into_iter().filter(runs).collect();
+    /// Sets the times of the last checkpoints. Those of ended attempts are dropped.
+    pub fn set_checkpoints(&mut self, mut checkpoints: Vec<Checkpoint>) {
+        checkpoints.retain(|it| self.attempts.get(&it.lease).is_some_and(|it| !it.has_ended()));
+        self.checkpoints = checkpoints;
     }
 
-    /// True if the site runs nothing on GPUs without a proof, as far as was heard.
+    /// True if the site uses only GPUs with a proof, according to its last orders.
     #[must_use]
     pub fn is_asked_for_proofs(&self) -> bool {
         self.is_asked_for_proofs
     }
 
-    /// GPUs that an operator holds back, as far as was heard.
+    /// The cordoned GPUs, according to the last orders.
     #[must_use]
     pub fn withheld(&self) -> &BTreeSet<GpuIndex> {
         &self.withheld
     }
 
-    /// True if the site wants to hear of earlier burn-ins, as far as was heard.
+    /// True if the last orders request the results of earlier burn-ins.
     #[must_use]
     pub fn tells_earlier(&self) -> bool {
         self.tells_earlier
     }
 
-    /// Quarantined GPUs that an operator wants to be burnt in again, as far as was heard.
+    /// The quarantined GPUs that an operator has released, according to the last orders.
     #[must_use]
     pub fn released(&self) -> &BTreeSet<GpuIndex> {
         &self.released
     }
 
-    /// Burn-ins that the site permits; none without orders that hold, as with attempts. Not a
-    /// list at all if the site knows nothing of permits.
+    /// The burn-ins that the site permits. Like attempts, they expire with the orders. None if the
+    /// site does not support permits.
     #[must_use]
     pub fn permits(&self, now: Instant) -> Option<&[BurnInPermit]> {
         let is_covered = now < self.covered_until;
@@ -347,12 +349,12 @@ impl Runner {
 
     /// Why nothing may start on one of these GPUs.
     fn unsound(&self, gpus: &[GpuIndex]) -> Option<String> {
-        let bad = |it: &&GpuReport| gpus.contains(&it.health.index) && is_barred(it.health.state);
-        let it = &self.health.iter().find(bad)?.health;
-        Some(alloc::format!("GPU {} is {}: {}", it.index, it.state, it.why))
+        let mut health = self.health.iter().map(|report| &report.health);
+        let bad = health.find(|gpu| gpus.contains(&gpu.index) && is_barred(gpu.state))?;
+        Some(alloc::format!("GPU {} is {}: {}", bad.index, bad.state, bad.why))
     }
 
-    /// The next question: all that this agent knows.
+    /// The next report, with the agent's whole state.
     pub fn ask(&mut self, now: Instant) -> NodeReport {
         self.last_question = HeartbeatSeq(self.last_question.0 + 1);
         let ended = self.ended().collect();
@@ -381,13 +383,14 @@ impl Runner {
         }
     }
 
-    /// A number that no other process draws, and one that names this start of the machine.
+    /// Sets a number that is unique to this process, and one that identifies this boot of the
+    /// machine.
     #[must_use]
     pub fn of_process(self, process: u64, machine: u64) -> Self {
         Self { process, machine, ..self }
     }
 
-    /// An answer came.
+    /// Handles the answer to a report.
     pub fn handle_orders(&mut self, now: Instant, at: Timestamp, orders: NodeOrders) {
         if orders.node != self.node || orders.incarnation != self.incarnation {
             return;
@@ -396,7 +399,7 @@ impl Runner {
             return;
         }
         self.answered = self.answered.max(orders.question);
-        // A question that was repeated on its way may have a better answer, too.
+        // The report stays pending: a duplicate of it may still receive a usable answer.
         if orders.hold || orders.revision < self.obeyed {
             return;
         }
@@ -461,7 +464,7 @@ impl Runner {
         }
     }
 
-    /// An attempt that is not known here.
+    /// Handles the order for an attempt that is not known here.
     fn begin(
         &mut self,
         now: Instant,
@@ -482,15 +485,13 @@ impl Runner {
             time_limit: order.launch.as_ref().map_or(Millis::ZERO, |it| it.spec.time_limit),
         };
         if order.want == DesiredState::Stop {
-            // Remembered as ended, so that orders which come late cannot start it.
+            // It is remembered as ended, so that delayed orders cannot start it.
             attempt.end(Outcome::of(Ending::Stopped, "stopped before it started"), at);
             self.attempts.insert(order.lease, attempt);
             return;
         }
-        let (Some(launch), Some(limit)) = (order.launch, limit_of(&order.validity, asked.at))
-        else {
-            return;
-        };
+        let Some(launch) = order.launch else { return };
+        let Some(limit) = limit_of(&order.validity, asked.at) else { return };
         if let Some(why) = self.unsound(&launch.gpus) {
             attempt.end(Outcome::of(Ending::Refused, why), at);
             self.attempts.insert(order.lease, attempt);
@@ -512,8 +513,8 @@ impl Runner {
         self.actions.push_back(Action::Start { lease: order.lease, known, launch, deadline });
     }
 
-    /// An attempt that is not named must not run; one that ended and was shown as ended may be
-    /// forgotten.
+    /// Stops the attempts that the orders do not list, and forgets those that the report listed as
+    /// ended.
     fn revoke_unnamed(&mut self, named: &BTreeSet<LeaseId>, asked: &PendingReport) {
         let unnamed: Vec<LeaseId> =
             self.attempts.keys().filter(|lease| !named.contains(lease)).copied().collect();
@@ -537,7 +538,7 @@ impl Runner {
         self.actions.push_back(Action::Stop { lease });
     }
 
-    /// The attempt's processes are there.
+    /// Records that the attempt's processes have started.
     pub fn handle_started(&mut self, lease: LeaseId, at: Timestamp) {
         let Some(attempt) = self.attempts.get_mut(&lease) else { return };
         if attempt.phase == AttemptPhase::Starting {
@@ -546,8 +547,8 @@ impl Runner {
         attempt.started_at = at;
     }
 
-    /// The attempt's processes are gone, all of them. `outcome` is what whoever ran them saw: an
-    /// exit of their own, or that they ended after a stop or a kill.
+    /// Records that all processes of the attempt have ended: by themselves, or after a stop or a
+    /// kill.
     pub fn handle_ended(&mut self, lease: LeaseId, outcome: Outcome, at: Timestamp) {
         let Some(attempt) = self.attempts.get_mut(&lease) else { return };
         if attempt.has_ended() {
@@ -556,7 +557,7 @@ impl Runner {
         attempt.end(outcome, at);
     }
 
-    /// Time has passed: whatever ran out is killed.
+    /// Kills the attempts whose deadline has passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.rebooter.handle_timeout(now);
         for (lease, attempt) in &mut self.attempts {
@@ -576,7 +577,7 @@ impl Runner {
         running.filter_map(Attempt::deadline).min()
     }
 
-    /// The next thing to do; call until there is none.
+    /// The next action. Call this until it returns None.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -587,7 +588,7 @@ impl Runner {
     }
 }
 
-/// True if nothing may start on a GPU in that state, whoever orders it.
+/// True if nothing may start on a GPU in that state, whatever the orders.
 fn is_barred(state: GpuState) -> bool {
     match state {
         GpuState::BurningIn | GpuState::Quarantined | GpuState::Resetting | GpuState::Rma => true,
@@ -605,7 +606,7 @@ fn report(lease: LeaseId, attempt: &Attempt) -> AttemptReport {
     }
 }
 
-/// The limit that a validity sets, counted from when the question was asked; none if it sets none.
+/// The limit that a validity sets, counted from when the report was sent. None if it sets none.
 fn limit_of(validity: &LeaseValidity, asked_at: Instant) -> Option<Limit> {
     match validity.kind {
         ValidityKind::NodeLease => Some(Limit::NodeLease),
@@ -615,7 +616,7 @@ fn limit_of(validity: &LeaseValidity, asked_at: Instant) -> Option<Limit> {
     }
 }
 
-/// The later of two limits of one kind; answers may come out of order.
+/// The later of two limits of one kind. Answers may arrive out of order.
 fn later(old: Limit, new: Limit) -> Limit {
     match (old, new) {
         (Limit::At(old), Limit::At(new)) => Limit::At(old.max(new)),

@@ -1,8 +1,8 @@
-//! Events that the driver writes to the kernel's log, and what each says of a GPU.
+//! Parses and classifies the Xid events that the driver writes to the kernel log.
 //!
-//! What the maker says to do about each is data (`xid/catalogue.txt`, with its source). Where it leaves
-//! that to the driver, the driver's recommendation counts: event 154, and what the management library
-//! says ([`crate::health::Recovery`]).
+//! NVIDIA's recommended action for each is in `xid/catalogue.txt`, with its source. Where the
+//! catalogue defers to the driver, the driver's recommendation applies. That arrives as event 154
+//! and through the management library ([`crate::health::Recovery`]).
 
 use alloc::string::String;
 
@@ -14,11 +14,11 @@ pub use recent_events::{RecentEvents, SAME_SPAN, Source};
 /// The consequence of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// It follows another, says nothing of the hardware, or leaves it to the driver's recommendation.
+    /// It follows another event, is unrelated to the hardware, or defers to the driver.
     Note,
-    /// A program's own doing, as a rule.
+    /// Usually caused by the application.
     Application,
-    /// To be looked at; the GPU takes nothing new until it was.
+    /// The GPU accepts no new attempts until it has been checked.
     Warning,
     /// The GPU must be reset when its jobs have ended.
     Drain,
@@ -26,7 +26,7 @@ pub enum Class {
     Reset,
     /// The machine must be restarted.
     Restart,
-    /// Somebody must look at the machine.
+    /// An operator must inspect the machine.
     Machine,
 }
 
@@ -38,14 +38,14 @@ pub struct DriverEvent {
 }
 
 impl DriverEvent {
-    /// An event of which nothing but its number is known.
+    /// An event of which only the code is known.
     #[must_use]
     pub fn of(code: u32) -> Self {
         Self { code, class: catalogue::class(code) }
     }
 }
 
-/// A line about an event.
+/// A parsed line of the kernel log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventLine {
     /// `0000:06:00`: domain, bus and device, in lower case.
@@ -55,14 +55,14 @@ pub struct EventLine {
     pub recovery: Option<u64>,
 }
 
-/// The maker's word for what to do at once about an event; empty for one that its catalogue lacks.
+/// NVIDIA's immediate action for an event. Empty if the catalogue has none.
 #[must_use]
 pub fn advice(code: u32) -> &'static str {
     catalogue::action(code).unwrap_or_default()
 }
 
-/// NVIDIA's name of an event, for those that operators of compute GPUs meet; empty for others. Source: NVIDIA's
-/// Xid catalogue (see `xid/catalogue.txt`) and the label `err_msg` of its `dcgm-exporter`.
+/// NVIDIA's name of an event that is common on compute GPUs, or else empty. Source: NVIDIA's Xid
+/// catalogue (see `xid/catalogue.txt`) and the label `err_msg` of its `dcgm-exporter`.
 #[must_use]
 pub fn name(code: u32) -> &'static str {
     match code {
@@ -100,9 +100,9 @@ pub fn name(code: u32) -> &'static str {
     }
 }
 
-/// The event that says so.
+/// The event that announces a new recommendation of the driver.
 const RECOVERY_CHANGED: u32 = 154;
-/// Events of links of the fifth generation: what follows depends on what the line says beside the number.
+/// Events of NVLink 5. Their class depends on the rest of the line.
 const LINKS: core::ops::RangeInclusive<u32> = 144..=150;
 
 /// The number after `to`: `GPU recovery action changed from 0x0 (None) to 0x1 (GPU Reset Required)`.
@@ -127,22 +127,22 @@ fn class_of_link(code: u32, text: &str) -> Option<Class> {
     let mut actions =
         unit.split('/').map(|unit| catalogue::link_action(code, unit, info >> 20 & 0x3f, status));
     let class = catalogue::class_of(actions.find_map(|it| it));
-    // That a link went down may be the doing of the other end, and what needs no link runs on.
+    // The other end may have caused the link to fail, and jobs that need no link can continue.
     let is_of_link = unit.starts_with("NETIR_LINK") || unit.starts_with("NETIR/");
     Some(if is_of_link && class == Class::Reset { Class::Drain } else { class })
 }
 
-/// What the kernel's log says in a line, without the head `priority,sequence,time,flags;`. Nothing if the line has a
-/// head and some program wrote it, or the driver does not begin it.
-fn kernels(line: &str) -> Option<&str> {
+/// The message of a kernel log line, without the header `priority,sequence,time,flags;`. None if the
+/// line has a header but was written by a program, or does not begin with the driver's prefix.
+fn driver_message(line: &str) -> Option<&str> {
     let head = line.split_once(';').filter(|(head, _)| head.split(',').count() >= 4);
-    let Some((head, said)) = head else { return Some(line) };
+    let Some((head, message)) = head else { return Some(line) };
     let Ok(priority) = head.split(',').next()?.parse::<u32>() else { return Some(line) };
-    // The higher bits name who speaks; 0 is the kernel.
-    (priority >> 3 == 0 && said.starts_with("NVRM: ")).then_some(said)
+    // The higher bits are the facility; 0 is the kernel.
+    (priority >> 3 == 0 && message.starts_with("NVRM: ")).then_some(message)
 }
 
-/// The number of a line of the kernel's log, which grows from line to line.
+/// The sequence number of a kernel log line.
 #[must_use]
 pub fn sequence(line: &str) -> Option<u64> {
     line.split_once(';')?.0.split(',').nth(1)?.parse().ok()
@@ -151,24 +151,24 @@ pub fn sequence(line: &str) -> Option<u64> {
 /// Reads a line such as `NVRM: Xid (PCI:0000:06:00): 79, pid=1, GPU has fallen off the bus.`
 #[must_use]
 pub fn parse(line: &str) -> Option<EventLine> {
-    let (_, rest) = kernels(line)?.split_once("Xid (PCI:")?;
+    let (_, rest) = driver_message(line)?.split_once("Xid (PCI:")?;
     let (place, rest) = rest.split_once("):")?;
     let rest = rest.trim_start();
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     // With MIG, the instance follows: `0000:06:00 GPU-I:05`.
     let place = place.split([' ', '.']).next().unwrap_or(place).to_ascii_lowercase();
     let mut event = DriverEvent::of(digits.parse().ok()?);
-    let said = rest.trim_start_matches(|it: char| it.is_ascii_digit() || it == ',');
+    let text = rest.trim_start_matches(|it: char| it.is_ascii_digit() || it == ',');
     if LINKS.contains(&event.code)
-        && let Some(class) = class_of_link(event.code, said)
+        && let Some(class) = class_of_link(event.code, text)
     {
         event.class = class;
     }
-    let recovery = if event.code == RECOVERY_CHANGED { recovery_of(said) } else { None };
+    let recovery = if event.code == RECOVERY_CHANGED { recovery_of(text) } else { None };
     Some(EventLine { place, event, recovery })
 }
 
-/// The same form of a place as the management library gives it: `00000000:06:00.0`.
+/// Converts a bus id of the management library (`00000000:06:00.0`) to [`EventLine::place`].
 #[must_use]
 pub fn place_of(bus_id: &str) -> String {
     let id = bus_id.split('.').next().unwrap_or(bus_id).to_ascii_lowercase();
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_wherever_it_stands() {
+    fn xid_lines_are_parsed_with_and_without_a_header() {
         let line = "6,1,2,-;NVRM: Xid (PCI:0000:06:00): 79, pid='<unknown>', GPU has fallen";
         let it = parse(line).unwrap();
         assert_eq!((it.place.as_str(), it.event), ("0000:06:00", DriverEvent::of(79)));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_of_a_link_is_as_grave_as_its_cause_and_status_say() {
+    fn link_events_are_classified_by_cause_and_status() {
         let class = |text: &str| {
             let line = alloc::format!("NVRM: Xid (PCI:0000:06:00): {text} 0x00000000)");
             parse(&line).unwrap().event.class

@@ -1,4 +1,4 @@
-//! Until when an attempt may run, and when its processes are asked to end, as the site's terms change.
+//! The deadlines and warnings of an attempt while the site's terms change.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use gpu_agent_core::{AdoptedAttempt, Runner};
@@ -13,7 +13,7 @@ use specs::wire::agent::{
 const LEASE: LeaseId = LeaseId(7);
 const SECOND: u64 = 1_000;
 
-/// An agent that has one attempt, which runs on from an earlier process.
+/// An agent with one attempt that it adopted from an earlier process.
 fn agent() -> Runner {
     let inventory = Inventory {
         source: InventorySource::Declared,
@@ -35,7 +35,7 @@ fn agent() -> Runner {
     Runner::new(node, Incarnation(1), inventory, Vec::new()).resumed(HeartbeatSeq(0), vec![attempt])
 }
 
-/// The agent asks, and is answered at once.
+/// The agent reports, and is answered at once.
 fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidity) {
     let now = Instant(second * SECOND);
     let report = agent.ask(now);
@@ -71,7 +71,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
 }
 
 #[test]
-fn nobody_is_asked_to_end_while_answers_come_however_much_shorter_the_terms_become() {
+fn shortened_terms_cause_no_warning_while_answers_arrive() {
     let until =
         |seconds| LeaseValidity { kind: ValidityKind::Until, remaining: Millis(seconds * SECOND) };
     let node_lease = || LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
@@ -91,7 +91,7 @@ fn nobody_is_asked_to_end_while_answers_come_however_much_shorter_the_terms_beco
                 "at {second} s: {before:?} {after:?}"
             );
         }
-        // Nobody answers any more: a tenth of the new term is left.
+        // The answers stop: the warning comes a tenth of the new term before the deadline.
         let (term, validity) = after;
         let left = if validity.kind == ValidityKind::Until {
             term.min(validity.remaining.0 / SECOND)

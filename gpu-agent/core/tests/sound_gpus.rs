@@ -1,7 +1,7 @@
-//! Sound GPUs live through random weeks: drivers that are late, refuse or hang, numbers that are missing, heat, power,
-//! events of links, crashes of other people's programs, restarts of the agent. None of them is ever quarantined, and
-//! in the end all are in service. `HISTORIES=1000000 cargo test --release -p gpu-agent-core --test sound_gpus` tries
-//! as many.
+//! Sound GPUs run through random weeks: drivers that are late, refuse calls or hang, missing
+//! counters, heat, power limits, link events, application crashes and restarts of the agent. No GPU
+//! is ever quarantined, and in the end all are in service. For more histories:
+//! `HISTORIES=1000000 cargo test --release -p gpu-agent-core --test sound_gpus`.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ const HEAT: u64 = 0x40;
 const POWER_BRAKE: u64 = 0x88;
 /// How long a reading waits for its answer.
 const READ_PATIENCE: Millis = Millis(5_000);
-/// Readings for which a driver that hangs does so at least.
+/// The least number of readings for which a driver hangs.
 const HANG_MIN: u32 = 3;
 
 /// Lines that a healthy GPU of a busy machine leaves in the kernel's log.
@@ -70,7 +70,7 @@ impl Dice {
     }
 }
 
-/// How the driver is at present.
+/// The current state of the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Driver {
     Ready,
@@ -90,13 +90,14 @@ struct Machine {
     counters: Vec<CounterHistory>,
     heard: RecentEvents,
     driver: Driver,
-    /// What it was before, and is still for GPUs below this number: drivers hang between two readings.
+    /// The previous state, which still applies to GPUs below this number: a driver can start to hang
+    /// between two readings.
     before: (Driver, GpuIndex),
     /// Readings since the last such change.
     steady: u32,
     /// Reasons for low clocks.
     throttle: u64,
-    /// GPUs of which the last reading did not come. Of a sound one the next does.
+    /// The GPUs whose last reading was not answered. For a sound GPU the next one is.
     missed: BTreeSet<GpuIndex>,
     busy: BTreeSet<GpuIndex>,
 }
@@ -207,7 +208,7 @@ impl Machine {
         }
     }
 
-    /// Another life of the agent.
+    /// Starts a new incarnation of the agent.
     fn restart(&mut self) {
         let kept: Vec<KeptHealth> = self.health.kept(self.now);
         let all = kept.into_iter().map(|it| (it.health.index, Some(it)));
@@ -260,7 +261,7 @@ fn live(seed: u64) {
     let mut machine = Machine::new(seed);
     for step in 0..STEPS {
         machine.step();
-        // Out of quarantine leads an operator's word alone.
+        // Only an operator can end a quarantine.
         if !step.is_multiple_of(20) && step + 1 < STEPS {
             continue;
         }
@@ -271,9 +272,9 @@ fn live(seed: u64) {
         let blamed = reports.iter().find(|it| is_out(it.health.state));
         assert!(blamed.is_none(), "seed {seed}, step {step}: {blamed:?}");
     }
-    // The machine is well again, and so are its GPUs before long.
+    // The machine recovers, and its GPUs soon follow.
     (machine.driver, machine.before.1) = (Driver::Ready, GpuIndex(0));
-    // Power may stay short. What is hot without a job is sick.
+    // Power may stay limited. A GPU that is hot without a job would be faulty.
     machine.throttle &= POWER_BRAKE;
     machine.busy.clear();
     for _ in 0..40 {
@@ -300,7 +301,7 @@ fn no_history_of_a_sound_gpu_ends_in_quarantine() {
 }
 
 #[test]
-fn a_gpu_that_is_lost_in_the_midst_of_all_that_is_found() {
+fn a_lost_gpu_is_found_despite_the_noise() {
     for seed in 0..200 {
         let mut machine = Machine::new(seed);
         if machine.counters.len() < 2 {
@@ -326,7 +327,7 @@ fn a_gpu_that_is_lost_in_the_midst_of_all_that_is_found() {
 }
 
 #[test]
-fn a_proof_is_made_of_what_passed_alone() {
+fn only_a_passed_burn_in_yields_a_proof() {
     let mut machine = Machine::new(1);
     machine.driver = Driver::NotReady;
     machine.burn_in();

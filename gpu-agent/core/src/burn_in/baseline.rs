@@ -1,5 +1,5 @@
-//! The figures of a product by its maker's data sheet, and how far from them is too far. A fleet
-//! tells more, but it needs some of a make; this holds for the first of them too.
+//! Compares a GPU with its product's data sheet. A comparison with the fleet is more precise, but
+//! needs several GPUs of a product; this check also works for the first one.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -10,26 +10,26 @@ use super::{FaultLocation, Finding, Severity};
 /// The check's name in findings.
 pub const CHECK: &str = "baseline";
 
-/// Shares of what the data sheet says, in percent. Memory: 85 % of what a copy reaches, which is 90 %
-/// of the sheet. The link: 48 of 63 GB/s, what others ask of a link of generation 5 with 16 lanes.
-/// Size: drivers keep some for themselves, and sheets count in powers of ten.
+/// The required shares of the data sheet's figures, in per cent. Memory rate: 85 % of what a copy
+/// reaches, which is 90 % of the sheet. Link rate: 48 of 63 GB/s, as other tools require of PCIe 5
+/// with 16 lanes. Memory size: the driver reserves some, and sheets count in powers of ten.
 const MEMORY_RATE_MIN: u64 = 76;
 const LINK_RATE_MIN: u64 = 76;
 const MEMORY_SIZE_MIN: u64 = 97;
-/// Slower than half of what is asked is no matter of tuning.
+/// Less than half of the required rate cannot be explained by tuning.
 const FAULT_SHARE: u64 = 50;
 
-/// A product as its maker sells it.
+/// The specifications of a product.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Baseline {
-    /// With the number of its edition; proofs name it.
+    /// Includes a revision number. Proofs refer to it.
     pub name: &'static str,
-    /// As the driver names the product, in full: other editions have other numbers.
+    /// The driver's full product name. Other editions of a product have other figures.
     pub product: &'static str,
     pub sms: u32,
     pub memory_bytes: u64,
     pub memory_bytes_per_second: u64,
-    /// The link to the host, of 16 lanes.
+    /// The PCIe generation of its 16 lanes to the host.
     pub generation: u32,
 }
 
@@ -65,63 +65,62 @@ pub const KNOWN: &[Baseline] = &[
     },
 ];
 
-/// The observed figures of a GPU. None and what is absent were not asked.
+/// The observed figures of a GPU. Missing figures were not measured.
 #[derive(Debug, Clone, Copy)]
 pub struct ObservedGpu<'a> {
     pub sms: u32,
     pub memory_bytes: u64,
     pub rates: &'a Measured,
-    /// The best that the link to the host can be, with both ends.
+    /// The most that both ends of the link to the host support.
     pub lanes_max: Option<u32>,
     pub generation_max: Option<u32>,
 }
 
-/// The baseline of a product, if it is one that is known.
+/// The baseline of a product, if it is known.
 #[must_use]
 pub fn of(product: &str) -> Option<&'static Baseline> {
     KNOWN.iter().find(|it| it.product == product)
 }
 
 impl Baseline {
-    /// The figures that are less than they should be. A part of a GPU, a slower slot and neighbours
-    /// that copy at the same time are reasons that are none of the GPU's: those are warnings.
+    /// The figures that are below the baseline. Most are only warnings, because a partitioned GPU, a
+    /// slower slot or concurrent copies by other GPUs can explain them.
     #[must_use]
     pub fn judge(&self, seen: &ObservedGpu<'_>) -> Vec<Finding> {
+        let memory_bytes = percent(self.memory_bytes, MEMORY_SIZE_MIN);
+        let sizes = [
+            ("SMs", Some(seen.sms.into()), self.sms.into()),
+            ("bytes of memory", Some(seen.memory_bytes), memory_bytes),
+            ("lanes to the host", seen.lanes_max.map(u64::from), LANES.into()),
+            ("generation of the link", seen.generation_max.map(u64::from), self.generation.into()),
+        ];
         let mut findings = Vec::new();
-        let mut add = |severity, what: &str, is: u64, should: u64| {
-            let name = self.name;
-            let message = format!("{what}: {is}, and {name} has at least {should}");
-            findings.push(Finding::new(
-                CHECK,
-                severity,
-                FaultLocation::Device { what: what.into() },
-                message,
-            ));
-        };
-        let mut fewer = |what, is: u64, should: u64| {
-            if is < should {
-                add(Severity::Warning, what, is, should);
+        for (what, actual, required) in sizes {
+            if let Some(actual) = actual.filter(|actual| *actual < required) {
+                findings.push(self.shortfall(Severity::Warning, what, actual, required));
             }
-        };
-        fewer("SMs", seen.sms.into(), self.sms.into());
-        fewer("bytes of memory", seen.memory_bytes, percent(self.memory_bytes, MEMORY_SIZE_MIN));
-        if let Some(lanes) = seen.lanes_max {
-            fewer("lanes to the host", lanes.into(), LANES.into());
         }
-        if let Some(generation) = seen.generation_max {
-            fewer("generation of the link", generation.into(), self.generation.into());
-        }
-        let mut slower = |name: &str, should: u64, worst: Severity| match seen.rates.0.get(name) {
-            Some(is) if *is < percent(should, FAULT_SHARE) => add(worst, name, *is, should),
-            Some(is) if *is < should => add(Severity::Warning, name, *is, should),
-            Some(_) | None => {}
-        };
         let memory = percent(self.memory_bytes_per_second, MEMORY_RATE_MIN);
-        slower(measured::MEMORY, memory, Severity::Fault);
         let link = percent(link_bytes_per_second(self.generation), LINK_RATE_MIN);
-        slower(measured::HOST_TO_DEVICE, link, Severity::Warning);
-        slower(measured::DEVICE_TO_HOST, link, Severity::Warning);
+        let rates = [
+            (measured::MEMORY, memory, Severity::Fault),
+            (measured::HOST_TO_DEVICE, link, Severity::Warning),
+            (measured::DEVICE_TO_HOST, link, Severity::Warning),
+        ];
+        for (name, required, worst) in rates {
+            let Some(&actual) = seen.rates.0.get(name) else { continue };
+            if actual < percent(required, FAULT_SHARE) {
+                findings.push(self.shortfall(worst, name, actual, required));
+            } else if actual < required {
+                findings.push(self.shortfall(Severity::Warning, name, actual, required));
+            }
+        }
         findings
+    }
+
+    fn shortfall(&self, severity: Severity, what: &str, actual: u64, required: u64) -> Finding {
+        let message = format!("{what}: {actual}, and {} has at least {required}", self.name);
+        Finding::new(CHECK, severity, FaultLocation::Device { what: what.into() }, message)
     }
 }
 
@@ -151,7 +150,7 @@ mod tests {
         it
     }
 
-    /// As one is reported by those who have it.
+    /// An H200 as its users report it.
     fn sound(rates: &Measured) -> ObservedGpu<'_> {
         let memory_bytes = 150_754_820_096;
         ObservedGpu { sms: 132, memory_bytes, rates, lanes_max: Some(16), generation_max: Some(5) }
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_as_it_is_sold_passes_and_so_does_what_was_not_measured() {
+    fn nominal_and_missing_figures_pass() {
         assert_eq!(found(&sound(&rates(4_300 * GB, 55 * GB))), []);
         let none = Measured::default();
         assert_eq!(
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_memory_is_watched_and_memory_of_half_the_speed_is_a_fault() {
+    fn slow_memory_is_a_warning_and_half_the_speed_a_fault() {
         let memory = |rate| found(&sound(&rates(rate, 0)));
         let floor = 3_648 * GB;
         assert_eq!(memory(floor), []);
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_the_machines_doing_is_a_warning_however_bad() {
+    fn shortfalls_that_the_machine_may_cause_are_only_warnings() {
         let seen_rates = rates(4_300 * GB, GB);
         let seen = ObservedGpu {
             sms: 66,
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_of_generation_5_is_asked_for_48_gigabytes() {
+    fn a_link_of_generation_5_must_reach_48_gigabytes() {
         assert_eq!(link_bytes_per_second(5) / 1_000_000, 63_015);
         let short = |rate| !found(&sound(&rates(4_300 * GB, rate))).is_empty();
         assert!(short(47 * GB) && !short(48 * GB));

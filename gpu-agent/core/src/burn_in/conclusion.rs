@@ -1,5 +1,6 @@
-//! What a burn-in says of its GPU. Only what follows from the GPU counts against it: a driver that refuses, a
-//! process that has the GPU, and a machine that is too hot or short of power say nothing of it.
+//! Reduces the findings of a burn-in to one conclusion. Only findings about the GPU itself count
+//! against it: not a driver that refuses calls, another process on the GPU, or the machine's heat
+//! and power.
 
 use alloc::format;
 use alloc::string::String;
@@ -7,19 +8,19 @@ use alloc::string::String;
 use super::counters::is_of_surroundings;
 use super::{FaultLocation, Finding, Severity, baseline};
 
-/// All findings of a burn-in, in one word.
+/// The summary of all findings of a burn-in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BurnInConclusion {
-    /// Nothing is wrong. The warning is empty if there is none, and is for people.
+    /// No fault was found. The warning is only informational, and empty if there is none.
     Sound {
         warning: String,
     },
     Fault(String),
-    /// Nothing is wrong that a reset would not cure.
+    /// A reset fixes all faults that were found.
     NeedsReset(String),
-    /// The GPU answered, and it cannot be said what.
+    /// The GPU's answers were inconclusive.
     Unclear(String),
-    /// It could not be tried, and nobody knows more of the GPU than before.
+    /// The burn-in could not run, so nothing new is known of the GPU.
     Hindered {
         why: String,
         /// What hindered the burn-in would hinder jobs as well.
@@ -27,40 +28,49 @@ pub enum BurnInConclusion {
     },
 }
 
-/// Rows of memory that a reset replaces by spare ones.
+/// The flag for memory rows that the next reset replaces with spares.
 const PENDING: &str = "remapPending";
 
 /// The conclusion of all findings.
 #[must_use]
 pub fn conclude(findings: &[Finding]) -> BurnInConclusion {
-    let of = |severity| findings.iter().filter(move |it| it.severity == severity);
-    let said = |it: &Finding| format!("{}: {}", it.check, it.message);
-    let strain = of(Severity::Fault).find(|it| is_of_surroundings(&it.blame));
-    // Clocks that are held down also make memory slow.
-    let is_explained = |it: &&Finding| strain.is_some() && it.check == baseline::CHECK;
-    let is_pending =
-        |it: &&Finding| matches!(&it.blame, FaultLocation::Counter { name, .. } if name == PENDING);
-    let mut own =
-        of(Severity::Fault).filter(|it| !is_of_surroundings(&it.blame) && !is_explained(it));
-    if let Some(fault) = own.clone().find(|it| !is_pending(it)) {
-        return BurnInConclusion::Fault(said(fault));
+    let faults = findings.iter().filter(|finding| finding.severity == Severity::Fault);
+    let throttling = faults.clone().find(|fault| is_of_surroundings(&fault.blame));
+    let mut own = faults.filter(|fault| {
+        // Throttled clocks also slow the memory down.
+        let is_explained = throttling.is_some() && fault.check == baseline::CHECK;
+        !is_of_surroundings(&fault.blame) && !is_explained
+    });
+    if let Some(fault) = own.clone().find(|fault| !is_pending_remap(fault)) {
+        return BurnInConclusion::Fault(describe(fault));
     }
     if let Some(pending) = own.next() {
-        return BurnInConclusion::NeedsReset(said(pending));
+        return BurnInConclusion::NeedsReset(describe(pending));
     }
-    let is_hindrance = |it: &&Finding| {
-        matches!(it.blame, FaultLocation::Test { .. } | FaultLocation::Driver { .. })
-    };
-    if let Some(unclear) = of(Severity::Unknown).find(|it| !is_hindrance(it)) {
-        return BurnInConclusion::Unclear(said(unclear));
+    let mut unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
+    if let Some(unclear) = unknown.clone().find(|finding| !is_hindrance(finding)) {
+        return BurnInConclusion::Unclear(describe(unclear));
     }
-    let driver = of(Severity::Unknown).find(|it| matches!(it.blame, FaultLocation::Driver { .. }));
-    if let Some(first) = driver.or_else(|| of(Severity::Unknown).next()) {
-        return BurnInConclusion::Hindered { why: said(first), stops_jobs: driver.is_some() };
+    let driver = unknown.clone().find(|it| matches!(it.blame, FaultLocation::Driver { .. }));
+    if let Some(first) = driver.or_else(|| unknown.next()) {
+        return BurnInConclusion::Hindered { why: describe(first), stops_jobs: driver.is_some() };
     }
-    // Slower is not wrong. Heat that stays shows in the counters.
-    let warning = strain.or_else(|| of(Severity::Warning).next());
-    BurnInConclusion::Sound { warning: warning.map(said).unwrap_or_default() }
+    // A throttled GPU still computes correctly. Lasting heat shows in the counters.
+    let warning =
+        throttling.or_else(|| findings.iter().find(|it| it.severity == Severity::Warning));
+    BurnInConclusion::Sound { warning: warning.map(describe).unwrap_or_default() }
+}
+
+fn is_pending_remap(finding: &Finding) -> bool {
+    matches!(&finding.blame, FaultLocation::Counter { name, .. } if name == PENDING)
+}
+
+fn is_hindrance(finding: &Finding) -> bool {
+    matches!(finding.blame, FaultLocation::Test { .. } | FaultLocation::Driver { .. })
+}
+
+fn describe(finding: &Finding) -> String {
+    format!("{}: {}", finding.check, finding.message)
 }
 
 #[cfg(test)]
@@ -73,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_follows_from_the_gpu_is_a_fault() {
+    fn only_findings_about_the_gpu_itself_are_faults() {
         use BurnInConclusion::{Fault, Hindered, NeedsReset, Sound, Unclear};
         let hot = counters::throttled("wave", Some(0x40), Severity::Fault).remove(0);
         let slow = Finding { check: baseline::CHECK.into(), ..device(Severity::Fault, "slow") };

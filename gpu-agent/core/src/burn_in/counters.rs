@@ -1,4 +1,4 @@
-//! The driver's counters, before and after the GPU was made to work.
+//! Judges the driver's counters before and after a load.
 
 use alloc::format;
 use alloc::string::String;
@@ -11,8 +11,8 @@ use super::{FaultLocation, Finding, Severity};
 /// The check's name in findings.
 pub const CHECK: &str = "counters";
 
-/// Reasons for low clocks, as NVML numbers them (nvml.h, `nvmlClocksEventReason*`). A cap of power
-/// that software set (0x4) is normal at full load.
+/// Reasons for low clocks, as NVML numbers them (nvml.h, `nvmlClocksEventReason*`). A software power
+/// cap (0x4) is normal at full load.
 const REASONS: &[(u64, &str)] = &[
     (0x8, "hardware slowdown"),
     (THERMAL, "hardware thermal slowdown"),
@@ -21,10 +21,10 @@ const REASONS: &[(u64, &str)] = &[
 
 /// The GPU protects itself from heat.
 const THERMAL: u64 = 0x40;
-/// Power that software limits.
+/// The software power cap.
 const POWER_CAP: u64 = 0x4;
 
-/// One reading. None where the GPU does not say.
+/// One reading. None where the GPU reports no value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Counters {
@@ -43,9 +43,9 @@ pub struct Counters {
     pub generation_max: Option<u32>,
     /// Errors of its memory are corrected, and counted.
     pub ecc_enabled: Option<bool>,
-    /// Errors of its caches have passed the maker's limit for a field diagnosis.
+    /// Errors of its caches have passed NVIDIA's threshold for a field diagnosis.
     pub sram_exceeded: Option<bool>,
-    /// NVLinks that are up, and as many as each other GPU like it has up on this node, if all others agree.
+    /// Its active NVLinks, and those of each similar GPU on this node, if these all have as many.
     pub nvlinks: Option<u32>,
     pub nvlinks_usual: Option<u32>,
 }
@@ -54,55 +54,55 @@ pub struct Counters {
 #[must_use]
 pub fn judge(before: &Counters, after: &Counters) -> Vec<Finding> {
     let mut findings = counted(before, after);
-    // One reading says that clocks are low at a moment.
+    // A single reading shows only that the clocks were low for a moment.
     findings.extend(throttled(CHECK, after.throttle, Severity::Warning));
-    let mut add = |severity, blame, message| {
-        findings.push(Finding::new(CHECK, severity, blame, message));
-    };
     if let (Some(lanes), Some(lanes_max)) = (after.lanes, after.lanes_max)
         && lanes < lanes_max
     {
         let message = format!("the link to the host has {lanes} of {lanes_max} lanes");
-        add(Severity::Fault, FaultLocation::Link { lanes, lanes_max }, message);
+        let blame = FaultLocation::Link { lanes, lanes_max };
+        findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
     if let (Some(up), Some(usual)) = (after.nvlinks, after.nvlinks_usual)
         && up < usual
     {
         let message = format!("{up} NVLinks are up, and {usual} of each other GPU here");
-        add(Severity::Fault, FaultLocation::Device { what: "NVLink".into() }, message);
+        let blame = FaultLocation::Device { what: "NVLink".into() };
+        findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
     if after.ecc_enabled == Some(false) {
         let message = String::from("ECC is switched off: errors of its memory are not counted");
-        add(Severity::Warning, FaultLocation::Device { what: "ECC".into() }, message);
+        let blame = FaultLocation::Device { what: "ECC".into() };
+        findings.push(Finding::new(CHECK, Severity::Warning, blame, message));
     }
     findings
 }
 
-/// The findings of numbers that only grow, and of flags that stay. What one of two readings does not have says
-/// nothing: a GPU that is cut into instances tells less, and any question can fail once.
+/// The findings of monotonic counters and sticky flags. A counter that is missing from either
+/// reading is ignored: a GPU with MIG instances reports less, and any query can fail once.
 #[must_use]
-pub fn counted(before: &Counters, after: &Counters) -> Vec<Finding> {
+pub fn counted(old: &Counters, new: &Counters) -> Vec<Finding> {
+    use Severity::{Fault, Warning};
+    let counters = [
+        ("eccUncorrected", old.ecc_uncorrected, new.ecc_uncorrected, Fault),
+        ("eccCorrected", old.ecc_corrected, new.ecc_corrected, Warning),
+        ("remappedUncorrectable", old.remapped_uncorrectable, new.remapped_uncorrectable, Fault),
+        ("remappedCorrectable", old.remapped_correctable, new.remapped_correctable, Warning),
+        ("pcieReplay", old.pcie_replay, new.pcie_replay, Warning),
+    ];
     let mut findings = Vec::new();
-    let mut grew = |name: &str, from: Option<u64>, to: Option<u64>, severity| {
+    for (name, from, to, severity) in counters {
         let by = from.zip(to).map_or(0, |(from, to)| to.saturating_sub(from));
         if by > 0 {
             let message = format!("{name} grew by {by} between two readings");
             let blame = FaultLocation::Counter { name: name.into(), by };
             findings.push(Finding::new(CHECK, severity, blame, message));
         }
-    };
-    use Severity::{Fault, Warning};
-    let b = before;
-    let a = after;
-    grew("eccUncorrected", b.ecc_uncorrected, a.ecc_uncorrected, Fault);
-    grew("eccCorrected", b.ecc_corrected, a.ecc_corrected, Warning);
-    grew("remappedUncorrectable", b.remapped_uncorrectable, a.remapped_uncorrectable, Fault);
-    grew("remappedCorrectable", b.remapped_correctable, a.remapped_correctable, Warning);
-    grew("pcieReplay", b.pcie_replay, a.pcie_replay, Warning);
+    }
     let flags = [
-        ("remapFailed", a.remap_failed),
-        ("remapPending", a.remap_pending),
-        ("sramThresholdExceeded", a.sram_exceeded),
+        ("remapFailed", new.remap_failed),
+        ("remapPending", new.remap_pending),
+        ("sramThresholdExceeded", new.sram_exceeded),
     ];
     for (name, _) in flags.iter().filter(|(_, flag)| *flag == Some(true)) {
         let message = format!("the driver says {name}");
@@ -124,20 +124,19 @@ pub fn throttled(check: &str, bits: Option<u64>, severity: Severity) -> Vec<Find
     .collect()
 }
 
-/// True for low clocks: heat and the machine's power supply hold them down, more often than the GPU itself does.
+/// True for throttled clocks. Their cause is more often heat or the power supply than the GPU.
 #[must_use]
 pub fn is_of_surroundings(blame: &FaultLocation) -> bool {
-    let is_reason = |what: &str| REASONS.iter().any(|(_, reason)| *reason == what);
-    matches!(blame, FaultLocation::Device { what } if is_reason(what))
+    matches!(blame, FaultLocation::Device { what } if REASONS.iter().any(|(_, name)| name == what))
 }
 
-/// True if heat holds the clocks down.
+/// True if the clocks are throttled because of heat.
 #[must_use]
 pub fn is_hot(bits: Option<u64>) -> bool {
     bits.is_some_and(|bits| bits & THERMAL != 0)
 }
 
-/// True if the reasons for low clocks name a cap of power that software set.
+/// True if the clocks are throttled by the software power cap.
 #[must_use]
 pub fn is_capped(bits: Option<u64>) -> bool {
     bits.is_some_and(|bits| bits & POWER_CAP != 0)
@@ -148,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_grows_is_found_and_what_stays_or_was_missing_is_not() {
+    fn only_counters_that_grow_are_findings() {
         let old =
             Counters { ecc_uncorrected: Some(7), ecc_corrected: Some(0), ..Counters::default() };
         assert!(judge(&old, &old).is_empty());
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_caches_beyond_the_limit_are_a_fault_and_ecc_that_is_off_is_told() {
+    fn too_many_cache_errors_are_a_fault_and_disabled_ecc_a_warning() {
         let it = Counters { sram_exceeded: Some(true), ..Counters::default() };
         assert_eq!(judge(&it, &it)[0].severity, Severity::Fault);
         let it = Counters { ecc_enabled: Some(false), ..Counters::default() };

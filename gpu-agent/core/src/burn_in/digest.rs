@@ -1,4 +1,4 @@
-//! How kernels make digests of results, for those that the host computes too.
+//! The kernels' digest functions, for the results that the host computes too.
 
 /// Lanes of a warp.
 pub const LANES: usize = 32;
@@ -20,7 +20,7 @@ pub fn fold(digest: u64, value: u32) -> u64 {
     digest.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(mixed)
 }
 
-/// The digest of a warp, out of those of its lanes.
+/// Combines the digests of a warp's lanes.
 #[must_use]
 pub fn join(lanes: [u64; LANES]) -> u64 {
     let mut all = lanes;

@@ -1,29 +1,29 @@
-//! Files of operands that a failing job dumped, to be run again on every SM.
+//! The file format of operands that a failing job dumped, to be replayed on every SM.
 //!
-//! All numbers are written with their low byte first.
+//! All numbers are little-endian.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! | --- | --- |
 //! | 8 | `SPWLSTEP` |
 //! | 4 | version: 1 |
 //! | 4 | format of the numbers: 1 is bf16, 2 is fp16 |
 //! | 12 | rows of X, its columns (which are the rows of W), columns of W: multiples of 64 to 1,024 |
 //! | 4 | zero |
-//! | 8 | the seed that digests begin with |
+//! | 8 | the initial value of digests |
 //! | 2 for each | X row by row, then W row by row |
-//! | 4 | CRC-32 of all before, as gzip and PNG compute it |
+//! | 4 | CRC-32 of all preceding bytes, as in gzip and PNG |
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use super::golden::{OperandFormat, Operands, SIDE_MAX, Shape, TILE, Unfit};
 
-/// How each file begins.
+/// The first bytes of every file.
 pub const MAGIC: &[u8; 8] = b"SPWLSTEP";
 const VERSION: u32 = 1;
 const HEAD: usize = 40;
 const TAIL: usize = 4;
-/// The longest file.
+/// The size of the largest file.
 pub const BYTES_MAX: usize = HEAD + 2 * 2 * (SIDE_MAX * SIDE_MAX) as usize + TAIL;
 
 /// The content of a file.
@@ -34,21 +34,21 @@ pub struct Dump {
     pub checksum: u32,
 }
 
-/// Why a file is none.
+/// Why a file is not a valid dump.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DumpError {
-    /// It does not begin as one does.
+    /// It does not begin with [`MAGIC`].
     Magic,
     Version(u32),
     Format(u32),
     Unfit(Unfit),
     /// Bytes that should be zero are not.
     Reserved(u32),
-    /// As many bytes as there are, and as there should be at least.
+    /// The actual size, and the least valid size.
     Short(usize, usize),
-    /// As many bytes as there are, and as there should be.
+    /// The actual size, and the expected size.
     Long(usize, usize),
-    /// The checksum that is written, and the one that is right.
+    /// The stored checksum, and the computed one.
     Checksum(u32, u32),
 }
 
@@ -79,48 +79,51 @@ impl core::error::Error for DumpError {}
 /// Reads a file.
 ///
 /// # Errors
-/// It is none, is damaged, or holds something that the step does not take.
+/// It is not a dump, is damaged, or has operands that the step does not support.
 pub fn parse(bytes: &[u8]) -> Result<Dump, DumpError> {
-    let short = |needs| DumpError::Short(bytes.len(), needs);
-    let (magic, _) = bytes.split_first_chunk().ok_or(DumpError::Magic)?;
-    if magic != MAGIC {
+    if !bytes.starts_with(MAGIC) {
         return Err(DumpError::Magic);
     }
-    let head: &[u8; HEAD] = bytes.first_chunk().ok_or_else(|| short(HEAD + TAIL))?;
-    let word = |at: usize| u32::from_le_bytes(core::array::from_fn(|nth| head[at + nth]));
-    if word(8) != VERSION {
-        return Err(DumpError::Version(word(8)));
+    let head = bytes.first_chunk().ok_or(DumpError::Short(bytes.len(), HEAD + TAIL))?;
+    let version = word(head, 8);
+    if version != VERSION {
+        return Err(DumpError::Version(version));
     }
-    let format = match word(12) {
+    let format = match word(head, 12) {
         1 => OperandFormat::Bf16,
         2 => OperandFormat::Fp16,
         other => return Err(DumpError::Format(other)),
     };
-    let shape = Shape { rows: word(16), depth: word(20), columns: word(24) };
+    let shape = Shape { rows: word(head, 16), depth: word(head, 20), columns: word(head, 24) };
     shape.check().map_err(DumpError::Unfit)?;
-    if word(28) != 0 {
-        return Err(DumpError::Reserved(word(28)));
+    let reserved = word(head, 28);
+    if reserved != 0 {
+        return Err(DumpError::Reserved(reserved));
     }
-    let seed = u64::from(word(36)) << 32 | u64::from(word(32));
-    let (of_x, of_w) = shape.counts();
-    let needs = HEAD + (of_x + of_w) * 2 + TAIL;
-    if bytes.len() < needs {
-        return Err(short(needs));
+    let seed = u64::from(word(head, 36)) << 32 | u64::from(word(head, 32));
+    let (x_len, w_len) = shape.counts();
+    let size = HEAD + (x_len + w_len) * 2 + TAIL;
+    if bytes.len() < size {
+        return Err(DumpError::Short(bytes.len(), size));
     }
-    if bytes.len() > needs {
-        return Err(DumpError::Long(bytes.len(), needs));
+    if bytes.len() > size {
+        return Err(DumpError::Long(bytes.len(), size));
     }
-    let (body, tail) = bytes.split_last_chunk().ok_or_else(|| short(needs))?;
-    let is = u32::from_le_bytes(*tail);
-    let right = checksum(body);
-    if is != right {
-        return Err(DumpError::Checksum(is, right));
+    let (body, tail) = bytes.split_last_chunk().ok_or(DumpError::Short(bytes.len(), size))?;
+    let stored = u32::from_le_bytes(*tail);
+    let computed = checksum(body);
+    if stored != computed {
+        return Err(DumpError::Checksum(stored, computed));
     }
     let (pairs, _) = body[HEAD..].as_chunks();
     let mut x: Vec<u16> = pairs.iter().map(|pair| u16::from_le_bytes(*pair)).collect();
-    let w = x.split_off(of_x);
+    let w = x.split_off(x_len);
     let operands = Operands::new(format, shape, x, w).map_err(DumpError::Unfit)?;
-    Ok(Dump { operands, seed, checksum: is })
+    Ok(Dump { operands, seed, checksum: stored })
+}
+
+fn word(head: &[u8; HEAD], offset: usize) -> u32 {
+    u32::from_le_bytes(core::array::from_fn(|nth| head[offset + nth]))
 }
 
 /// Writes a file.
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn a_dump_round_trips() {
         let read = parse(&file()).unwrap();
         assert_eq!((&read.operands, read.seed), (&operands(), SEED));
         assert_eq!(changed(|_| ()), Ok(read));
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_dump_is_refused_with_its_reason() {
+    fn invalid_files_are_refused_with_a_reason() {
         let whole = file().len();
         assert_eq!(parse(b""), Err(DumpError::Magic));
         assert_eq!(parse(&[0; 100]), Err(DumpError::Magic));

@@ -1,5 +1,6 @@
-//! The operands of the small training step (`golden.cu`), and what its exact form must give: whole
-//! numbers, whose sums do not depend on their order, so that any GPU and any processor agree.
+//! The operands of the small training step (`golden.cu`), and the expected results of its exact
+//! form. That form uses integers, whose sums do not depend on their order, so every GPU and every
+//! processor computes the same.
 
 use alloc::vec::Vec;
 
@@ -7,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::digest::{LANES, WARPS, fold, join, mix};
 
-/// Rows and columns of what is computed at once.
+/// The rows and columns of one tile.
 pub const TILE: u32 = 64;
 /// Most rows or columns of an operand.
 pub const SIDE_MAX: u32 = 1_024;
-/// Whole numbers of the exact form are from minus this to below it.
+/// The integers of the exact form are in `-WHOLE..WHOLE`.
 const WHOLE: i32 = 8;
 
-/// How numbers of operands are written. All have 16 bits.
+/// The number format of operands. All have 16 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OperandFormat {
@@ -36,17 +37,17 @@ pub struct Operands {
     format: OperandFormat,
     // Invariant: each side is a multiple of TILE, from TILE to SIDE_MAX.
     shape: Shape,
-    // Invariant: as many numbers as the shape says.
+    // Invariant: the lengths match the shape.
     x: Vec<u16>,
     w: Vec<u16>,
 }
 
-/// Why operands are none.
+/// Why operands are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unfit {
     /// A side, by its name, that is not a multiple of [`TILE`] up to [`SIDE_MAX`].
     Side(&'static str, u32),
-    /// As many numbers as were given, and as are needed, of the operand that is named.
+    /// An operand's name, its actual length and its required length.
     Count(&'static str, usize, usize),
 }
 
@@ -54,7 +55,7 @@ impl Shape {
     /// One tile of each.
     pub const TILE: Self = Self { rows: TILE, depth: TILE, columns: TILE };
 
-    /// Numbers of X and of W.
+    /// The lengths of X and of W.
     #[must_use]
     pub const fn counts(self) -> (usize, usize) {
         let depth = self.depth as usize;
@@ -62,20 +63,21 @@ impl Shape {
     }
 
     /// # Errors
-    /// A side is not what it may be.
+    /// A side is not a multiple of [`TILE`] up to [`SIDE_MAX`].
     pub fn check(self) -> Result<(), Unfit> {
-        let sides = [("rows", self.rows), ("depth", self.depth), ("columns", self.columns)];
-        let is_bad = |side: u32| side == 0 || side > SIDE_MAX || !side.is_multiple_of(TILE);
-        match sides.into_iter().find(|(_, side)| is_bad(*side)) {
-            Some((name, side)) => Err(Unfit::Side(name, side)),
-            None => Ok(()),
+        for (name, side) in [("rows", self.rows), ("depth", self.depth), ("columns", self.columns)]
+        {
+            if side == 0 || side > SIDE_MAX || !side.is_multiple_of(TILE) {
+                return Err(Unfit::Side(name, side));
+            }
         }
+        Ok(())
     }
 }
 
 impl Operands {
     /// # Errors
-    /// The shape is not what it may be, or the numbers are not as many as it says.
+    /// The shape is invalid, or the lengths do not match it.
     pub fn new(
         format: OperandFormat,
         shape: Shape,
@@ -96,7 +98,7 @@ impl Operands {
     /// Numbers near one with any sign and mantissa, from a seed.
     ///
     /// # Errors
-    /// The shape is not what it may be.
+    /// The shape is invalid.
     pub fn random(format: OperandFormat, shape: Shape, seed: u64) -> Result<Self, Unfit> {
         Self::made(format, shape, seed, |drawn| match format {
             OperandFormat::Bf16 => (drawn & 0x81ff).wrapping_add(0x3e80),
@@ -107,7 +109,7 @@ impl Operands {
     /// Small whole numbers, from a seed.
     ///
     /// # Errors
-    /// The shape is not what it may be.
+    /// The shape is invalid.
     pub fn whole(format: OperandFormat, shape: Shape, seed: u64) -> Result<Self, Unfit> {
         Self::made(format, shape, seed, |drawn| write(format, i32::from(drawn & 15) - WHOLE))
     }
@@ -122,9 +124,10 @@ impl Operands {
         let low = seed as u32;
         let high = (seed >> 32) as u32;
         let (of_x, of_w) = shape.counts();
-        let draw = |nth: u32| number((mix(mix(low ^ nth) ^ high) >> 16) as u16);
-        let x = (0..).take(of_x).map(draw).collect();
-        let w = (1 << 31..).take(of_w).map(draw).collect();
+        let indexes = (0..).take(of_x).chain((1 << 31..).take(of_w));
+        let numbers = indexes.map(|nth: u32| number((mix(mix(low ^ nth) ^ high) >> 16) as u16));
+        let mut x: Vec<u16> = numbers.collect();
+        let w = x.split_off(of_x);
         Self::new(format, shape, x, w)
     }
 
@@ -145,14 +148,12 @@ impl Operands {
     }
 }
 
-/// The digests of the exact step by warp, for operands of small whole numbers; none if another
-/// number is among them.
+/// The digests of the exact step by warp. None unless all operands are small integers.
 #[must_use]
 pub fn exact_digests(of: &Operands, seed: u64, steps: u32) -> Option<[u64; WARPS]> {
-    let read = |all: &[u16]| -> Option<Vec<i32>> {
-        all.iter().map(|bits| whole(of.format, *bits)).collect()
-    };
-    let tiles = results(of.shape, &read(&of.x)?, &read(&of.w)?);
+    let x: Vec<i32> = of.x.iter().map(|bits| whole(of.format, *bits)).collect::<Option<_>>()?;
+    let w: Vec<i32> = of.w.iter().map(|bits| whole(of.format, *bits)).collect::<Option<_>>()?;
+    let tiles = results(of.shape, &x, &w);
     let mut digests = [0; WARPS];
     for (warp, digest) in digests.iter_mut().enumerate() {
         let lanes = core::array::from_fn(|lane| {
@@ -180,7 +181,7 @@ const SIDE: usize = TILE as usize;
 struct Tile([i32; SIDE * SIDE]);
 
 impl Tile {
-    /// The product's part of a sum: `a` and `b` give their numbers by row and column.
+    /// Adds the product of two tiles, whose elements `a` and `b` return by row and column.
     fn add(&mut self, a: impl Fn(usize, usize) -> i32, b: impl Fn(usize, usize) -> i32) {
         for row in 0..SIDE {
             for inner in 0..SIDE {
@@ -195,30 +196,30 @@ impl Tile {
 
 /// All results, in the order in which the kernel folds them.
 fn results(shape: Shape, x: &[i32], w: &[i32]) -> Vec<Tile> {
-    let tiles = |side: u32| (0..side as usize / SIDE).map(|nth| nth * SIDE);
     let depth = shape.depth as usize;
     let columns = shape.columns as usize;
     let mut all = Vec::new();
-    for i in tiles(shape.rows) {
-        for j in tiles(shape.columns) {
-            let x_at = |row: usize, column: usize| x[(i + row) * depth + column];
-            let w_at = |row: usize, column: usize| w[row * columns + j + column];
+    for i in (0..shape.rows as usize).step_by(SIDE) {
+        for j in (0..columns).step_by(SIDE) {
             let mut h = Tile([0; SIDE * SIDE]);
-            for k in tiles(shape.depth) {
-                h.add(|row, inner| x_at(row, k + inner), |inner, column| w_at(k + inner, column));
+            for k in (0..depth).step_by(SIDE) {
+                h.add(
+                    |row, inner| x[(i + row) * depth + k + inner],
+                    |inner, column| w[(k + inner) * columns + j + column],
+                );
             }
             let g: Vec<i32> = h.0.iter().map(|it| (it & 15) - WHOLE).collect();
             all.push(h);
-            for k in tiles(shape.depth) {
+            for k in (0..depth).step_by(SIDE) {
                 let mut back = Tile([0; SIDE * SIDE]);
                 back.add(
                     |row, inner| g[row * SIDE + inner],
-                    |inner, column| w_at(k + column, inner),
+                    |inner, column| w[(k + column) * columns + j + inner],
                 );
                 all.push(back);
                 let mut change = Tile([0; SIDE * SIDE]);
                 change.add(
-                    |row, inner| x_at(inner, k + row),
+                    |row, inner| x[(i + inner) * depth + k + row],
                     |inner, column| g[inner * SIDE + column],
                 );
                 all.push(change);
@@ -253,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_are_written_as_their_formats_say() {
+    fn integers_are_encoded_in_both_formats() {
         assert_eq!(
             [0, 1, -8, 7].map(|it| write(OperandFormat::Bf16, it)),
             [0, 0x3f80, 0xc100, 0x40e0]
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_has_no_exact_digest() {
+    fn fractional_operands_have_no_exact_digest() {
         let it = Operands::random(OperandFormat::Fp16, Shape::TILE, 1).unwrap();
         assert_eq!(exact_digests(&it, 1, 1), None);
     }

@@ -1,5 +1,5 @@
-//! Judges copies over links: whether all arrives as it was sent, and whether the link to the host
-//! is as wide and as fast under load as it can be.
+//! Judges copies over links: whether the data arrives intact, and whether the link to the host has
+//! its full width and generation under load.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,7 +13,7 @@ use super::{FaultLocation, Finding, Severity};
 /// The check's name in findings.
 pub const CHECK: &str = "links";
 
-/// Which way a copy goes.
+/// The direction of a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Way {
@@ -25,7 +25,7 @@ pub enum Way {
     Peer,
 }
 
-/// A word that arrived as another.
+/// A word that was corrupted in a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrongWord {
     /// In bytes from the beginning of the copy.
@@ -34,7 +34,7 @@ pub struct WrongWord {
     pub got: u32,
 }
 
-/// Copies of one way.
+/// The copies in one direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Transfer {
@@ -45,8 +45,8 @@ pub struct Transfer {
     pub nanos: u64,
     /// The first words that were wrong.
     pub wrong: Vec<WrongWord>,
-    /// The copy was no longer right before it was sent, or the memory that it came to does not hold:
-    /// the link is not to blame.
+    /// The source was already corrupted, or the destination memory is faulty. The link is not to
+    /// blame.
     pub is_doubtful: bool,
 }
 
@@ -54,10 +54,10 @@ pub struct Transfer {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Peers {
-    /// There is no other GPU, or none was to be touched. That is no pass.
+    /// There is no other GPU, or none may be used. This is not a pass.
     #[default]
     NotApplicable,
-    /// There are others, and the driver gives no way to them.
+    /// There are other GPUs, but the driver allows no access to them.
     NoAccess,
     Tested,
 }
@@ -79,13 +79,13 @@ impl Peers {
 pub struct Links {
     pub transfers: Vec<Transfer>,
     pub peers: Peers,
-    /// Why copies to a GPU were not tried, or not to their end.
+    /// Why copies to a GPU were skipped or aborted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<String>,
     /// Within the GPU's own memory: bytes read and written.
     pub copy_bytes: u64,
     pub copy_nanos: u64,
-    /// The best that the link to the host was seen at under load, and what it can be.
+    /// The best link to the host that was seen under load, and the best that is supported.
     pub lanes: Option<u32>,
     pub lanes_max: Option<u32>,
     pub generation: Option<u32>,
@@ -93,29 +93,34 @@ pub struct Links {
 }
 
 impl Links {
-    /// Copies to most other GPUs arrive: what is wrong is at the far end of this one.
-    fn is_the_peers(&self, it: &Transfer) -> bool {
-        let all = || self.transfers.iter().filter(|it| it.way == Way::Peer);
-        let wrong = all().filter(|it| !it.wrong.is_empty()).count();
-        it.way == Way::Peer && wrong * 2 < all().count()
+    /// True if the copies to most other GPUs are intact, so that the fault is at the receiver.
+    fn is_receivers_fault(&self, transfer: &Transfer) -> bool {
+        let to_peers = self.transfers.iter().filter(|other| other.way == Way::Peer);
+        let wrong = to_peers.clone().filter(|other| !other.wrong.is_empty()).count();
+        transfer.way == Way::Peer && wrong * 2 < to_peers.count()
     }
 
-    /// Copies both ways at once that show what one of them showed alone: that way is to blame.
-    fn is_explained(&self, it: &Transfer) -> bool {
-        let flips = |it: &Transfer| -> Vec<(u64, u32)> {
-            it.wrong.iter().map(|word| (word.offset, word.want ^ word.got)).collect()
-        };
-        let is_alone = |it: &Transfer| matches!(it.way, Way::HostToDevice | Way::DeviceToHost);
-        let seen = flips(it);
-        let mut alone = self.transfers.iter().filter(|other| is_alone(other));
-        it.way == Way::BothWays
-            && !seen.is_empty()
-            && alone.any(|other| !other.is_doubtful && flips(other) == seen)
+    /// True if a bidirectional copy has the same errors as one direction alone, which is to blame.
+    fn is_explained(&self, transfer: &Transfer) -> bool {
+        if transfer.way != Way::BothWays || transfer.wrong.is_empty() {
+            return false;
+        }
+        self.transfers.iter().any(|other| {
+            matches!(other.way, Way::HostToDevice | Way::DeviceToHost)
+                && !other.is_doubtful
+                && other.flips().eq(transfer.flips())
+        })
     }
 }
 
-/// The findings that follow from the numbers. Rates are not judged: what is slow is told by
-/// comparison.
+impl Transfer {
+    /// The offset and the wrong bits of each wrong word.
+    fn flips(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.wrong.iter().map(|word| (word.offset, word.want ^ word.got))
+    }
+}
+
+/// The findings of the measurements. Rates are not judged here, but compared between GPUs.
 #[must_use]
 pub fn judge(links: &Links) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -139,7 +144,8 @@ pub fn judge(links: &Links) -> Vec<Finding> {
                 wrong.offset
             );
             let blame = FaultLocation::Transfer { way: it.way, offset: wrong.offset, bits };
-            let severity = if links.is_the_peers(it) { Severity::Warning } else { Severity::Fault };
+            let severity =
+                if links.is_receivers_fault(it) { Severity::Warning } else { Severity::Fault };
             findings.push(Finding::new(CHECK, severity, blame, message));
         }
     }
@@ -169,7 +175,7 @@ pub fn judge(links: &Links) -> Vec<Finding> {
     findings
 }
 
-/// The finding about other GPUs that NVLinks lead to, and the driver gives no way there.
+/// A warning if NVLinks are up, but the driver allows no access to other GPUs.
 #[must_use]
 pub fn unreached(links: &Links, nvlinks: Option<u32>) -> Option<Finding> {
     let up = nvlinks.filter(|up| *up > 0 && links.peers == Peers::NoAccess)?;
@@ -178,7 +184,7 @@ pub fn unreached(links: &Links, nvlinks: Option<u32>) -> Option<Finding> {
     Some(Finding::new(CHECK, Severity::Warning, blame, message))
 }
 
-/// Notes the rates.
+/// Records the rates.
 pub fn measure(links: &Links, into: &mut Measured) {
     into.add_rate(measured::COPY, links.copy_bytes, links.copy_nanos);
     let mut slowest: Option<&Transfer> = None;
@@ -188,7 +194,7 @@ pub fn measure(links: &Links, into: &mut Measured) {
             Way::DeviceToHost => measured::DEVICE_TO_HOST,
             Way::BothWays => measured::BOTH_WAYS,
             Way::Peer => {
-                // All are of one size.
+                // All these copies have the same size.
                 if slowest.is_none_or(|slow| it.nanos > slow.nanos) {
                     slowest = Some(it);
                 }
@@ -236,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_as_it_was_sent_passes() {
+    fn intact_copies_pass() {
         let it = links(&[transfer(Way::HostToDevice), transfer(Way::Peer)]);
         assert_eq!(judge(&it), []);
     }
@@ -253,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_way_shows_alone_is_not_told_again_of_both_at_once() {
+    fn an_error_of_one_direction_is_not_reported_again_for_both() {
         let wrong = |way, offset| Transfer {
             wrong: [WrongWord { offset, want: 1, got: 5 }].into(),
             ..transfer(way)
@@ -272,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_wrong_to_one_of_many_gpus_is_not_the_senders_doing() {
+    fn a_wrong_copy_to_one_of_many_gpus_is_not_the_senders_fault() {
         let wrong = Transfer {
             wrong: [WrongWord { offset: 0, want: 1, got: 5 }].into(),
             ..transfer(Way::Peer)
@@ -285,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_narrow_or_slow_under_load_is_a_fault_and_one_that_does_not_say_is_not() {
+    fn a_degraded_link_is_a_fault_and_an_unreported_one_is_not() {
         let narrow = Links { lanes: Some(8), ..links(&[]) };
         assert_eq!(judge(&narrow)[0].blame, FaultLocation::Link { lanes: 8, lanes_max: 16 });
         let slow = Links { generation: Some(3), ..links(&[]) };
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_pair_is_what_is_compared() {
+    fn the_rate_to_the_slowest_peer_is_compared() {
         let large = |way, nanos| Transfer { bytes: 4_000_000_000, nanos, ..transfer(way) };
         let ways = [(Way::Peer, 1_000), (Way::Peer, 2_000), (Way::BothWays, 1_000)];
         let mut into = Measured::default();

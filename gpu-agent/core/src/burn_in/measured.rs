@@ -1,6 +1,6 @@
-//! The few numbers of a burn-in that a site compares between GPUs of one product: such as depend on
-//! the device, and as little as can be on clocks, limits and chance. And what work came to that is
-//! the same for every GPU, of which all SMs agree, and may all be wrong.
+//! The part of a burn-in that a site compares between GPUs of one product. The metrics depend on the
+//! device, and as little as possible on clocks, limits and chance. The digests are of work that is
+//! the same for every GPU; they find a GPU whose SMs all agree on a wrong result.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,16 +13,14 @@ use specs::measure::{ComparisonGroup, DIGESTS_MAX, Digests};
 
 use super::vote::{self, Round};
 
-/// The seed of the first round of each vote in every burn-in that a site permits. Later rounds are
-/// made from chance.
+/// The seed of the first round of each vote in a permitted burn-in. Later rounds have random seeds.
 pub const FIRST_SEED: u64 = 0x7370_696c_6c77_6179;
-/// Numbers what first rounds do, beside their kernels: which numbers they are made from, how long they
-/// go on. To be counted up with any change that makes them give other digests.
+/// The version of the first rounds' inputs and lengths. Increase it with any change, other than to
+/// the kernels, that alters their digests.
 pub const RECIPE: u32 = 1;
 
-/// Bytes that must be moved for their rate to be told. Fewer are over before they say more of the
-/// device than of how long a copy takes to begin. Bytes decide and not time: all GPUs of a make have
-/// as many, while the slow and the unlucky have more time.
+/// The least size of a copy whose rate is reported. A smaller one mostly measures its latency. The
+/// threshold is a size rather than a time, so that it is the same for slow and fast GPUs.
 const BYTES_MIN: u64 = 1 << 30;
 
 /// Numbers of one GPU, by name. A number that was not measured is absent.
@@ -34,15 +32,15 @@ pub struct Measured(pub BTreeMap<String, u64>);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Compared {
     pub measured: Measured,
-    /// None if its first rounds were made from another seed than [`FIRST_SEED`].
+    /// None if its first rounds had another seed than [`FIRST_SEED`].
     pub digests: Option<Digests>,
-    /// None if the driver was not asked what the GPU is.
+    /// None if the driver was not queried for the GPU's identity.
     pub make: Option<ComparisonGroup>,
-    /// Software held its clocks down for the sake of power.
+    /// The software power cap throttled its clocks.
     pub is_capped: bool,
 }
 
-/// Notes what a round's SMs said, if it is the first of its kernel, and what is right is not known here.
+/// Records the digest of a kernel's first round, unless the host knows the correct result.
 pub fn add_digest(by_kernel: &mut BTreeMap<String, u64>, round: &Round) {
     let is_none = round.canary.is_some() || round.expected.is_some() || round.votes.is_empty();
     if is_none || by_kernel.contains_key(&round.name) || by_kernel.len() >= DIGESTS_MAX {
@@ -54,14 +52,14 @@ pub fn add_digest(by_kernel: &mut BTreeMap<String, u64>, round: &Round) {
 }
 
 impl Measured {
-    /// Notes a number. Zero is no measurement.
+    /// Records a value. Zero means that nothing was measured.
     pub fn add(&mut self, name: &str, value: u64) {
         if value > 0 {
             self.0.insert(name.into(), value);
         }
     }
 
-    /// Notes the median SM's cycles of a round: that of most steps, if there are several.
+    /// Records the median cycles of a round, per thousand steps. It replaces an earlier round's.
     pub fn add_round(&mut self, round: &Round) {
         if round.canary.is_some() || !round.is_paced || round.steps == 0 {
             return;
@@ -72,7 +70,7 @@ impl Measured {
         self.add(&cycles_of(&round.name), median.saturating_mul(1_000) / u64::from(round.steps));
     }
 
-    /// Notes how many bytes were moved in a time, if they are enough to say something.
+    /// Records the rate of a copy, if it is large enough.
     pub fn add_rate(&mut self, name: &str, bytes: u64, nanos: u64) {
         if bytes >= BYTES_MIN {
             self.add(name, rate(bytes, nanos));
@@ -80,7 +78,7 @@ impl Measured {
     }
 }
 
-/// Bytes per second; zero of no time.
+/// Bytes per second. Zero if no time has passed.
 #[must_use]
 pub fn rate(bytes: u64, nanos: u64) -> u64 {
     let moved = u128::from(bytes) * 1_000_000_000;
@@ -112,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_round_of_a_kernel_is_what_it_is_compared_by() {
+    fn only_the_first_round_of_a_kernel_is_compared() {
         let says = |digest: u64| {
             let mut it = round(1);
             it.votes[0].digest = digest;
@@ -130,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn cycles_are_told_for_one_step_whatever_the_length() {
+    fn cycles_are_normalized_by_the_number_of_steps() {
         for steps in [10, 5_000] {
             let mut it = Measured::default();
             it.add_round(&round(steps));
@@ -143,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_told_of_many_bytes_alone_however_long_they_took() {
+    fn only_large_copies_have_a_rate() {
         let mut it = Measured::default();
         it.add_rate(MEMORY, BYTES_MIN, 0);
         for nanos in [1, 1_000_000, 60_000_000_000] {

@@ -1,6 +1,6 @@
-//! Judges mismatches in memory: a stuck bit comes back at its place in every pass, whichever SM
-//! writes and reads; an alias shows another place's address; a fault that moves with an SM is the
-//! SM's.
+//! Judges mismatches in memory. A stuck bit recurs at the same address in every pass, whichever SM
+//! writes and reads it. An alias contains the pattern of another address. A fault that follows one
+//! SM is that SM's.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -15,11 +15,11 @@ use super::{FaultLocation, Finding, Severity};
 pub const CHECK: &str = "memory";
 /// The part to blame for reads that go wrong everywhere and on every SM.
 pub const SECOND_LEVEL: &str = "second-level cache";
-/// Bytes of what is compared at once.
+/// The size of one comparison, in bytes.
 pub const VECTOR: u64 = 16;
-/// Findings that are listed; what is beyond is counted.
+/// Most findings of one kind that are listed. Further ones are only counted.
 const LISTED_MAX: usize = 16;
-/// Neighbours from which on they are a row.
+/// This many adjacent faulty vectors are reported as a row.
 const ROW_MIN: usize = 4;
 
 /// The pattern that is written. Each is also written as its complement.
@@ -41,13 +41,13 @@ pub struct Piece {
     pub address: u64,
 }
 
-/// 16 bytes that were not what was written.
+/// A vector that differs from what was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mismatch {
     pub pass: u32,
     pub pattern: Pattern,
     pub seed: u64,
-    /// True if the complement was wanted.
+    /// True if the complement was expected.
     pub flipped: bool,
     /// Number of the vector.
     pub index: u64,
@@ -67,23 +67,23 @@ pub struct Numbers {
     pub pieces: Vec<Piece>,
     pub bytes_free: u64,
     pub passes: u32,
-    /// All that differed, also what is not among the mismatches.
+    /// The total number of mismatches, including those without a record.
     pub count: u64,
     pub spoiled: u32,
     pub mismatches: Vec<Mismatch>,
-    /// The pass in which memory was left alone, and the one in which rows were read in turns.
+    /// The retention pass, and the pass in which rows were read alternately.
     #[serde(default)]
     pub held: Option<u32>,
     #[serde(default)]
     pub disturbed: Option<u32>,
-    /// A bit that the test itself turned round, by its address: in a pass of its own.
+    /// A bit that the test flipped on purpose, in a separate pass.
     pub canary: Option<Canary>,
     /// Bytes read and written, and how long that took.
     pub bytes_moved: u64,
     pub nanos: u64,
 }
 
-/// A planted wrong bit and what was found of it.
+/// The vector with a planted wrong bit, and the vectors that the test found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canary {
     pub index: u64,
@@ -98,8 +98,10 @@ impl Numbers {
     }
 
     fn address(&self, index: u64) -> Option<u64> {
-        let holds = |it: &&Piece| index >= it.first && index - it.first < it.count;
-        self.pieces.iter().find(holds).map(|it| it.address + (index - it.first) * VECTOR)
+        let mut pieces = self.pieces.iter();
+        let piece =
+            pieces.find(|piece| index >= piece.first && index - piece.first < piece.count)?;
+        Some(piece.address + (index - piece.first) * VECTOR)
     }
 }
 
@@ -112,7 +114,7 @@ pub fn judge(numbers: &Numbers) -> Vec<Finding> {
         let blame = FaultLocation::Device { what: "results do not arrive whole".into() };
         findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
-    // Nine tenths and nine hundredths of what was free.
+    // At least 99 % of the free memory must be tested.
     if numbers.bytes() * 100 < numbers.bytes_free * 99 {
         let bytes = numbers.bytes();
         let free = numbers.bytes_free;
@@ -124,11 +126,11 @@ pub fn judge(numbers: &Numbers) -> Vec<Finding> {
         findings.push(Finding::unclear(CHECK, "a bit that was turned round was not found"));
     }
     let mut left: Vec<&Mismatch> = numbers.mismatches.iter().collect();
-    aliases(numbers, &mut left, &mut findings);
-    cells(numbers, &mut left, &mut findings);
-    path(&mut left, &mut findings);
-    sms(numbers, &mut left, &mut findings);
-    single(numbers, &left, &mut findings);
+    take_aliases(numbers, &mut left, &mut findings);
+    take_cells(numbers, &mut left, &mut findings);
+    take_shared_path(&mut left, &mut findings);
+    take_sms(numbers, &mut left, &mut findings);
+    report_rest(numbers, &left, &mut findings);
     if numbers.count > 0 && !findings.iter().any(|it| it.severity == Severity::Fault) {
         let message = format!("{} mismatches without a record", numbers.count);
         let blame = FaultLocation::Device { what: "memory".into() };
@@ -150,8 +152,8 @@ fn decode(it: &Mismatch) -> Option<u64> {
     (z == !x && w == !y).then_some(u64::from(high) << 32 | u64::from(low))
 }
 
-/// Takes away what shows another place's address, and all that lies at both places.
-fn aliases(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
+/// Reports aliases, and removes all mismatches at both of their addresses from `left`.
+fn take_aliases(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     let mut pairs: BTreeSet<(u64, u64)> = BTreeSet::new();
     for it in left.iter() {
         if let Some(other) = decode(it)
@@ -202,8 +204,8 @@ fn places(of: &[&Mismatch]) -> BTreeMap<u64, Place> {
     places
 }
 
-/// Takes away places that were wrong in at least half of the passes.
-fn cells(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
+/// Reports and removes the addresses that were wrong in at least half of the passes.
+fn take_cells(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     let often = u64::from(numbers.passes.div_ceil(2).max(2));
     let mut places = places(left);
     places.retain(|_, place| place.passes.len() as u64 >= often);
@@ -230,12 +232,12 @@ fn run_finding(numbers: &Numbers, run: &[(u64, Place)], count: usize) -> Vec<Fin
         let all = run.iter();
         all.filter_map(|(index, place)| Some(cell(numbers.address(*index)?, place))).collect()
     };
-    let say = |blame: FaultLocation| {
+    let findings = blames.into_iter().map(|blame| {
         let what = describe(&blame);
         let message = format!("{what} is wrong whoever writes and reads ({count} such places)");
         Finding::new(CHECK, Severity::Fault, blame, message)
-    };
-    blames.into_iter().map(say).collect()
+    });
+    findings.collect()
 }
 
 fn or(a: [u32; 4], b: [u32; 4]) -> [u32; 4] {
@@ -277,9 +279,9 @@ fn describe(blame: &FaultLocation) -> String {
     }
 }
 
-/// Takes away what follows an SM: first reads that were right when repeated, which are the
-/// reader's, then the rest, which is whoever's took part in nearly all of it.
-fn sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
+/// Reports and removes the mismatches that follow one SM. Those that were right on a second read
+/// are blamed on the reader, and the others on the SM that took part in nearly all of them.
+fn take_sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     let (transient, lasting): (Vec<&Mismatch>, Vec<&Mismatch>) =
         left.iter().partition(|it| it.again == it.want);
     let is_read = transient.len() >= lasting.len();
@@ -287,7 +289,8 @@ fn sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>
     let mut named: BTreeMap<u32, (usize, &str)> = BTreeMap::new();
     for (part, once) in parts {
         let Some((sm, count)) = suspect(part, once) else { continue };
-        // A second read can be wrong too, and a write that is lost can be read wrong.
+        // The two kinds can be confused: a second read can be wrong too, and so can the read of a
+        // lost write.
         let is_main = once == is_read;
         let what = if once { "reads of it are right when repeated" } else { "its writes are lost" };
         let share_is_enough = count * 20 >= part.len() * 19;
@@ -305,7 +308,7 @@ fn sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>
     left.retain(|it| !named.contains_key(&it.reader) && !named.contains_key(&it.writer));
 }
 
-/// The SM that took part in most.
+/// The SM that took part in most mismatches, and in how many.
 fn suspect(of: &[&Mismatch], readers_only: bool) -> Option<(u32, usize)> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for it in of {
@@ -317,9 +320,9 @@ fn suspect(of: &[&Mismatch], readers_only: bool) -> Option<(u32, usize)> {
     counts.into_iter().max_by_key(|(_, count)| *count)
 }
 
-/// Takes away reads that were right when repeated, of several SMs and places and mostly of no one
-/// SM: what they share. A few that were wrong twice in a row belong to them.
-fn path(left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
+/// Reports and removes transient mismatches that are spread over several SMs and addresses: their
+/// common path is at fault. A few that were wrong twice in a row are counted with them.
+fn take_shared_path(left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     let (passing, lasting): (Vec<&Mismatch>, Vec<&Mismatch>) =
         left.iter().partition(|it| it.again == it.want);
     let readers: BTreeSet<u32> = passing.iter().map(|it| it.reader).collect();
@@ -336,15 +339,15 @@ fn path(left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     *left = if lasting.len() * 10 > count { lasting } else { Vec::new() };
 }
 
-/// The remaining mismatches have no pattern: each place is named.
-fn single(numbers: &Numbers, left: &[&Mismatch], findings: &mut Vec<Finding>) {
+/// Reports the remaining mismatches, which have no pattern, by address.
+fn report_rest(numbers: &Numbers, left: &[&Mismatch], findings: &mut Vec<Finding>) {
     for (index, place) in places(left).iter().take(LISTED_MAX) {
         let Some(address) = numbers.address(*index) else { continue };
         let blame = FaultLocation::Cell { address, bits: place.bits };
-        let is_only_in = |pass: Option<u32>| place.passes.iter().all(|it| Some(*it) == pass);
-        let how = if is_only_in(numbers.held) {
+        let only_pass = place.passes.first().filter(|_| place.passes.len() == 1).copied();
+        let how = if only_pass.is_some() && only_pass == numbers.held {
             String::from("lost what it held when it was left alone")
-        } else if is_only_in(numbers.disturbed) {
+        } else if only_pass.is_some() && only_pass == numbers.disturbed {
             String::from("lost what it held when rows were read in turns")
         } else {
             format!("was wrong in {} passes", place.passes.len())
@@ -383,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_go_wrong_for_several_sms_at_several_places_are_no_cells() {
+    fn scattered_transient_errors_are_blamed_on_the_cache() {
         let wrong = |nth: u32| {
             let it = mismatch(nth, 10 * u64::from(nth), nth % 4, 7);
             // One of them was wrong twice.
@@ -395,14 +398,14 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_back_at_one_place_is_a_bit() {
+    fn a_recurring_error_at_one_address_is_a_stuck_bit() {
         let all = (0..PASSES).map(|pass| mismatch(pass, 5, pass % 8, (pass + 3) % 8));
         let expected = FaultLocation::Bit { address: BASE + 5 * 16 + 4, bit: 7, one: true };
         assert_eq!(blames(&numbers(all.collect())), [expected]);
     }
 
     #[test]
-    fn neighbours_that_come_back_are_a_row() {
+    fn recurring_errors_at_adjacent_addresses_are_a_row() {
         let all = (0..PASSES)
             .flat_map(|pass| (8..40).map(move |index| mismatch(pass, index, pass % 8, 1)));
         let expected =
@@ -411,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_shows_another_address_is_an_alias() {
+    fn the_pattern_of_another_address_is_an_alias() {
         let mut it = mismatch(0, 5, 0, 0);
         it.pattern = Pattern::Address;
         it.seed = 0x77_0000_0099;
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_writer_is_its_and_what_is_right_again_the_readers() {
+    fn lasting_errors_blame_the_writer_and_transient_ones_the_reader() {
         let lost = (0..40_u32).map(|nth| mismatch(nth % 3, u64::from(nth) * 7, nth % 8, 6));
         let expected = FaultLocation::Sm { sm: 6, unit: "writes".into() };
         assert_eq!(blames(&numbers(lost.collect())), [expected]);
@@ -438,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_in_one_pass_alone_is_named_with_what_was_done_in_it() {
+    fn an_error_in_a_single_pass_names_the_kind_of_that_pass() {
         let with = |held, disturbed| {
             let it = Numbers { held, disturbed, ..numbers(alloc::vec![mismatch(11, 5, 0, 1)]) };
             let found = judge(&it).remove(0);
@@ -452,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn little_coverage_and_a_canary_that_nobody_saw_are_no_pass() {
+    fn low_coverage_and_a_missed_canary_are_inconclusive() {
         let mut it = numbers(Vec::new());
         it.canary = Some(Canary { index: 3, found: alloc::vec![3] });
         assert!(judge(&it).is_empty());

@@ -1,16 +1,16 @@
-//! Judges a burn-in's numbers: whether the GPU is sound, and if not, which part is at fault. Numbers
-//! in, findings out; whoever measures decides nothing.
+//! Judges the measurements of a burn-in: whether the GPU is sound, and if not, which part is at
+//! fault. The code that measures makes no decisions.
 //!
 //! ```text
-//!   memory: mismatches, who wrote, who read ─▶ memory::judge ─┐
+//!   memory: mismatches, writers and readers ─▶ memory::judge ─┐
 //!   votes: digests and cycles of every warp ─▶ vote::judge ───┼▶ settle ─▶ findings ─▶ verdict
 //!   counters before and after, the link ─────▶ counters::judge┘
 //! ```
 //!
 //! # Invariants
-//! * A GPU passes only if everything that was asked was answered, and the planted canaries were
-//!   found. No answer is never a pass.
-//! * A limit of power that software set is no fault, however low the clocks.
+//! * A GPU passes only if every check produced a result and the planted canaries were found. A
+//!   missing result is never a pass.
+//! * The software power cap is not a fault, however low the clocks are.
 
 pub mod baseline;
 pub mod conclusion;
@@ -41,17 +41,17 @@ pub use tier::Tier;
 pub enum FaultLocation {
     /// One bit of the word of 32 bits at an address. `one` if it always reads one.
     Bit { address: u64, bit: u32, one: bool },
-    /// Neighbours of 16 bytes from an address on; the bits that were wrong in any.
+    /// Adjacent vectors from an address on, and the bits that were wrong in any of them.
     Row { address: u64, bytes: u64, bits: [u32; 4] },
     /// Bits of 16 bytes at an address.
     Cell { address: u64, bits: [u32; 4] },
-    /// Two places that are one.
+    /// Two addresses that refer to the same memory.
     Alias { address: u64, other: u64 },
-    /// An SM, and what of it.
+    /// An SM, and the unit within it.
     Sm { sm: u32, unit: String },
     /// The link to the host.
     Link { lanes: u32, lanes_max: u32 },
-    /// A copy that did not arrive as it was sent; the offset is in bytes.
+    /// A copy that was corrupted. The offset is in bytes.
     Transfer { way: links::Way, offset: u64, bits: u32 },
     /// A counter of the driver's.
     Counter { name: String, by: u64 },
@@ -59,17 +59,17 @@ pub enum FaultLocation {
     Device { what: String },
     /// The burn-in itself.
     Test { what: String },
-    /// The driver, or who else uses the GPU: it could not be tried.
+    /// The driver, or another user of the GPU, prevented the check.
     Driver { what: String },
 }
 
-/// How grave a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// To be watched; the GPU passes.
+    /// Worth watching, but the GPU passes.
     Warning,
-    /// The question could not be answered.
+    /// The check has no result.
     Unknown,
     /// The GPU is not sound.
     Fault,
@@ -82,12 +82,11 @@ pub struct Finding {
     pub check: String,
     pub severity: Severity,
     pub blame: FaultLocation,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }
 
 impl Finding {
-    /// Makes one.
     #[must_use]
     pub fn new(
         check: &str,
@@ -98,14 +97,14 @@ impl Finding {
         Self { check: check.into(), severity, blame, message: message.into() }
     }
 
-    /// A question that has no answer, for a reason that is none of the GPU's.
+    /// A check without a result, for a reason outside the GPU.
     #[must_use]
     pub fn unknown(check: &str, message: impl Into<String>) -> Self {
         let message = message.into();
         Self::new(check, Severity::Unknown, FaultLocation::Test { what: message.clone() }, message)
     }
 
-    /// The same where the driver refuses, or another process has the GPU.
+    /// A check without a result, because the driver refused or another process has the GPU.
     #[must_use]
     pub fn hindered(check: &str, message: impl Into<String>) -> Self {
         let message = message.into();
@@ -113,7 +112,7 @@ impl Finding {
         Self::new(check, Severity::Unknown, blame, message)
     }
 
-    /// Answers of the GPU that nobody can make sense of.
+    /// A check whose results from the GPU are inconclusive.
     #[must_use]
     pub fn unclear(check: &str, message: impl Into<String>) -> Self {
         let message = message.into();
@@ -122,17 +121,17 @@ impl Finding {
     }
 }
 
-/// The result of a burn-in in one word.
+/// The overall result of a burn-in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     Pass,
     Fault,
-    /// Something could not be judged, and nothing was found.
+    /// A check has no result, and no fault was found.
     Unknown,
 }
 
-/// The verdict of all findings: the gravest decides.
+/// The verdict of all findings. The most severe one decides.
 #[must_use]
 pub fn verdict(findings: &[Finding]) -> Verdict {
     match findings.iter().map(|it| it.severity).max() {
@@ -142,13 +141,13 @@ pub fn verdict(findings: &[Finding]) -> Verdict {
     }
 }
 
-/// Brings findings of different checks together: an SM that the votes found is also to blame for
-/// what it wrote and read, and for what could not be judged because of it. Data in the cache that
-/// all share is wrong for all if one SM, or a cell, is.
+/// Correlates the findings of different checks. An SM that the votes found is also blamed for the
+/// mismatches that it wrote or read. Data in the shared cache is wrong for all SMs if one SM or one
+/// memory cell is faulty, so such findings are downgraded.
 #[must_use]
 pub fn settle(mut findings: Vec<Finding>) -> Vec<Finding> {
     let suspects = Suspects::of(&findings);
-    lone_pace(&mut findings);
+    downgrade_lone_slowness(&mut findings);
     for finding in &mut findings {
         suspects.name_the_vote(finding);
         suspects.place_the_blame(finding);
@@ -156,37 +155,37 @@ pub fn settle(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings
 }
 
-/// What the faults of one burn-in say together.
+/// The causes that the faults of one burn-in point to.
 struct Suspects {
     /// The memory test itself found the shared cache, or the way to it, to be wrong.
     has_path: bool,
-    /// SMs that votes on their own results name.
+    /// The SMs that failed a vote on their own results.
     voted: BTreeSet<u32>,
     /// These, and those that the memory test names.
     named: BTreeSet<u32>,
-    /// Something but the shared cache is to blame: an SM, or a place in the memory.
+    /// An SM or a memory address is at fault, rather than only the shared cache.
     has_cause: bool,
     /// More than one SM read wrong data from the shared cache.
-    is_everybodys: bool,
+    is_widespread: bool,
 }
 
 impl Suspects {
     fn of(findings: &[Finding]) -> Self {
         let has_path = findings.iter().any(is_path);
-        let faults = || findings.iter().filter(|it| it.severity == Severity::Fault);
-        let of_shared = || faults().filter(|it| is_shared(it, has_path));
-        let of_one = || faults().filter(|it| !is_shared(it, has_path));
-        let sm = |it: &Finding| it.blame.sm();
-        let named: BTreeSet<u32> = of_one().filter_map(sm).collect();
-        let voted = of_one().filter(|it| it.check != memory::CHECK).filter_map(sm).collect();
-        let has_place = faults().any(|it| it.check == memory::CHECK && !is_path(it));
-        let readers: BTreeSet<u32> = of_shared().filter_map(sm).collect();
+        let faults = findings.iter().filter(|finding| finding.severity == Severity::Fault);
+        let shared = faults.clone().filter(|fault| is_shared(fault, has_path));
+        let local = faults.clone().filter(|fault| !is_shared(fault, has_path));
+        let named: BTreeSet<u32> = local.clone().filter_map(|fault| fault.blame.sm()).collect();
+        let votes = local.filter(|fault| fault.check != memory::CHECK);
+        let voted = votes.filter_map(|fault| fault.blame.sm()).collect();
+        let has_place = faults.clone().any(|fault| fault.check == memory::CHECK && !is_path(fault));
+        let readers: BTreeSet<u32> = shared.filter_map(|fault| fault.blame.sm()).collect();
         Self {
             has_path,
             voted,
             has_cause: has_place || !named.is_empty(),
             named,
-            is_everybodys: readers.len() > 1 || has_path,
+            is_widespread: readers.len() > 1 || has_path,
         }
     }
 
@@ -197,7 +196,7 @@ impl Suspects {
         }
     }
 
-    /// Wrong data in the shared cache came from whoever else is at fault, or else from the cache.
+    /// Attributes wrong data in the shared cache to another fault, or else to the cache itself.
     fn place_the_blame(&self, finding: &mut Finding) {
         if finding.severity != Severity::Fault || !is_shared(finding, self.has_path) {
             return;
@@ -209,7 +208,7 @@ impl Suspects {
         if self.has_cause {
             finding.severity = Severity::Warning;
             finding.message = format!("{}; another finding says why", finding.message);
-        } else if self.is_everybodys && sm.is_some() {
+        } else if self.is_widespread && sm.is_some() {
             finding.blame = FaultLocation::Device { what: memory::SECOND_LEVEL.into() };
         }
     }
@@ -219,29 +218,30 @@ fn is_path(it: &Finding) -> bool {
     it.check == memory::CHECK && it.blame.is_of(memory::SECOND_LEVEL)
 }
 
-/// True for data that all SMs read. With a fault on the way to it, that of the first level came through the
-/// second.
+/// True for a check of data that all SMs read. If the shared path is faulty, that includes the
+/// first-level cache, which is filled through the second.
 fn is_shared(it: &Finding, has_path: bool) -> bool {
     it.check == vote::SECOND_LEVEL || (has_path && it.check == vote::FIRST_LEVEL)
 }
 
-/// An SM that is slow is so in whatever it does: one kernel alone that took longer is a warning.
-fn lone_pace(findings: &mut [Finding]) {
+/// A slow SM is slow in every kernel. If only one kernel found it slow, that is only a warning.
+fn downgrade_lone_slowness(findings: &mut [Finding]) {
     let mut kernels: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
-    let late = |it: &Finding| {
-        let is_late = matches!(&it.blame, FaultLocation::Sm { unit, .. } if unit == vote::PACE);
-        it.blame.sm().filter(|_| is_late)
-    };
     for finding in findings.iter() {
-        if let Some(sm) = late(finding) {
+        if let Some(sm) = slow_sm(finding) {
             kernels.entry(sm).or_default().insert(finding.check.clone());
         }
     }
     for finding in findings {
-        if late(finding).is_some_and(|sm| kernels.get(&sm).is_none_or(|it| it.len() < 2)) {
+        if slow_sm(finding).is_some_and(|sm| kernels.get(&sm).is_none_or(|it| it.len() < 2)) {
             finding.severity = Severity::Warning;
         }
     }
+}
+
+fn slow_sm(finding: &Finding) -> Option<u32> {
+    let FaultLocation::Sm { sm, unit } = &finding.blame else { return None };
+    (unit == vote::PACE).then_some(*sm)
 }
 
 impl FaultLocation {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_share_is_not_blamed_for_one_cause_nor_one_sm_for_all() {
+    fn errors_in_the_shared_cache_are_attributed_to_their_cause() {
         let of =
             |check: &str, blame: FaultLocation| Finding::new(check, Severity::Fault, blame, "x");
         let sm = |sm: u32| FaultLocation::Sm { sm, unit: "x".into() };

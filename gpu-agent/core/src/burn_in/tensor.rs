@@ -1,5 +1,5 @@
-//! Expected results of tensor cores where sums are the same in any order: the host computes them
-//! too, so that also the layouts of operands and sums are checked, not only that all SMs agree.
+//! The expected results of tensor cores, for sums that are exact in any order. Computing them on the
+//! host also checks the layouts of operands and sums, not only that all SMs agree.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -50,6 +50,16 @@ struct MmaFormat {
     number: fn(u32, usize) -> i32,
     /// The bits of a sum of products.
     sum: fn(i32) -> u32,
+}
+
+impl MmaFormat {
+    /// Writes the numbers of the operand word that is derived from `drawn` to the start of `into`.
+    fn unpack(&self, drawn: u32, into: &mut [i32]) {
+        let word = (self.operand)(drawn);
+        for (nth, number) in into[..self.each].iter_mut().enumerate() {
+            *number = (self.number)(word, nth);
+        }
+    }
 }
 
 #[expect(
@@ -126,26 +136,19 @@ fn fragments(format: &MmaFormat, seed: u64, step: u32, warp: usize) -> (Vec<Matr
     let mut b = vec![vec![0; COLUMNS * depth]; OF_B];
     for lane in 0..LANES {
         let mut drawn = first_draw(seed, step, warp, lane);
-        let mut draw = || {
-            drawn = mix(drawn.wrapping_add(1));
-            drawn
-        };
         let inner = lane % 4 * format.each;
-        let put = |to: &mut Matrix, row: usize, from: usize, word: u32| {
-            for nth in 0..format.each {
-                to[row * depth + from + nth] = (format.number)(word, nth);
-            }
-        };
         for a in &mut a {
             for nth in 0..4 {
-                let word = (format.operand)(draw());
-                put(a, lane / 4 + nth % 2 * 8, inner + nth / 2 * depth / 2, word);
+                drawn = mix(drawn.wrapping_add(1));
+                let row = lane / 4 + nth % 2 * 8;
+                format.unpack(drawn, &mut a[row * depth + inner + nth / 2 * depth / 2..]);
             }
         }
         for b in &mut b {
             for nth in 0..2 {
-                let word = (format.operand)(draw().rotate_left(5));
-                put(b, lane / 4, inner + nth * depth / 2, word);
+                drawn = mix(drawn.wrapping_add(1));
+                let start = lane / 4 * depth + inner + nth * depth / 2;
+                format.unpack(drawn.rotate_left(5), &mut b[start..]);
             }
         }
     }
@@ -184,12 +187,12 @@ fn by_block(
     let mut digests = [[seed; LANES]; WARPS];
     for step in 0..steps {
         let operands = block_operands(seed, step);
-        let row = |nth: usize| &operands[nth * BLOCK_DEPTH..][..BLOCK_DEPTH];
+        let (rows, _) = operands.as_chunks::<BLOCK_DEPTH>();
         for (warp, lanes) in digests.iter_mut().enumerate() {
             for (lane, digest) in lanes.iter_mut().enumerate() {
                 for nth in 0..HALF {
                     let (of_a, of_b) = place(warp, lane, nth);
-                    let pairs = row(of_a).iter().zip(row(BLOCK_ROWS + of_b));
+                    let pairs = rows[of_a].iter().zip(&rows[BLOCK_ROWS + of_b]);
                     let sum: i32 = pairs.map(|(a, b)| i32::from(*a) * i32::from(*b)).sum();
                     *digest = fold(*digest, quarters(sum * 4));
                 }
@@ -205,8 +208,8 @@ fn block_operands(seed: u64, step: u32) -> Vec<i16> {
     let drawn = (0..).take(pairs).map(|index: u32| {
         mix(seed as u32 ^ index).wrapping_add(step.wrapping_mul(0x9e37_79b9)) ^ (seed >> 32) as u32
     });
-    let number = |bits: u32| (bits & 15) as i16 - 8;
-    drawn.map(mix).flat_map(|it| [number(it), number(it >> 16)]).collect()
+    let halves = drawn.map(mix).flat_map(|word| [word, word >> 16]);
+    halves.map(|bits| (bits & 15) as i16 - 8).collect()
 }
 
 #[cfg(test)]
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_four_bits_are_read_as_their_format_says() {
+    fn four_bit_numbers_are_decoded_as_e2m1() {
         let halves = |bits: u32| (NVFP4.number)(bits << 4, 1);
         assert_eq!([halves(1), halves(2), halves(7), halves(15)], [1, 2, 12, -12]);
         assert_eq!(quarters(-6), (-1.5_f32).to_bits());
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_sum_of_a_block_is_somebodys() {
+    fn every_sum_of_a_block_belongs_to_a_lane() {
         let seen = |place: &dyn Fn(usize, usize, usize) -> (usize, usize)| {
             let mut seen = vec![false; BLOCK_ROWS * BLOCK_COLUMNS];
             for at in 0..WARPS * LANES * HALF {

@@ -17,9 +17,9 @@ pub enum Tier {
     T1,
     /// Admission: all patterns and all units.
     T2,
-    /// A soak: T2 again and again until its time is up.
+    /// A soak: repeats T2 until its time is up.
     T3,
-    /// A slice of an idle moment: one check.
+    /// An idle check: a single short test.
     T4,
 }
 
@@ -35,7 +35,7 @@ impl Tier {
         }
     }
 
-    /// How long units are kept at work if nobody says: of one round, in seconds.
+    /// The default load duration of one round, in seconds.
     #[must_use]
     pub const fn work_seconds(self) -> u32 {
         match self {
@@ -46,7 +46,7 @@ impl Tier {
         }
     }
 
-    /// How long a GPU of today should take for all of it. That of T3 is what it is given.
+    /// The expected duration on a current GPU. For T3 it is the time that the soak is given.
     #[must_use]
     pub const fn budget(self) -> Millis {
         match self {

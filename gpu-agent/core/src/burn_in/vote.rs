@@ -1,5 +1,5 @@
-//! Every SM does the same work; what most of them say is right. An SM that differs is named, and so
-//! is one that takes longer: cycles per operation do not depend on clocks or power.
+//! Every SM does the same work, and the majority's result counts as correct. An SM is reported if
+//! its result differs, or if it is slower: cycles per operation do not depend on clocks or power.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -10,19 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{FaultLocation, Finding, Severity, memory};
 
-/// An SM is slow from this many thousandths on of what most SMs need at most.
+/// An SM is slow above this many thousandths of the usual cycles.
 const SLOW_PERMILLE: u64 = 1_020;
-/// Most: so many of so many. SMs that share a cache of instructions may be slower together, and that
-/// is their build.
+/// The quantile that defines the usual cycles. SMs that share an instruction cache may all be slower
+/// by design.
 const MOST: (usize, usize) = (19, 20);
 /// The part to blame of an SM that takes longer than others.
 pub const PACE: &str = "pace";
 /// The vote on an SM's own cache.
 pub const FIRST_LEVEL: &str = "unit_l1";
-/// The vote on what all SMs share: who reads something else than was written is not to blame alone.
+/// The vote on the shared cache. An SM that reads wrong data from it may not be the cause.
 pub const SECOND_LEVEL: &str = "unit_l2";
-/// Below this many cycles, which are half a millisecond, a difference says nothing: to fetch
-/// instructions and to start takes some thousands, and not as many everywhere.
+/// Below this many cycles, about half a millisecond, differences are noise: fetching instructions
+/// and starting takes some thousand cycles, which vary between SMs.
 const CYCLES_MIN: u64 = 1_000_000;
 
 /// The vote of one warp.
@@ -44,11 +44,11 @@ pub struct Round {
     pub spoiled: u32,
     /// SMs that the device has.
     pub sms: u32,
-    /// An SM that was told to lie: it must be found, and nobody else.
+    /// An SM that was made to vote wrongly. The round must find it and no other.
     pub canary: Option<u32>,
-    /// False where the work shares what other SMs use, so that its time says nothing.
+    /// False if the work uses resources that SMs share, so that its duration is meaningless.
     pub is_paced: bool,
-    /// The kernel had run before. If not, SMs also waited for its instructions, each as it happens.
+    /// The kernel had run before. Otherwise the cycles include random instruction cache misses.
     #[serde(default)]
     pub is_warm: bool,
     /// How often each warp did the kernel's work.
@@ -57,16 +57,16 @@ pub struct Round {
     /// The results of the host's processor, where they are the same on any machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<Expected>,
-    /// Why the driver did not take the kernel: nobody has voted.
+    /// Why the driver rejected the kernel. There are no votes then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
 }
 
-/// Digests that are right whatever the SMs say.
+/// Digests that are known to be correct, independently of the votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expected {
     pub by_warp: Vec<u64>,
-    /// How grave it is if most SMs say something else: then the kernel may be wrong as well.
+    /// The severity if most SMs differ, in which case the kernel itself may be wrong.
     pub if_most_differ: Severity,
 }
 
@@ -83,14 +83,15 @@ fn majorities(votes: &[Vote]) -> BTreeMap<u32, Option<u64>> {
     for vote in votes {
         *by_warp.entry(vote.warp).or_default().entry(vote.digest).or_default() += 1;
     }
-    let majority = |counts: BTreeMap<u64, usize>| {
+    let majorities = by_warp.into_iter().map(|(warp, counts)| {
         let all: usize = counts.values().sum();
-        counts.into_iter().find(|(_, count)| count * 2 > all).map(|(digest, _)| digest)
-    };
-    by_warp.into_iter().map(|(warp, counts)| (warp, majority(counts))).collect()
+        let majority = counts.into_iter().find(|(_, count)| count * 2 > all);
+        (warp, majority.map(|(digest, _)| digest))
+    });
+    majorities.collect()
 }
 
-/// SMs with a digest that is not the expected one, or the majority's, and how many warps of each.
+/// The SMs whose digest is not the expected one, or the majority's, each with its wrong warps.
 fn outliers(round: &Round) -> Option<BTreeMap<u32, BTreeSet<u32>>> {
     let right = match &round.expected {
         Some(it) => (0..).zip(it.by_warp.iter().copied().map(Some)).collect(),
@@ -109,7 +110,7 @@ fn outliers(round: &Round) -> Option<BTreeMap<u32, BTreeSet<u32>>> {
     Some(found)
 }
 
-/// True if every SM took part and all agree in what they say.
+/// True if every SM took part and all agree.
 #[must_use]
 pub fn is_unanimous(round: &Round) -> bool {
     let seen: BTreeSet<u32> = round.votes.iter().map(|it| it.sm).collect();
@@ -177,7 +178,7 @@ pub fn judge(round: &Round) -> Vec<Finding> {
     findings
 }
 
-/// The longest that each SM took, and what most need at most; none where pace says nothing.
+/// The most cycles of each SM, and the usual cycles. None if the round's timing is meaningless.
 fn pace(round: &Round) -> Option<(BTreeMap<u32, u64>, u64)> {
     let mut cycles: BTreeMap<u32, u64> = BTreeMap::new();
     for vote in &round.votes {
@@ -188,12 +189,12 @@ fn pace(round: &Round) -> Option<(BTreeMap<u32, u64>, u64)> {
     sorted.sort_unstable();
     let at = sorted.len().saturating_sub(1) * MOST.0 / MOST.1;
     let usual = sorted.get(at).copied().unwrap_or(0);
-    let says = round.is_paced && round.is_warm && usual >= CYCLES_MIN;
-    says.then_some((cycles, usual))
+    let is_meaningful = round.is_paced && round.is_warm && usual >= CYCLES_MIN;
+    is_meaningful.then_some((cycles, usual))
 }
 
-/// How long the slowest SM took, in thousandths of what most need at most; none where pace says
-/// nothing.
+/// The cycles of the slowest SM, in thousandths of the usual cycles. None if the round's timing is
+/// meaningless.
 #[must_use]
 pub fn slowest_permille(round: &Round) -> Option<u64> {
     let (cycles, usual) = pace(round)?;
@@ -258,20 +259,20 @@ mod tests {
     }
 
     #[test]
-    fn who_agrees_passes() {
+    fn a_unanimous_round_passes() {
         assert!(judge(&round(|_| ())).is_empty());
         assert!(is_unanimous(&round(|_| ())));
     }
 
     #[test]
-    fn who_differs_in_one_warp_is_named() {
+    fn an_sm_that_differs_in_one_warp_is_reported() {
         let it = round(|vote| vote.digest ^= u64::from(vote.sm == 5 && vote.warp == 2));
         assert_eq!(blamed(&it), [(5, "unit_x".into())]);
         assert!(!is_unanimous(&it));
     }
 
     #[test]
-    fn who_is_two_percent_late_is_named_unless_the_work_is_shared() {
+    fn an_sm_two_percent_slower_is_reported_unless_the_work_is_shared() {
         let mut it = round(|vote| vote.cycles += u64::from(vote.sm == 6) * 201_000);
         assert_eq!(blamed(&it), [(6, "pace".into())]);
         assert_eq!(slowest_permille(&it), Some(1_020));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_launch_and_a_short_one_say_nothing_of_pace() {
+    fn the_timing_of_a_first_or_short_launch_is_ignored() {
         let late = || round(|vote| vote.cycles += u64::from(vote.sm == 6) * 5_000_000);
         assert_eq!(blamed(&late()), [(6, "pace".into())]);
         assert!(judge(&Round { is_warm: false, ..late() }).is_empty());
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn sms_that_are_slower_together_are_built_so() {
+    fn a_group_of_equally_slow_sms_is_not_reported() {
         let wide = |slow: u32| {
             let mut it = round(|_| ());
             let one = it.votes.clone();
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_that_no_driver_takes_is_not_judged() {
+    fn a_rejected_kernel_is_not_judged() {
         let mut it = round(|_| ());
         it.votes.clear();
         it.refused = Some("cannot load the kernels".into());
@@ -327,14 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_nobody_is_blamed() {
+    fn without_a_majority_no_sm_is_blamed() {
         let it = round(|vote| vote.digest += u64::from(vote.sm));
         assert!(blamed(&it).is_empty());
         assert_eq!(super::super::verdict(&judge(&it)), super::super::Verdict::Unknown);
     }
 
     #[test]
-    fn what_the_processor_computed_is_right_whatever_most_say() {
+    fn expected_digests_override_the_majority() {
         assert!(judge(&expecting(round(|_| ()), 100)).is_empty());
         let one = expecting(round(|vote| vote.digest ^= u64::from(vote.sm == 2)), 100);
         assert_eq!(blamed(&one), [(2, "unit_x".into())]);

@@ -1,6 +1,5 @@
-//! A load that is switched on and off, slowly and fast: what draws power in steps shows what a
-//! steady load does not. While it lasts, what the SMs say is voted on, and reasons for low clocks
-//! are read.
+//! Judges a load that is switched on and off at several frequencies. Steps in power draw reveal
+//! faults that a steady load does not. Meanwhile the SMs vote, and throttle reasons are sampled.
 
 use alloc::vec::Vec;
 
@@ -17,13 +16,13 @@ pub const CHECK: &str = "wave";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Sweep {
-    /// The wanted frequency, in turns of a second.
+    /// The target frequency.
     pub hertz: u32,
     pub turns: u32,
     pub nanos: u64,
 }
 
-/// The measurements of the wave. None where the GPU does not say, and of a load that did not last.
+/// The measurements of the wave. None where the GPU reports no value, or the load was too short.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Wave {
@@ -38,12 +37,12 @@ pub struct Wave {
     pub load_celsius: Option<u32>,
     pub load_milliwatts: Option<u64>,
     pub load_megahertz: Option<u64>,
-    /// The most that was seen at all.
+    /// The peak power.
     pub most_milliwatts: Option<u64>,
 }
 
-/// The findings about reasons for low clocks; a cap of power that software set is none. Switching the load makes
-/// clocks change, and a reason may show for a moment then.
+/// The findings about throttle reasons other than the software power cap. A reason that appears
+/// only briefly is a warning, because switching the load changes the clocks.
 #[must_use]
 pub fn judge(wave: &Wave) -> Vec<Finding> {
     let held = wave.throttle_held.unwrap_or(0);
@@ -53,7 +52,7 @@ pub fn judge(wave: &Wave) -> Vec<Finding> {
     findings
 }
 
-/// Notes what is compared.
+/// Records the metrics that are compared.
 pub fn measure(wave: &Wave, into: &mut Measured) {
     let (Some(milliwatts), Some(megahertz)) = (wave.load_milliwatts, wave.load_megahertz) else {
         return;
@@ -83,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn warmth_is_told_for_each_watt_of_a_steady_load() {
+    fn warmth_is_reported_per_watt_of_a_steady_load() {
         let mut it = Measured::default();
         measure(&Wave::default(), &mut it);
         assert_eq!(it, Measured::default());

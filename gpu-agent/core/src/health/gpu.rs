@@ -1,4 +1,4 @@
-//! The life of one GPU.
+//! The health state machine of one GPU.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -21,12 +21,13 @@ use super::{
 };
 use crate::xid::{Class, DriverEvent};
 
-/// How reasons begin that are the driver's wishes alone, and what stands between two reasons.
+/// The prefix of reasons that are only the driver's recommendation.
 const ASKS: &str = "the driver asks for ";
+/// The separator between two reasons.
 pub(super) const THEN: &str = "; then ";
-/// Longest list of reasons.
+/// The size limit of a list of reasons.
 const REASONS_BYTES_MAX: usize = 200;
-/// Doublings of the pause between two tries, at most.
+/// Most doublings of the retry delay.
 const DOUBLINGS_MAX: u32 = 16;
 
 #[derive(Debug, Clone)]
@@ -35,50 +36,54 @@ pub(super) struct Gpu {
     pub(super) why: String,
     pub(super) proof: Option<SignedProof>,
     pub(super) expires_at: Instant,
-    /// An operator holds it back.
+    /// The site has cordoned it.
     pub(super) is_withheld: bool,
-    /// Burn-ins in a row whose answers made no sense.
+    /// Inconclusive burn-ins in a row.
     tries: u32,
-    /// Burn-ins in a row that could not be tried, and when the next one is at the earliest.
+    /// Burn-ins in a row that could not run.
     hindrances: u32,
+    /// The earliest time of the next burn-in.
     retry_at: Instant,
-    /// Why jobs would fail on it at present, by its last burn-in, and by the driver's library.
+    /// Why jobs would fail on it at present, according to its last burn-in.
     hindered: Option<String>,
-    /// A burn-in of another GPU was hindered: what hinders it may hold for all.
+    /// A burn-in of another GPU could not run, and the cause may affect this one too.
     pub(super) is_in_question: bool,
+    /// Why jobs would fail on it at present, according to the management library.
     refused: Option<String>,
-    /// Readings in a row without an answer; before how many in a row of them the driver had just answered for another
-    /// GPU; when the last of them was, and when there was an answer last.
+    /// Unanswered counter readings in a row.
     silences: u32,
+    /// Unanswered readings in a row before which the driver had just answered for another GPU.
     lone_silences: u32,
+    /// The time of the last unanswered reading.
     silent_at: Option<Instant>,
     pub(super) answered_at: Option<Instant>,
-    /// When it was last burnt in, and when something was last held against it.
+    /// The time of its last burn-in.
     pub(super) tested_at: Option<Instant>,
+    /// The time of the last evidence against it.
     blamed_at: Instant,
-    /// How long it must have been quiet before a clean burn-in ends the suspicion.
+    /// How long after `blamed_at` a passed burn-in clears the suspicion.
     quiet_needed: Millis,
-    /// Crashes of programs, and whose they were.
+    /// Application crashes, with their submitters.
     program_events: Vec<(Moment, String)>,
     quarantines: Vec<Moment>,
-    pub(super) ladder: ResetEscalation,
+    pub(super) escalation: ResetEscalation,
     pub(super) needs: Option<ResetLevel>,
     pub(super) needs_soak: bool,
-    /// Since when nothing uses it, and when its next idle moment is used at the earliest.
     pub(super) idle_since: Option<Instant>,
+    /// The earliest time of its next idle check.
     pub(super) slice_at: Instant,
     pub(super) turn: u32,
-    /// How much earlier than others its proof is renewed.
+    /// The jitter of the renewal of its proof.
     pub(super) renewed_earlier: Millis,
-    /// The result of the last permit of this life.
+    /// The answer to the last permit of this incarnation.
     pub(super) last: Option<BurnInResult>,
-    /// It ended a moment ago, and what it measured is told next.
+    /// That burn-in has just ended, and its measurements are expected next.
     pub(super) is_to_be_measured: bool,
-    /// Burn-ins that were judged, also in earlier lives; the last is the latest.
+    /// Burn-ins with a verdict, including those of earlier incarnations, the latest last.
     pub(super) results: Vec<BurnInResult>,
 }
 
-/// Forgets quarantines that are older than their span, adds one, and says whether that is too often.
+/// Records a quarantine, and forgets expired ones. Returns true if there are too many.
 fn is_too_often(times: &mut Vec<Moment>, now: Instant) -> bool {
     let now = moment(now);
     times.retain(|at| now - at < span(QUARANTINES_SPAN));
@@ -88,7 +93,7 @@ fn is_too_often(times: &mut Vec<Moment>, now: Instant) -> bool {
 
 impl Gpu {
     pub(super) fn new(now: Instant, kept: Option<KeptHealth>) -> Self {
-        let mut it = Self {
+        let mut gpu = Self {
             state: GpuState::Discovered,
             why: String::from("nothing has proven it"),
             proof: None,
@@ -109,7 +114,7 @@ impl Gpu {
             quiet_needed: Millis::ZERO,
             program_events: Vec::new(),
             quarantines: Vec::new(),
-            ladder: ResetEscalation::default(),
+            escalation: ResetEscalation::default(),
             needs: None,
             needs_soak: true,
             idle_since: None,
@@ -120,54 +125,55 @@ impl Gpu {
             is_to_be_measured: false,
             results: Vec::new(),
         };
-        let Some(kept) = kept else { return it };
-        it.remember(now, &kept.history);
-        let is_left = matches!(kept.health.state, GpuState::Quarantined | GpuState::Rma);
-        if is_left
+        let Some(kept) = kept else { return gpu };
+        gpu.remember(now, &kept.history);
+        let is_quarantined = matches!(kept.health.state, GpuState::Quarantined | GpuState::Rma);
+        if is_quarantined
             && kept.history.rules < quarantine_rules::RULES
             && !quarantine_rules::counts(&kept.health.why)
         {
-            it.quarantines.clear();
-            it.come_back("what it was quarantined for no longer counts; it must be burnt in");
-            return it;
+            gpu.quarantines.clear();
+            gpu.recover("what it was quarantined for no longer counts; it must be burnt in");
+            return gpu;
         }
         match kept.health.state {
             GpuState::Healthy if kept.proof.is_some() && kept.valid_for > Millis::ZERO => {
-                it.state = GpuState::Healthy;
-                it.why = String::new();
-                it.proof = kept.proof;
-                it.expires_at = now.after(kept.valid_for.min(PROOF_SPAN));
+                gpu.state = GpuState::Healthy;
+                gpu.why = String::new();
+                gpu.proof = kept.proof;
+                gpu.expires_at = now.after(kept.valid_for.min(PROOF_SPAN));
             }
             // The restart was the reset that it needed.
             GpuState::Resetting if kept.history.is_restarted => {
-                it.come_back("the machine was restarted; it must be burnt in");
+                gpu.recover("the machine was restarted; it must be burnt in");
             }
             GpuState::Quarantined | GpuState::Rma => {
-                it.state = kept.health.state;
-                it.why = kept.health.why;
+                gpu.state = kept.health.state;
+                gpu.why = kept.health.why;
             }
-            // Nobody knows whether it was reset.
+            // It is unknown whether the reset completed.
             GpuState::Resetting => {
-                it.state = GpuState::Quarantined;
-                it.why = kept.health.why;
+                gpu.state = GpuState::Quarantined;
+                gpu.why = kept.health.why;
             }
             GpuState::Discovered | GpuState::BurningIn | GpuState::Healthy | GpuState::Suspect => {}
         }
-        it
+        gpu
     }
 
-    fn remember(&mut self, now: Instant, it: &History) {
-        let at = |ago: &Millis| moment(now).saturating_sub(span(*ago));
-        self.quarantines = it.quarantines.iter().map(at).collect();
-        self.ladder.tries = it.resets.iter().map(|(rung, ago)| (*rung, at(ago))).collect();
-        (self.needs, self.needs_soak) = (it.needs, it.needs_soak);
+    fn remember(&mut self, now: Instant, history: &History) {
+        self.quarantines = history.quarantines.iter().map(|age| before(now, *age)).collect();
+        self.escalation.tries =
+            history.resets.iter().map(|(level, age)| (*level, before(now, *age))).collect();
+        self.needs = history.needs;
+        self.needs_soak = history.needs_soak;
     }
 
     pub(super) fn history(&self, now: Instant) -> History {
-        let ago = |at: &Moment| Millis(u64::try_from(moment(now).saturating_sub(*at)).unwrap_or(0));
+        let resets = self.escalation.tries.iter();
         History {
-            quarantines: self.quarantines.iter().map(ago).collect(),
-            resets: self.ladder.tries.iter().map(|(rung, at)| (*rung, ago(at))).collect(),
+            quarantines: self.quarantines.iter().map(|at| age(now, *at)).collect(),
+            resets: resets.map(|(level, at)| (*level, age(now, *at))).collect(),
             needs: self.needs,
             needs_soak: self.needs_soak,
             is_restarted: false,
@@ -175,8 +181,8 @@ impl Gpu {
         }
     }
 
-    /// Why it is where it is, and what an operator should do where nobody else does.
-    pub(super) fn advised(&self, policy: Policy) -> String {
+    /// The reason for its state, with the operator's next step if the agent cannot reset it.
+    pub(super) fn reason_with_advice(&self, policy: Policy) -> String {
         match (self.state, self.needs) {
             (GpuState::Quarantined | GpuState::Suspect, Some(rung)) if !policy.resets => {
                 format!("{}; {} and let it go", self.why, rung.advice())
@@ -190,18 +196,18 @@ impl Gpu {
         self.refused.as_deref().or(self.hindered.as_deref())
     }
 
-    /// True if its last burn-in was the first that was hindered.
+    /// True if its last burn-in is the first in a row that could not run, and jobs would fail too.
     pub(super) fn is_newly_hindered(&self) -> bool {
         self.hindered.is_some() && self.hindrances == 1
     }
 
-    /// True unless a burn-in could not be tried a moment ago.
+    /// False during the retry delay after a burn-in that could not run.
     pub(super) fn may_be_tried(&self, now: Instant) -> bool {
         now >= self.retry_at
     }
 
-    /// It was reset, by whomever.
-    pub(super) fn come_back(&mut self, why: &str) {
+    /// Ends a quarantine or a reset. The GPU then needs a burn-in.
+    pub(super) fn recover(&mut self, why: &str) {
         self.forget_proof(why);
         self.needs = None;
         self.needs_soak = true;
@@ -215,28 +221,31 @@ impl Gpu {
     }
 
     /// `others` is when the driver last answered for another GPU of the node.
-    pub(super) fn learn(&mut self, now: Instant, evidence: Evidence, others: Option<Instant>) {
-        // Whatever a GPU says while it is reset, a burn-in follows.
-        let is_heard = matches!(evidence, Evidence::Answered | Evidence::WornOut(_));
-        if self.state == GpuState::Resetting && !is_heard {
+    pub(super) fn handle_evidence(
+        &mut self,
+        now: Instant,
+        evidence: Evidence,
+        others: Option<Instant>,
+    ) {
+        // Errors during a reset are ignored: a burn-in follows anyway.
+        let is_relevant = matches!(evidence, Evidence::Answered | Evidence::WornOut(_));
+        if self.state == GpuState::Resetting && !is_relevant {
             return;
         }
         match evidence {
             Evidence::Passed { tier, proof, warning: _ } => self.pass(now, tier, proof),
             Evidence::Fault(why) => self.quarantine(now, why, None),
             Evidence::NeedsReset(why) => self.leave_for_reset(why, ResetLevel::Gpu),
-            Evidence::Warning(why) => self.doubt(now, why, CLEAN_SPAN),
-            Evidence::Unknown(why) => self.miss(now, &why),
+            Evidence::Warning(why) => self.suspect(now, why, CLEAN_SPAN),
+            Evidence::Unknown(why) => self.handle_inconclusive(now, &why),
             Evidence::Hindered { why, stops_jobs } => self.hinder(now, &why, stops_jobs),
             Evidence::Answered => {
                 self.answered_at = Some(now);
-                (self.silences, self.lone_silences, self.refused) = (0, 0, None);
+                self.end_silence(None);
             }
-            Evidence::Silent => self.stay_silent(now, others),
-            Evidence::Refused(why) => {
-                (self.silences, self.lone_silences, self.refused) = (0, 0, Some(why));
-            }
-            Evidence::Event { event, submitter } => self.event(now, event, submitter),
+            Evidence::Silent => self.handle_silence(now, others),
+            Evidence::Refused(why) => self.end_silence(Some(why)),
+            Evidence::Event { event, submitter } => self.handle_event(now, event, submitter),
             Evidence::RemapPending => {
                 self.drain(now, String::from("rows of its memory wait to be remapped"));
             }
@@ -244,19 +253,27 @@ impl Gpu {
                 self.quarantine(now, why, None);
                 self.state = GpuState::Rma;
             }
-            Evidence::Recovery(it) => self.recovery(now, it),
+            Evidence::Recovery(recovery) => self.handle_recovery(now, recovery),
         }
     }
 
-    /// A driver that answers for others and not for this GPU has lost it. One that answers for none is not ready, or
-    /// hangs, and nobody can say on which; as that begins and as it ends, a GPU may be silent alone once or twice.
-    fn stay_silent(&mut self, now: Instant, others: Option<Instant>) {
+    fn end_silence(&mut self, refused: Option<String>) {
+        self.silences = 0;
+        self.lone_silences = 0;
+        self.refused = refused;
+    }
+
+    /// If the driver answers for other GPUs but not for this one, this GPU is lost. If it answers
+    /// for none, it is not ready or hangs, and no GPU can be blamed. At the start and the end of
+    /// such an outage, one GPU may be silent alone once or twice.
+    fn handle_silence(&mut self, now: Instant, others: Option<Instant>) {
         let is_lone = others.is_some() && others > self.silent_at.max(self.answered_at);
         self.silent_at = Some(now);
         self.silences = self.silences.saturating_add(1);
         self.lone_silences = if is_lone { self.lone_silences + 1 } else { 0 };
         if self.lone_silences >= SILENCES_MAX {
-            (self.silences, self.lone_silences) = (0, 0);
+            self.silences = 0;
+            self.lone_silences = 0;
             let why = String::from("the driver answers for other GPUs, and not for it");
             self.quarantine(now, why, Some(ResetLevel::Gpu));
         } else if self.silences >= SILENCES_MAX {
@@ -264,30 +281,30 @@ impl Gpu {
         }
     }
 
-    /// The driver's recommendation is followed, whatever was thought before.
-    fn recovery(&mut self, now: Instant, it: Recovery) {
-        let asks = |what: &str| format!("{ASKS}{what}");
-        match it {
-            // Somebody has reset it.
+    /// Follows the driver's recommendation, whatever the state.
+    fn handle_recovery(&mut self, now: Instant, recovery: Recovery) {
+        match recovery {
+            // The GPU was reset outside the agent.
             Recovery::None => {
-                let is_all = self.why.split(THEN).all(|it| it.starts_with(ASKS));
-                if self.state == GpuState::Quarantined && is_all {
-                    self.come_back("the driver no longer asks for a reset; it must be burnt in");
+                let is_only_reason = self.why.split(THEN).all(|why| why.starts_with(ASKS));
+                if self.state == GpuState::Quarantined && is_only_reason {
+                    self.recover("the driver no longer asks for a reset; it must be burnt in");
                 }
             }
             Recovery::GpuReset => {
-                self.leave_for_reset(asks("a reset of the GPU"), ResetLevel::Gpu);
+                self.leave_for_reset(format!("{ASKS}a reset of the GPU"), ResetLevel::Gpu);
             }
             Recovery::NodeReboot => {
-                self.leave_for_reset(asks("a restart of the machine"), ResetLevel::Machine);
+                let why = format!("{ASKS}a restart of the machine");
+                self.leave_for_reset(why, ResetLevel::Machine);
             }
             Recovery::DrainPeers | Recovery::DrainAndReset => {
-                self.drain(now, asks("a reset when its jobs have ended"));
+                self.drain(now, format!("{ASKS}a reset when its jobs have ended"));
             }
         }
     }
 
-    /// It keeps what it runs, takes nothing new, and is reset then.
+    /// Running attempts continue, no new ones start, and the GPU is reset afterwards.
     fn drain(&mut self, now: Instant, why: String) {
         self.blamed_at = now;
         match self.state {
@@ -297,7 +314,7 @@ impl Gpu {
                 self.quiet_needed = self.quiet_needed.max(CLEAN_SPAN);
                 self.needs = self.needs.max(Some(ResetLevel::Gpu));
             }
-            // If its burn-in finds the same, this is what helps.
+            // If a burn-in finds the same problem, a reset fixes it.
             GpuState::Discovered | GpuState::BurningIn | GpuState::Quarantined => {
                 self.needs = self.needs.max(Some(ResetLevel::Gpu));
             }
@@ -305,12 +322,12 @@ impl Gpu {
         }
     }
 
-    fn event(&mut self, now: Instant, event: DriverEvent, submitter: String) {
+    fn handle_event(&mut self, now: Instant, event: DriverEvent, submitter: String) {
         let why = format!("the driver reported Xid {}", event.code);
         match event.class {
             Class::Note => {}
-            Class::Application => self.note_crash(now, submitter, &why),
-            Class::Warning => self.doubt(now, why, CLEAN_SPAN),
+            Class::Application => self.handle_crash(now, submitter, &why),
+            Class::Warning => self.suspect(now, why, CLEAN_SPAN),
             Class::Drain => self.drain(now, why),
             Class::Reset => self.quarantine(now, why, Some(ResetLevel::Gpu)),
             Class::Restart => self.quarantine(now, why, Some(ResetLevel::Machine)),
@@ -318,10 +335,10 @@ impl Gpu {
         }
     }
 
-    /// A program that crashes again and again is its owner's matter. If those of several people do on one GPU, it is
-    /// looked at, and a clean burn-in ends that.
-    fn note_crash(&mut self, now: Instant, submitter: String, why: &str) {
-        // Of a job that an earlier life of the agent started, nobody knows whose it is.
+    /// Repeated crashes of one user's programs do not count against the GPU. Crashes of several
+    /// users' programs make it suspect until it passes a burn-in.
+    fn handle_crash(&mut self, now: Instant, submitter: String, why: &str) {
+        // The submitter of a job that an earlier incarnation started is unknown.
         if submitter.is_empty() {
             return;
         }
@@ -333,12 +350,14 @@ impl Gpu {
         if submitters >= SUBMITTERS_MAX {
             self.program_events.clear();
             let why = format!("{why}, and programs of {submitters} people crashed on it in a day");
-            self.doubt(now, why, Millis::ZERO);
+            self.suspect(now, why, Millis::ZERO);
         }
     }
 
     fn pass(&mut self, now: Instant, tier: BurnInTier, proof: SignedProof) {
-        (self.tries, self.hindrances, self.hindered) = (0, 0, None);
+        self.tries = 0;
+        self.hindrances = 0;
+        self.hindered = None;
         self.is_in_question = false;
         if tier == BurnInTier::T4 && self.state != GpuState::BurningIn {
             return;
@@ -354,12 +373,12 @@ impl Gpu {
                 self.expires_at = now.after(PROOF_SPAN);
             }
             GpuState::Suspect if now.since(self.blamed_at) >= self.quiet_needed => {
-                // The proof that it had when it was suspected still holds.
+                // Its earlier proof is still valid.
                 self.needs = None;
                 self.state = GpuState::Healthy;
                 self.why = String::new();
             }
-            GpuState::BurningIn => self.go_back(now),
+            GpuState::BurningIn => self.restore_state(now),
             // Later events outweigh it.
             GpuState::Discovered
             | GpuState::Healthy
@@ -370,7 +389,7 @@ impl Gpu {
         }
     }
 
-    fn miss(&mut self, now: Instant, why: &str) {
+    fn handle_inconclusive(&mut self, now: Instant, why: &str) {
         self.tries += 1;
         self.tested_at = Some(now);
         if self.tries >= TRIES_MAX {
@@ -382,7 +401,7 @@ impl Gpu {
         }
     }
 
-    /// What is known of it stays as it was, and it is tried again after a pause.
+    /// Schedules a retry. The GPU returns to the state that it had before the burn-in.
     fn hinder(&mut self, now: Instant, why: &str, stops_jobs: bool) {
         let doubled = RETRY_FIRST.0 << self.hindrances.min(DOUBLINGS_MAX);
         let pause = Millis(doubled.min(RETRY_MAX.0));
@@ -393,7 +412,7 @@ impl Gpu {
         let seconds = pause.0 / 1_000;
         let why = format!("it could not be burnt in, and is tried again in {seconds} s: {why}");
         if self.state == GpuState::BurningIn {
-            self.go_back(now);
+            self.restore_state(now);
         }
         if self.state == GpuState::Discovered {
             self.why.clone_from(&why);
@@ -401,18 +420,18 @@ impl Gpu {
         self.hindered = stops_jobs.then_some(why);
     }
 
-    fn doubt(&mut self, now: Instant, why: String, quiet_needed: Millis) {
+    fn suspect(&mut self, now: Instant, why: String, quiet_needed: Millis) {
         self.blamed_at = now;
         match self.state {
             GpuState::Healthy => {
                 self.state = GpuState::Suspect;
                 self.why = why;
                 self.quiet_needed = quiet_needed;
-                // It is looked at as soon as nothing uses it.
+                // It is checked as soon as it is unused.
                 self.tested_at = None;
             }
             GpuState::Suspect => {
-                // That it is to be reset is graver.
+                // The reason for a pending reset is more severe.
                 if self.needs.is_none() {
                     self.why = why;
                 }
@@ -426,7 +445,7 @@ impl Gpu {
         }
     }
 
-    /// Something is wrong with it. `needs` is what would bring it back; the most that anything said.
+    /// Quarantines a faulty GPU. `needs` is the reset that may fix it; the highest level counts.
     fn quarantine(&mut self, now: Instant, why: String, needs: Option<ResetLevel>) {
         let is_new = !self.is_quarantined();
         self.blamed_at = now;
@@ -437,8 +456,8 @@ impl Gpu {
         }
     }
 
-    /// It must be reset before anything runs on it again, and nobody says that it is to blame: such a quarantine
-    /// is not counted.
+    /// Quarantines a GPU that needs a reset but is not known to be faulty. This does not count
+    /// towards its replacement.
     fn leave_for_reset(&mut self, why: String, needs: ResetLevel) {
         self.take_out(why, Some(needs));
     }
@@ -455,18 +474,18 @@ impl Gpu {
     }
 
     /// The summary of its proof, and how long ago it passed.
-    pub(super) fn passed(&self, now: Instant, proof: &SignedProof) -> Option<ProofSummary> {
-        let said = HealthProof::decode(&proof.body.0).ok()?;
-        let ago = said.valid_for.minus(self.expires_at.since(now));
-        Some(ProofSummary { tier: said.tier, at: said.passed_at, ago })
+    pub(super) fn proof_summary(&self, now: Instant, proof: &SignedProof) -> Option<ProofSummary> {
+        let body = HealthProof::decode(&proof.body.0).ok()?;
+        let ago = body.valid_for.minus(self.expires_at.since(now));
+        Some(ProofSummary { tier: body.tier, at: body.passed_at, ago })
     }
 
     pub(super) fn is_quarantined(&self) -> bool {
         matches!(self.state, GpuState::Quarantined | GpuState::Rma)
     }
 
-    /// After a burn-in that says nothing of the proof it had.
-    pub(super) fn go_back(&mut self, now: Instant) {
+    /// Leaves the burn-in state after a run that neither renews nor revokes the proof.
+    pub(super) fn restore_state(&mut self, now: Instant) {
         if self.proof.is_some() && now < self.expires_at {
             self.state = GpuState::Healthy;
             self.why = String::new();
@@ -475,7 +494,7 @@ impl Gpu {
         }
     }
 
-    /// Why it is not burnt in, whoever permits it.
+    /// Why it cannot be burnt in, even with a permit.
     pub(super) fn bars_burn_ins(&self) -> Option<&'static str> {
         if self.is_withheld {
             return Some("its site holds it back");
@@ -498,7 +517,8 @@ impl Gpu {
         permit: &BurnInPermit,
         end: BurnInEnd,
         why: String,
-        (ended_at, took): (Timestamp, Millis),
+        ended_at: Timestamp,
+        took: Millis,
     ) {
         let number = permit.number;
         let tier = permit.tier;
@@ -518,7 +538,7 @@ impl Gpu {
     }
 
     /// The burn-in that it needs, or needs before its proof expires.
-    pub(super) fn wants(&self, now: Instant, policy: Policy) -> Option<BurnInTier> {
+    pub(super) fn needed_permit(&self, now: Instant, policy: Policy) -> Option<BurnInTier> {
         let left = self.expires_at.since(now);
         let is_old = left <= RENEWED_BEFORE.plus(self.renewed_earlier);
         let is_renewed = self.state == GpuState::Healthy && is_old && self.is_able(now);
@@ -526,8 +546,8 @@ impl Gpu {
         if is_renewed { Some(BurnInTier::T2) } else { due }
     }
 
-    /// True if a burn-in can be tried, as far as is known: where the management library hangs, one shows whether
-    /// the GPU does.
+    /// True if a burn-in can be tried. It can while the management library hangs, because it then
+    /// shows whether the GPU hangs too.
     fn is_able(&self, now: Instant) -> bool {
         let is_refused = self.refused.is_some() && self.silences == 0;
         !is_refused && self.may_be_tried(now)
@@ -546,7 +566,7 @@ impl Gpu {
             // It is reset first.
             GpuState::Suspect if policy.resets && self.needs.is_some() => None,
             GpuState::Suspect => self.is_long_untested(now).then_some(BurnInTier::T1),
-            // Whether jobs would still fail shows by a short one.
+            // A short check shows whether jobs would still fail.
             GpuState::Healthy if self.hindered.is_some() || self.is_in_question => {
                 Some(BurnInTier::T1)
             }
@@ -562,4 +582,12 @@ impl Gpu {
             }
         }
     }
+}
+
+fn before(now: Instant, age: Millis) -> Moment {
+    moment(now).saturating_sub(span(age))
+}
+
+fn age(now: Instant, at: Moment) -> Millis {
+    Millis(u64::try_from(moment(now).saturating_sub(at)).unwrap_or(0))
 }

@@ -1,21 +1,21 @@
-//! What a GPU may be quarantined for changes with what is learnt of GPUs. One that was left out for a cause
-//! that no longer counts is burnt in again by itself: a new life of the agent reads its reason anew.
+//! Lifts quarantines whose reason no longer counts. The rules change between releases. A new
+//! incarnation evaluates each stored reason again, and burns the GPU in if the reason is obsolete.
 
 use super::gpu::THEN;
 use crate::xid::{Class, DriverEvent};
 
-/// Counts the rules. It grows whenever something that led to a quarantine no longer does, and with each new
-/// catalogue of events.
+/// The version of the rules. It increases whenever a reason stops leading to a quarantine, and with
+/// each new event catalogue.
 pub const RULES: u32 = 1;
 
-/// Beginnings of reasons that counted once, and are none of the GPU's.
+/// Prefixes of reasons that once led to a quarantine, although they are not the GPU's fault.
 const FORMER: &[&str] = &[
-    // Also drivers that were not ready, and kernels that they did not take.
+    // This included drivers that were not ready or that rejected the kernels.
     "it could not be judged",
     "the driver does not answer for it",
     // Power, heat and crashes of programs, three times in a week.
     "it is suspect too often",
-    // Of the surroundings, or warnings of tests that no GPU has confirmed.
+    // Caused by the environment, or warnings of tests that were never confirmed on a real GPU.
     "wave: clocks are low because of",
     "counters: clocks are low because of",
     "tensor_wgmma_",
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_of_earlier_releases_are_judged_by_the_rules_of_today() {
+    fn reasons_from_earlier_releases_are_judged_by_the_current_rules() {
         for why in [
             "it could not be judged 3 times: the NVIDIA driver is not ready",
             "the driver does not answer for it",

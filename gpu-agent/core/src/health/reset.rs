@@ -1,5 +1,5 @@
-//! The escalation that brings a GPU back which the driver cannot reach: a reset of the GPU, then a
-//! restart of the machine, then its power. Each rung is tried twice within a week, then the next.
+//! Escalates resets for a GPU that the driver cannot reach: a GPU reset, then a restart of the
+//! machine, then a power cycle. Each level is tried twice within a week before the next.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,11 +8,11 @@ use specs::unit::Millis;
 
 use super::{Moment, span};
 
-/// Tries of a rung within [`TRIES_SPAN`].
+/// Most tries of one level within [`TRIES_SPAN`].
 const TRIES_MAX: usize = 2;
 const TRIES_SPAN: Millis = Millis(7 * super::DAY);
 
-/// How deep a reset goes.
+/// The scope of a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResetLevel {
     Gpu,
@@ -21,7 +21,7 @@ pub enum ResetLevel {
 }
 
 impl ResetLevel {
-    /// All of them, the gentlest first.
+    /// All levels, the least disruptive first.
     pub const ALL: [Self; 3] = [Self::Gpu, Self::Machine, Self::Power];
 
     /// Its name, for commands and files.
@@ -62,7 +62,7 @@ pub enum Recovery {
 }
 
 impl Recovery {
-    /// By the library's number.
+    /// Converts the library's number.
     #[must_use]
     pub const fn of(number: u64) -> Option<Self> {
         Some(match number {
@@ -76,26 +76,24 @@ impl Recovery {
     }
 }
 
-/// The tries of one GPU.
+/// The recent resets of one GPU.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ResetEscalation {
     pub(super) tries: Vec<(ResetLevel, Moment)>,
 }
 
 impl ResetEscalation {
-    /// The rung to take where one is needed: it, or the next that has a try left.
-    pub(super) fn rung(&self, now: Moment, needed: ResetLevel) -> Option<ResetLevel> {
-        let recent = |rung: ResetLevel| {
-            let of =
-                self.tries.iter().filter(|(it, at)| *it == rung && now - at < span(TRIES_SPAN));
-            of.count()
-        };
-        ResetLevel::ALL.into_iter().find(|rung| *rung >= needed && recent(*rung) < TRIES_MAX)
+    /// The lowest level, from `needed` upwards, that has a try left.
+    pub(super) fn next_level(&self, now: Moment, needed: ResetLevel) -> Option<ResetLevel> {
+        ResetLevel::ALL.into_iter().filter(|level| *level >= needed).find(|level| {
+            let recent = self.tries.iter().filter(|(_, at)| now - at < span(TRIES_SPAN));
+            recent.filter(|(tried, _)| tried == level).count() < TRIES_MAX
+        })
     }
 
-    pub(super) fn note(&mut self, now: Moment, rung: ResetLevel) {
+    pub(super) fn record(&mut self, now: Moment, level: ResetLevel) {
         self.tries.retain(|(_, at)| now - at < span(TRIES_SPAN));
-        self.tries.push((rung, now));
+        self.tries.push((level, now));
     }
 }
 
@@ -115,7 +113,7 @@ mod tests {
     const GPU: GpuIndex = GpuIndex(0);
     const OTHER: GpuIndex = GpuIndex(1);
 
-    /// A node with two GPUs and a command that resets.
+    /// A node with two GPUs.
     struct Node {
         health: Health,
         now: Instant,
@@ -183,7 +181,7 @@ mod tests {
     const NO_RESETS: Policy = Policy { resets: false, ..RESETS };
 
     #[test]
-    fn an_event_that_asks_for_a_reset_is_followed_by_one_and_by_a_soak() {
+    fn an_event_that_needs_a_reset_leads_to_a_reset_and_a_soak() {
         let mut node = Node::healthy(RESETS);
         node.busy(&[GPU]);
         node.learn(GPU, Evidence::event(95));
@@ -200,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_gpu_says_while_it_is_reset_begins_no_other_reset() {
+    fn errors_during_a_reset_start_no_other_reset() {
         let mut node = Node::healthy(RESETS);
         node.learn(GPU, Evidence::event(79));
         assert_eq!(node.reset(), Some(ResetLevel::Machine));
@@ -218,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_that_the_driver_wants_reset_does_not_return_by_a_clean_burn_in() {
+    fn a_passed_burn_in_does_not_clear_a_recommended_reset() {
         let mut node = Node::healthy(NO_RESETS);
         for _ in 0..100 {
             node.learn(GPU, Evidence::Recovery(Recovery::DrainAndReset));
@@ -232,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rung_that_does_not_help_twice_is_followed_by_the_next_until_none_is_left() {
+    fn resets_escalate_after_two_failures_until_no_level_is_left() {
         let mut node = Node::healthy(RESETS);
         node.learn(GPU, Evidence::event(119));
         let mut rungs = Vec::new();
@@ -255,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_is_restarted_only_when_nothing_uses_any_of_its_gpus() {
+    fn the_machine_is_restarted_only_when_all_gpus_are_unused() {
         let mut node = Node::healthy(RESETS);
         node.busy(&[OTHER]);
         node.learn(GPU, Evidence::event(79));
@@ -265,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_driver_asks_for_is_what_is_done() {
+    fn the_recommendation_of_the_driver_is_followed() {
         let mut node = Node::healthy(RESETS);
         node.learn(GPU, Evidence::Recovery(Recovery::None));
         assert_eq!(node.state(), GpuState::Healthy);
@@ -293,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_command_the_operator_is_told_what_to_do_and_nothing_is_reset() {
+    fn without_a_reset_command_the_reason_advises_the_operator() {
         let mut node = Node::healthy(NO_RESETS);
         node.learn(GPU, Evidence::event(95));
         assert_eq!(node.reset(), None);
@@ -311,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_knows_the_tries_and_whether_the_machine_was_restarted() {
+    fn reset_history_survives_a_restart_of_the_agent() {
         let kept = |node: &Node| node.health.kept(node.now).into_iter().next().unwrap();
         let mut node = Node::healthy(RESETS);
         node.learn(GPU, Evidence::event(95));
@@ -326,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn three_quarantines_are_a_lemon_over_several_lives() {
+    fn quarantines_of_several_incarnations_add_up_to_a_replacement() {
         let mut kept = None;
         for expected in [GpuState::Quarantined, GpuState::Quarantined, GpuState::Rma] {
             let mut node = Node::new(RESETS, kept.take());
@@ -353,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_moments_are_used_in_turns_and_for_a_hundredth() {
+    fn idle_checks_rotate_and_use_a_hundredth_of_the_time() {
         let mut node = Node::healthy(RESETS);
         assert_eq!(node.begin(), None, "not idle for long");
         node.wait(Millis(5 * MINUTE));
@@ -378,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_moment_ends_when_a_job_comes_and_a_proof_is_not_prolonged_by_it() {
+    fn an_idle_check_yields_to_a_job_and_extends_no_proof() {
         let mut node = Node::healthy(RESETS);
         node.wait(Millis(5 * MINUTE));
         let slice = node.begin().unwrap();
@@ -399,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_is_looked_at_at_once_beside_a_burn_in_of_another() {
+    fn a_suspect_gpu_is_checked_during_the_burn_in_of_another() {
         let mut node = Node::healthy(RESETS);
         node.learn(OTHER, Evidence::Fault("bit 3".into()));
         let released = BTreeSet::from([OTHER]);

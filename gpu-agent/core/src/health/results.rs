@@ -1,28 +1,28 @@
-//! The last burn-ins of a GPU that were judged.
+//! The latest burn-in results of a GPU that have a verdict.
 
 use alloc::vec::Vec;
 
 use specs::gpu::{BurnInEnd, BurnInResult, EarlierResults, RESULTS_MAX};
 
-/// True if it says something of the GPU.
-pub(super) fn is_judged(it: &BurnInResult) -> bool {
-    match it.end {
+/// True if the burn-in passed or found a fault.
+pub(super) fn is_judged(result: &BurnInResult) -> bool {
+    match result.end {
         BurnInEnd::Passed | BurnInEnd::Fault => true,
         BurnInEnd::Unknown | BurnInEnd::Interrupted => false,
     }
 }
 
-/// Adds one that came after all others. A result with its number or a larger one is of a site that
-/// was founded anew, or is the same.
-pub(super) fn add(results: &mut Vec<BurnInResult>, it: BurnInResult) {
-    results.retain(|before| before.number < it.number);
-    results.push(it);
+/// Appends the latest result. Stored results with the same or a larger number are dropped: they are
+/// duplicates, or from before the site was founded again.
+pub(super) fn add(results: &mut Vec<BurnInResult>, result: BurnInResult) {
+    results.retain(|before| before.number < result.number);
+    results.push(result);
     results.drain(..results.len().saturating_sub(RESULTS_MAX));
 }
 
-/// All but the one that is told anyway.
-pub(super) fn before(results: &[BurnInResult], last: &Option<BurnInResult>) -> EarlierResults {
-    let told = last.as_ref().map(|last| last.number);
-    let results = results.iter().filter(|it| Some(it.number) != told);
+/// All results except `last`, which is reported separately.
+pub(super) fn before(results: &[BurnInResult], last: Option<&BurnInResult>) -> EarlierResults {
+    let last = last.map(|last| last.number);
+    let results = results.iter().filter(|result| Some(result.number) != last);
     EarlierResults { results: results.cloned().collect() }
 }

@@ -1,4 +1,4 @@
-//! The life of a GPU, told step by step.
+//! Scenarios of the health state machine.
 
 use alloc::vec;
 
@@ -32,7 +32,7 @@ impl Node {
     fn after(kept: Option<KeptHealth>) -> Self {
         let now = Instant(1_000);
         let mut it = Self { health: Health::new(now, [(GPU, kept)]), now };
-        it.wish(&[], &[]);
+        it.order(&[], &[]);
         it
     }
 
@@ -42,7 +42,7 @@ impl Node {
         it
     }
 
-    fn wish(&mut self, withheld: &[GpuIndex], busy: &[GpuIndex]) {
+    fn order(&mut self, withheld: &[GpuIndex], busy: &[GpuIndex]) {
         let set = |of: &[GpuIndex]| of.iter().copied().collect();
         self.health.handle_wishes(true, &set(withheld), &BTreeSet::new(), set(busy));
     }
@@ -51,7 +51,7 @@ impl Node {
         let none = BTreeSet::new();
         let gpu = BTreeSet::from([GPU]);
         self.health.handle_wishes(true, &none, &gpu, none.clone());
-        self.wish(&[], &[]);
+        self.order(&[], &[]);
     }
 
     fn learn(&mut self, evidence: Evidence) {
@@ -97,9 +97,9 @@ fn nothing_is_burnt_in_unasked_or_while_an_attempt_uses_it() {
     let none = BTreeSet::new();
     node.health.handle_wishes(false, &none, &none, none.clone());
     assert_eq!(node.due(), None);
-    node.wish(&[], &[GPU]);
+    node.order(&[], &[GPU]);
     assert_eq!(node.due(), None);
-    node.wish(&[], &[]);
+    node.order(&[], &[]);
     assert_eq!(node.due(), Some(BurnInTier::T2));
 }
 
@@ -111,9 +111,9 @@ fn a_fault_leads_to_quarantine_and_only_an_operator_and_a_burn_in_lead_out() {
     node.wait(Millis(30 * DAY));
     node.learn(passed(BurnInTier::T2));
     assert_eq!((node.state(), node.due()), (GpuState::Quarantined, None));
-    node.wish(&[GPU], &[]);
+    node.order(&[GPU], &[]);
     assert_eq!((node.state(), node.due()), (GpuState::Quarantined, None));
-    node.wish(&[], &[]);
+    node.order(&[], &[]);
     assert_eq!((node.state(), node.due()), (GpuState::Quarantined, None));
     node.release();
     assert_eq!(node.state(), GpuState::Discovered);
@@ -142,9 +142,9 @@ fn the_third_quarantine_in_two_weeks_is_the_last() {
 }
 
 #[test]
-fn a_suspect_is_healthy_again_after_a_clean_burn_in_that_nothing_came_before_for_a_while() {
+fn a_suspect_gpu_recovers_after_a_quiet_period_and_a_burn_in() {
     let mut node = Node::healthy();
-    // However often: heat is none of the GPU's.
+    // Heat is not the GPU's fault, however often it occurs.
     for _ in 0..5 {
         node.learn(Evidence::Warning("hot".into()));
         assert_eq!(node.state(), GpuState::Suspect);
@@ -161,7 +161,7 @@ fn crash(submitter: &str) -> Evidence {
 }
 
 #[test]
-fn crashes_count_by_whose_programs_they_are_and_a_clean_burn_in_ends_them() {
+fn crashes_of_several_users_make_a_gpu_suspect_until_a_burn_in() {
     let mut node = Node::healthy();
     for _ in 0..100 {
         node.learn(crash("ada"));
@@ -180,7 +180,7 @@ fn crashes_count_by_whose_programs_they_are_and_a_clean_burn_in_ends_them() {
 }
 
 #[test]
-fn answers_that_make_no_sense_are_never_a_pass() {
+fn inconclusive_burn_ins_never_pass() {
     let mut node = Node::new();
     for nth in 1..=TRIES_MAX {
         assert_eq!(node.due(), Some(BurnInTier::T2));
@@ -195,7 +195,7 @@ fn hindered(stops_jobs: bool) -> Evidence {
 }
 
 #[test]
-fn what_could_not_be_tried_is_tried_again_after_growing_pauses_and_quarantines_nothing() {
+fn a_hindered_burn_in_is_retried_with_backoff_and_never_quarantines() {
     let mut node = Node::new();
     let mut pauses = Vec::new();
     for _ in 0..20 {
@@ -246,7 +246,7 @@ fn a_library_that_refuses_keeps_new_jobs_away_until_it_answers() {
 }
 
 #[test]
-fn a_driver_that_answers_for_no_gpu_blames_none_and_one_that_answers_for_others_does() {
+fn a_silent_gpu_is_quarantined_only_if_others_answer() {
     let now = Instant(1_000);
     let other = GpuIndex(1);
     let healthy = || KeptHealth {
@@ -274,7 +274,7 @@ fn a_driver_that_answers_for_no_gpu_blames_none_and_one_that_answers_for_others_
 }
 
 #[test]
-fn a_second_reason_stands_beside_the_first() {
+fn a_second_reason_is_appended_to_the_first() {
     let mut node = Node::healthy();
     node.learn(Evidence::event(48));
     node.learn(Evidence::event(79));
@@ -284,13 +284,13 @@ fn a_second_reason_stands_beside_the_first() {
 }
 
 #[test]
-fn a_gpu_that_somebody_has_reset_is_burnt_in_again_and_so_is_a_suspect_that_is_let_go() {
+fn an_external_reset_or_a_release_leads_to_a_burn_in() {
     let mut node = Node::healthy();
     node.learn(Evidence::Recovery(Recovery::GpuReset));
     assert_eq!(node.state(), GpuState::Quarantined);
     node.learn(Evidence::Recovery(Recovery::None));
     assert_eq!((node.state(), node.due()), (GpuState::Discovered, Some(BurnInTier::T2)));
-    // What else is wrong stays.
+    // Another fault keeps it in quarantine.
     let mut node = Node::healthy();
     node.learn(Evidence::Recovery(Recovery::GpuReset));
     node.learn(Evidence::Fault("bit 3".into()));
@@ -305,7 +305,7 @@ fn a_gpu_that_somebody_has_reset_is_burnt_in_again_and_so_is_a_suspect_that_is_l
 }
 
 #[test]
-fn what_hinders_one_burn_in_is_looked_for_on_the_other_gpus_once() {
+fn a_hindered_burn_in_triggers_one_check_of_the_other_gpus() {
     let now = Instant(1_000);
     let other = GpuIndex(1);
     let healthy = |gpu| KeptHealth {
@@ -327,7 +327,7 @@ fn what_hinders_one_burn_in_is_looked_for_on_the_other_gpus_once() {
 }
 
 #[test]
-fn a_quarantine_for_what_no_longer_counts_ends_with_a_burn_in() {
+fn a_quarantine_for_an_obsolete_reason_ends_with_a_burn_in() {
     let after = |why: &str, rules: u32| {
         let health = GpuHealth::new(GPU, GpuState::Quarantined, why);
         let history = History { rules, ..History::default() };
@@ -343,11 +343,11 @@ fn a_quarantine_for_what_no_longer_counts_ends_with_a_burn_in() {
 }
 
 #[test]
-fn what_is_held_back_takes_nothing_new_and_is_burnt_in_when_it_is_let_go() {
+fn a_cordoned_gpu_is_suspect_and_is_burnt_in_when_uncordoned() {
     let mut node = Node::healthy();
-    node.wish(&[GPU], &[]);
+    node.order(&[GPU], &[]);
     assert_eq!(node.state(), GpuState::Suspect);
-    node.wish(&[], &[]);
+    node.order(&[], &[]);
     assert_eq!(node.state(), GpuState::Discovered);
     assert_eq!(node.due(), Some(BurnInTier::T2));
 }
@@ -369,7 +369,7 @@ impl Node {
 }
 
 #[test]
-fn where_permits_are_given_nothing_is_burnt_in_without_one_and_each_is_good_for_one() {
+fn each_permit_allows_exactly_one_burn_in() {
     let mut node = Node::new();
     node.permit(&[]);
     assert_eq!((node.due(), node.report().due), (None, Some(BurnInTier::T2)));
@@ -385,7 +385,7 @@ fn where_permits_are_given_nothing_is_burnt_in_without_one_and_each_is_good_for_
 }
 
 #[test]
-fn a_warning_of_a_burn_in_that_passed_is_told_and_changes_nothing() {
+fn a_warning_of_a_passed_burn_in_is_only_reported() {
     let mut node = Node::new();
     node.permit(&[(7, BurnInTier::T2)]);
     assert_eq!(node.due(), Some(BurnInTier::T2));
@@ -397,7 +397,7 @@ fn a_warning_of_a_burn_in_that_passed_is_told_and_changes_nothing() {
 }
 
 #[test]
-fn what_is_no_longer_permitted_ends_and_keeps_what_was_known() {
+fn a_revoked_permit_interrupts_the_burn_in_and_keeps_the_proof() {
     let mut node = Node::healthy();
     node.permit(&[(7, BurnInTier::T2)]);
     assert_eq!(node.due(), Some(BurnInTier::T2));
@@ -417,9 +417,9 @@ fn what_is_no_longer_permitted_ends_and_keeps_what_was_known() {
 }
 
 #[test]
-fn a_permit_that_nothing_can_come_of_is_answered() {
+fn an_unusable_permit_is_answered() {
     let mut node = Node::healthy();
-    node.wish(&[GPU], &[]);
+    node.order(&[GPU], &[]);
     node.permit(&[(7, BurnInTier::T2)]);
     assert_eq!((node.due(), node.last()), (None, Some((7, BurnInEnd::Interrupted))));
     let mut node = Node::healthy();
@@ -484,7 +484,7 @@ fn proofs_of_one_day_are_renewed_before_they_expire_and_on_different_days() {
 }
 
 #[test]
-fn a_new_life_believes_a_proof_and_a_quarantine_and_nothing_else() {
+fn only_proofs_and_quarantines_survive_a_restart() {
     let kept = |node: &Node| node.health.kept(node.now).into_iter().next();
     let mut node = Node::healthy();
     assert_eq!(Node::after(kept(&node)).state(), GpuState::Healthy);
@@ -509,7 +509,7 @@ fn compared(rate: u64) -> Compared {
 }
 
 #[test]
-fn the_last_burn_ins_that_were_judged_are_remembered_by_the_next_life_and_told_when_asked_for() {
+fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
     let mut node = Node::new();
     for number in 1..=5 {
         node.permit(&[(number, BurnInTier::T2)]);
@@ -544,7 +544,7 @@ fn the_last_burn_ins_that_were_judged_are_remembered_by_the_next_life_and_told_w
 }
 
 #[test]
-fn what_an_idle_moment_measured_is_not_the_last_burn_ins() {
+fn an_idle_check_does_not_replace_the_last_measurements() {
     let mut node = Node::new();
     node.permit(&[(1, BurnInTier::T2)]);
     node.burn_in(BurnInTier::T2);

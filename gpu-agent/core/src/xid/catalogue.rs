@@ -1,31 +1,31 @@
-//! The maker's advice on each event, from `catalogue.txt`, and what we make of it.
+//! NVIDIA's recommended action for each event, from `catalogue.txt`, and the class that follows.
 
 use super::Class;
 
 const TEXT: &str = include_str!("catalogue.txt");
 
-/// Events whose class does not follow from the maker's word alone.
+/// Events whose class does not follow from the recommended action alone.
 const EXCEPTIONS: &[(u32, Class)] = &[
-    // An error of memory that was not corrected. Its workflow ends with a reset, but for contained ones.
+    // An uncorrected memory error. Its workflow ends with a reset, unless the error is contained.
     (48, Class::Reset),
-    // Either end of a link can be the cause: what runs on, runs on, and the link is made anew later.
+    // Either end of a link can be the cause. Running jobs continue, and the link is reset later.
     (74, Class::Drain),
     (136, Class::Drain),
     (155, Class::Drain),
-    // A part was replaced by a spare one, which counts from the next reset on.
+    // A part was replaced by a spare, which takes effect at the next reset.
     (156, Class::Drain),
-    // Ignored by programs, and looked into by people: many corrected errors, and no spare part left.
+    // Harmless to programs, but worth a check: many corrected errors, and no spare part left.
     (92, Class::Warning),
     (157, Class::Warning),
-    // Without any advice in the catalogue. Their names speak of the GPU's own parts: a link to the host that does
-    // not answer, lost memory, a halted controller, and which memory an event 48 is about.
+    // The catalogue has no action for these. Their names refer to the GPU's own parts: an
+    // unresponsive host link, lost memory, a halted controller, and the memory of an event 48.
     (167, Class::Reset),
     (168, Class::Reset),
     (169, Class::Reset),
     (171, Class::Reset),
     (172, Class::Reset),
-    // Newer than the catalogue (open-gpu-kernel-modules 595.45.04, `nverror.h`): a broken link to the processor,
-    // and an error of the memory's controllers.
+    // Newer than the catalogue (open-gpu-kernel-modules 595.45.04, `nverror.h`): a broken link to
+    // the processor, and an error of the memory controllers.
     (173, Class::Reset),
     (175, Class::Reset),
 ];
@@ -41,7 +41,7 @@ fn holds(range: &str, code: u32) -> bool {
     ends.is_some_and(|(from, to)| (from..=to).contains(&code))
 }
 
-/// The maker's word for what to do at once; none for a number that it does not list.
+/// NVIDIA's immediate action. None for a code that the catalogue does not list.
 pub(super) fn action(code: u32) -> Option<&'static str> {
     lines().find_map(|line| {
         let (action, codes) = line.split_once(' ')?;
@@ -50,9 +50,8 @@ pub(super) fn action(code: u32) -> Option<&'static str> {
     })
 }
 
-/// The same of an event of a link of the fifth generation: its unit, cause and status.
+/// Like [`action`], for an NVLink 5 event with its unit, cause and status.
 pub(super) fn link_action(code: u32, unit: &str, cause: u32, status: u32) -> Option<&'static str> {
-    let hex = |text: &str| u32::from_str_radix(text, 16).ok();
     lines().find_map(|line| {
         let mut words = line.strip_prefix("LINK ")?.split(' ');
         let [of, units, causes, statuses, action] = core::array::from_fn(|_| words.next());
@@ -64,8 +63,12 @@ pub(super) fn link_action(code: u32, unit: &str, cause: u32, status: u32) -> Opt
     })
 }
 
-/// The class of an event by the maker's word. Where it names no action, or none that is known, the
-/// driver's own recommendation decides, which comes as an event of its own and with the counters.
+fn hex(text: &str) -> Option<u32> {
+    u32::from_str_radix(text, 16).ok()
+}
+
+/// The class for a recommended action. If the action is missing or unknown, the driver's
+/// recommendation decides, which arrives as a separate event and with the counters.
 pub(super) fn class_of(action: Option<&str>) -> Class {
     match action {
         Some("RESTART_APP") => Class::Application,
@@ -76,7 +79,7 @@ pub(super) fn class_of(action: Option<&str>) -> Class {
     }
 }
 
-/// The class of an event of which nothing but its number is known.
+/// The class of an event of which only the code is known.
 pub(super) fn class(code: u32) -> Class {
     let exception = EXCEPTIONS.iter().find(|(of, _)| *of == code);
     exception.map_or_else(|| class_of(action(code)), |(_, class)| *class)

@@ -1,18 +1,18 @@
-//! One event, told by several: the driver's lines in the kernel's log, and the management library.
+//! Deduplicates the events from the kernel log and from the management library.
 //!
-//! The log comes first: it has each event, and what would help. The library is there for nodes whose
-//! log cannot be read, and for lines that were lost. A program that crashes makes a line for each SM that it
-//! ran on. So equal codes of a GPU within a short span are one event, whoever tells it, unless a later one is
-//! graver: of links, one code has causes of all kinds.
+//! The log is the primary source: it has every event and the recovery action. The library covers
+//! nodes whose log cannot be read, and lost lines. A crashing program causes one line for each SM
+//! that it ran on. So equal codes of a GPU within a short time count as one event, whatever their
+//! source, unless the later one is more severe: one NVLink code has causes of all classes.
 
 use alloc::vec::Vec;
 
 use specs::id::GpuIndex;
 use specs::unit::{Instant, Millis};
 
-use super::{Class, DriverEvent, RECOVERY_CHANGED};
+use super::{DriverEvent, RECOVERY_CHANGED};
 
-/// How long an equal code of the same GPU is the same event, from when it was first told.
+/// For this long after an event, the same code on the same GPU is a duplicate.
 pub const SAME_SPAN: Millis = Millis(5_000);
 /// Most events that are remembered; the oldest is forgotten then.
 const REMEMBERED_MAX: usize = 1_024;
@@ -38,12 +38,19 @@ impl Source {
 /// The latest events.
 #[derive(Debug, Clone, Default)]
 pub struct RecentEvents {
-    /// In the order of time.
-    told: Vec<(Instant, GpuIndex, u32, Class)>,
+    /// The oldest first.
+    seen: Vec<SeenEvent>,
+}
+
+#[derive(Debug, Clone)]
+struct SeenEvent {
+    at: Instant,
+    gpu: GpuIndex,
+    event: DriverEvent,
 }
 
 impl RecentEvents {
-    /// True if this is an event that nobody told of before.
+    /// Returns true if the event is not a duplicate.
     pub fn handle_event(
         &mut self,
         now: Instant,
@@ -52,20 +59,19 @@ impl RecentEvents {
         source: Source,
     ) -> bool {
         let DriverEvent { code, class } = event;
-        // The library does not say which action it is; that is read together with the counters.
+        // The library's event does not name the action. That is read with the counters.
         if source == Source::Library && code == RECOVERY_CHANGED {
             return false;
         }
-        self.told.retain(|(at, ..)| now.since(*at) < SAME_SPAN);
-        let is_told =
-            |it: &(Instant, GpuIndex, u32, Class)| (it.1, it.2) == (gpu, code) && class <= it.3;
-        if self.told.iter().any(is_told) {
+        self.seen.retain(|seen| now.since(seen.at) < SAME_SPAN);
+        let mut on_gpu = self.seen.iter().filter(|seen| seen.gpu == gpu);
+        if on_gpu.any(|seen| seen.event.code == code && seen.event.class >= class) {
             return false;
         }
-        if self.told.len() >= REMEMBERED_MAX {
-            self.told.remove(0);
+        if self.seen.len() >= REMEMBERED_MAX {
+            self.seen.remove(0);
         }
-        self.told.push((now, gpu, code, class));
+        self.seen.push(SeenEvent { at: now, gpu, event });
         true
     }
 }
@@ -74,11 +80,12 @@ impl RecentEvents {
 mod tests {
     use super::Source::{KernelLog, Library};
     use super::*;
+    use crate::xid::Class;
 
     const GPU: GpuIndex = GpuIndex(0);
 
     #[test]
-    fn an_event_counts_once_whoever_tells_it_first() {
+    fn an_event_from_both_sources_counts_once() {
         for (first, second) in [(KernelLog, Library), (Library, KernelLog)] {
             let mut it = RecentEvents::default();
             assert!(it.handle_event(Instant(0), GPU, DriverEvent::of(31), first));
@@ -103,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_go_on_are_an_event_again_and_again() {
+    fn a_repeating_event_counts_once_per_interval() {
         let mut it = RecentEvents::default();
         let lines = (0..20_u64).map(|nth| Instant(nth * 1_000));
         let counted =
@@ -112,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_graver_event_with_the_same_code_is_told_too() {
+    fn a_more_severe_event_with_the_same_code_is_no_duplicate() {
         let mut it = RecentEvents::default();
         let of = |class| DriverEvent { code: 149, class };
         assert!(it.handle_event(Instant(0), GPU, of(Class::Note), KernelLog));
@@ -121,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn that_an_action_is_wanted_is_the_logs_to_tell() {
+    fn only_the_kernel_log_reports_a_changed_recovery_action() {
         let mut it = RecentEvents::default();
         assert!(!it.handle_event(Instant(0), GPU, DriverEvent::of(154), Library));
         assert!(it.handle_event(Instant(0), GPU, DriverEvent::of(154), KernelLog));
@@ -133,7 +140,7 @@ mod tests {
         for code in 1_000..5_000 {
             assert!(it.handle_event(Instant(0), GPU, DriverEvent::of(code), KernelLog));
         }
-        assert_eq!(it.told.len(), REMEMBERED_MAX);
+        assert_eq!(it.seen.len(), REMEMBERED_MAX);
         assert!(!it.handle_event(Instant(1), GPU, DriverEvent::of(4_999), Library));
     }
 }
