@@ -1,4 +1,4 @@
-//! The control file: which GPUs there are, and what is wrong with them.
+//! The control file, which lists the emulated GPUs and their faults.
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ pub struct Control {
 #[serde(default, deny_unknown_fields)]
 pub struct Gpu {
     pub name: String,
-    /// Empty: made from the index.
+    /// If empty, it is derived from the index.
     pub uuid: String,
     pub memory_kib: u64,
     pub sms: u32,
@@ -35,7 +35,7 @@ pub struct Gpu {
     pub compute: (u32, u32),
     /// NVLinks that are up.
     pub nvlinks: u32,
-    /// It is cut into instances.
+    /// MIG is enabled.
     pub mig: bool,
     /// Errors of its memory are corrected and counted.
     pub ecc: bool,
@@ -65,7 +65,7 @@ impl Default for Control {
     }
 }
 
-/// Why there is no control file to go by.
+/// Why the control file cannot be used.
 #[derive(Debug, Error)]
 pub enum ControlError {
     #[error("cannot read {}", path.display())]
@@ -75,10 +75,10 @@ pub enum ControlError {
 }
 
 impl Control {
-    /// What the environment's file says; one sound GPU without one.
+    /// Loads the file that [`VARIABLE`] names. Without one there is a single sound GPU.
     ///
     /// # Errors
-    /// The file cannot be read or makes no sense.
+    /// The file cannot be read or is invalid.
     pub fn from_environment() -> Result<Self, ControlError> {
         match std::env::var_os(VARIABLE) {
             Some(path) => Self::load(Path::new(&path)),
@@ -87,18 +87,19 @@ impl Control {
     }
 
     /// # Errors
-    /// The file cannot be read or makes no sense.
+    /// The file cannot be read or is invalid.
     pub fn load(path: &Path) -> Result<Self, ControlError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| ControlError::Read { path: path.to_owned(), source })?;
-        let bad = |line, what| ControlError::Parse { path: path.to_owned(), line, what };
-        let it: Self = toml::from_str(&text).map_err(|error| {
+        let control: Self = toml::from_str(&text).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
             let line = text.get(..at).unwrap_or_default().lines().count().max(1);
-            bad(line, error.message().to_owned())
+            ControlError::Parse { path: path.to_owned(), line, what: error.message().to_owned() }
         })?;
-        it.check().map_err(|what| bad(1, what))?;
-        Ok(it)
+        match control.check() {
+            Ok(()) => Ok(control),
+            Err(what) => Err(ControlError::Parse { path: path.to_owned(), line: 1, what }),
+        }
     }
 
     fn check(&self) -> Result<(), String> {
@@ -138,15 +139,18 @@ impl Gpu {
         id
     }
 
+    fn is_outside(&self, address: u64, bytes: u64) -> bool {
+        address.saturating_add(bytes) > self.bytes()
+    }
+
     fn misplaced(&self, fault: &Fault) -> Option<String> {
-        let outside = |from: u64, bytes: u64| from.saturating_add(bytes) > self.bytes();
-        let (place, sm) = match fault {
+        let (is_outside, sm) = match fault {
             Fault::StuckBit { address, .. }
             | Fault::Leak { address, .. }
-            | Fault::Disturbed { address, .. } => (outside(*address, 4), 0),
-            Fault::StuckRow { address, bytes, .. } => (outside(*address, *bytes), 0),
+            | Fault::Disturbed { address, .. } => (self.is_outside(*address, 4), 0),
+            Fault::StuckRow { address, bytes, .. } => (self.is_outside(*address, *bytes), 0),
             Fault::Alias { address, to, bytes } => {
-                (outside(*address, *bytes) || outside(*to, *bytes), 0)
+                (self.is_outside(*address, *bytes) || self.is_outside(*to, *bytes), 0)
             }
             Fault::TransientRead { sm, .. }
             | Fault::WriteDrop { sm, .. }
@@ -170,7 +174,7 @@ impl Gpu {
             | Fault::Release { .. }
             | Fault::Refusal { .. } => (false, 0),
         };
-        if place {
+        if is_outside {
             Some(format!("{fault:?} lies outside of {} bytes", self.bytes()))
         } else {
             (sm >= self.sms).then(|| format!("{fault:?} names an SM that is not there"))
@@ -178,8 +182,8 @@ impl Gpu {
     }
 }
 
-/// What GPUs did that others can see: one word per event and GPU, in a file beside the control
-/// file. Processes come and go; a device that fell off the bus stays away.
+/// GPU activity that other processes can observe: one line for each GPU and event, in a file beside
+/// the control file. It outlives processes, so a device that fell off the bus stays lost.
 pub(crate) mod events {
     use std::fs::OpenOptions;
     use std::io::Write;
@@ -198,13 +202,13 @@ pub(crate) mod events {
         Some(path.into())
     }
 
-    /// Notes an event, once.
+    /// Records an event, unless it is already recorded.
     pub(crate) fn note(index: usize, event: &str) {
         let Some(path) = path() else { return };
         if has(index, event) {
             return;
         }
-        // Without a place to write there is nobody to read either.
+        // If the file cannot be written, no other process observes the event.
         if let Ok(mut file) = OpenOptions::new().create(true).append(true).open(path) {
             let _ = writeln!(file, "{index} {event}");
         }
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named_with_its_line() {
+    fn an_invalid_file_is_refused_with_its_line() {
         let error = load("[[gpu]]\n[[gpu.fault]]\nkind = \"stuck-bite\"\n").unwrap_err();
         assert!(error.to_string().contains("control.toml:"), "{error}");
         let text = "[[gpu]]\n[[gpu.fault]]\nkind = \"slow-sm\"\nsm = 99\npermille = 1100\n";
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn a_control_file_round_trips() {
         let mut it = Control::default();
         it.gpus[0].faults.push(Fault::Hang { kernel: "memory".into() });
         it.gpus[0].faults.push(Fault::HungManagement);

@@ -1,8 +1,8 @@
-//! The driver's C interface, as far as a program needs it that launches kernels.
+//! The part of the driver's C interface that a program needs to launch kernels.
 //!
-//! Handles are numbers: a device's context is its index and one, a module and a function are their
-//! places in a list. Everything is done at once; what a kernel did wrong shows at the next call
-//! that waits, and stays.
+//! Handles are numbers: a context is its device's index plus one, and modules and functions are
+//! positions in a list. All calls are synchronous. A kernel's error is returned by the next call that
+//! synchronizes, and by all later calls.
 #![expect(
     unsafe_code,
     reason = "the driver's interface is C: symbols and pointers of the caller's"
@@ -50,7 +50,7 @@ fn driver() -> MutexGuard<'static, Option<Driver>> {
     DRIVER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does something with the driver once it is started.
+/// Runs `f` if the driver is initialized.
 fn with(f: impl FnOnce(&mut Driver) -> Result<(), u32>) -> u32 {
     match driver().as_mut().ok_or(code::NOT_INITIALIZED).and_then(f) {
         Ok(()) => code::SUCCESS,
@@ -58,7 +58,7 @@ fn with(f: impl FnOnce(&mut Driver) -> Result<(), u32>) -> u32 {
     }
 }
 
-/// Does something with the current device, unless it is broken.
+/// Runs `f` with the current device, unless that is broken.
 fn with_device(f: impl FnOnce(&mut Driver, usize) -> Result<(), u32>) -> u32 {
     with(|driver| {
         let index = CURRENT.get().ok_or(code::INVALID_CONTEXT)?;
@@ -69,15 +69,15 @@ fn with_device(f: impl FnOnce(&mut Driver, usize) -> Result<(), u32>) -> u32 {
     })
 }
 
-/// Writes an answer to where the caller wants it.
+/// Writes a result through the caller's pointer.
 ///
 /// # Safety
-/// `out` is null, or may be written.
+/// `out` is null or valid for writes.
 unsafe fn put<T>(out: *mut T, value: T) -> Result<(), u32> {
     if out.is_null() {
         return Err(code::INVALID_VALUE);
     }
-    // SAFETY: the caller says so, and it is not null.
+    // SAFETY: the caller guarantees it, and it is not null.
     unsafe { out.write(value) };
     Ok(())
 }
@@ -86,8 +86,8 @@ fn handle(number: usize) -> *mut c_void {
     std::ptr::without_provenance_mut(number)
 }
 
-/// The GPUs that this process sees, by device number. A lost GPU has no number. `CUDA_VISIBLE_DEVICES` selects among the others
-/// by number or UUID, up to its first invalid entry.
+/// The GPUs that this process sees, by device number. A lost GPU has no number.
+/// `CUDA_VISIBLE_DEVICES` selects among the others by number or UUID, up to its first invalid entry.
 fn visible_gpus(control: &Control) -> Vec<usize> {
     let present: Vec<usize> =
         (0..control.gpus.len()).filter(|index| !events::has(*index, events::LOST)).collect();

@@ -1,4 +1,4 @@
-//! An emulated device: memory, SMs, and what is handed out of it.
+//! An emulated device: its memory, its SMs and its allocations.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,16 +7,16 @@ use crate::control::{Gpu, events};
 use crate::fault::{CopyDirection, Fault, Trigger, Unit};
 use crate::machine::{self, Launch, Memory, Pinned, Sms};
 
-/// Where the first device's memory begins, and how far the next one's is from there: far from
-/// where a host's allocations lie.
+/// The base address of the first device's memory, and the distance between devices. Both are far
+/// from the host's allocations.
 pub(crate) const BASE: u64 = 0x2000_0000_0000;
 const APART: u64 = 1 << 40;
-/// What an allocation is a multiple of.
+/// The granularity of allocations.
 const GRAIN: u64 = 512;
-/// Bytes of a copy from which on a fault of a link shows.
+/// A link fault affects only copies of at least this size.
 const LARGE: usize = 1_024;
 
-/// What a driver answers.
+/// The driver's result codes.
 pub(crate) mod code {
     pub(crate) const SUCCESS: u32 = 0;
     pub(crate) const INVALID_VALUE: u32 = 1;
@@ -39,17 +39,17 @@ pub(crate) struct Device {
     pub index: usize,
     pub gpu: Gpu,
     memory: Memory,
-    /// Where and how many bytes.
+    /// The size of each allocation, by address.
     taken: BTreeMap<u64, u64>,
     flaky: BTreeMap<u32, Unit>,
-    /// By the beginning of a kernel's name.
+    /// By the prefix of a kernel's name.
     flaky_under: Vec<(String, BTreeMap<u32, Unit>)>,
     pace: BTreeMap<u32, u64>,
     /// Kernels that have run, by name.
     known: BTreeSet<String>,
-    /// When its last kernel ended, in nanoseconds of the process's life.
+    /// When its last kernel ended, in nanoseconds on the process's clock.
     pub ended_at: u64,
-    /// What every call is answered from now on.
+    /// The sticky error that all further calls return.
     pub broken: Option<u32>,
     pub is_hung: bool,
 }
@@ -106,7 +106,7 @@ impl Device {
         self.memory.bytes() - self.taken.values().sum::<u64>()
     }
 
-    /// The first gap that is wide enough.
+    /// Allocates by first fit.
     pub(crate) fn allocate(&mut self, bytes: u64) -> Result<u64, u32> {
         if bytes == 0 {
             return Err(code::INVALID_VALUE);
@@ -142,7 +142,7 @@ impl Device {
         self.memory.copy_out(address, into).map_err(|_| code::INVALID_VALUE)
     }
 
-    /// What arrives of a copy. Small ones are none of a test's of links.
+    /// The data as it arrives after a copy. Small copies are not part of a link test, and stay intact.
     pub(crate) fn sent<'a>(&self, way: CopyDirection, data: &'a [u8]) -> Cow<'a, [u8]> {
         let mut data = Cow::Borrowed(data);
         for fault in &self.gpu.faults {
@@ -157,35 +157,34 @@ impl Device {
         data
     }
 
-    /// True if a kernel of this name has not run yet; from now on it has.
+    /// Records that the kernel runs. Returns true the first time.
     pub(crate) fn is_new(&mut self, kernel: &str) -> bool {
         self.known.insert(kernel.to_owned())
     }
 
-    /// Time that passed before something is done, without a kernel that ran.
+    /// Accounts for idle time before the next operation.
     pub(crate) fn rest(&mut self, nanos: u64) {
         self.memory.rest(nanos);
     }
 
-    /// Runs a kernel, or does what was planted for it. What goes wrong shows later, as with a GPU.
+    /// Runs a kernel, or triggers its planted fault. As on a GPU, a later call reports any error.
     pub(crate) fn launch(&mut self, launch: &Launch, pinned: &[Pinned]) {
         events::note(self.index, events::WORKED);
         let name = launch.kernel.name.as_str();
-        let is_meant = |kernel: &String| name.starts_with(kernel.as_str());
         for fault in &self.gpu.faults {
             if let Fault::Hang { kernel } = fault
-                && is_meant(kernel)
+                && name.starts_with(kernel)
             {
                 self.is_hung = true;
                 events::note(self.index, &format!("{} {}", events::HUNG, std::process::id()));
             }
             if let Fault::Sticky { kernel } = fault
-                && is_meant(kernel)
+                && name.starts_with(kernel)
             {
                 self.broken = Some(code::LAUNCH_FAILED);
             }
             if let Fault::Lost { kernel } = fault
-                && is_meant(kernel)
+                && name.starts_with(kernel)
             {
                 events::note(self.index, events::LOST);
                 self.broken = Some(code::UNKNOWN);

@@ -1,4 +1,4 @@
-//! What can be wrong with an emulated GPU, as the control file says it.
+//! The faults that the control file can plant in an emulated GPU.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,60 +12,60 @@ pub enum Fault {
     StuckBit { address: u64, bit: u32, one: bool },
     /// The same bit of every 16 bytes of a row.
     StuckRow { address: u64, bytes: u64, bit: u32, one: bool },
-    /// What is read or written at `address` is read or written at `to`.
+    /// Accesses to `address` go to `to`.
     Alias { address: u64, to: u64, bytes: u64 },
-    /// A bit of the word at `address` that falls when nothing writes or reads it for so long, while
-    /// no kernel runs either.
+    /// A bit of the word at `address` that decays to `one` after `millis` of idle time without an
+    /// access.
     Leak { address: u64, bit: u32, one: bool, millis: u64 },
-    /// A bit of the word at `address` that falls when rows beside its own, of so many bytes, were
-    /// opened as often since its own was. `one` is what it falls to, as of a leak.
+    /// A bit of the word at `address` that flips to `one` when the adjacent rows were opened `times`
+    /// times since its own. `row` is the size of a row.
     Disturbed { address: u64, bit: u32, one: bool, row: u64, times: u64 },
-    /// Reads by one SM that come with one wrong bit, about once in `every`; right when repeated.
+    /// One SM reads a wrong bit about once in `every` reads. A repeated read is correct.
     TransientRead { sm: u32, every: u64, seed: u64 },
     /// Writes by one SM that never arrive, about once in `every`.
     WriteDrop { sm: u32, every: u64, seed: u64 },
     /// Results of one SM's unit with one wrong bit, about once in `every` operations of a warp.
     FlakySm { sm: u32, unit: UnitKind, bit: u32, every: u64, seed: u64 },
-    /// The same, in kernels alone whose names begin so: what only some mixtures of work bring out.
+    /// The same, only in kernels whose names have this prefix: a fault that depends on the workload.
     FlakyUnder { kernel: String, sm: u32, unit: UnitKind, bit: u32, every: u64, seed: u64 },
     /// The same on all SMs alike: they agree, and are all wrong.
     WrongUnder { kernel: String, unit: UnitKind, bit: u32, every: u64, seed: u64 },
-    /// Reads through one of `sets` sets of lines of the second-level cache, by whichever SM, that
-    /// come with one wrong bit, about once in `every`; right when repeated.
+    /// Reads by any SM through one of the `sets` sets of the second-level cache have a wrong bit,
+    /// about once in `every`. A repeated read is correct.
     FlakySet { set: u32, sets: u32, bit: u32, every: u64, seed: u64 },
-    /// An SM that takes this many thousandths of the cycles that it should.
+    /// An SM that takes this many thousandths of its normal cycles.
     SlowSm { sm: u32, permille: u64 },
-    /// The same of all SMs alike: the GPU is slow as a whole, and passes by itself.
+    /// The same for all SMs. Only a comparison with other GPUs finds this.
     SlowGpu { permille: u64 },
     /// Lanes of the link to the host that came up.
     PcieWidth { lanes: u32 },
     /// The generation of the link to the host that came up.
     PcieGeneration { generation: u32 },
-    /// A bit that is wrong in each large copy that goes this way, in one byte of it.
+    /// One wrong bit in each large copy in this direction.
     LinkFlip { way: CopyDirection, byte: u64, bit: u32 },
-    /// What the management library says would bring the GPU back, once it has worked.
+    /// The recovery action that the management library recommends once the GPU has worked.
     Recovery { action: u32 },
-    /// An event that the management library tells of, once the GPU has worked.
+    /// An event that the management library reports once the GPU has worked.
     Event { code: u32 },
-    /// A kernel, by the beginning of its name, that never ends.
+    /// Kernels with this name prefix never end.
     Hang { kernel: String },
     /// The device falls off the bus when such a kernel is launched.
     Lost { kernel: String },
-    /// Such a kernel breaks its context, and all that follows in the process says so.
+    /// Such a kernel corrupts its context, and all later calls in the process fail.
     Sticky { kernel: String },
     /// A counter that grows when the GPU works.
     Counter { counter: Counter, by: u64 },
-    /// A reason for low clocks that is given when the GPU works.
+    /// A throttle reason that is reported once the GPU has worked.
     Throttle { reason: Throttle },
-    /// Questions to the management library that are never answered.
+    /// The management library hangs.
     HungManagement,
     /// The driver's version, as CUDA counts: 12,040 is 12.4.
     Release { version: i32 },
-    /// What the driver says when it is started: 34 is a stub, 803 a version that does not fit.
+    /// The error of the driver's initialization: 34 is a stub library, 803 a version mismatch.
     Refusal { code: u32 },
 }
 
-/// Ways of a copy.
+/// The direction of a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyDirection {
@@ -148,7 +148,7 @@ impl Trigger {
         it
     }
 
-    /// When it fires: chance to choose with.
+    /// Returns a random number if it fires.
     #[inline]
     pub(crate) fn fire(&mut self) -> Option<u64> {
         if self.left > 0 {
@@ -168,7 +168,7 @@ impl Trigger {
     }
 }
 
-/// A unit of an SM that gives wrong results.
+/// A unit of an SM that computes wrong results.
 #[derive(Debug, Clone)]
 pub(crate) struct Unit {
     pub class: Class,
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trigger_fires_as_often_as_it_says() {
+    fn a_trigger_fires_at_its_configured_rate() {
         let mut it = Trigger::new(100, 7);
         let fired = (0..100_000).filter(|_| it.fire().is_some()).count();
         assert!((800..1_200).contains(&fired), "{fired}");

@@ -1,5 +1,5 @@
-//! The shipped kernels on an emulated device, called without the driver's interface: what they find
-//! of what is planted, and that they find nothing where nothing is.
+//! Runs the shipped kernels on an emulated device, without the driver's interface. They must find
+//! the planted faults, and nothing on a sound device.
 
 use std::sync::atomic::Ordering;
 
@@ -32,12 +32,21 @@ enum Argument {
 }
 use Argument::{Long, Word};
 
+#[derive(Clone, Copy)]
+struct Grid {
+    blocks: u32,
+    shared: u32,
+}
+
+/// One block on each SM.
+const EACH_SM: Grid = Grid { blocks: SMS, shared: 0 };
+
 fn launch(
     device: &mut Device,
     module: &Module,
     pinned: &[Pinned],
     name: &str,
-    (blocks, threads, shared): (u32, u32, u32),
+    grid: Grid,
     arguments: &[Argument],
 ) {
     let kernel = module.kernels.iter().find(|it| it.name == name).unwrap();
@@ -49,15 +58,16 @@ fn launch(
             Long(value) => bytes[*at..at + width].copy_from_slice(&value.to_le_bytes()),
         }
     }
-    let is_cold = false;
-    device.launch(&Launch { kernel, arguments: &bytes, blocks, threads, shared, is_cold }, pinned);
+    let Grid { blocks, shared } = grid;
+    let launch = Launch { kernel, arguments: &bytes, blocks, threads: 256, shared, is_cold: false };
+    device.launch(&launch, pinned);
     assert_eq!(device.broken, None, "{name}");
 }
 
-/// Index of the vector, what differed, whether the second read was right, and the SM.
+/// The vector's index, its wrong bits, whether the second read was right, and the SM.
 pub(crate) type Found = (u64, [u32; 4], bool, u32);
 
-/// What is done between writing and checking.
+/// The step between writing and checking.
 #[derive(Clone, Copy)]
 enum Between {
     Nothing,
@@ -84,7 +94,7 @@ fn pass_with(
     let count = u32::try_from(bytes / 16).unwrap();
     let fill = format!("memory_fill_{pattern}");
     let check = format!("memory_check_{pattern}");
-    let shape = (BLOCKS, 256, 0);
+    let shape = Grid { blocks: BLOCKS, shared: 0 };
     let arguments =
         [Long(memory), Word(count), Long(0), Long(seed), Word(shift), Long(pinned[0].at)];
     launch(device, &module, &pinned, &fill, shape, &arguments);
@@ -138,20 +148,13 @@ fn vote(device: &mut Device, text: &str, name: &str, seed: u64) -> Vec<Vec<(u64,
     let scratch = device.allocate(16 << 10).unwrap();
     if name.starts_with("unit_l") {
         let arguments = [Long(scratch), Word(1_024), Long(seed)];
-        launch(device, &module, &pinned, "cache_fill", (SMS, 256, 0), &arguments);
+        launch(device, &module, &pinned, "cache_fill", EACH_SM, &arguments);
     }
     let arguments: Vec<Argument> = match name {
         "unit_shared" => vec![votes, Long(seed), Word(1_024), Word(2), canary],
         "unit_l1" => vec![votes, Long(scratch), Long(seed), steps, canary],
         "unit_l2" => {
-            launch(
-                device,
-                &module,
-                &pinned,
-                "cache_add",
-                (SMS, 256, 0),
-                &[Long(scratch), Word(1_024)],
-            );
+            launch(device, &module, &pinned, "cache_add", EACH_SM, &[Long(scratch), Word(1_024)]);
             let added = Word((1..=SMS).sum());
             vec![votes, Long(scratch), Word(1_024), Long(seed), added, Word(1), canary]
         }
@@ -165,19 +168,23 @@ fn vote(device: &mut Device, text: &str, name: &str, seed: u64) -> Vec<Vec<(u64,
         _ => vec![votes, Long(seed), steps, canary],
     };
     let shared = if name.starts_with("golden") { 48 << 10 } else { 4_096 };
-    launch(device, &module, &pinned, name, (SMS, 256, shared), &arguments);
+    launch(device, &module, &pinned, name, Grid { shared, ..EACH_SM }, &arguments);
     let words: Vec<u32> = pinned[0].words.iter().map(|word| word.load(Ordering::Relaxed)).collect();
-    let long = |it: &[u32]| u64::from(it[1]) << 32 | u64::from(it[0]);
     let warps = words.chunks(8).map(|it| (long(&it[4..]), long(&it[6..])));
     warps.collect::<Vec<_>>().chunks(8).map(<[_]>::to_vec).collect()
 }
 
-/// SMs that say something else than the first, which is sound.
+fn long(words: &[u32]) -> u64 {
+    u64::from(words[1]) << 32 | u64::from(words[0])
+}
+
+/// The SMs whose digests differ from those of the first, which is sound.
 pub(crate) fn wrong_sms(fault: Fault, name: &str) -> Vec<usize> {
     let (text, _) = VOTES.iter().find(|it| it.1 == name).unwrap();
     let votes = vote(&mut device(64, vec![fault]), text, name, 42);
-    let differs = |at: &usize| votes[*at].iter().zip(&votes[0]).any(|(a, b)| a.0 != b.0);
-    (0..votes.len()).filter(differs).collect()
+    (0..votes.len())
+        .filter(|sm| votes[*sm].iter().zip(&votes[0]).any(|(a, b)| a.0 != b.0))
+        .collect()
 }
 
 const VOTES: [(&str, &str); 23] = [
@@ -232,7 +239,7 @@ fn a_stuck_bit_is_found_at_its_place_by_every_pattern() {
 fn an_alias_is_found_at_one_of_its_ends_by_every_pattern() {
     let fault = Fault::Alias { address: 4_096, to: 8_192, bytes: 16 };
     let mut device = device(1 << 10, vec![fault]);
-    // Also by those that repeat: what is inverted twice is not what was left.
+    // Repeating patterns find it too, because the vector is inverted twice.
     for pattern in PATTERNS {
         let found = pass(&mut device, pattern, 9, 0);
         assert!(!found.is_empty(), "{pattern}");
@@ -250,9 +257,9 @@ fn a_wrong_read_comes_right_when_repeated_and_names_its_sm() {
 
 #[test]
 fn a_cell_that_leaks_is_found_after_a_rest_alone() {
-    let fault = |one| Fault::Leak { address: 4_100, bit: 5, one, millis: 400 };
     for one in [false, true] {
-        let mut device = device(1 << 10, vec![fault(one)]);
+        let fault = Fault::Leak { address: 4_100, bit: 5, one, millis: 400 };
+        let mut device = device(1 << 10, vec![fault]);
         for pattern in PATTERNS {
             assert_eq!(pass(&mut device, pattern, 3, 0), [], "{pattern}");
         }
@@ -301,9 +308,10 @@ fn sound_sms_agree_and_take_equally_long() {
 #[test]
 fn a_digest_depends_on_the_seed() {
     for (text, name) in VOTES {
-        let of = |seed| vote(&mut device(64, Vec::new()), text, name, seed)[0][0].0;
-        assert_ne!(of(1), of(2), "{name}");
-        assert_ne!(of(1), of(1 << 32 | 1), "{name}: the seed's upper half");
+        let [base, low, high] = [1, 2, 1 << 32 | 1]
+            .map(|seed| vote(&mut device(64, Vec::new()), text, name, seed)[0][0].0);
+        assert_ne!(base, low, "{name}");
+        assert_ne!(base, high, "{name}: the seed's upper half");
     }
 }
 
@@ -336,10 +344,9 @@ fn a_wrong_line_of_the_second_level_is_read_wrong_by_many() {
     let fault = Fault::FlakySet { set: 3, sets: 16, bit: 40, every: 4, seed: 3 };
     let wrong = wrong_sms(fault, "unit_l2");
     assert!(wrong.len() >= 2, "{wrong:?}");
-    let votes = |faults| vote(&mut device(64, faults), CACHES, "unit_l2", 42);
     let stuck = Fault::StuckBit { address: 4_096, bit: 3, one: true };
-    let sound = votes(Vec::new());
-    let all = votes(vec![stuck]);
+    let sound = vote(&mut device(64, Vec::new()), CACHES, "unit_l2", 42);
+    let all = vote(&mut device(64, vec![stuck]), CACHES, "unit_l2", 42);
     assert!((0..SMS as usize).all(|sm| all[sm] == all[0] && all[sm] != sound[0]), "{all:?}");
 }
 
@@ -352,7 +359,7 @@ fn a_slow_sm_takes_more_cycles() {
 }
 
 #[test]
-fn what_this_machine_cannot_run_is_refused_by_its_name() {
+fn unsupported_targets_are_refused_by_name() {
     let files = [
         (include_str!("../../daemon/kernels/ptx/wgmma_sm90a.ptx"), "sm_90a"),
         (include_str!("../../daemon/kernels/ptx/tcgen05_sm100a.ptx"), "sm_100a"),
@@ -373,16 +380,16 @@ fn a_read_that_an_assembler_leaves_out_is_refused() {
 }
 
 #[test]
-fn a_module_runs_on_what_its_target_says() {
-    let runs = |text: &str, compute| Module::load(text).unwrap().runs_on(compute);
-    assert!(runs(UNITS, (8, 0)) && runs(UNITS, (9, 0)) && runs(UNITS, (12, 0)));
-    assert!(runs(MMA_SM120A, (12, 0)));
-    assert!(!runs(MMA_SM120A, (12, 1)) && !runs(MMA_SM120A, (9, 0)));
-    assert!(runs(TENSOR_FP8, (8, 9)) && !runs(TENSOR_FP8, (8, 6)));
+fn a_module_runs_only_on_gpus_that_match_its_target() {
+    let [units, sm120a, fp8] = [UNITS, MMA_SM120A, TENSOR_FP8].map(|it| Module::load(it).unwrap());
+    assert!(units.runs_on(8, 0) && units.runs_on(9, 0) && units.runs_on(12, 0));
+    assert!(sm120a.runs_on(12, 0));
+    assert!(!sm120a.runs_on(12, 1) && !sm120a.runs_on(9, 0));
+    assert!(fp8.runs_on(8, 9) && !fp8.runs_on(8, 6));
 }
 
 #[test]
-fn what_is_not_known_is_refused_by_its_name() {
+fn unknown_instructions_are_refused_by_name() {
     let text = MEMORY.replace("mul.wide.u32", "wgmma.fence.sync.aligned");
     let error = Module::load(&text).err().unwrap();
     assert!(error.to_string().contains("wgmma.fence.sync.aligned"), "{error}");

@@ -24,20 +24,20 @@
 //! bit = 3             # of the word of 32 bits there
 //! one = true
 //! ```
-//! What GPUs did that other processes can see (they have worked; one fell off the bus) is in a file
-//! beside it, `.events` added to its name.
+//! GPU activity that other processes can observe (a GPU has worked, or fell off the bus) is recorded
+//! in a file with the same name and the suffix `.events`.
 //!
-//! # What PTX is known
-//! What the shipped kernels use: `ptx::lower` is the list. Any other instruction is refused by its
-//! name and its line when the module is loaded. Also refused: calls, local
+//! # Supported PTX
+//! The instructions that the shipped kernels use; `ptx::lower` is the list. Any other is refused,
+//! with its name and line, when the module is loaded. Also refused: calls, local
 //! memory, bytes and half words in memory, grids of more than one dimension, and the targets sm_90a
 //! and sm_100a.
 //!
 //! # Invariants
 //! * Equal control files and calls give equal results, whatever the machine: no clock, no chance.
 //!   (Events that programs time themselves with do read a clock.)
-//! * Without a planted fault a kernel's results are what PTX says. Matrix operations and special
-//!   functions are models: exact sums rounded once. Digests from here are no digests of silicon.
+//! * Without a planted fault, results follow the PTX specification. Matrix operations and special
+//!   functions are modelled as exact sums that are rounded once, so digests differ from a real GPU's.
 //!
 //! Deliberately absent: caches, memory ordering, races (blocks and warps run in order), streams that
 //! overlap, wgmma and tcgen05.
@@ -71,10 +71,10 @@ pub fn library() -> Option<PathBuf> {
     folders.map(|folder| folder.join(LIBRARY)).find(|path| path.exists())
 }
 
-/// Makes a folder in which the library has the names of the driver's.
+/// Creates a folder with links to the library under the driver's names.
 ///
 /// # Errors
-/// The disk refuses.
+/// The folder or a link cannot be created.
 pub fn stage(library: &Path, folder: &Path) -> io::Result<()> {
     std::fs::create_dir_all(folder)?;
     for name in NAMES {

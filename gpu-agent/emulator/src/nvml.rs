@@ -1,7 +1,7 @@
-//! The management library's C interface: what the agent asks of it.
+//! The part of the management library's C interface that the agent uses.
 //!
-//! It knows nothing of the driver's memory: what a GPU did is in the events beside the control
-//! file. Handles are the device's index and one.
+//! It shares no memory with the driver, and learns of GPU activity from the events file. A handle is
+//! the device's index plus one.
 #![expect(
     unsafe_code,
     reason = "the library's interface is C: symbols and pointers of the caller's"
@@ -34,7 +34,7 @@ mod telemetry;
 
 static CONTROL: Mutex<Option<Control>> = Mutex::new(None);
 
-/// Writes a text and its end, if there is room.
+/// Writes a null-terminated string, if it fits.
 ///
 /// # Safety
 /// `out` is null, or `room` bytes may be written.
@@ -42,7 +42,7 @@ pub(crate) unsafe fn put_text(out: *mut c_char, room: usize, text: &str) -> Opti
     if out.is_null() || room <= text.len() {
         return None;
     }
-    // SAFETY: the caller says there is room, and it is more than the text has.
+    // SAFETY: the caller guarantees `room` bytes, which is more than the text has.
     unsafe {
         std::ptr::copy_nonoverlapping(text.as_ptr().cast(), out, text.len());
         out.add(text.len()).write(0);
@@ -56,7 +56,7 @@ unsafe fn put<T>(out: *mut T, value: T) -> Result<(), c_uint> {
     if out.is_null() {
         return Err(INVALID_ARGUMENT);
     }
-    // SAFETY: the caller says so, and it is not null.
+    // SAFETY: the caller guarantees it, and it is not null.
     unsafe { out.write(value) };
     Ok(())
 }
@@ -120,7 +120,7 @@ pub extern "C" fn nvmlInit_v2() -> c_uint {
     SUCCESS
 }
 
-/// What this library says where the driver's refuses. A stub is the driver's library alone.
+/// This library's error when the driver refuses to start. A stub affects only the driver's library.
 fn refused(fault: &Fault) -> Option<c_uint> {
     let Fault::Refusal { code } = fault else { return None };
     match code {
@@ -307,7 +307,7 @@ pub unsafe extern "C" fn nvmlDeviceGetPciInfo_v3(device: *mut c_void, out: *mut 
     })
 }
 
-/// A question with one number for an answer.
+/// Defines a query that returns one number.
 macro_rules! number {
     ($name:ident, $type:ty, $of:expr) => {
         #[unsafe(no_mangle)]
@@ -423,13 +423,12 @@ pub unsafe extern "C" fn nvmlDeviceGetRemappedRows(
     failed: *mut c_uint,
 ) -> c_uint {
     with_gpu(device, |gpu, index| {
-        let of = |which| small(counter(gpu, index, which));
         // SAFETY: the library's contract.
         unsafe {
-            put(correctable, of(Counter::RemappedCorrectable))?;
-            put(uncorrectable, of(Counter::RemappedUncorrectable))?;
-            put(pending, of(Counter::RemapPending).min(1))?;
-            put(failed, of(Counter::RemapFailed).min(1))
+            put(correctable, small(counter(gpu, index, Counter::RemappedCorrectable)))?;
+            put(uncorrectable, small(counter(gpu, index, Counter::RemappedUncorrectable)))?;
+            put(pending, (counter(gpu, index, Counter::RemapPending) > 0).into())?;
+            put(failed, (counter(gpu, index, Counter::RemapFailed) > 0).into())
         }
     })
 }

@@ -1,8 +1,8 @@
-//! What well-known tests do, as far as their sources and documents say, on the same planted faults:
-//! they pass where the shipped kernels do not.
+//! Runs models of well-known GPU tests, based on their sources and documentation, on planted faults.
+//! They miss faults that the shipped kernels find.
 //!
 //! * DCGM 4.6.0, plugin `memory`: five constants are written everywhere and read back.
-//! * DCGM 4.6.0, plugin `memtest` as it is set by default: test 7 repeats one random block of 1 MiB,
+//! * DCGM 4.6.0, plugin `memtest` with its defaults: test 7 repeats one random block of 1 MiB,
 //!   test 10 one pattern of 64 bits.
 //! * gpu-burn (3ead140): results are compared with the first, and differ from 0.001 on.
 
@@ -17,19 +17,19 @@ fn device(faults: Vec<Fault>) -> Device {
     Device::new(0, Gpu { memory_kib: 4 << 10, sms: 4, faults, ..Gpu::default() })
 }
 
-/// Writes everywhere, reads everywhere, and counts what differs.
+/// Writes all memory, reads it back, and counts the mismatches.
 fn write_and_read(device: &mut Device, word: impl Fn(u64) -> u32) -> usize {
     let words = device.gpu.bytes() / 4;
     let memory = device.memory();
     for at in 0..words {
         memory.write(&[], 0, memory.base + at * 4, &[word(at)]).unwrap();
     }
-    let mut got = [0];
-    let mut differs = |at: u64| {
+    let wrong = (0..words).filter(|at| {
+        let mut got = [0];
         memory.read(&[], 0, memory.base + at * 4, &mut got).unwrap();
-        got[0] != word(at)
-    };
-    (0..words).filter(|at| differs(*at)).count()
+        got[0] != word(*at)
+    });
+    wrong.count()
 }
 
 fn dcgm_memory(device: &mut Device) -> usize {
@@ -38,8 +38,10 @@ fn dcgm_memory(device: &mut Device) -> usize {
 }
 
 fn dcgm_memtest(device: &mut Device) -> usize {
-    let scramble = |x: u64| u32::try_from(((x * 0x9e37_79b9) ^ (x >> 3)) & 0xffff_ffff).unwrap();
-    let block = write_and_read(device, |at| scramble(at % (MIB / 4)));
+    let block = write_and_read(device, |at| {
+        let x = at % (MIB / 4);
+        u32::try_from(((x * 0x9e37_79b9) ^ (x >> 3)) & 0xffff_ffff).unwrap()
+    });
     block + write_and_read(device, |at| if at % 2 == 0 { 0x1234_5678 } else { 0x9abc_def0 })
 }
 
@@ -49,14 +51,14 @@ fn gpu_burn_counts(first: f32, result: f32) -> bool {
 }
 
 #[test]
-fn the_known_tests_find_what_is_stuck() {
-    let stuck = || device(vec![Fault::StuckBit { address: 4_096, bit: 1, one: true }]);
-    assert!(dcgm_memory(&mut stuck()) > 0);
-    assert!(dcgm_memtest(&mut stuck()) > 0);
+fn the_other_tools_find_a_stuck_bit() {
+    let stuck = Fault::StuckBit { address: 4_096, bit: 1, one: true };
+    assert!(dcgm_memory(&mut device(vec![stuck.clone()])) > 0);
+    assert!(dcgm_memtest(&mut device(vec![stuck])) > 0);
 }
 
 #[test]
-fn an_address_line_that_repeats_the_memory_is_found_by_the_shipped_kernels_alone() {
+fn only_the_shipped_kernels_find_an_address_alias() {
     // 128 KiB that are the same as 128 KiB one or two MiB further.
     for away in [1, 2] {
         let fault = Fault::Alias { address: MIB, to: MIB + away * MIB, bytes: MIB / 8 };
@@ -68,7 +70,7 @@ fn an_address_line_that_repeats_the_memory_is_found_by_the_shipped_kernels_alone
 }
 
 #[test]
-fn a_low_bit_and_no_number_at_all_are_found_by_the_shipped_kernels_alone() {
+fn only_the_shipped_kernels_find_low_bits_and_nan() {
     for bit in 0..=12 {
         let right = 1.5_f32;
         let wrong = f32::from_bits(right.to_bits() ^ 1 << bit);

@@ -1,4 +1,6 @@
-//! Faults at random places, and whether a report names them.
+//! Plants faults at random locations, and checks whether a report locates them.
+
+use std::ops::Range;
 
 use serde_json::Value;
 
@@ -6,7 +8,7 @@ use crate::control::{Control, Gpu};
 use crate::device::BASE;
 use crate::fault::{CopyDirection, Counter, Fault, Throttle, UnitKind};
 
-/// Memory of the GPUs that faults are planted in, and what of it the agent leaves to the driver.
+/// The memory of the GPUs that faults are planted in, and the part that the agent does not test.
 const MEMORY_KIB: u64 = 512;
 const RESERVE_KIB: u64 = MEMORY_KIB / 256;
 const SMS: u64 = 8;
@@ -40,7 +42,7 @@ pub const KINDS: [&str; 22] = [
 /// Kinds that only a soak finds.
 pub const SOAK_KINDS: [&str; 2] = ["leak", "disturbed"];
 
-/// Numbers that look random, from a seed.
+/// A seeded pseudo-random generator.
 pub struct Chance(u64);
 
 impl Chance {
@@ -78,7 +80,7 @@ pub fn control(faults: Vec<Fault>) -> Control {
     Control { gpus: vec![Gpu { memory_kib: MEMORY_KIB, sms, faults, ..Gpu::default() }] }
 }
 
-/// A fault of a kind at a random place; none for a kind that is not known.
+/// A fault of this kind at a random location. None for an unknown kind.
 #[must_use]
 pub fn plant(kind: &str, chance: &mut Chance) -> Option<Fault> {
     let bytes = (MEMORY_KIB - RESERVE_KIB) << 10;
@@ -86,7 +88,6 @@ pub fn plant(kind: &str, chance: &mut Chance) -> Option<Fault> {
     let seed = chance.draw() >> 1;
     let one = chance.draw() & 1 == 1;
     let kernel = chance.of(["unit_", "tensor_", "memory_fill", "memory_check"]).to_owned();
-    let flaky = |unit, every: u64, bit| Fault::FlakySm { sm, unit, bit, every, seed };
     Some(match kind {
         "stuck-bit" => {
             let address = chance.within(0, bytes / 4) * 4;
@@ -106,13 +107,13 @@ pub fn plant(kind: &str, chance: &mut Chance) -> Option<Fault> {
         }
         "transient-read" => Fault::TransientRead { sm, every: chance.within(200, 3_000), seed },
         "write-drop" => Fault::WriteDrop { sm, every: chance.within(200, 3_000), seed },
-        "flaky-integer" => flaky(UnitKind::Integer, chance.within(20, 400), chance.small(0, 32)),
-        "flaky-float" => flaky(UnitKind::Float, chance.within(5, 100), chance.small(0, 32)),
-        "flaky-special" => flaky(UnitKind::Special, chance.within(5, 100), chance.small(0, 32)),
-        "flaky-tensor" => flaky(UnitKind::Tensor, chance.within(5, 50), chance.small(0, 32)),
-        "flaky-shared" => flaky(UnitKind::Shared, chance.within(5, 100), chance.small(0, 32)),
-        "flaky-shuffle" => flaky(UnitKind::Shuffle, chance.within(5, 100), chance.small(0, 32)),
-        "flaky-l1" => flaky(UnitKind::FirstLevel, chance.within(5, 100), chance.small(0, 32)),
+        "flaky-integer" => flaky(UnitKind::Integer, sm, seed, 20..400, chance),
+        "flaky-float" => flaky(UnitKind::Float, sm, seed, 5..100, chance),
+        "flaky-special" => flaky(UnitKind::Special, sm, seed, 5..100, chance),
+        "flaky-tensor" => flaky(UnitKind::Tensor, sm, seed, 5..50, chance),
+        "flaky-shared" => flaky(UnitKind::Shared, sm, seed, 5..100, chance),
+        "flaky-shuffle" => flaky(UnitKind::Shuffle, sm, seed, 5..100, chance),
+        "flaky-l1" => flaky(UnitKind::FirstLevel, sm, seed, 5..100, chance),
         "flaky-l2" => {
             let sets = chance.of([16, 32, 64]);
             let set = chance.small(0, u64::from(sets));
@@ -148,6 +149,11 @@ pub fn plant(kind: &str, chance: &mut Chance) -> Option<Fault> {
     })
 }
 
+fn flaky(unit: UnitKind, sm: u32, seed: u64, every: Range<u64>, chance: &mut Chance) -> Fault {
+    let every = chance.within(every.start, every.end);
+    Fault::FlakySm { sm, unit, bit: chance.small(0, 32), every, seed }
+}
+
 /// A cell that only a soak finds.
 fn weak(kind: &str, chance: &mut Chance) -> Fault {
     let bytes = (MEMORY_KIB - RESERVE_KIB) << 10;
@@ -163,7 +169,7 @@ fn weak(kind: &str, chance: &mut Chance) -> Fault {
     Fault::Disturbed { address, bit, one, row, times: chance.within(40, 200) }
 }
 
-/// What is no fault, and must not be taken for one.
+/// Conditions that must not be reported as faults.
 #[must_use]
 pub fn harmless(chance: &mut Chance) -> Vec<Fault> {
     match chance.draw() % 4 {
@@ -173,12 +179,12 @@ pub fn harmless(chance: &mut Chance) -> Vec<Fault> {
     }
 }
 
-/// What a report says of a planted fault.
+/// How well a report identifies a planted fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Judged {
     /// The GPU did not pass, and a fault is named.
     pub is_found: bool,
-    /// What is named is what was planted, and nothing else is.
+    /// The report names the planted fault, and no other.
     pub is_located: bool,
 }
 
@@ -194,7 +200,7 @@ pub fn judge(report: &Value, fault: &Fault) -> Judged {
     Judged { is_found, is_located: is_found && is_right && is_clear }
 }
 
-/// Says what a finding names no place of, and what a fault also does.
+/// True for a finding that names no location, or that is a side effect of the fault.
 fn is_neutral(blame: &Value, fault: &Fault) -> bool {
     let is_unit = matches!(fault, Fault::FlakySm { .. } | Fault::FlakyUnder { .. });
     blame["kind"] == "test" || (is_unit && blame["kind"] == "device")
@@ -202,51 +208,48 @@ fn is_neutral(blame: &Value, fault: &Fault) -> bool {
 
 fn is_exact(blame: &Value, fault: &Fault) -> bool {
     let kind = blame["kind"].as_str().unwrap_or_default();
-    let number = |name: &str| blame[name].as_u64();
-    let at = |address: u64| Some(BASE + address);
-    let is_sm = |sm: u32, units: &[&str]| {
-        let unit = blame["unit"].as_str().unwrap_or_default();
-        let is_named = units.iter().any(|it| unit.starts_with(it));
-        kind == "sm" && number("sm") == Some(u64::from(sm)) && is_named
-    };
+    let location = blame["address"].as_u64().and_then(|address| address.checked_sub(BASE));
     match fault {
         Fault::StuckBit { address, bit, one } => {
-            let is_place =
-                number("address") == at(*address) && number("bit") == Some((*bit).into());
-            kind == "bit" && is_place && blame["one"] == *one
+            kind == "bit"
+                && location == Some(*address)
+                && blame["bit"] == *bit
+                && blame["one"] == *one
         }
         Fault::Leak { address, bit, .. } | Fault::Disturbed { address, bit, .. } => {
             let word = usize::try_from(address % 16 / 4).unwrap_or(0);
             let is_bit = blame["bits"][word] == 1_u64 << bit;
-            kind == "cell" && number("address") == at(address / 16 * 16) && is_bit
+            kind == "cell" && location == Some(address / 16 * 16) && is_bit
         }
         Fault::StuckRow { address, bytes, bit, .. } => {
             let bits: Vec<u64> = (0..4).filter_map(|nth| blame["bits"][nth].as_u64()).collect();
             let wanted: Vec<u64> =
                 (0..4).map(|nth| if bit / 32 == nth { 1 << (bit % 32) } else { 0 }).collect();
-            let is_place = number("address") == at(*address) && number("bytes") == Some(*bytes);
-            kind == "row" && is_place && bits == wanted
+            kind == "row"
+                && location == Some(*address)
+                && blame["bytes"] == *bytes
+                && bits == wanted
         }
         Fault::Alias { address, to, bytes } => (0..*bytes).step_by(16).any(|offset| {
-            let ends = (number("address"), number("other"));
-            let a = at(address + offset);
-            let b = at(to + offset);
+            let ends = (blame["address"].as_u64(), blame["other"].as_u64());
+            let a = Some(BASE + address + offset);
+            let b = Some(BASE + to + offset);
             kind == "alias" && (ends == (a, b) || ends == (b, a))
         }),
-        Fault::TransientRead { sm, .. } => is_sm(*sm, &["reads", "unit_l"]),
-        Fault::WriteDrop { sm, .. } => is_sm(*sm, &["writes"]),
+        Fault::TransientRead { sm, .. } => is_sm(blame, *sm, &["reads", "unit_l"]),
+        Fault::WriteDrop { sm, .. } => is_sm(blame, *sm, &["writes"]),
         Fault::FlakySm { sm, .. } => {
-            is_sm(*sm, &["unit_", "tensor_", "golden_", "reads", "writes"])
+            is_sm(blame, *sm, &["unit_", "tensor_", "golden_", "reads", "writes"])
         }
-        Fault::FlakyUnder { sm, kernel, .. } => is_sm(*sm, &[kernel.as_str()]),
+        Fault::FlakyUnder { sm, kernel, .. } => is_sm(blame, *sm, &[kernel.as_str()]),
         Fault::FlakySet { .. } => kind == "device" && blame["what"] == "second-level cache",
-        Fault::SlowSm { sm, .. } => is_sm(*sm, &["pace"]),
+        Fault::SlowSm { sm, .. } => is_sm(blame, *sm, &["pace"]),
         Fault::LinkFlip { way, .. } => {
             let way = serde_json::to_value(way).unwrap_or_default();
             kind == "transfer" && blame["way"] == way
         }
         Fault::PcieGeneration { .. } => kind == "device",
-        Fault::PcieWidth { lanes } => kind == "link" && number("lanes") == Some(u64::from(*lanes)),
+        Fault::PcieWidth { lanes } => kind == "link" && blame["lanes"] == *lanes,
         Fault::Counter { .. } => kind == "counter",
         Fault::Throttle { .. } | Fault::Sticky { .. } => kind == "device",
         Fault::Hang { .. } => kind == "device" && blame["what"] == "hung",
@@ -259,6 +262,12 @@ fn is_exact(blame: &Value, fault: &Fault) -> bool {
         | Fault::Recovery { .. }
         | Fault::Event { .. } => false,
     }
+}
+
+/// True if the finding blames that SM, in a unit with one of these name prefixes.
+fn is_sm(blame: &Value, sm: u32, units: &[&str]) -> bool {
+    let unit = blame["unit"].as_str().unwrap_or_default();
+    blame["kind"] == "sm" && blame["sm"] == sm && units.iter().any(|it| unit.starts_with(it))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What becomes of the PTX on a real architecture: the driver's assembler, run ahead of time.
+//! Checks the machine code for a real architecture, by running the driver's assembler ahead of time.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,22 +7,22 @@ use anyhow::{Context, Result, bail};
 
 use crate::wheels::Tools;
 
-/// What must not stand in the assembler's words: registers that went to memory, and tensor
-/// instructions that it serialised (C7510 and its neighbours).
+/// Words that must not be in the assembler's output. `C75` marks serialised tensor instructions
+/// (C7510 and similar). Register spills are checked separately.
 const BAD_WORDS: &[&str] = &["warning", "C75", "error"];
 
 /// A warning about a hint: SMs of compute capability 12 hold 1,536 threads, fewer than the memory
-/// checks ask for, and are filled without it.
+/// checks request, and are fully occupied without it.
 const NO_COMPLAINT: &str = ".minnctapersm will be ignored";
 
-/// What must be in the machine code.
+/// The instructions that the machine code must contain.
 pub(crate) struct Wanted<'a> {
     pub anywhere: &'a [&'a str],
-    /// A function and what must be in it.
+    /// A function, and an instruction that it must contain.
     pub each: &'a [(&'a str, &'a str)],
 }
 
-/// Assembles a file for one architecture and looks for what must be in it.
+/// Assembles a file for one architecture and checks its instructions.
 ///
 /// # Errors
 /// It does not assemble, spills, is serialised, or lacks an instruction.
@@ -33,48 +33,47 @@ pub(crate) fn check(
     wanted: &Wanted,
     work: &Path,
 ) -> Result<()> {
-    let named = || format!("{} for {architecture}", ptx.display());
+    let label = format!("{} for {architecture}", ptx.display());
     let cubin = work.join("out.cubin");
     let mut assemble = Command::new(&tools.assembler);
     assemble.args(["-v", "-arch", architecture]).arg(ptx).arg("-o").arg(&cubin);
     let done = assemble.output().with_context(|| format!("cannot start {assemble:?}"))?;
-    let words = format!(
+    let output = format!(
         "{}{}",
         String::from_utf8_lossy(&done.stdout),
         String::from_utf8_lossy(&done.stderr)
     );
     if !done.status.success() {
-        bail!("{}: {}", named(), words.trim());
+        bail!("{label}: {}", output.trim());
     }
-    if let Some(line) = complaint(&words) {
-        bail!("{}: {line}", named());
+    if let Some(line) = complaint(&output) {
+        bail!("{label}: {line}");
     }
     let mut disassemble = Command::new(&tools.disassembler);
     let done = disassemble.arg("-c").arg(&cubin).output();
     let done = done.with_context(|| format!("cannot start {disassemble:?}"))?;
     if !done.status.success() {
-        bail!("{}: {}", named(), String::from_utf8_lossy(&done.stderr).trim());
+        bail!("{label}: {}", String::from_utf8_lossy(&done.stderr).trim());
     }
     let code = String::from_utf8_lossy(&done.stdout);
     if let Some(instruction) = missing(&code, wanted.anywhere) {
-        bail!("{}: no {instruction} in the machine code", named());
+        bail!("{label}: no {instruction} in the machine code");
     }
     for (name, instruction) in wanted.each {
         if missing(body(&code, name), &[instruction]).is_some() {
-            bail!("{}: no {instruction} in the machine code of {name}", named());
+            bail!("{label}: no {instruction} in the machine code of {name}");
         }
     }
     Ok(())
 }
 
-/// The first line of the assembler's words that must not be there.
-fn complaint(words: &str) -> Option<&str> {
-    let is_bad = |line: &&str| {
+/// The first line of the assembler's output that reports a problem.
+fn complaint(output: &str) -> Option<&str> {
+    output.lines().map(str::trim).find(|line| {
         let spills = line.contains("spill") && !line.contains(" 0 bytes spill stores, 0 bytes");
         let is_bad = BAD_WORDS.iter().any(|word| line.contains(word));
         spills || (is_bad && !line.contains(NO_COMPLAINT))
-    };
-    words.lines().map(str::trim).find(is_bad)
+    })
 }
 
 /// The machine code of one function; nothing if there is no such function.
@@ -94,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registers_that_went_to_memory_are_a_complaint() {
+    fn register_spills_are_a_complaint() {
         let sound = "ptxas info    : Used 90 registers, used 1 barriers\n\
                      0 bytes stack frame, 0 bytes spill stores, 0 bytes spill loads";
         assert_eq!(complaint(sound), None);
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_serialised_or_warned_of_is_a_complaint() {
+    fn serialisation_and_warnings_are_complaints() {
         let serialised = "ptxas info    : (C7515) Potential Performance Loss: wgmma.mma_async \
                           instructions are serialized";
         assert_eq!(complaint(serialised), Some(serialised));

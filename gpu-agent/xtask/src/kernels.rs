@@ -1,4 +1,4 @@
-//! Which kernels there are, how they are compiled, and what must be in them.
+//! The list of kernels, their compiler options, and the instructions that they must contain.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,7 @@ use crate::{NoTools, assembler, say};
 /// Floating point is rounded after each operation, as written: digests are compared bit by bit.
 const OPTIONS: &[&str] = &["--std=c++17", "--fmad=false"];
 const HEADERS: &[&str] = &["common.cuh", "operands.cuh", "tensor.cuh", "narrow.cuh"];
-/// What the node's GPUs are, and the oldest that the PTX is for.
+/// The architectures of supported GPUs, and the oldest that the PTX targets.
 const ARCHITECTURES: &[&str] = &["sm_80", "sm_90a", "sm_100a", "sm_120a"];
 
 struct Kernel {
@@ -23,9 +23,9 @@ struct Kernel {
     target: &'static str,
     /// Real architectures that run it.
     on: &'static [&'static str],
-    /// What must be in its machine code on all of them, so that it tests what it says.
+    /// The instructions that its machine code must contain, so that it tests the intended units.
     instructions: &'static [&'static str],
-    /// What must be in one of its functions, where it is in others too.
+    /// Instructions that a specific function must contain, if other functions have them too.
     each: &'static [(&'static str, &'static str)],
 }
 
@@ -35,7 +35,7 @@ const KERNELS: &[Kernel] = &[
         target: "compute_80",
         on: ARCHITECTURES,
         instructions: &["LDG.E.EF.128", "STG.E.EF.128", "E.OR.STRONG", "ATOMG.E.ADD"],
-        // What it reads is of no use to it, so that an assembler may take it for nothing.
+        // It discards the values that it reads, so an assembler might remove the loads.
         each: &[("memory_read_rows", "LDG.E.128.STRONG.SYS")],
     },
     Kernel {
@@ -76,8 +76,8 @@ const KERNELS: &[Kernel] = &[
     Kernel {
         name: "tensor_fp8",
         target: "compute_89",
-        // For 9.0 and 10.0 the assembler makes two operations in fp16 of each: there it would test
-        // other units than it says, and the agent does not run it.
+        // For 9.0 and 10.0 the assembler turns each operation into two in fp16. That would test other
+        // units than intended, so the agent does not run it there.
         on: &["sm_89", "sm_120a"],
         instructions: &["QMMA.16832.F32.E4M3.E4M3"],
         each: &[],
@@ -105,11 +105,10 @@ const KERNELS: &[Kernel] = &[
     },
 ];
 
-/// Compiles all, looks at what the assembler makes of it, and writes or compares.
+/// Compiles and checks all kernels, then writes the PTX or compares it with the checked-in files.
 ///
 /// # Errors
-/// A tool cannot be had, a kernel is not as it must be, or (when checking) a file is not what its
-/// source gives.
+/// A tool is unavailable, a kernel fails a check, or (with `check`) a file is out of date.
 pub(crate) fn run(root: &Path, check: bool) -> Result<()> {
     let folder = root.join("gpu-agent/daemon/kernels");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
@@ -141,23 +140,19 @@ fn is_same(path: &Path, text: &str) -> bool {
     fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes())
 }
 
-/// All files that belong below the folder, by their path there.
+/// The contents of all generated files, by their path within the folder.
 fn compile(tools: &Tools, folder: &Path, work: &Path) -> Result<BTreeMap<String, String>> {
     let compiler = Compiler::load(tools)?;
-    let read = |name: &str| {
-        let path = folder.join(name);
-        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
-    };
     let mut sources = BTreeMap::new();
     for name in HEADERS {
-        sources.insert((*name).to_owned(), read(name)?);
+        sources.insert((*name).to_owned(), read(&folder.join(name))?);
     }
     let headers: Vec<(String, String)> = sources.clone().into_iter().collect();
     let headers: Vec<Source> = headers.iter().map(|(name, text)| Source { name, text }).collect();
     let mut made = BTreeMap::new();
     for kernel in KERNELS {
         let name = format!("{}.cu", kernel.name);
-        let text = read(&name)?;
+        let text = read(&folder.join(&name))?;
         let target = format!("--gpu-architecture={}", kernel.target);
         let options: Vec<&str> = OPTIONS.iter().copied().chain([target.as_str()]).collect();
         let ptx = compiler.compile(&Source { name: &name, text: &text }, &headers, &options)?;
@@ -174,6 +169,10 @@ fn compile(tools: &Tools, folder: &Path, work: &Path) -> Result<BTreeMap<String,
     let manifest = manifest(sources.iter().chain(&made));
     made.insert("ptx/manifest.txt".to_owned(), manifest);
     Ok(made)
+}
+
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// One line for each file: its BLAKE3 and its path.

@@ -1,5 +1,5 @@
 //! `cargo xtask kernels`: compiles `gpu-agent/daemon/kernels` to the PTX that is checked in, or
-//! checks that it is what its sources give.
+//! checks that this PTX is up to date.
 //!
 //! ```text
 //!   *.cu, *.cuh ─▶ NVRTC ─▶ ptx/*.ptx ─▶ ptxas, for each architecture ─▶ nvdisasm
@@ -10,7 +10,7 @@
 //! in a virtual environment below the target directory. Nothing that is shipped needs any of them.
 //!
 //! # Invariants
-//! * The same sources give the same bytes: the compiler's version and its options are here.
+//! * The same sources yield the same bytes: the compiler's version and options are pinned here.
 //! * A file is only written when all have passed.
 
 mod assembler;
@@ -54,10 +54,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// The exit code where the compiler cannot be had, so that nothing was checked.
+/// The exit code if the compiler is unavailable, so that nothing was checked.
 const NO_TOOLS: u8 = 3;
 
-/// The compiler cannot be had here.
+/// The compiler is unavailable.
 #[derive(Debug)]
 struct NoTools;
 

@@ -40,17 +40,18 @@ impl Compiler {
     /// # Errors
     /// A library cannot be loaded.
     pub(crate) fn load(tools: &Tools) -> Result<Self> {
-        // SAFETY: the maker's libraries run no code of consequence when they are loaded.
-        let open = |path| unsafe { Library::new(path) };
-        let builtins = open(&tools.builtins).context("cannot load the compiler's builtins")?;
-        let nvrtc = open(&tools.compiler).context("cannot load the compiler")?;
+        // SAFETY: NVIDIA's libraries run no code of consequence when they are loaded.
+        let builtins = unsafe { Library::new(&tools.builtins) };
+        let builtins = builtins.context("cannot load the compiler's builtins")?;
+        // SAFETY: as above.
+        let nvrtc = unsafe { Library::new(&tools.compiler) }.context("cannot load the compiler")?;
         Ok(Self { nvrtc, _builtins: builtins })
     }
 
     /// Compiles one source to PTX.
     ///
     /// # Errors
-    /// It does not compile, or gives a warning: both with the compiler's words.
+    /// It does not compile, or causes a warning. The error contains the compiler's log.
     pub(crate) fn compile(
         &self,
         source: &Source,

@@ -1,4 +1,4 @@
-//! The maker's tools, from Python wheels in a virtual environment of our own.
+//! Installs NVIDIA's tools from Python wheels into a dedicated virtual environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,22 +13,22 @@ const WHEELS: &[&str] = &[
     "nvidia-cuda-nvcc==13.0.88",
     "nvidia-cuda-nvdisasm==13.5.37",
 ];
-/// Says, inside the environment, which wheels it was made with.
+/// A file in the environment that lists the wheels it was created with.
 const STAMP: &str = "spillway-wheels.txt";
 
-/// Where the tools lie.
+/// The paths of the tools.
 pub(crate) struct Tools {
     pub compiler: PathBuf,
-    /// The compiler asks for it by its name alone, so it is loaded first.
+    /// The compiler loads it by name, without a path, so it must be loaded first.
     pub builtins: PathBuf,
     pub assembler: PathBuf,
     pub disassembler: PathBuf,
 }
 
-/// Makes the environment if it is not there.
+/// Creates the environment if it is missing or outdated.
 ///
 /// # Errors
-/// There is no Python, or the wheels cannot be had.
+/// Python is missing, or the wheels cannot be installed.
 pub(crate) fn provide(directory: &Path) -> Result<Tools> {
     let wanted = WHEELS.join("\n");
     if fs::read_to_string(directory.join(STAMP)).ok().as_deref() != Some(wanted.as_str()) {

@@ -7,7 +7,7 @@ use crate::device::code;
 use crate::machine::Launch;
 use crate::ptx::Module;
 
-/// Bytes of shared memory that a block has without asking, and at most.
+/// The default and the largest shared memory of a block, in bytes.
 const SHARED_USUAL: usize = 48 << 10;
 pub(super) const SHARED_MOST: usize = 99 << 10;
 
@@ -15,12 +15,12 @@ pub(super) const SHARED_MOST: usize = 99 << 10;
 pub(super) struct Function {
     module: usize,
     kernel: usize,
-    /// Bytes of shared memory that a launch may give it.
+    /// The limit of its dynamic shared memory, in bytes.
     most: usize,
 }
 
 impl Function {
-    /// Lets a launch give it so many bytes.
+    /// Sets the limit of its dynamic shared memory.
     pub(super) fn allow(&mut self, bytes: usize, modules: &[Option<Module>]) -> Result<(), u32> {
         let module = modules.get(self.module).and_then(Option::as_ref);
         let kernel = module.and_then(|it| it.kernels.get(self.kernel));
@@ -33,7 +33,7 @@ impl Function {
     }
 }
 
-/// Where programs that are no text begin: machine code, and bundles of several.
+/// The magic numbers of binary images: machine code, and fat binaries.
 const MACHINE_CODE: [[u8; 4]; 2] = [*b"\x7fELF", [0x50, 0xed, 0x55, 0xba]];
 
 #[unsafe(no_mangle)]
@@ -56,7 +56,7 @@ pub unsafe extern "C" fn cuModuleLoadData(out: *mut *mut c_void, image: *const c
             code::INVALID_PTX
         })?;
         let compute = driver.devices[index].gpu.compute;
-        if !module.runs_on(compute) {
+        if !module.runs_on(compute.0, compute.1) {
             crate::say(&format!("emulated driver: PTX, not for a GPU of {compute:?}"));
             return Err(code::INVALID_PTX);
         }
@@ -92,7 +92,7 @@ pub unsafe extern "C" fn cuModuleGetFunction(
         let module = driver.modules.get(at).and_then(Option::as_ref);
         let kernels = &module.ok_or(code::INVALID_HANDLE)?.kernels;
         let nth = kernels.iter().position(|it| it.name == name).ok_or(code::NOT_FOUND)?;
-        // Without asking, all that a block has is 48 KiB.
+        // By default, static and dynamic shared memory together are limited to 48 KiB.
         let most = SHARED_USUAL.saturating_sub(kernels[nth].shared);
         driver.functions.push(Function { module: at, kernel: nth, most });
         // SAFETY: the driver's contract.
@@ -155,7 +155,7 @@ pub unsafe extern "C" fn cuLaunchKernel(
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cuStreamCreate(out: *mut *mut c_void, _flags: u32) -> u32 {
-    // Everything is done at once, whatever the stream.
+    // All calls are synchronous, whatever the stream.
     // SAFETY: the driver's contract.
     with_device(|_, _| unsafe { put(out, handle(1)) })
 }
@@ -212,8 +212,9 @@ pub unsafe extern "C" fn cuEventElapsedTime(
     to: *mut c_void,
 ) -> u32 {
     with_device(|driver, _| {
-        let at = |event: *mut c_void| driver.events.get(&event.addr()).ok_or(code::INVALID_HANDLE);
-        let nanos = at(to)?.saturating_sub(*at(from)?);
+        let from = driver.events.get(&from.addr()).ok_or(code::INVALID_HANDLE)?;
+        let to = driver.events.get(&to.addr()).ok_or(code::INVALID_HANDLE)?;
+        let nanos = to.saturating_sub(*from);
         // SAFETY: the driver's contract.
         unsafe { put(out, (nanos as f64 / 1e6) as f32) }
     })
@@ -229,7 +230,7 @@ pub unsafe extern "C" fn cuEventElapsedTime_v2(
     unsafe { cuEventElapsedTime(out, from, to) }
 }
 
-/// Nanoseconds since some moment of this process's life.
+/// Nanoseconds since the first call in this process.
 #[expect(clippy::disallowed_methods, reason = "a device's events have a clock of their own")]
 fn now() -> u64 {
     use std::sync::OnceLock;

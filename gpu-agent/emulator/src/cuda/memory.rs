@@ -1,8 +1,8 @@
-//! Memory: taken, given back, filled and copied.
+//! Allocates, frees, fills and copies memory.
 
 use std::ffi::{c_int, c_void};
 
-use super::{Driver, put, with, with_device};
+use super::{Driver, put, query, with, with_device};
 use crate::device::code;
 use crate::fault::CopyDirection;
 use crate::machine::Pinned;
@@ -143,7 +143,7 @@ pub extern "C" fn cuMemsetD8Async(to: u64, value: u8, bytes: usize, _stream: *mu
     cuMemsetD8_v2(to, value, bytes)
 }
 
-/// Between two places of one device, or of two.
+/// Copies within one device, or between two.
 fn copy_over(to: u64, from: u64, bytes: usize) -> u32 {
     let state = super::wait();
     if state != code::SUCCESS || bytes == 0 {
@@ -191,12 +191,9 @@ pub extern "C" fn cuMemcpyPeerAsync(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cuDeviceCanAccessPeer(out: *mut c_int, from: c_int, to: c_int) -> u32 {
     with(|driver| {
-        let has_links = |number: c_int| {
-            let index = usize::try_from(number).map_err(|_| code::INVALID_DEVICE)?;
-            let device = driver.devices.get(index).ok_or(code::INVALID_DEVICE)?;
-            Ok::<_, u32>(device.gpu.nvlinks > 0)
-        };
-        let can = from != to && has_links(from)? && has_links(to)?;
+        let can = from != to
+            && query::device(driver, from)?.gpu.nvlinks > 0
+            && query::device(driver, to)?.gpu.nvlinks > 0;
         // SAFETY: the driver's contract.
         unsafe { put(out, c_int::from(can)) }
     })

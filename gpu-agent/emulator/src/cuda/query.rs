@@ -1,4 +1,4 @@
-//! What a program asks of devices.
+//! Queries for the properties of devices.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
@@ -6,7 +6,7 @@ use super::{Driver, put, with};
 use crate::device::{Device, code};
 use crate::fault::Fault;
 
-/// The newest release of CUDA that the driver says it knows.
+/// The CUDA version that the driver reports.
 const VERSION: c_int = 12_080;
 
 pub(super) fn name_of(error: u32) -> &'static CStr {
@@ -31,9 +31,13 @@ pub(super) fn name_of(error: u32) -> &'static CStr {
     }
 }
 
-fn device(driver: &Driver, number: c_int) -> Result<&Device, u32> {
+pub(super) fn device(driver: &Driver, number: c_int) -> Result<&Device, u32> {
     let index = usize::try_from(number).map_err(|_| code::INVALID_DEVICE)?;
     driver.devices.get(index).ok_or(code::INVALID_DEVICE)
+}
+
+fn convert<T, U: TryFrom<T>>(number: T) -> Result<U, u32> {
+    U::try_from(number).map_err(|_| code::UNKNOWN)
 }
 
 #[unsafe(no_mangle)]
@@ -51,7 +55,7 @@ pub unsafe extern "C" fn cuDriverGetVersion(out: *mut c_int) -> u32 {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cuDeviceGetCount(out: *mut c_int) -> u32 {
     with(|driver| {
-        let count = c_int::try_from(driver.devices.len()).map_err(|_| code::UNKNOWN)?;
+        let count = convert(driver.devices.len())?;
         // SAFETY: the driver's contract.
         unsafe { put(out, count) }
     })
@@ -96,29 +100,28 @@ pub unsafe extern "C" fn cuDeviceTotalMem_v2(out: *mut usize, number: c_int) -> 
     with(|driver| {
         let bytes = device(driver, number)?.gpu.bytes();
         // SAFETY: the driver's contract.
-        unsafe { put(out, usize::try_from(bytes).map_err(|_| code::UNKNOWN)?) }
+        unsafe { put(out, convert(bytes)?) }
     })
 }
 
-/// The numbers are the driver's own.
+/// `which` is the driver's attribute number.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cuDeviceGetAttribute(out: *mut c_int, which: u32, number: c_int) -> u32 {
     with(|driver| {
         let device = device(driver, number)?;
-        let small = |it: u32| c_int::try_from(it).map_err(|_| code::UNKNOWN);
-        let value = match which {
-            16 => small(device.gpu.sms)?,
-            75 => small(device.gpu.compute.0)?,
-            76 => small(device.gpu.compute.1)?,
-            // Shared memory: of a block, of a block that asks, of an SM.
+        let value: u32 = match which {
+            16 => device.gpu.sms,
+            75 => device.gpu.compute.0,
+            76 => device.gpu.compute.1,
+            // Shared memory: of a block, of a block with opt-in, of an SM.
             8 => 48 << 10,
-            97 => c_int::try_from(super::launch::SHARED_MOST).map_err(|_| code::UNKNOWN)?,
+            97 => convert(super::launch::SHARED_MOST)?,
             81 => 100 << 10,
             // The second-level cache.
             38 => 64 << 10,
             // A clock in kHz, the PCI bus, the width of a warp, threads of a block.
             13 => 1_000_000,
-            33 => small(u32::try_from(device.index).unwrap_or(0))? + 1,
+            33 => u32::try_from(device.index).unwrap_or(0) + 1,
             10 => 32,
             1 => 1_024,
             // The PCI device and domain; and no pools of memory.
@@ -126,7 +129,7 @@ pub unsafe extern "C" fn cuDeviceGetAttribute(out: *mut c_int, which: u32, numbe
             _ => 1,
         };
         // SAFETY: the driver's contract.
-        unsafe { put(out, value) }
+        unsafe { put(out, convert(value)?) }
     })
 }
 
@@ -134,18 +137,17 @@ pub unsafe extern "C" fn cuDeviceGetAttribute(out: *mut c_int, which: u32, numbe
 pub unsafe extern "C" fn cuMemGetInfo_v2(free: *mut usize, total: *mut usize) -> u32 {
     super::with_device(|driver, index| {
         let device = &driver.devices[index];
-        let narrow = |bytes: u64| usize::try_from(bytes).map_err(|_| code::UNKNOWN);
         // SAFETY: the driver's contract.
         unsafe {
-            put(free, narrow(device.free_bytes())?)?;
-            put(total, narrow(device.gpu.bytes())?)
+            put(free, convert(device.free_bytes())?)?;
+            put(total, convert(device.gpu.bytes())?)
         }
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn cuFuncSetAttribute(function: *mut c_void, which: u32, value: c_int) -> u32 {
-    /// The most shared memory that a launch may give.
+    /// The attribute for the limit of dynamic shared memory.
     const MOST: u32 = 8;
     with(|driver| {
         let Driver { functions, modules, .. } = driver;

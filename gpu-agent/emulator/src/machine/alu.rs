@@ -1,5 +1,5 @@
-//! Arithmetic, 32 lanes at a time: each function computes all lanes, and those that are masked keep
-//! what they had.
+//! Arithmetic on 32 lanes at a time. Each function computes all lanes; lanes outside the mask keep
+//! their values.
 #![expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -62,6 +62,18 @@ fn single(bits: u32) -> f32 {
 
 fn double(bits: u64) -> f64 {
     f64::from_bits(bits)
+}
+
+fn approximate(a: &Words, f: impl Fn(f64) -> f64) -> Words {
+    each(a, |a| (f(f64::from(single(a))) as f32).to_bits())
+}
+
+fn singles(a: &Words, b: &Words, f: impl Fn(f32, f32) -> f32) -> Words {
+    both(a, b, |a, b| f(single(a), single(b)).to_bits())
+}
+
+fn doubles(a: &Longs, b: &Longs, f: impl Fn(f64, f64) -> f64) -> Longs {
+    both(a, b, |a, b| f(double(a), double(b)).to_bits())
 }
 
 impl Registers {
@@ -132,8 +144,6 @@ impl Registers {
     #[expect(clippy::cast_precision_loss, reason = "the conversion rounds to nearest, as PTX's")]
     pub(crate) fn un_32(&mut self, op: Un32, d: u16, a: u16, mask: u32) {
         let a = self.word(a);
-        let approximate =
-            |f: fn(f64) -> f64| each(a, |a| (f(f64::from(single(a))) as f32).to_bits());
         let out: Words = match op {
             Un32::Mov => *a,
             Un32::Not => each(a, |a| !a),
@@ -147,12 +157,12 @@ impl Registers {
             Un32::FromSigned => each(a, |a| (a as i32 as f32).to_bits()),
             Un32::ToSigned => each(a, |a| single(a) as i32 as u32),
             Un32::Sqrt => each(a, |a| single(a).sqrt().to_bits()),
-            Un32::Ex2 => approximate(f64::exp2),
-            Un32::Lg2 => approximate(f64::log2),
-            Un32::Sin => approximate(f64::sin),
-            Un32::Cos => approximate(f64::cos),
-            Un32::Rsqrt => approximate(|a| 1.0 / a.sqrt()),
-            Un32::Rcp => approximate(|a| 1.0 / a),
+            Un32::Ex2 => approximate(a, f64::exp2),
+            Un32::Lg2 => approximate(a, f64::log2),
+            Un32::Sin => approximate(a, f64::sin),
+            Un32::Cos => approximate(a, f64::cos),
+            Un32::Rsqrt => approximate(a, |a| 1.0 / a.sqrt()),
+            Un32::Rcp => approximate(a, |a| 1.0 / a),
         };
         self.set_words(d, mask, &out);
     }
@@ -213,14 +223,13 @@ impl Registers {
     pub(crate) fn float_32(&mut self, op: Float, [d, a, b]: [u16; 3], mask: u32) {
         let a = self.word(a);
         let b = self.word(b);
-        let with = |f: fn(f32, f32) -> f32| both(a, b, |a, b| f(single(a), single(b)).to_bits());
         let out = match op {
-            Float::Add => with(|a, b| a + b),
-            Float::Sub => with(|a, b| a - b),
-            Float::Mul => with(|a, b| a * b),
-            Float::Div => with(|a, b| a / b),
-            Float::Min => with(f32::min),
-            Float::Max => with(f32::max),
+            Float::Add => singles(a, b, |a, b| a + b),
+            Float::Sub => singles(a, b, |a, b| a - b),
+            Float::Mul => singles(a, b, |a, b| a * b),
+            Float::Div => singles(a, b, |a, b| a / b),
+            Float::Min => singles(a, b, f32::min),
+            Float::Max => singles(a, b, f32::max),
         };
         self.set_words(d, mask, &out);
     }
@@ -228,14 +237,13 @@ impl Registers {
     pub(crate) fn float_64(&mut self, op: Float, [d, a, b]: [u16; 3], mask: u32) {
         let a = self.long(a);
         let b = self.long(b);
-        let with = |f: fn(f64, f64) -> f64| both(a, b, |a, b| f(double(a), double(b)).to_bits());
         let out = match op {
-            Float::Add => with(|a, b| a + b),
-            Float::Sub => with(|a, b| a - b),
-            Float::Mul => with(|a, b| a * b),
-            Float::Div => with(|a, b| a / b),
-            Float::Min => with(f64::min),
-            Float::Max => with(f64::max),
+            Float::Add => doubles(a, b, |a, b| a + b),
+            Float::Sub => doubles(a, b, |a, b| a - b),
+            Float::Mul => doubles(a, b, |a, b| a * b),
+            Float::Div => doubles(a, b, |a, b| a / b),
+            Float::Min => doubles(a, b, f64::min),
+            Float::Max => doubles(a, b, f64::max),
         };
         self.set_longs(d, mask, &out);
     }
@@ -267,7 +275,7 @@ impl Registers {
         self.set_words(d, mask, &out);
     }
 
-    /// Four bytes, each chosen out of eight, or that one's sign eight times.
+    /// Selects each of four bytes from eight, or replicates the sign of the selected byte.
     pub(crate) fn permute(&mut self, [d, a, b, by]: [u16; 4], mask: u32) {
         let out = three(self.word(a), self.word(b), self.word(by), |a, b, by: u32| {
             let bytes = (u64::from(b) << 32 | u64::from(a)).to_le_bytes();
@@ -423,11 +431,11 @@ impl Registers {
     }
 }
 
-/// What no number is in a format of 16 bits.
+/// NaN in both 16-bit formats.
 const NO_NUMBER: u32 = 0x7fff;
 const INFINITE: u32 = 0x7f80_0000;
 
-/// The nearest, and of two as near the even one.
+/// Rounds to nearest, ties to even.
 fn to_bf16(bits: u32) -> u32 {
     if bits & !(1 << 31) > INFINITE {
         return NO_NUMBER;

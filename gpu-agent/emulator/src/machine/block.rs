@@ -9,7 +9,7 @@ use crate::ptx::{Kernel, Special};
 /// Lanes of a warp.
 const WIDTH: u32 = 32;
 
-/// What is launched.
+/// The parameters of one kernel launch.
 pub(crate) struct Launch<'a> {
     pub kernel: &'a Kernel,
     pub arguments: &'a [u8],
@@ -21,23 +21,23 @@ pub(crate) struct Launch<'a> {
     pub is_cold: bool,
 }
 
-/// Cycles that the first launch of a kernel waits for its instructions: on one SM of so many, which
-/// fetches them for the others too.
+/// The instruction fetch delay of a kernel's first launch, in cycles. It applies to one SM in each
+/// group of [`TOGETHER`], which fetches for the others too.
 const COLD: u64 = 400_000;
 const TOGETHER: u32 = 4;
 
-/// The SMs and what is wrong with them.
+/// The SMs and their faults.
 pub(crate) struct Sms<'a> {
     pub count: u32,
     pub flaky: &'a mut std::collections::BTreeMap<u32, Unit>,
-    /// In thousandths of what is right, by SM.
+    /// The cycles of each slow SM, in thousandths of the normal number.
     pub pace: &'a std::collections::BTreeMap<u32, u64>,
 }
 
 /// Runs a launch to its end.
 ///
 /// # Errors
-/// The kernel does what it may not.
+/// The kernel performs an illegal operation.
 pub(crate) fn run(
     launch: &Launch,
     memory: &mut Memory,
@@ -67,7 +67,7 @@ pub(crate) fn run(
             pace: sms.pace.get(&sm).copied().unwrap_or(1_000),
             cold: if launch.is_cold && sm % TOGETHER == 1 { COLD } else { 0 },
         };
-        // A barrier lets all go on that have reached it when none can go further.
+        // The warps at a barrier continue once no warp can make further progress.
         let mut waiting = true;
         while waiting {
             waiting = false;
@@ -79,7 +79,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Sets a warp to the beginning of its block.
+/// Initializes a warp for the start of its block.
 fn place(warp: &mut Warp, launch: &Launch, block: u32, nth: u32, sm: u32) {
     let first = nth * WIDTH;
     let alive = (launch.threads - first).min(WIDTH);

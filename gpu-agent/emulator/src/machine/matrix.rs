@@ -1,5 +1,5 @@
-//! The matrix operation of a warp. A model: products are exact, a sum is rounded once. Silicon adds
-//! in an order and with a precision of its own, so digests from here are no digests of a GPU's.
+//! The matrix operation of a warp. In this model products are exact and a sum is rounded once. A real
+//! GPU adds in its own order and precision, so its digests differ.
 #![expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -7,7 +7,6 @@
     reason = "fragments are cut and reread as PTX says"
 )]
 
-use super::LANES;
 use super::registers::Registers;
 use crate::ptx::{Fragments, MmaKind};
 
@@ -26,7 +25,7 @@ struct Tiles<T> {
 const ONES: u32 = 0x3838_3838;
 
 impl Registers {
-    /// True unless scales are something else than one, which is not modelled.
+    /// True if all scales are one. Other scales are not modelled.
     pub(crate) fn has_scales_of_one(&self, with: &Fragments) -> bool {
         with.scales.iter().all(|reg| self.word(*reg).iter().all(|word| *word == ONES))
     }
@@ -41,7 +40,7 @@ impl Registers {
         }
     }
 
-    /// Takes the fragments apart: `each` values in a word, each `value(word, nth)`.
+    /// Unpacks the fragments. A word holds `each` values, which `value(word, nth)` decodes.
     fn tiles<T: Copy + Default>(
         &self,
         with: &Fragments,
@@ -130,16 +129,15 @@ impl Registers {
     }
 
     fn multiply_double(&mut self, with: &Fragments) {
-        let a = *self.long(with.a[0]);
-        let b = *self.long(with.b[0]);
-        let at = |values: &[u64; LANES], lane: usize| f64::from_bits(values[lane]);
+        let a = self.long(with.a[0]).map(f64::from_bits);
+        let b = self.long(with.b[0]).map(f64::from_bits);
         for (nth, (d, c)) in with.d.iter().zip(&with.c).enumerate() {
             let c = *self.long(*c);
             let out = std::array::from_fn(|lane| {
                 let row = lane / 4;
                 let column = lane % 4 * 2 + nth;
                 let sum = (0..4).fold(f64::from_bits(c[lane]), |sum, depth| {
-                    at(&a, row * 4 + depth).mul_add(at(&b, column * 4 + depth), sum)
+                    a[row * 4 + depth].mul_add(b[column * 4 + depth], sum)
                 });
                 sum.to_bits()
             });
@@ -155,12 +153,10 @@ fn small(bits: u32, exponent_bits: u32, mantissa_bits: u32) -> f64 {
     let bias = (1 << (exponent_bits - 1)) - 1;
     let sign = if bits >> (exponent_bits + mantissa_bits) & 1 == 1 { -1.0 } else { 1.0 };
     let one = f64::from(1_u32 << mantissa_bits);
-    let scale = |power: i32| f64::from_bits(((1023 + power) as u64) << 52);
-    if exponent == 0 {
-        sign * f64::from(mantissa) / one * scale(1 - bias)
-    } else {
-        sign * (1.0 + f64::from(mantissa) / one) * scale(exponent as i32 - bias)
-    }
+    let fraction = f64::from(mantissa) / one;
+    let (significand, power) =
+        if exponent == 0 { (fraction, 1 - bias) } else { (1.0 + fraction, exponent as i32 - bias) };
+    sign * significand * f64::from_bits(((1023 + power) as u64) << 52)
 }
 
 #[cfg(test)]
@@ -168,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_numbers_are_read_as_their_formats_say() {
+    fn narrow_floating_point_formats_are_decoded() {
         assert_eq!(small(0x3c00, 5, 10), 1.0);
         assert_eq!(small(0xc000, 5, 10), -2.0);
         assert_eq!(small(0x0001, 5, 10), 2.0_f64.powi(-24));

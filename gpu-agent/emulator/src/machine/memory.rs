@@ -1,4 +1,4 @@
-//! A device's memory and what is pinned of the host's, with the faults of the first.
+//! A device's memory with its faults, and pinned host memory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,24 +10,31 @@ mod weak_cells;
 
 use weak_cells::Weak;
 
-/// What a kernel reads and writes.
+/// The global memory of a device.
 pub(crate) struct Memory {
-    /// Where it begins, as kernels see it.
+    /// Its base address, as kernels see it.
     pub base: u64,
     words: Vec<u32>,
     /// Bits that are always one and always zero, by word.
     stuck: BTreeMap<u64, (u32, u32)>,
-    /// From, to, bytes: what is done to the first is done to the second.
+    /// Source, target and size: accesses to the source go to the target.
     aliases: Vec<(u64, u64, u64)>,
-    /// All that is stuck or aliased lies in here, in bytes from the beginning.
+    /// The range of offsets that contains all stuck and aliased bytes.
     odd: (u64, u64),
-    /// By SM: reads that come wrong once, writes that do not come.
+    /// By SM: transient read errors, and lost writes.
     wrong_reads: BTreeMap<u32, Trigger>,
     lost_writes: BTreeMap<u32, Trigger>,
-    /// A set of the second-level cache: which of how many, and the bit of a word that comes wrong.
-    flaky_set: Option<(u64, u64, u32, Trigger)>,
-    /// Cells that do not hold what they are given.
+    flaky_set: Option<FlakyCacheSet>,
+    /// Cells that lose their contents.
     weak: Weak,
+}
+
+/// A set of the second-level cache whose reads sometimes have a wrong bit.
+struct FlakyCacheSet {
+    set: u64,
+    sets: u64,
+    bit: u32,
+    trigger: Trigger,
 }
 
 /// Bytes of a line of a cache.
@@ -95,7 +102,9 @@ impl Memory {
             }
             Fault::FlakySet { set, sets, bit, every, seed } => {
                 let trigger = Trigger::new(*every, *seed);
-                self.flaky_set = Some((u64::from(*set), u64::from(*sets).max(1), *bit, trigger));
+                let sets = u64::from(*sets).max(1);
+                self.flaky_set =
+                    Some(FlakyCacheSet { set: u64::from(*set), sets, bit: *bit, trigger });
             }
             Fault::Leak { .. } | Fault::Disturbed { .. } => self.weak.plant(fault),
             Fault::WriteDrop { sm, every, seed } => {
@@ -120,7 +129,7 @@ impl Memory {
         self.words.len() as u64 * 4
     }
 
-    /// Where an access to the device goes: its first word.
+    /// The index of the first word of an access, after aliasing.
     #[inline]
     fn place(&self, address: u64, count: usize) -> Option<usize> {
         let mut at = address.checked_sub(self.base)?;
@@ -145,7 +154,7 @@ impl Memory {
     /// Reads words for a thread on an SM.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The address is invalid.
     #[inline]
     pub(crate) fn read(
         &mut self,
@@ -173,7 +182,7 @@ impl Memory {
             let word = usize::try_from(chance >> 32).unwrap_or(0) % into.len();
             into[word] ^= 1 << (chance & 31);
         }
-        if let Some((set, sets, bit, trigger)) = &mut self.flaky_set
+        if let Some(FlakyCacheSet { set, sets, bit, trigger }) = &mut self.flaky_set
             && (first * 4 / LINE) as u64 % *sets == *set
             && trigger.fire().is_some()
         {
@@ -185,7 +194,7 @@ impl Memory {
     /// Writes words for a thread on an SM.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The address is invalid.
     #[inline]
     pub(crate) fn write(
         &mut self,
@@ -215,12 +224,12 @@ impl Memory {
         Ok(())
     }
 
-    /// No kernel ran for so long.
+    /// Accounts for time in which no kernel ran.
     pub(crate) fn rest(&mut self, nanos: u64) {
         self.weak.rest(&mut self.words, nanos);
     }
 
-    /// Reads what is held, as the cells give it.
+    /// Reads the stored words, with their stuck bits.
     #[inline]
     fn get(&self, first: usize, into: &mut [u32]) {
         into.copy_from_slice(&self.words[first..first + into.len()]);
@@ -233,10 +242,10 @@ impl Memory {
         }
     }
 
-    /// Changes one word in one go, and says what it was.
+    /// Updates one word atomically, and returns its previous value.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The address is invalid.
     pub(crate) fn change(
         &mut self,
         pinned: &[Pinned],
@@ -262,7 +271,7 @@ impl Memory {
     /// Copies out for the host, through the same cells.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The address is invalid.
     pub(crate) fn copy_out(&self, address: u64, into: &mut [u8]) -> Result<(), Stop> {
         let bad = Stop::BadAddress { address };
         for (nth, byte) in into.iter_mut().enumerate() {
@@ -278,7 +287,7 @@ impl Memory {
     /// Copies in for the host.
     ///
     /// # Errors
-    /// There is no memory.
+    /// The address is invalid.
     pub(crate) fn copy_in(&mut self, address: u64, from: &[u8]) -> Result<(), Stop> {
         let bad = Stop::BadAddress { address };
         for (nth, byte) in from.iter().enumerate() {

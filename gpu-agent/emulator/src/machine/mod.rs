@@ -1,5 +1,5 @@
-//! What runs a program: blocks on SMs, warps in blocks, 32 lanes in a warp, and the memory that
-//! they share, with the faults that were planted in all of them.
+//! The interpreter: blocks on SMs, warps in blocks, 32 lanes in a warp, and their memory, each with
+//! its planted faults.
 
 mod alu;
 mod block;

@@ -1,5 +1,5 @@
-//! One warp: lanes that stand at the same instruction run it together. Of several groups the one
-//! that is furthest behind goes on, so that they meet again where their ways join.
+//! One warp. Lanes at the same instruction execute it together. After divergence, the group with the
+//! lowest position runs first, so that groups reconverge where their paths join.
 
 use super::memory::{Memory, Pinned};
 use super::registers::Registers;
@@ -7,7 +7,7 @@ use super::{LANES, Stop};
 use crate::fault::Unit;
 use crate::ptx::{AtomKind, Class, Instruction, Kernel, Op, ShuffleSource, Space};
 
-/// What a warp sees of its block and its device.
+/// The block and the device in which a warp runs.
 pub(crate) struct Surroundings<'a> {
     pub kernel: &'a Kernel,
     pub arguments: &'a [u8],
@@ -15,7 +15,7 @@ pub(crate) struct Surroundings<'a> {
     pub pinned: &'a [Pinned],
     pub shared: &'a mut [u32],
     pub sm: u32,
-    /// What is wrong with the SM's units.
+    /// The SM's faulty unit.
     pub flaky: Option<&'a mut Unit>,
     /// How much slower its clock makes it seem, in thousandths.
     pub pace: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Surroundings<'a> {
     pub cold: u64,
 }
 
-/// Cycles that one of this machine's takes. What it runs is short, and stands for more.
+/// The reported cycles for each emulated cycle. Emulated runs are short, and represent longer ones.
 const CYCLES: u64 = 512;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,17 +34,17 @@ pub(crate) enum Halt {
 
 pub(crate) struct Warp {
     pub registers: Registers,
-    /// Where groups of lanes stand: position and lanes, the furthest behind last.
+    /// The position and the lanes of each group, the lowest position last.
     groups: Vec<(u32, u32)>,
     cycles: u64,
-    /// It has looked at its clock.
+    /// It has read its clock.
     is_timed: bool,
 }
 
-/// What became of an instruction.
+/// The control flow after an instruction.
 enum Next {
     Follow,
-    /// These lanes go there.
+    /// The target, and the lanes that jump.
     Jump(u32, u32),
     /// These lanes have ended.
     End(u32),
@@ -64,10 +64,10 @@ impl Warp {
         self.is_timed = false;
     }
 
-    /// Runs until all lanes have ended or stand at a barrier.
+    /// Runs until all lanes have ended or reached a barrier.
     ///
     /// # Errors
-    /// The kernel does what it may not.
+    /// The kernel performs an illegal operation.
     pub(crate) fn run(&mut self, with: &mut Surroundings) -> Result<Halt, Stop> {
         while let Some((at, lanes)) = self.groups.pop() {
             if lanes == 0 {
@@ -105,15 +105,15 @@ impl Warp {
             };
             match next {
                 Next::Follow => at += 1,
-                Next::Jump(to, who) if who == lanes => at = to,
-                Next::Jump(to, who) => {
-                    self.add(at + 1, lanes & !who);
-                    self.add(to, who);
+                Next::Jump(to, taken) if taken == lanes => at = to,
+                Next::Jump(to, taken) => {
+                    self.add(at + 1, lanes & !taken);
+                    self.add(to, taken);
                     return Ok(false);
                 }
-                Next::End(who) if who == lanes => return Ok(false),
-                Next::End(who) => {
-                    lanes &= !who;
+                Next::End(ended) if ended == lanes => return Ok(false),
+                Next::End(ended) => {
+                    lanes &= !ended;
                     at += 1;
                 }
                 Next::Wait => {
@@ -124,7 +124,7 @@ impl Warp {
         }
     }
 
-    /// Puts a group where it belongs, or to those that stand there.
+    /// Inserts a group in order, or merges it with the group at the same position.
     fn add(&mut self, at: u32, lanes: u32) {
         match self.groups.binary_search_by(|group| at.cmp(&group.0)) {
             Ok(nth) => self.groups[nth].1 |= lanes,
@@ -163,7 +163,7 @@ impl Warp {
                 self.registers.set_longs(*d, mask, &[value; LANES]);
             }
             Op::Clock(d) => {
-                // Instructions that follow the first look are those that were not there.
+                // The fetch delay falls after the first reading of the clock.
                 let cold = if self.is_timed { with.cold } else { 0 };
                 self.is_timed = true;
                 let now = self.cycles * CYCLES * with.pace / 1_000 + cold;
@@ -181,7 +181,7 @@ impl Warp {
         Ok(Next::Follow)
     }
 
-    /// What works on registers alone.
+    /// Executes an operation that uses only registers.
     #[inline]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the caller has handled the others")]
     fn compute(&mut self, op: &Op, mask: u32) {
@@ -307,23 +307,23 @@ impl Warp {
         Ok(())
     }
 
-    /// Turns one bit of one lane's result round.
+    /// Flips one bit of one lane's result.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a class")]
     fn spoil(&mut self, op: &Op, bit: u32, mask: u32, chance: u64) {
         let all: Vec<usize> = lanes(mask).collect();
-        let pick = |count: usize| usize::try_from(chance >> 8).unwrap_or(0) % count.max(1);
-        let Some(lane) = all.get(pick(all.len())).copied() else { return };
+        let random = usize::try_from(chance >> 8).unwrap_or(0);
+        let Some(lane) = all.get(random % all.len().max(1)).copied() else { return };
         let words = match op {
             Op::Bin32(_, d, ..) | Op::Mad32(d, ..) | Op::Fma32(d, ..) => *d,
             Op::Float32(_, d, ..) | Op::Un32(_, d, ..) => *d,
             Op::Load(_, into, ..) => into[0],
             Op::Shuffle(_, d, ..) => *d,
             Op::Mma(kind, with) if *kind == crate::ptx::MmaKind::Fp64 => {
-                let d = with.d[pick(with.d.len())];
+                let d = with.d[random % with.d.len()];
                 self.registers.long_mut(d)[lane] ^= 1 << (bit % 64);
                 return;
             }
-            Op::Mma(_, with) => with.d[pick(with.d.len())],
+            Op::Mma(_, with) => with.d[random % with.d.len()],
             _ => return,
         };
         self.registers.word_mut(words)[lane] ^= 1 << (bit % 32);
@@ -387,7 +387,7 @@ impl Surroundings<'_> {
     }
 }
 
-/// The lane that a lane takes from. Distances count to 31, as the instruction has it.
+/// The source lane of a shuffle. Like the instruction, it uses the low five bits of `by`.
 fn source(way: ShuffleSource, lane: usize, by: u32) -> usize {
     let by = (by & 31) as usize;
     match way {

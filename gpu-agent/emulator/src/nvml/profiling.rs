@@ -1,11 +1,11 @@
-//! How busy the units of a GPU are, between two samples: of GPUs from compute capability 9.0 on.
+//! The utilization of a GPU's units between two samples (GPM), from compute capability 9.0 on.
 
 use std::ffi::{c_char, c_uint, c_void};
 
 use super::{INVALID_ARGUMENT, NOT_SUPPORTED, SUCCESS, done, put, with_gpu};
 use crate::control::events;
 
-/// Numbers that can be asked for at once.
+/// Most metrics of one query.
 const METRICS_MAX: usize = 210;
 
 #[repr(C)]
@@ -59,7 +59,7 @@ pub unsafe extern "C" fn nvmlGpmSampleFree(sample: *mut c_void) -> c_uint {
     SUCCESS
 }
 
-/// A sample knows whether the GPU has worked.
+/// A sample records whether the GPU has worked.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn nvmlGpmSampleGet(device: *mut c_void, sample: *mut c_void) -> c_uint {
     with_gpu(device, |gpu, index| {

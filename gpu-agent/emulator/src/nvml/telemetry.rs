@@ -1,5 +1,4 @@
-//! What a GPU at work is asked: how busy it is, what its links counted, what would bring it back,
-//! and which events there were.
+//! Queries about a running GPU: utilization, link counters, the recovery action, and events.
 
 use std::ffi::{c_int, c_longlong, c_uint, c_ulonglong, c_void};
 use std::sync::{Mutex, PoisonError};
@@ -7,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::{
-    INVALID_ARGUMENT, NOT_SUPPORTED, SUCCESS, TIMEOUT, counter, done, put, with, with_gpu,
+    INVALID_ARGUMENT, NOT_SUPPORTED, SUCCESS, TIMEOUT, counter, done, put, small, with, with_gpu,
 };
-use crate::control::{Control, events};
+use crate::control::{Control, Gpu, events};
 use crate::fault::{Counter, Fault};
 
 #[repr(C)]
@@ -43,7 +42,7 @@ pub unsafe extern "C" fn nvmlDeviceGetViolationStatus(
     out: *mut ViolationTime,
 ) -> c_uint {
     with_gpu(device, |_, _| {
-        // Of power and of heat; of nothing else is anything known.
+        // Only the power and thermal policies are supported.
         if policy > 1 {
             return Err(NOT_SUPPORTED);
         }
@@ -52,7 +51,7 @@ pub unsafe extern "C" fn nvmlDeviceGetViolationStatus(
     })
 }
 
-/// A number of the library's and its answer. The layout is nvml.h's, `nvmlFieldValue_t`.
+/// A field id and its value. The layout is that of `nvmlFieldValue_t` in nvml.h.
 #[repr(C)]
 pub struct FieldValue {
     id: c_uint,
@@ -82,16 +81,16 @@ pub unsafe extern "C" fn nvmlDeviceGetFieldValues(
         for nth in 0..count {
             // SAFETY: the library's contract: there are that many.
             let it = unsafe { &mut *values.add(nth) };
-            let linked = |which| {
-                let is_there = gpu.compute.0 >= 10 && it.scope < gpu.nvlinks;
-                let value = if it.scope == 0 { counter(gpu, index, which) } else { 0 };
-                is_there.then(|| c_uint::try_from(value).unwrap_or(c_uint::MAX))
-            };
+            let has_link = gpu.compute.0 >= 10 && it.scope < gpu.nvlinks;
             let answer = match it.id {
-                // Of links of the fifth generation: damaged packets and recoveries.
-                208 => linked(Counter::NvlinkCrc),
-                215 => linked(Counter::NvlinkRecovery),
-                // The memory's temperature, and what would bring the GPU back.
+                // NVLink 5: damaged packets and recoveries.
+                208 if has_link => {
+                    Some(small(link_counter(gpu, index, it.scope, Counter::NvlinkCrc)))
+                }
+                215 if has_link => {
+                    Some(small(link_counter(gpu, index, it.scope, Counter::NvlinkRecovery)))
+                }
+                // The memory's temperature, and the recovery action.
                 82 => Some(50),
                 230 => Some(recovery),
                 _ => None,
@@ -104,12 +103,17 @@ pub unsafe extern "C" fn nvmlDeviceGetFieldValues(
     })
 }
 
+/// All planted errors are on the first link.
+fn link_counter(gpu: &Gpu, index: usize, link: c_uint, which: Counter) -> u64 {
+    if link == 0 { counter(gpu, index, which) } else { 0 }
+}
+
 /// Whether a mode is on, and will be after a restart.
 ///
 /// # Safety
 /// Both are null, or may be written.
 unsafe fn put_mode(now: *mut c_uint, then: *mut c_uint, is_on: bool) -> Result<(), c_uint> {
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees it.
     unsafe {
         put(now, is_on.into())?;
         put(then, is_on.into())
@@ -182,12 +186,10 @@ pub unsafe extern "C" fn nvmlDeviceGetNvLinkErrorCounter(
         if link >= gpu.nvlinks {
             return Err(NOT_SUPPORTED);
         }
-        // All that was planted is the first link's.
-        let of = |it| if link == 0 { counter(gpu, index, it) } else { 0 };
         let value = match which {
-            0 => of(Counter::NvlinkReplay),
-            1 => of(Counter::NvlinkRecovery),
-            2 => of(Counter::NvlinkCrc),
+            0 => link_counter(gpu, index, link, Counter::NvlinkReplay),
+            1 => link_counter(gpu, index, link, Counter::NvlinkRecovery),
+            2 => link_counter(gpu, index, link, Counter::NvlinkCrc),
             3 => 0,
             _ => return Err(INVALID_ARGUMENT),
         };
@@ -196,10 +198,10 @@ pub unsafe extern "C" fn nvmlDeviceGetNvLinkErrorCounter(
     })
 }
 
-/// Devices that a program wants to hear of; there is one set.
-static LISTENED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
-/// What was told already: device and code.
-static TOLD: Mutex<Vec<(usize, u32)>> = Mutex::new(Vec::new());
+/// The devices that are registered for events. There is only one event set.
+static REGISTERED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+/// The events that were delivered: device and code.
+static DELIVERED: Mutex<Vec<(usize, u32)>> = Mutex::new(Vec::new());
 /// Kinds of events, as the library numbers them: critical ones of the driver.
 const CRITICAL: c_ulonglong = 8;
 
@@ -233,7 +235,7 @@ pub extern "C" fn nvmlDeviceRegisterEvents(
         if types & !CRITICAL != 0 {
             return Err(NOT_SUPPORTED);
         }
-        LISTENED.lock().unwrap_or_else(PoisonError::into_inner).push(index);
+        REGISTERED.lock().unwrap_or_else(PoisonError::into_inner).push(index);
         Ok(())
     })
 }
@@ -247,7 +249,7 @@ pub struct EventData {
     compute_instance: c_uint,
 }
 
-/// Looks again and again, for what another process makes a GPU do.
+/// Polls, because another process may cause the event.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn nvmlEventSetWait_v2(
     _set: *mut c_void,
@@ -269,19 +271,18 @@ pub unsafe extern "C" fn nvmlEventSetWait_v2(
     TIMEOUT
 }
 
-/// A program that waits for events does so for long: the file is read again, for faults planted
-/// since.
+/// Reads the control file again, because a fault may be planted during a long wait.
 fn next_event() -> Option<(usize, u32)> {
-    let listened = LISTENED.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
+    let registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let mut delivered = DELIVERED.lock().unwrap_or_else(PoisonError::into_inner);
     let control = Control::from_environment().ok()?;
-    for index in listened {
+    for index in registered {
         for fault in control.gpus.get(index).map(|gpu| &gpu.faults).into_iter().flatten() {
             if let Fault::Event { code } = fault
                 && events::has(index, events::WORKED)
-                && !told.contains(&(index, *code))
+                && !delivered.contains(&(index, *code))
             {
-                told.push((index, *code));
+                delivered.push((index, *code));
                 return Some((index, *code));
             }
         }

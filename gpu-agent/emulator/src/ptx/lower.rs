@@ -10,7 +10,7 @@ use super::op::{
 };
 use super::parser::{Entry, Operand, Statement, bytes_of};
 
-/// What a thread can read of its place.
+/// The special registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Special {
     Thread,
@@ -36,7 +36,7 @@ pub(crate) struct Kernel {
     pub constants_32: Vec<(Reg, u32)>,
     pub constants_64: Vec<(Reg, u64)>,
     pub specials: Vec<(Reg, Special)>,
-    /// Bytes of shared memory beside what the launch gives.
+    /// Bytes of static shared memory.
     pub shared: usize,
     /// Constant memory, by words.
     pub constants: Vec<u32>,
@@ -50,7 +50,7 @@ const SCALED: &[&str] =
 /// Turns an entry into a program.
 ///
 /// # Errors
-/// An instruction that is not known, by name, or one whose operands make no sense.
+/// An instruction is unsupported, or its operands are invalid.
 pub(crate) fn lower(entry: &Entry) -> Result<Kernel, PtxError> {
     if let Some(line) = useless_load(entry) {
         let what = "an assembler leaves this read out: nobody uses what it gives";
@@ -83,8 +83,7 @@ pub(crate) fn lower(entry: &Entry) -> Result<Kernel, PtxError> {
     })
 }
 
-/// The line of a read that need not be done: it is not volatile, and no other statement names a
-/// register that it fills.
+/// The line of a dead load: it is not volatile, and no other statement uses its destination.
 fn useless_load(entry: &Entry) -> Option<usize> {
     let mut uses: BTreeMap<&str, usize> = BTreeMap::new();
     for statement in &entry.statements {
@@ -93,12 +92,12 @@ fn useless_load(entry: &Entry) -> Option<usize> {
             *uses.entry(name).or_default() += 1;
         }
     }
-    let is_useless = |it: &&Statement| {
+    let dead = entry.statements.iter().find(|it| {
         let is_load = it.opcode.starts_with("ld.") && !it.opcode.contains(".volatile");
         let filled = it.operands.first().map(names).unwrap_or_default();
         is_load && filled.iter().all(|name| uses.get(name) == Some(&1))
-    };
-    entry.statements.iter().find(is_useless).map(|it| it.line)
+    });
+    dead.map(|statement| statement.line)
 }
 
 fn names(operand: &Operand) -> Vec<&str> {
@@ -116,6 +115,16 @@ enum File {
     Predicate,
 }
 
+impl File {
+    fn of_type(kind: &str) -> Self {
+        match kind {
+            "pred" => Self::Predicate,
+            kind if kind.ends_with("64") => Self::Long,
+            _ => Self::Word,
+        }
+    }
+}
+
 struct Lowering {
     line: usize,
     prefixes: Vec<(String, File)>,
@@ -130,7 +139,7 @@ struct Lowering {
     parameter_bytes: usize,
     shared: BTreeMap<String, usize>,
     shared_bytes: usize,
-    /// Where each begins, and all of them.
+    /// The offset of each constant array, and the contents of all.
     constant: BTreeMap<String, usize>,
     constants: Vec<u32>,
     labels: BTreeMap<String, u32>,
@@ -147,7 +156,7 @@ impl Lowering {
         }
         let mut shared = BTreeMap::new();
         let mut top = 0_usize;
-        // What the launch sizes comes last.
+        // Dynamic shared memory is last.
         let sized = entry.shared.iter().filter(|it| it.2 > 0);
         for (name, align, bytes) in sized.chain(entry.shared.iter().filter(|it| it.2 == 0)) {
             top = top.next_multiple_of(*align);
@@ -163,11 +172,6 @@ impl Lowering {
             });
             constants.extend(words);
         }
-        let file = |kind: &str| match kind {
-            "pred" => File::Predicate,
-            kind if kind.ends_with("64") => File::Long,
-            _ => File::Word,
-        };
         let labels = entry.labels.iter().map(|(name, at)| {
             (name.clone(), u32::try_from(*at).expect("a text has fewer lines than that"))
         });
@@ -176,7 +180,7 @@ impl Lowering {
             prefixes: entry
                 .registers
                 .iter()
-                .map(|it| (it.prefix.clone(), file(&it.kind)))
+                .map(|it| (it.prefix.clone(), File::of_type(&it.kind)))
                 .collect(),
             named: BTreeMap::new(),
             next_32: 0,
@@ -250,7 +254,7 @@ impl Lowering {
         found.ok_or(unknown)
     }
 
-    /// What has registers alone.
+    /// Lowers an instruction that uses only registers.
     fn arithmetic(
         &mut self,
         base: &str,
@@ -498,9 +502,11 @@ impl Lowering {
             _ => return Ok(None),
         };
         let [d, a, by] = self.words(with)?;
-        let rest = (self.nth(with, 3)?, self.nth(with, 4)?);
-        let whole = |it: &Operand| matches!(it, Operand::Immediate(bits) if *bits & 0xffff_ffff == 0xffff_ffff);
-        if rest.0 != &Operand::Immediate(clamp) || !whole(rest.1) {
+        let bounds = self.nth(with, 3)?;
+        let members = self.nth(with, 4)?;
+        let is_whole =
+            matches!(members, Operand::Immediate(bits) if *bits & 0xffff_ffff == 0xffff_ffff);
+        if *bounds != Operand::Immediate(clamp) || !is_whole {
             return Err(self.bad("a shuffle within a part of a warp is not known here"));
         }
         Ok(Some(Op::Shuffle(way, d, a, by)))
@@ -589,7 +595,7 @@ impl Lowering {
         })
     }
 
-    /// The memory that is meant; how it is cached makes no difference here.
+    /// The state space of an access. Cache operators are ignored.
     fn access(&self, rest: &[&str], bytes: usize) -> Result<(Space, File), PtxError> {
         let known = ["volatile", "relaxed", "gpu", "sys", "cs", "cg", "ca", "cv", "wb", "v2", "v4"];
         let mut space = None;
@@ -774,14 +780,11 @@ fn special(name: &str) -> Option<Special> {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are nobody's fault")]
 fn class_of(base: &str, rest: &[&str], op: &Op) -> Class {
-    let is_approximate = |op: &Un32| {
-        use Un32::{Cos, Ex2, Lg2, Rcp, Rsqrt, Sin};
-        matches!(op, Ex2 | Lg2 | Sin | Cos | Rsqrt | Rcp)
-    };
+    use Un32::{Cos, Ex2, Lg2, Rcp, Rsqrt, Sin};
     match op {
         Op::Bin32(Bin32::Mul | Bin32::MulHigh, ..) | Op::Mad32(..) => Class::Integer,
         Op::Fma32(..) | Op::Float32(..) => Class::Float,
-        Op::Un32(op, ..) if is_approximate(op) => Class::Special,
+        Op::Un32(Ex2 | Lg2 | Sin | Cos | Rsqrt | Rcp, ..) => Class::Special,
         Op::Load(Space::Shared, ..) => Class::Shared,
         Op::Load(Space::Constant, ..) => Class::Constant,
         Op::Load(Space::Global, ..) if rest.contains(&"ca") => Class::Cached,

@@ -1,4 +1,4 @@
-//! PTX: its text, and the program that is made of it.
+//! Parses PTX and lowers it to the interpreter's instructions.
 
 mod lower;
 mod op;
@@ -30,21 +30,21 @@ impl PtxError {
 
 /// The kernels of a module.
 pub(crate) struct Module {
-    /// The architecture that its text is for: tenths of a compute capability, and whether for that alone.
+    /// Its target: the compute capability in tenths, and whether it is specific to that one.
     pub target: (u32, bool),
     pub kernels: Vec<Kernel>,
 }
 
 impl Module {
     /// True if a GPU of this compute capability runs it.
-    pub(crate) fn runs_on(&self, (major, minor): (u32, u32)) -> bool {
+    pub(crate) fn runs_on(&self, major: u32, minor: u32) -> bool {
         let (target, is_own) = self.target;
         let has = major * 10 + minor;
         if is_own { has == target } else { has >= target }
     }
 
     /// # Errors
-    /// The text is not PTX, or uses what this interpreter does not know; both are named.
+    /// The text is not PTX, or uses an unsupported feature.
     pub(crate) fn load(text: &str) -> Result<Self, PtxError> {
         let entries = parse(text)?;
         let kernels: Result<Vec<Kernel>, PtxError> = entries.iter().map(lower).collect();

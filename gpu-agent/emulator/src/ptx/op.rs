@@ -3,7 +3,7 @@
 /// A register of 32 or 64 bits, or a predicate: which file follows from the operation.
 pub(crate) type Reg = u16;
 
-/// Whose fault an instruction's wrong result would be.
+/// The hardware unit that executes an instruction, for planted faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class {
     Other,
@@ -19,7 +19,7 @@ pub(crate) enum Class {
 }
 
 pub(crate) struct Instruction {
-    /// Lanes that run it: the predicate, and the bits that turn it round.
+    /// The guard predicate, and a mask that negates it.
     pub guard: Option<(Reg, u32)>,
     pub class: Class,
     /// How many cycles it takes, by the clock that kernels read.
@@ -78,7 +78,7 @@ pub(crate) enum Un32 {
     Brev,
     FromUnsigned,
     FromSigned,
-    /// Towards zero, and to the nearest that there is.
+    /// Rounds towards zero, and saturates.
     ToSigned,
     Sqrt,
     Ex2,
@@ -116,7 +116,7 @@ pub(crate) enum Compare {
     Le,
     Gt,
     Ge,
-    /// The floating point forms that hold for what is no number.
+    /// The unordered comparisons, which are true for NaN.
     NotLe,
     NotGe,
     NotLt,
@@ -172,14 +172,14 @@ pub(crate) enum MmaKind {
     Fp64,
 }
 
-/// From which lane a shuffle takes.
+/// The source lane of a shuffle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShuffleSource {
     /// The one whose number differs by these bits.
     Across,
     /// The one with this number.
     Index,
-    /// So many below or above; one's own beyond the ends.
+    /// The lane at this distance below or above, or the lane itself if that is out of range.
     Below,
     Above,
 }

@@ -1,8 +1,8 @@
-//! The text of a module, taken apart into entries, declarations and statements.
+//! Parses the text of a module into entries, declarations and statements.
 
 use super::PtxError;
 
-/// What a statement works on.
+/// An operand of a statement.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Operand {
     /// A register, a special register, a label or a symbol: `%r1`, `%tid.x`, `$L__BB0_1`.
@@ -18,7 +18,7 @@ pub(crate) enum Operand {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Statement {
     pub line: usize,
-    /// The predicate that lets it run, and whether it is negated.
+    /// The guard predicate, and whether it is negated.
     pub guard: Option<(String, bool)>,
     pub opcode: String,
     pub operands: Vec<Operand>,
@@ -50,7 +50,7 @@ pub(crate) struct Entry {
 /// Architectures whose own instructions (wgmma, tcgen05) work on memory by descriptors.
 const UNKNOWN_TARGETS: [&str; 2] = ["sm_90a", "sm_100a"];
 
-/// What a module's `.target` names, as of `sm_120a`: 120, and true for the letter.
+/// Parses a module's `.target`. `sm_120a` yields 120, and true for the suffix.
 pub(super) fn target(text: &str) -> (u32, bool) {
     let named = text.lines().find_map(|line| line.trim_start().strip_prefix(".target sm_"));
     let named = named.unwrap_or_default().trim();
@@ -58,10 +58,10 @@ pub(super) fn target(text: &str) -> (u32, bool) {
     (number.parse().unwrap_or(0), number.len() < named.len())
 }
 
-/// Takes a module apart. Shared and constant memory that it declares belongs to each entry.
+/// Parses a module. Its shared and constant memory is copied to each entry.
 ///
 /// # Errors
-/// A line that makes no sense.
+/// A line is invalid or unsupported.
 pub(crate) fn parse(text: &str) -> Result<Vec<Entry>, PtxError> {
     if !text.lines().any(|line| line.trim_start().starts_with(".version")) {
         return Err(PtxError::new(1, "this is no PTX: it has no .version"));
@@ -89,13 +89,13 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Entry>, PtxError> {
 #[derive(Default)]
 struct Reader {
     line: usize,
-    /// What has begun and not ended.
+    /// The text of the incomplete statement.
     pending: String,
     shared: Vec<(String, usize, usize)>,
     constants: Vec<(String, Vec<u8>)>,
     inside: Option<Entry>,
-    /// Blocks within the kernel that have not ended. Their registers are the kernel's: the compiler
-    /// gives equal names to equal kinds.
+    /// The depth of nested blocks. Their registers are added to the kernel's, because the compiler
+    /// uses the same name only for the same type.
     blocks: usize,
     done: Vec<Entry>,
 }
@@ -120,7 +120,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes what is whole out of `pending`.
+    /// Consumes `pending` if it is complete.
     fn settle(&mut self) -> Result<(), PtxError> {
         let text = self.pending.trim().to_owned();
         let Some(last) = text.chars().last() else { return Ok(()) };
@@ -177,7 +177,7 @@ impl Reader {
                 self.constants.push(constant(text, line)?);
                 return Ok(());
             }
-            // What the compiler leaves behind; a kernel that names it is refused later.
+            // The compiler leaves unused globals. A kernel that refers to one is refused later.
             let is_known = text.starts_with(".global");
             return if is_known { Ok(()) } else { Err(PtxError::new(line, unknown(text))) };
         };
@@ -242,36 +242,40 @@ fn register(text: &str, line: usize) -> Result<Declaration, PtxError> {
 
 /// `.shared .align 4 .b8 name[256]`.
 fn shared(text: &str, line: usize) -> Result<(String, usize, usize), PtxError> {
-    let bad = || PtxError::new(line, format!("`{text}` is not known here"));
     let words: Vec<&str> = text.split_whitespace().collect();
     let align = words.iter().position(|it| *it == ".align").and_then(|at| words.get(at + 1));
     let align = align.and_then(|it| it.parse().ok()).unwrap_or(16_usize);
-    let (name, size) = words.last().and_then(|it| it.split_once('[')).ok_or_else(bad)?;
-    let kind = words.get(words.len().wrapping_sub(2)).ok_or_else(bad)?;
-    let each = bytes_of(kind).ok_or_else(bad)?;
+    let invalid = PtxError::new(line, format!("`{text}` is not known here"));
+    let [.., kind, array] = words[..] else { return Err(invalid) };
+    let Some((name, size)) = array.split_once('[') else { return Err(invalid) };
     let count = size.trim_end_matches(']');
-    let count = if count.is_empty() { 0 } else { count.parse::<usize>().map_err(|_| bad())? };
+    let count = if count.is_empty() { Some(0) } else { count.parse::<usize>().ok() };
+    let (count, each) = count.zip(bytes_of(kind)).ok_or(invalid)?;
     Ok((name.to_owned(), align.max(1), count * each))
 }
 
 /// `.const .align 4 .b8 name[2] = {1, 2}`.
 fn constant(text: &str, line: usize) -> Result<(String, Vec<u8>), PtxError> {
-    let bad =
-        |what: &str| PtxError::new(line, format!("{what} of constant memory is not known here"));
-    let (head, data) = text.split_once('=').ok_or_else(|| bad("a declaration without data"))?;
-    let (name, _, room) = shared(head.trim(), line)?;
+    let Some((head, data)) = text.split_once('=') else {
+        return Err(bad_constant(line, "a declaration without data"));
+    };
+    let (name, _, size) = shared(head.trim(), line)?;
     let values = data.trim().strip_prefix('{').and_then(|it| it.strip_suffix('}'));
-    let values = values.ok_or_else(|| bad("data without braces"))?;
-    let mut bytes = Vec::with_capacity(room);
+    let values = values.ok_or_else(|| bad_constant(line, "data without braces"))?;
+    let mut bytes = Vec::with_capacity(size);
     for value in values.split(',') {
-        let value: u8 = value.trim().parse().map_err(|_| bad("what is no byte"))?;
+        let value: u8 = value.trim().parse().map_err(|_| bad_constant(line, "what is no byte"))?;
         bytes.push(value);
     }
-    if bytes.len() > room {
-        return Err(bad("more data than room"));
+    if bytes.len() > size {
+        return Err(bad_constant(line, "more data than room"));
     }
-    bytes.resize(room, 0);
+    bytes.resize(size, 0);
     Ok((name, bytes))
+}
+
+fn bad_constant(line: usize, what: &str) -> PtxError {
+    PtxError::new(line, format!("{what} of constant memory is not known here"))
 }
 
 fn statement(text: &str, line: usize) -> Result<Statement, PtxError> {
@@ -291,7 +295,7 @@ fn statement(text: &str, line: usize) -> Result<Statement, PtxError> {
     Ok(Statement { line, guard, opcode: opcode.to_owned(), operands: operands? })
 }
 
-/// At the commas that are in no bracket.
+/// Splits at the commas outside brackets.
 fn split(text: &str) -> Vec<&str> {
     let mut depth = 0_usize;
     let mut from = 0;
@@ -313,7 +317,6 @@ fn split(text: &str) -> Vec<&str> {
 }
 
 fn operand(text: &str, line: usize) -> Result<Operand, PtxError> {
-    let bad = || PtxError::new(line, format!("`{text}` is no operand that is known here"));
     if let Some(inner) = text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
         let all: Result<Vec<Operand>, PtxError> =
             split(inner).into_iter().map(|it| operand(it, line)).collect();
@@ -321,22 +324,25 @@ fn operand(text: &str, line: usize) -> Result<Operand, PtxError> {
     }
     if let Some(inner) = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
         let (base, offset) = inner.split_once('+').unwrap_or((inner, "0"));
-        let offset = offset.trim().parse().map_err(|_| bad())?;
+        let offset = offset.trim().parse().map_err(|_| bad_operand(line, text))?;
         return Ok(Operand::Address(base.trim().to_owned(), offset));
     }
     if text.starts_with(['%', '$', '_']) || text.starts_with(|c: char| c.is_ascii_alphabetic()) {
         return Ok(Operand::Name(text.to_owned()));
     }
-    immediate(text).map(Operand::Immediate).ok_or_else(bad)
+    immediate(text).map(Operand::Immediate).ok_or_else(|| bad_operand(line, text))
+}
+
+fn bad_operand(line: usize, text: &str) -> PtxError {
+    PtxError::new(line, format!("`{text}` is no operand that is known here"))
 }
 
 fn immediate(text: &str) -> Option<u64> {
-    let hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
     if let Some(bits) = text.strip_prefix("0f").or_else(|| text.strip_prefix("0d")) {
-        return hex(bits);
+        return u64::from_str_radix(bits, 16).ok();
     }
     if let Some(digits) = text.strip_prefix("0x") {
-        return hex(digits.trim_end_matches('U'));
+        return u64::from_str_radix(digits.trim_end_matches('U'), 16).ok();
     }
     match text.strip_prefix('-') {
         Some(digits) => digits.parse::<u64>().ok().map(u64::wrapping_neg),
@@ -390,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ptx_is_refused_with_its_line() {
+    fn invalid_ptx_is_refused_with_its_line() {
         assert!(parse("\u{7f}ELF").unwrap_err().what.contains("no PTX"));
         let text = ".version 8.7\n.target sm_80\n.visible .entry k()\n{\n\t.local .b8 x[4];\n}\n";
         let error = parse(text).unwrap_err();

@@ -1,4 +1,4 @@
-//! Plants faults in emulated GPUs, lets the real agent burn them in, and counts what it finds.
+//! Plants faults in emulated GPUs, runs the real agent's burn-in on them, and counts its findings.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -53,7 +53,7 @@ enum Format {
 /// How long the agent waits for a kernel that never ends, and for one that may be slow.
 const SHORT_SECONDS: &str = "8";
 const LONG_SECONDS: &str = "300";
-/// A soak's rounds leave memory alone for one second in thirty.
+/// The rounds of a soak leave the memory idle for one second in thirty.
 const SOAK_SECONDS: &str = "30";
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
@@ -85,14 +85,14 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Without standard error, the exit code has to do.
+            // If standard error is closed, the exit code still reports the failure.
             let _ = writeln!(io::stderr(), "error: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// True if everything was found and located, and nothing else.
+/// True if every fault was found and located, without false alarms.
 fn run(cli: &Cli) -> Result<bool> {
     let agent = agent(cli)?;
     let library = gpu_agent_emulator::library()
@@ -175,16 +175,10 @@ fn burn_in(agent: &Path, work: &Path, nth: usize, case: &Case) -> Result<(Value,
 
 fn note(tally: &Mutex<Tally>, case: &Case, report: Result<(Value, i32)>) {
     let mut tally = tally.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let tell = |what: &str, report: &dyn std::fmt::Debug| {
-        let faults = &case.faults;
-        let seed = case.seed;
-        // Whoever does not read it still has the counts.
-        let _ = writeln!(io::stderr(), "{what}: {faults:?}, seed {seed}: {report:?}");
-    };
     let (report, code) = match report {
         Ok(it) => it,
         Err(error) => {
-            tell("no report", &error);
+            print_case(case, "no report", &error);
             (Value::Null, -1)
         }
     };
@@ -193,14 +187,14 @@ fn note(tally: &Mutex<Tally>, case: &Case, report: Result<(Value, i32)>) {
         tally.clean_runs += 1;
         if code != 0 {
             tally.false_alarms += 1;
-            tell("false alarm", findings);
+            print_case(case, "false alarm", findings);
         }
         return;
     };
     let judged = plant::judge(&report, fault);
     let is_found = judged.is_found && code == 1;
     if !is_found || !judged.is_located {
-        tell(if is_found { "not located" } else { "not found" }, findings);
+        print_case(case, if is_found { "not located" } else { "not found" }, findings);
     }
     let Tally { all, by_kind, .. } = &mut *tally;
     for count in [all, by_kind.entry(case.kind.clone()).or_default()] {
@@ -208,6 +202,11 @@ fn note(tally: &Mutex<Tally>, case: &Case, report: Result<(Value, i32)>) {
         count.found += usize::from(is_found);
         count.located += usize::from(is_found && judged.is_located);
     }
+}
+
+fn print_case(case: &Case, problem: &str, report: &dyn std::fmt::Debug) {
+    // A failed write loses only the details: the counts go to standard output.
+    let _ = writeln!(io::stderr(), "{problem}: {:?}, seed {}: {report:?}", case.faults, case.seed);
 }
 
 fn print(tally: &Tally, format: Format) -> Result<()> {

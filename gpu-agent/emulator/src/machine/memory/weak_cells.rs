@@ -1,11 +1,11 @@
-//! Cells that lose what they hold: with time, or because rows beside theirs are opened. A model: one
-//! bank, whose rows lie one after the other; what is opened is refreshed.
+//! Cells that lose their contents over time, or when adjacent rows are opened. The model has one bank
+//! of consecutive rows, and an access refreshes the cell.
 
 use crate::fault::Fault;
 
 const NANOS_OF_MILLI: u64 = 1_000_000;
 
-/// A bit and what it falls to.
+/// A bit, and the value that it decays to.
 struct Cell {
     word: usize,
     bit: u32,
@@ -13,20 +13,24 @@ struct Cell {
 }
 
 impl Cell {
+    fn new(address: u64, bit: u32, one: bool) -> Self {
+        Self { word: usize::try_from(address / 4).unwrap_or(usize::MAX), bit: bit % 32, one }
+    }
+
     fn fall(&self, words: &mut [u32]) {
         let Some(word) = words.get_mut(self.word) else { return };
         *word = if self.one { *word | 1 << self.bit } else { *word & !(1 << self.bit) };
     }
 }
 
-/// How long it holds without a refresh, and how long it has been without one.
+/// A cell with its retention time, and the time since its last refresh.
 struct Leak {
     cell: Cell,
     holds: u64,
     rested: u64,
 }
 
-/// After how many openings of rows beside its own it falls, and how many there were.
+/// A cell that flips after `bears` openings of adjacent rows, of which it has `seen` some.
 struct Disturbed {
     cell: Cell,
     /// Words of a row, and the row that is open.
@@ -45,19 +49,15 @@ pub(super) struct Weak {
 impl Weak {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are not weak cells")]
     pub(super) fn plant(&mut self, fault: &Fault) {
-        let cell = |address: u64, bit: u32, one| {
-            let word = usize::try_from(address / 4).unwrap_or(usize::MAX);
-            Cell { word, bit: bit % 32, one }
-        };
         match fault {
             Fault::Leak { address, bit, one, millis } => {
                 let holds = millis.saturating_mul(NANOS_OF_MILLI);
-                let cell = cell(*address, *bit, *one);
+                let cell = Cell::new(*address, *bit, *one);
                 self.leaks.push(Leak { cell, holds, rested: 0 });
             }
             Fault::Disturbed { address, bit, one, row, times } => {
                 let row = usize::try_from(row / 4).unwrap_or(1).max(1);
-                let cell = cell(*address, *bit, *one);
+                let cell = Cell::new(*address, *bit, *one);
                 let bears = *times;
                 self.disturbed.push(Disturbed { cell, row, open: usize::MAX, bears, seen: 0 });
             }
@@ -92,7 +92,7 @@ impl Weak {
         }
     }
 
-    /// Nothing is opened for so long.
+    /// Accounts for time without any access.
     pub(super) fn rest(&mut self, words: &mut [u32], nanos: u64) {
         for it in &mut self.leaks {
             it.rested = it.rested.saturating_add(nanos);
