@@ -202,7 +202,7 @@ impl Node {
         let runner = &self.runner;
         let withheld = runner.withheld();
         let released = runner.released();
-        self.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
+        self.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
         self.health.handle_timeout(now);
         self.health.handle_permits(now, wall(second), runner.permits(now));
         if let Some(gpu) = self.health.poll_interrupt() {

@@ -292,7 +292,7 @@ impl Health {
     }
 
     /// Sets whether reports include the results of earlier burn-ins.
-    pub fn handle_curiosity(&mut self, tells_earlier: bool) {
+    pub fn set_reports_history(&mut self, tells_earlier: bool) {
         self.tells_earlier = tells_earlier;
     }
 
@@ -302,7 +302,7 @@ impl Health {
     }
 
     /// Applies the site's orders, and records which GPUs attempts use.
-    pub fn handle_wishes(
+    pub fn handle_orders(
         &mut self,
         is_asked: bool,
         withheld: &BTreeSet<GpuIndex>,

@@ -185,7 +185,7 @@ impl Machine {
     /// All burn-ins that are due, as a sound GPU answers them.
     fn burn_in(&mut self) {
         let none = BTreeSet::new();
-        self.health.handle_wishes(true, &none, &none, self.busy.clone());
+        self.health.handle_orders(true, &none, &none, self.busy.clone());
         self.health.handle_timeout(self.now);
         let mut burnt = 0;
         while let Some(it) = self.health.poll_burn_in(self.now) {

@@ -85,8 +85,8 @@ impl World {
         let Some(runner) = &mut node.runner else { return };
         let withheld = runner.withheld();
         let released = runner.released();
-        node.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
-        node.health.handle_curiosity(runner.tells_earlier());
+        node.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
+        node.health.set_reports_history(runner.tells_earlier());
         node.health.handle_timeout(now);
         let permits = runner.permits(now).filter(|_| !node.is_old);
         node.health.handle_permits(now, wall, permits);

@@ -86,7 +86,7 @@ mod tests {
         let begun = Instant(1_000);
         let mut health = Health::new(begun, [(GPU, None)]);
         let none = BTreeSet::new();
-        health.handle_wishes(true, &none, &none, none.clone());
+        health.handle_orders(true, &none, &none, none.clone());
         assert!(health.poll_burn_in(begun).is_some());
         let tier = BurnInTier::T2;
         let warning = String::new();

@@ -139,7 +139,7 @@ mod tests {
         fn busy(&mut self, busy: &[GpuIndex]) {
             let none = BTreeSet::new();
             let busy = busy.iter().copied().collect();
-            self.health.handle_wishes(true, &none, &none, busy);
+            self.health.handle_orders(true, &none, &none, busy);
             self.health.handle_timeout(self.now);
         }
 
@@ -329,7 +329,7 @@ mod tests {
         for expected in [GpuState::Quarantined, GpuState::Quarantined, GpuState::Rma] {
             let mut node = Node::new(RESETS, kept.take());
             let released = BTreeSet::from([GPU]);
-            node.health.handle_wishes(true, &BTreeSet::new(), &released, BTreeSet::new());
+            node.health.handle_orders(true, &BTreeSet::new(), &released, BTreeSet::new());
             node.learn(GPU, Evidence::Fault("bit 3".into()));
             assert_eq!(node.state(), expected);
             kept = node.health.kept(node.now).into_iter().next();
@@ -401,7 +401,7 @@ mod tests {
         let mut node = Node::healthy(RESETS);
         node.learn(OTHER, Evidence::Fault("bit 3".into()));
         let released = BTreeSet::from([OTHER]);
-        node.health.handle_wishes(true, &BTreeSet::new(), &released, BTreeSet::new());
+        node.health.handle_orders(true, &BTreeSet::new(), &released, BTreeSet::new());
         let soak = node.begin().unwrap();
         assert_eq!((soak.gpu, soak.tier), (OTHER, BurnInTier::T3));
         node.learn(GPU, Evidence::Warning("slow".into()));

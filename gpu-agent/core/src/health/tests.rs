@@ -44,13 +44,13 @@ impl Node {
 
     fn order(&mut self, withheld: &[GpuIndex], busy: &[GpuIndex]) {
         let set = |of: &[GpuIndex]| of.iter().copied().collect();
-        self.health.handle_wishes(true, &set(withheld), &BTreeSet::new(), set(busy));
+        self.health.handle_orders(true, &set(withheld), &BTreeSet::new(), set(busy));
     }
 
     fn release(&mut self) {
         let none = BTreeSet::new();
         let gpu = BTreeSet::from([GPU]);
-        self.health.handle_wishes(true, &none, &gpu, none.clone());
+        self.health.handle_orders(true, &none, &gpu, none.clone());
         self.order(&[], &[]);
     }
 
@@ -95,7 +95,7 @@ fn a_gpu_is_healthy_after_its_burn_in_and_until_its_proof_expires() {
 fn nothing_is_burnt_in_unasked_or_while_an_attempt_uses_it() {
     let mut node = Node::new();
     let none = BTreeSet::new();
-    node.health.handle_wishes(false, &none, &none, none.clone());
+    node.health.handle_orders(false, &none, &none, none.clone());
     assert_eq!(node.due(), None);
     node.order(&[], &[GPU]);
     assert_eq!(node.due(), None);
@@ -316,7 +316,7 @@ fn a_hindered_burn_in_triggers_one_check_of_the_other_gpus() {
     };
     let mut it = Health::new(now, [GPU, other].map(|gpu| (gpu, Some(healthy(gpu)))));
     let none = BTreeSet::new();
-    it.handle_wishes(true, &none, &none, none.clone());
+    it.handle_orders(true, &none, &none, none.clone());
     assert_eq!(it.poll_burn_in(now), None);
     it.handle_evidence(now, GPU, hindered(true));
     let begun = it.poll_burn_in(now).unwrap();
@@ -527,14 +527,14 @@ fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
         let earlier = node.report().earlier.map(|it| it.results).unwrap_or_default();
         earlier.iter().map(|it| (it.number.0, it.numbers["memoryBytesPerSecond"])).collect()
     };
-    node.health.handle_curiosity(true);
+    node.health.set_reports_history(true);
     assert_eq!(told(&node), [(3, 3), (4, 4), (5, 5)]);
     let last = node.report().earlier.unwrap().results.pop().unwrap();
     assert_eq!((last.digests, last.capped), (compared(5).digests, true));
 
     let mut next = Node::new();
     next.health = next.health.remembering(kept);
-    next.health.handle_curiosity(true);
+    next.health.set_reports_history(true);
     assert_eq!((next.last(), told(&next)), (None, vec![(3, 3), (4, 4), (5, 5)]));
     // A site that was founded anew counts from the beginning.
     next.permit(&[(4, BurnInTier::T2)]);

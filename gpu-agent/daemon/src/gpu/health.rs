@@ -294,8 +294,8 @@ impl GpuHealthTask {
         let is_alone = busy.is_empty();
         let withheld = runner.withheld();
         let released = runner.released();
-        self.health.handle_wishes(runner.is_asked_for_proofs(), withheld, released, busy);
-        self.health.handle_curiosity(runner.tells_earlier());
+        self.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
+        self.health.set_reports_history(runner.tells_earlier());
         self.health.handle_timeout(now);
         self.health.handle_permits(now, self.env.clock.wall(), runner.permits(now));
         while let Some(gpu) = self.health.poll_interrupt() {
