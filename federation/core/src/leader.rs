@@ -18,6 +18,7 @@
 
 mod alarm;
 pub(crate) mod archive;
+pub(crate) mod class_capacity;
 mod clock;
 mod heartbeat;
 mod indexes;

@@ -60,7 +60,7 @@ pub use command::{
     AdvanceReboots, EndReboot, OrderReboot, RemoveAccount, RenameNode, RequestReboots,
 };
 pub use leader::archive::Retention;
-pub use leader::orders::capacity;
+pub use leader::class_capacity::capacity;
 pub use leader::placement::capacity_index::{
     Ask, AttributeIndex, Busy, CapacityIndex, ClassIndex, ClassTotals, Fill, FreeShape, GPU_MILLI,
     GROUPS_LOOKED_AT_MAX, GpuAsk, GpuMask, GroupIndex, LOOKED_AT_MAX, Level, NODE_GPUS_MAX,

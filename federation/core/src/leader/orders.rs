@@ -1,31 +1,28 @@
 //! Builds the orders for a node from the replicated state. The caller adds what only the leader
 //! knows.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
-use specs::id::{GpuClass, LeaseId};
+use specs::id::LeaseId;
 use specs::job::{JobSpec, OnPartition};
 use specs::packed::PackedSpec;
-use specs::unit::{GpuCount, Millis};
+use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
     DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
     ValidityKind,
 };
-use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, ClassCapacity};
 
 use super::nodes::{burn_in_permits, features, maintenance, reclaim};
 use crate::apply;
 use crate::apply::address::own_addresses;
 use crate::apply::gang_driver;
 use crate::apply::ports::{self, PORTS_PER_JOB};
-use crate::rules::capacity::attribute;
-use crate::rules::{self, peer_proofs, resources};
-use crate::state::cpu_memory::CpuMemory;
+use crate::rules;
 use crate::state::lease_spec::LeaseSpec;
 use crate::state::{Lease, Node, State};
 
@@ -181,106 +178,4 @@ fn own_submitter(state: &State, lease: &Lease) -> String {
     let is_own = state.own() == Some(&lease.home);
     let job = state.jobs.get(&lease.job).filter(|_| is_own);
     job.map(|job| job.submitter.clone()).unwrap_or_default()
-}
-
-/// Nothing of a class.
-pub(crate) fn nothing_of(class: &GpuClass) -> ClassCapacity {
-    ClassCapacity {
-        class: class.clone(),
-        total: GpuCount::ZERO,
-        free: GpuCount::ZERO,
-        granted: GpuCount::ZERO,
-        node_gpus_max: GpuCount::ZERO,
-        nodes: 0,
-        gpu_cpu_milli: 0,
-        gpu_memory_mib: 0,
-        proven: GpuCount::ZERO,
-        cpu_milli: 0,
-        cpu_milli_free: 0,
-        memory_mib: 0,
-        memory_mib_free: 0,
-        node_cpu_milli_max: 0,
-        node_memory_mib_max: 0,
-        attributes: Vec::new(),
-        tells_attributes: true,
-    }
-}
-
-/// A site's GPUs, class by class, without CPU and memory.
-fn gpus_by_class(state: &State) -> BTreeMap<GpuClass, ClassCapacity> {
-    let mut classes: BTreeMap<GpuClass, ClassCapacity> = BTreeMap::new();
-    for node in state.nodes.values().filter(|node| node.is_usable()) {
-        let mut on_node: BTreeMap<&GpuClass, GpuCount> = BTreeMap::new();
-        for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit()) {
-            let name = &gpu.info.class;
-            let one = GpuCount(1);
-            let class = classes.entry(name.clone()).or_insert_with(|| nothing_of(name));
-            let (cpu_milli, memory_mib) = told_share(state.version, node);
-            class.gpu_cpu_milli = class.gpu_cpu_milli.max(cpu_milli);
-            class.gpu_memory_mib = class.gpu_memory_mib.max(memory_mib);
-            class.total = class.total.plus(one);
-            if gpu.proven.is_some() && state.version >= peer_proofs::SINCE {
-                class.proven = class.proven.plus(one);
-            }
-            if gpu.grant.is_some() {
-                class.granted = class.granted.plus(one);
-            } else if gpu.is_free() && node.alone.is_none() {
-                class.free = class.free.plus(one);
-            }
-            let sum = on_node.entry(name).or_default();
-            *sum = sum.plus(one);
-        }
-        for (class, gpus) in on_node {
-            let Some(class) = classes.get_mut(class) else { continue };
-            if gpus > class.node_gpus_max {
-                class.node_gpus_max = gpus;
-                class.nodes = 1;
-            } else if gpus == class.node_gpus_max {
-                class.nodes += 1;
-            }
-        }
-    }
-    classes
-}
-
-/// A site's capacity, class by class. Linear in the nodes; a leader keeps the sums.
-#[must_use]
-pub fn capacity(state: &State) -> Vec<ClassCapacity> {
-    let mut classes = gpus_by_class(state);
-    let mut attributes: BTreeMap<&GpuClass, BTreeSet<String>> = BTreeMap::new();
-    for node in state.nodes.values().filter(|node| node.is_usable()) {
-        let gpus = node.gpus.iter().filter(|gpu| gpu.is_fit());
-        let on_node: BTreeSet<&GpuClass> = gpus.map(|gpu| &gpu.info.class).collect();
-        let all = CpuMemory::of_node(&node.facts);
-        let free = resources::left(state, node);
-        for name in on_node {
-            let Some(class) = classes.get_mut(name) else { continue };
-            class.cpu_milli += all.cpu_milli;
-            class.cpu_milli_free += free.cpu_milli;
-            class.memory_mib += all.memory_mib;
-            class.memory_mib_free += free.memory_mib;
-            class.node_cpu_milli_max = class.node_cpu_milli_max.max(node.facts.cpu_milli);
-            class.node_memory_mib_max = class.node_memory_mib_max.max(node.facts.memory_mib);
-            let told = node.facts.attributes.iter().map(|(name, value)| attribute(name, value));
-            attributes.entry(name).or_default().extend(told);
-        }
-    }
-    for (name, told) in attributes {
-        let Some(class) = classes.get_mut(name) else { continue };
-        tell(class, told.into_iter());
-    }
-    classes.into_values().collect()
-}
-
-/// Tells the attributes, which come in order, if they are not too many.
-pub(crate) fn tell(class: &mut ClassCapacity, attributes: impl ExactSizeIterator<Item = String>) {
-    class.tells_attributes = attributes.len() <= ATTRIBUTES_TOLD_MAX;
-    if class.tells_attributes {
-        class.attributes = attributes.collect();
-    }
-}
-
-/// Milli-CPU and MiB that a GPU of the node carries when it is granted.
-pub(crate) fn told_share(version: ClusterVersion, node: &Node) -> (u32, u32) {
-    if version < ClusterVersion::DEMANDS { (0, 0) } else { resources::share(node).numbers() }
 }

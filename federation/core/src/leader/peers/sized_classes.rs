@@ -15,7 +15,7 @@ use specs::signals::ClassForecast;
 use specs::version::ClusterVersion;
 use specs::wire::peer::{ClassCapacity, PeerReport, SizedClasses};
 
-use crate::leader::orders;
+use crate::leader::class_capacity;
 
 /// As a host: replaces sized classes by their models, and moves the exact classes to `report.sized`.
 pub(super) fn fold(version: ClusterVersion, report: &mut PeerReport) {
@@ -57,7 +57,7 @@ fn model_of(class: &GpuClass) -> GpuClass {
 fn capacity_by_model(capacity: &[ClassCapacity]) -> Vec<ClassCapacity> {
     let mut models: BTreeMap<GpuClass, ClassCapacity> = BTreeMap::new();
     for part in capacity {
-        add(models.entry(model_of(&part.class)).or_insert_with_key(orders::nothing_of), part);
+        add(models.entry(model_of(&part.class)).or_insert_with_key(class_capacity::empty), part);
     }
     models.into_values().collect()
 }
@@ -84,7 +84,7 @@ fn add(sum: &mut ClassCapacity, part: &ClassCapacity) {
     let own = take(&mut sum.attributes);
     if sum.tells_attributes && part.tells_attributes {
         let all: BTreeSet<String> = own.into_iter().chain(part.attributes.clone()).collect();
-        orders::tell(sum, all.into_iter());
+        class_capacity::set_attributes(sum, all.into_iter());
     } else {
         sum.tells_attributes = false;
     }

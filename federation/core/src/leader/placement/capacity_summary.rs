@@ -3,7 +3,7 @@
 //! here, but not in the forecasts that peers receive.
 //!
 //! # Invariant
-//! Equal to [`crate::leader::orders::capacity`] of the same state, which walks all nodes.
+//! Equal to [`crate::leader::class_capacity::capacity`] of the same state, which walks all nodes.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -15,7 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
 use specs::wire::peer::ClassCapacity;
 
-use crate::leader::orders;
+use crate::leader::class_capacity;
 use crate::rules::{self, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
@@ -164,7 +164,7 @@ impl Summary {
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
         let actual = self.classes(state.version);
-        let expected = orders::capacity(state);
+        let expected = class_capacity::capacity(state);
         if actual == expected {
             return Vec::new();
         }
@@ -195,9 +195,9 @@ impl Sums {
             memory_mib_free: self.left.memory_mib,
             node_cpu_milli_max: largest(&self.node_cpu),
             node_memory_mib_max: largest(&self.node_memory),
-            ..orders::nothing_of(class)
+            ..class_capacity::empty(class)
         };
-        orders::tell(&mut report, self.attributes.keys().cloned());
+        class_capacity::set_attributes(&mut report, self.attributes.keys().cloned());
         Some(report)
     }
 }
