@@ -34,7 +34,8 @@ use super::queue::preemption::{PlanResult, PreemptionPlanner};
 use crate::command::{Assignment, Command, CommitPlan};
 use crate::rules::fits;
 use crate::state::{Job, State};
-use idle_grants::IdleGrants;
+use idle_grants::for_homes::HomeReclaimer;
+use idle_grants::for_own_jobs::OwnJobReclaimer;
 use last_plan::LastPlan;
 use unplaced_jobs::UnplacedJobs;
 
@@ -48,7 +49,8 @@ pub(crate) struct Scheduler {
     unplaced: UnplacedJobs,
     backfill: Backfill,
     preemption: PreemptionPlanner,
-    idle_grants: IdleGrants,
+    own_job_reclaimer: OwnJobReclaimer,
+    home_reclaimer: HomeReclaimer,
 }
 
 impl Scheduler {
@@ -152,11 +154,11 @@ impl Scheduler {
             since: inputs.reign,
         };
         let preemptions = self.preemption.make(inputs.now, inputs.at, state, &result);
-        let reclaim = self.idle_grants.reclaim_for_own_jobs(state, inputs, &result);
+        let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
         let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
 
         let mut commands = Vec::new();
-        commands.extend(reclaim.filter(|it| !it.parts.is_empty()).map(Command::ReclaimGpus));
+        commands.extend(reclaim.map(Command::ReclaimGpus));
         commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
         commands.extend(burn_ins.into_iter().map(Command::RequestBurnIns));
         commands
@@ -190,7 +192,8 @@ impl Scheduler {
                 unmet.push((peer.site.clone(), covered.unmet));
             }
         }
-        commands.extend(self.idle_grants.reclaim_for_homes(clock, state, &unmet, &needed));
+        let reclaim = self.home_reclaimer.poll(clock, state, &unmet, &needed);
+        commands.extend(reclaim.map(Command::ReclaimGpus));
     }
 
     /// The classes that must not be lent, because the site's own jobs have precedence. These are
@@ -203,7 +206,7 @@ impl Scheduler {
 
         let held = self.backfill.kept().map(|kept| kept.job);
         let preempting = self.preemption.claims().iter().map(|claim| claim.job);
-        let next = held.into_iter().chain(preempting).chain(self.idle_grants.awaiting());
+        let next = held.into_iter().chain(preempting).chain(self.own_job_reclaimer.awaiting());
         specs.extend(next.filter_map(|id| state.jobs.get(&id)).map(|job| job.spec()));
 
         let mut needed = BTreeSet::new();
