@@ -45,10 +45,10 @@ use table::{Index, Table};
 use usage::RecentUsage;
 
 pub(crate) use job::{
-    ATTEMPTS_KEPT, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
+    ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
 };
 pub use job::{Attempt, Job, JobPhase, Loan};
-pub(crate) use lease::LAPSED_KEPT;
+pub(crate) use lease::LAPSED_MAX;
 pub use lease::{Lease, NodeAllocation, StopReason};
 pub use maintenance::DrainNote;
 pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};

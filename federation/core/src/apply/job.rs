@@ -17,7 +17,7 @@ use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::index::EndKey;
 use crate::state::{
-    ATTEMPTS_KEPT, Attempt, Ended, Job, JobPhase, Queued, RequestRecord, State, StopReason,
+    ATTEMPTS_MAX, Attempt, Ended, Job, JobPhase, Queued, RequestRecord, State, StopReason,
 };
 
 pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) -> Reply {
@@ -173,7 +173,7 @@ pub(super) fn mark_ended(
 /// Begins a new attempt with the next epoch.
 pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lease: LeaseId) {
     job.epoch = Epoch(job.epoch.0 + 1);
-    if job.attempts.len() >= ATTEMPTS_KEPT {
+    if job.attempts.len() >= ATTEMPTS_MAX {
         job.attempts.remove(0);
     }
     // Most jobs never have a second attempt.
@@ -247,7 +247,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     job.losses += u32::from(is_loss);
     if records_retries && !preempted {
-        retry::note(job, end, is_loss, at);
+        retry::record_attempt(job, end, is_loss, at);
     }
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
@@ -256,7 +256,12 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
 
 /// Records the late result of an earlier attempt. The job ends with it as soon as the current
 /// attempt, if there is one, has stopped.
-pub(crate) fn keep_result(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
+pub(crate) fn record_late_result(
+    state: &mut State,
+    fx: &mut Effects,
+    end: &AttemptEnd,
+    at: Timestamp,
+) {
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if job.has_ended() || !end.outcome.is_own() {
         return;

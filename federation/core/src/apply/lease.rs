@@ -17,7 +17,7 @@ use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPla
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
 use crate::state::{
-    Guest, GuestKey, Job, JobPhase, LAPSED_KEPT, Lease, Leased, NodeAllocation, Share, State,
+    Guest, GuestKey, Job, JobPhase, LAPSED_MAX, Lease, Leased, NodeAllocation, Share, State,
     StopReason,
 };
 
@@ -205,7 +205,7 @@ pub(crate) fn end_part(
     if part.outcome.is_some() && !is_late {
         return;
     }
-    put_end(lease, node, report, outcome);
+    record_part_end(lease, node, report, outcome);
     if is_late {
         return;
     }
@@ -230,7 +230,7 @@ fn reason_to_stop(lease: &Lease, node: &NodeId, outcome: &Outcome) -> Option<Sto
     (!outcome.is_success()).then_some(StopReason::Gang)
 }
 
-fn put_end(lease: &mut Lease, node: &NodeId, report: &AttemptReport, outcome: &Outcome) {
+fn record_part_end(lease: &mut Lease, node: &NodeId, report: &AttemptReport, outcome: &Outcome) {
     let decides = !gang_driver::is_worker_exit(lease, node, outcome);
     let Some(part) = lease.part_mut(node) else { return };
     part.phase = AttemptPhase::Ended;
@@ -254,7 +254,7 @@ fn free_gpus(state: &mut State, lease: LeaseId, node: &NodeId) {
 }
 
 /// The outcome of the whole lease, and the node of the part that decided it.
-fn overall(lease: &Lease) -> (Outcome, Option<NodeId>) {
+fn overall_outcome(lease: &Lease) -> (Outcome, Option<NodeId>) {
     let all = lease.parts.iter().filter_map(|part| Some((part.outcome.as_ref()?, &part.node)));
     // When some tasks are stopped at the time limit, the others may exit with an error.
     let limited = all.clone().find(|(it, _)| it.cause() == Some(Cause::TimeLimit));
@@ -279,7 +279,7 @@ fn overall(lease: &Lease) -> (Outcome, Option<NodeId>) {
 
 fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     let started = lease.parts.iter().map(|part| part.started_at);
-    let (outcome, place) = overall(lease);
+    let (outcome, place) = overall_outcome(lease);
     let mut end = AttemptEnd {
         job: lease.job,
         epoch: lease.epoch,
@@ -329,7 +329,7 @@ fn lapse(state: &mut State, lease: Lease) {
         state.node_lapsed.insert((part.node.clone(), lease.id), ());
     }
     state.agreed.lapsed.insert(lease.id, lease);
-    if state.lapsed.len() > LAPSED_KEPT {
+    if state.lapsed.len() > LAPSED_MAX {
         let oldest = state.lapsed.keys().next().copied();
         if let Some(oldest) = oldest {
             forget_lapsed(state, oldest);
@@ -360,7 +360,7 @@ pub(crate) fn end_lapsed(
     if !lease.part(node).is_some_and(NodeAllocation::is_lost) {
         return;
     }
-    put_end(lease, node, report, outcome);
+    record_part_end(lease, node, report, outcome);
     let lease = lease.clone();
     let end = attempt_end(state, &lease);
     let exited = end.outcome.is_own();
@@ -375,7 +375,7 @@ pub(crate) fn end_lapsed(
         return;
     }
     if state.is_own(&lease.home) {
-        job::keep_result(state, fx, &end, at);
+        job::record_late_result(state, fx, &end, at);
     } else {
         end_guest(state, fx, &lease, &end);
     }

@@ -278,7 +278,7 @@ pub(crate) fn preempt(state: &mut State, fx: &mut Effects, command: &PreemptJobs
 
 fn remember(job: &mut Job, victims: &[AttemptKey]) {
     let record =
-        job.made_room.get_or_insert_with(|| Box::new(PreemptedJobs { times: 0, jobs: Vec::new() }));
+        job.victims.get_or_insert_with(|| Box::new(PreemptedJobs { times: 0, jobs: Vec::new() }));
     record.times = record.times.saturating_add(1);
     record.jobs.retain(|id| victims.iter().all(|key| key.job != *id));
     record.jobs.extend(victims.iter().map(|key| key.job));
@@ -288,7 +288,7 @@ fn remember(job: &mut Job, victims: &[AttemptKey]) {
 
 /// The job's victims that have not stopped yet.
 pub(crate) fn still_there<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = JobId> + 'a {
-    let victims = job.made_room.iter().flat_map(|record| record.jobs.iter().copied());
+    let victims = job.victims.iter().flat_map(|record| record.jobs.iter().copied());
     victims.filter(|id| {
         let other = state.jobs.get(id).filter(|other| match other.phase {
             JobPhase::Leased(_) => true,

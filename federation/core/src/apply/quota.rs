@@ -12,7 +12,7 @@ use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
 use crate::command::{PartPlan, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota};
-use crate::state::charge::{Charge, GpuUse, add, charge_of, keys};
+use crate::state::charge::{ArrayLimit, Charge, GpuUse, add, charge_of, keys};
 use crate::state::{Job, JobPhase, State};
 
 /// Maximum number of accounts with a quota.
@@ -44,12 +44,12 @@ pub(crate) fn discharge(state: &mut State, id: JobId) -> Option<Charge> {
             state.used.insert(key, left);
         }
     }
-    if let Some((array, _)) = charge.array {
-        let left = state.running.get(&array).copied().unwrap_or_default().saturating_sub(1);
+    if let Some(ArrayLimit { admission, .. }) = charge.array {
+        let left = state.running.get(&admission).copied().unwrap_or_default().saturating_sub(1);
         if left == 0 {
-            state.running.remove(&array);
+            state.running.remove(&admission);
         } else {
-            state.running.insert(array, left);
+            state.running.insert(admission, left);
         }
     }
     Some(charge)

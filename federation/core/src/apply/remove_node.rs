@@ -107,7 +107,7 @@ pub(super) fn leave_grants(state: &mut State, fx: &mut Effects, id: &NodeId) {
 impl Node {
     /// The operator who drained it, and why; empty for a node in service.
     #[must_use]
-    pub fn drain_words(&self) -> alloc::string::String {
+    pub fn describe_drain(&self) -> alloc::string::String {
         match &self.drained {
             Some(note) if note.why.is_empty() => alloc::format!("drained by {}", note.by),
             Some(note) => alloc::format!("drained by {}: {}", note.by, note.why),

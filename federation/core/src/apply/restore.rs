@@ -39,7 +39,7 @@ use specs::wire::client::JobState;
 use super::effect::{Effect, Effects};
 use crate::command::{EndRecovery, Reply};
 use crate::state::table::Table;
-use crate::state::{Controller, Ended, JobPhase, LAPSED_KEPT, Queued, State};
+use crate::state::{Controller, Ended, JobPhase, LAPSED_MAX, Queued, State};
 
 /// An era is a range of ids and revisions; each restore begins one. It has room for 2^36 of each
 /// kind: 100,000 per second for a week, for each minute between two restores.
@@ -282,7 +282,7 @@ fn dissolve_leases(state: &mut State) {
         for part in lease.parts.iter_mut().filter(|part| part.outcome.is_none()) {
             part.outcome = Some(unknown());
         }
-        if is_wanted && state.lapsed.len() < LAPSED_KEPT {
+        if is_wanted && state.lapsed.len() < LAPSED_MAX {
             state.agreed.lapsed.insert(id, lease);
         }
     }

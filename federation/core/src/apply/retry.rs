@@ -87,7 +87,9 @@ pub(crate) fn next(
             RetryDecision::End(last_state(&end.outcome))
         }
         Cause::Evicted => RetryDecision::Again { is_loss: false },
-        Cause::Directory if tries.astray + 1 >= PLACES_MAX => RetryDecision::End(JobState::Refused),
+        Cause::Directory if tries.missing_workdir + 1 >= PLACES_MAX => {
+            RetryDecision::End(JobState::Refused)
+        }
         // Other parts of a gang may have run, and a job without retries left must not run again.
         Cause::Directory | Cause::Disk | Cause::Start | Cause::Site => {
             let has_run = end.started_at != Timestamp(0);
@@ -154,7 +156,7 @@ pub(crate) fn last_state(outcome: &Outcome) -> JobState {
 }
 
 /// Updates the backoff and the exclusions after an attempt that will be retried.
-pub(crate) fn note(job: &mut Job, end: &AttemptEnd, is_loss: bool, at: Timestamp) {
+pub(crate) fn record_attempt(job: &mut Job, end: &AttemptEnd, is_loss: bool, at: Timestamp) {
     // The host needs its GPUs or its node; the job is not at fault.
     if matches!(end.outcome.cause(), Some(Cause::Recalled | Cause::Evicted)) {
         return;
@@ -174,7 +176,7 @@ pub(crate) fn note(job: &mut Job, end: &AttemptEnd, is_loss: bool, at: Timestamp
     tries.in_a_row = tries.in_a_row.saturating_add(1);
     tries.spared = tries.spared.saturating_add(u32::from(!is_loss));
     if end.outcome.cause() == Some(Cause::Directory) {
-        tries.astray = tries.astray.saturating_add(1);
+        tries.missing_workdir = tries.missing_workdir.saturating_add(1);
         let place = end.place.iter().filter(|node| !tries.avoided.contains(node));
         let place: Vec<NodeId> = place.cloned().collect();
         tries.avoided.extend(place);

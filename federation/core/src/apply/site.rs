@@ -44,7 +44,7 @@ fn enrolment(key: &Blob, bound: &str, expires_at: Timestamp) -> Token {
     }
 }
 
-pub(crate) fn open_token(state: &mut State, command: &IssueToken) -> Reply {
+pub(crate) fn issue_token(state: &mut State, command: &IssueToken) -> Reply {
     if is_issued(state, command.token) {
         return Reply::NoOp("the token exists");
     }
@@ -54,7 +54,7 @@ pub(crate) fn open_token(state: &mut State, command: &IssueToken) -> Reply {
     Reply::Done
 }
 
-pub(crate) fn open_nodes_token(state: &mut State, command: &IssueNodesToken) -> Reply {
+pub(crate) fn issue_nodes_token(state: &mut State, command: &IssueNodesToken) -> Reply {
     if is_issued(state, command.token) {
         return Reply::NoOp("the token exists");
     }

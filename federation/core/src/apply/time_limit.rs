@@ -54,7 +54,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetTimeLimit) -
 }
 
 /// At the host: applies the time limits in a home's orders.
-pub(crate) fn obey(state: &mut State, fx: &mut Effects, command: &ApplyPeerOrders) {
+pub(crate) fn apply_orders(state: &mut State, fx: &mut Effects, command: &ApplyPeerOrders) {
     for AttemptLimit { job, epoch, time_limit } in &command.limits {
         let key = GuestKey { home: command.peer.clone(), job: *job, epoch: *epoch };
         if let Some(lease) = state.guests.get(&key).and_then(|guest| guest.lease) {

@@ -146,7 +146,7 @@ pub(crate) fn may_leave(state: &State, spec: &JobSpec) -> bool {
 
 /// True if another site's nodes, in rank order, have the attributes and the topology that the job
 /// requires. An attribute that the host does not report counts as missing.
-pub(crate) fn told_fit<'a>(
+pub(crate) fn nodes_fit<'a>(
     spec: &JobSpec,
     nodes: impl Iterator<Item = Option<&'a NodeFacts>> + Clone,
 ) -> bool {
@@ -194,9 +194,9 @@ pub(crate) fn loan_fits(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Time
     }
     if !spec.needs.fit_a_loan() {
         let facts =
-            loan_nodes(&plan.slots).map(|(node, _)| told_of(state, plan, node)?.facts.as_deref());
+            loan_nodes(&plan.slots).map(|(node, _)| held_slot(state, plan, node)?.facts.as_deref());
         let facts: Vec<Option<&NodeFacts>> = facts.collect();
-        if !told_fit(spec, facts.into_iter()) {
+        if !nodes_fit(spec, facts.into_iter()) {
             return false;
         }
     }
@@ -219,7 +219,7 @@ pub(crate) fn loan_fits(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Time
 /// True if the loan has all GPUs of its nodes.
 fn is_alone(state: &State, spec: &JobSpec, plan: &LoanPlan) -> bool {
     loan_nodes(&plan.slots).all(|(node, _)| {
-        told_of(state, plan, node).is_some_and(|slot| slot.node_gpus == spec.gpus_per_node)
+        held_slot(state, plan, node).is_some_and(|slot| slot.node_gpus == spec.gpus_per_node)
     })
 }
 
@@ -234,7 +234,7 @@ fn is_carried(state: &State, spec: &JobSpec, plan: &LoanPlan) -> bool {
 }
 
 /// The host's description of a node on which the loan draws.
-fn told_of<'a>(state: &'a State, plan: &LoanPlan, node: &NodeId) -> Option<&'a Slot> {
+fn held_slot<'a>(state: &'a State, plan: &LoanPlan, node: &NodeId) -> Option<&'a Slot> {
     let slot = plan.slots.iter().find(|slot| slot.node == *node)?;
     let held = state.held.get(&BorrowedGrantKey { host: plan.peer.clone(), grant: slot.grant })?;
     held.slots.iter().find(|slot| slot.node == *node)

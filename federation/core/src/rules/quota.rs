@@ -17,7 +17,9 @@ use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use super::suggestions::meant_account;
-use crate::state::charge::{Charge, GpuUse, UseKey, account_of, is_own, keys, to_milli};
+use crate::state::charge::{
+    ArrayLimit, Charge, GpuUse, UseKey, account_of, is_own, keys, to_milli,
+};
 use crate::state::{Job, State};
 
 /// Why a charge exceeds the quota.
@@ -65,9 +67,9 @@ pub(crate) fn check(state: &State, charge: &Charge) -> Result<(), QuotaExceeded>
 }
 
 fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<(), QuotaExceeded> {
-    if let Some((array, max)) = charge.array {
-        let running = state.running.get(&array).copied().unwrap_or_default();
-        let more = taken.arrays.get(&array).copied().unwrap_or_default();
+    if let Some(ArrayLimit { admission, max }) = charge.array {
+        let running = state.running.get(&admission).copied().unwrap_or_default();
+        let more = taken.arrays.get(&admission).copied().unwrap_or_default();
         if running.saturating_add(more) >= max {
             return Err(QuotaExceeded::Array { max });
         }
@@ -240,8 +242,8 @@ impl PlannedUse {
     /// Counts the GPUs that the plan assigns to a job.
     pub(crate) fn take(&mut self, charge: &Charge) {
         take(&mut self.gpus, charge);
-        if let Some((array, _)) = charge.array {
-            *self.arrays.entry(array).or_default() += 1;
+        if let Some(array) = charge.array {
+            *self.arrays.entry(array.admission).or_default() += 1;
         }
     }
 }

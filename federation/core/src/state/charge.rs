@@ -83,15 +83,24 @@ pub(crate) struct Charge {
     /// None if the job started before the site recorded classes.
     pub class: Option<GpuClass>,
     pub held: GpuUse,
-    /// Its array, if that has a limit, and the limit.
-    pub array: Option<(Revision, u32)>,
+    /// None unless the job is in an array with a limit.
+    pub array: Option<ArrayLimit>,
     /// The account is its submitter's own, which exists without a quota.
     pub is_own: bool,
 }
 
+/// How many jobs of an array may run at once.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ArrayLimit {
+    /// The revision at which the array was admitted.
+    pub admission: Revision,
+    pub max: u32,
+}
+
 impl Charge {
     pub(crate) fn new(job: &Job, spec: &JobSpec, class: Option<GpuClass>) -> Self {
-        let array = (spec.array_running_max > 0).then_some((job.order, spec.array_running_max));
+        let max = spec.array_running_max;
+        let array = (max > 0).then_some(ArrayLimit { admission: job.order, max });
         let own = account_of(&job.submitter);
         let account = spec.account.clone().unwrap_or_else(|| own.clone());
         let is_own = account == own || account.as_str() == job.submitter;
@@ -159,8 +168,8 @@ pub(crate) fn add(
         let before = used.get(&key).copied().unwrap_or_default();
         used.insert(key, before.plus(charge.held));
     }
-    if let Some((array, _)) = charge.array {
-        let before = running.get(&array).copied().unwrap_or_default();
-        running.insert(array, before.saturating_add(1));
+    if let Some(array) = charge.array {
+        let before = running.get(&array.admission).copied().unwrap_or_default();
+        running.insert(array.admission, before.saturating_add(1));
     }
 }

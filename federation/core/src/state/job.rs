@@ -22,7 +22,7 @@ use super::lease::StopReason;
 use super::retry::RetryState;
 
 /// Maximum number of attempts in a job's record; the oldest are dropped first.
-pub(crate) const ATTEMPTS_KEPT: usize = 16;
+pub(crate) const ATTEMPTS_MAX: usize = 16;
 /// A job without a deadline should start within this time.
 const START_WITHIN: Millis = Millis(86_400_000);
 
@@ -49,7 +49,7 @@ specs::message! {
         /// How often it was preempted. Absent below [`ClusterVersion::PREEMPTION`], like the next
         /// field.
         13 => preemptions: u32,
-        14 => made_room: Option<Box<PreemptedJobs>>,
+        14 => victims: Option<Box<PreemptedJobs>>,
         /// None if no attempt had to be retried, and below [`ClusterVersion::ENDINGS`].
         20 => tries: Option<Box<RetryState>>,
         /// Its time limit was changed after it was admitted. Never below
@@ -151,7 +151,7 @@ impl Job {
             kept: None,
             attempts: Vec::new(),
             preemptions: 0,
-            made_room: None,
+            victims: None,
             tries: None,
             is_limit_changed: false,
         }
@@ -224,7 +224,7 @@ impl Job {
 
     /// The number of preemptions committed for this job.
     pub(crate) fn room_made(&self) -> u32 {
-        self.made_room.as_ref().map_or(0, |victims| victims.times)
+        self.victims.as_ref().map_or(0, |victims| victims.times)
     }
 
     pub(crate) fn attempt(&self, epoch: Epoch) -> Option<&Attempt> {

@@ -12,7 +12,7 @@ use specs::wire::agent::{AttemptPhase, Ending, Outcome};
 use super::lease_spec::LeaseSpec;
 
 /// Maximum number of lapsed leases retained for late results; the oldest are dropped first.
-pub(crate) const LAPSED_KEPT: usize = 65_536;
+pub(crate) const LAPSED_MAX: usize = 65_536;
 
 specs::message! {
     /// The right to run one attempt on named GPUs of nodes. It exists until all parts have ended.

@@ -30,7 +30,7 @@ specs::message! {
         /// How many of them ended through the fault of a node or a site, and cost no retry.
         3 => spared: u32,
         /// How many of them found no working directory.
-        4 => astray: u32,
+        4 => missing_workdir: u32,
         /// Nodes of this site that lack the working directory, the latest last.
         5 => avoided: Vec<NodeId>,
         /// Sites that refused it, the latest last.

@@ -257,7 +257,7 @@ pub fn job_view_of(
         remote_age,
         archived: false,
         preemptions: job.preemptions,
-        preempted: job.made_room.iter().flat_map(|record| record.jobs.iter().copied()).collect(),
+        preempted: job.victims.iter().flat_map(|record| record.jobs.iter().copied()).collect(),
         due: spec.due(job.submitted_at),
         further: 0,
         endpoint: endpoint(state, job),
@@ -328,7 +328,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
             .map(|(name, _)| name.clone())
             .collect(),
         unsound: node.trouble.as_ref().map(|it| it.why.clone()).unwrap_or_default(),
-        drained: node.drain_words(),
+        drained: node.describe_drain(),
         evicts_at: node.drained.as_ref().map_or(Timestamp(0), |note| note.evicts_at),
         trouble: String::new(),
         restarts: node.trouble.as_ref().is_some_and(|it| it.restarts),

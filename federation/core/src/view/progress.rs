@@ -32,8 +32,14 @@ pub enum JobEvent {
 pub struct JobProgress {
     jobs: Table<JobId, Job>,
     leases: Table<LeaseId, Lease>,
-    /// The epoch and the time of each loan that has not started yet.
-    lent: BTreeMap<JobId, (Epoch, Timestamp)>,
+    lent: BTreeMap<JobId, UnstartedLoan>,
+}
+
+/// A loan that has not started at its host yet.
+#[derive(Debug, Clone)]
+struct UnstartedLoan {
+    epoch: Epoch,
+    since: Timestamp,
 }
 
 impl JobProgress {
@@ -90,12 +96,12 @@ impl JobProgress {
         if let JobPhase::Loaned(loan) = &job.phase
             && loan.phase == GuestPhase::Admitted
         {
-            if self.lent.get(&job.id).is_none_or(|(epoch, _)| *epoch != job.epoch) {
-                self.lent.insert(job.id, (job.epoch, at));
+            if self.lent.get(&job.id).is_none_or(|lent| lent.epoch != job.epoch) {
+                self.lent.insert(job.id, UnstartedLoan { epoch: job.epoch, since: at });
             }
             return None;
         }
-        let (epoch, since) = self.lent.remove(&job.id)?;
+        let UnstartedLoan { epoch, since } = self.lent.remove(&job.id)?;
         let ran = job.attempt(epoch).filter(|it| it.started_at != Timestamp(0))?;
         Some(JobEvent::HandedOver { peer: ran.host.clone(), after: Millis(at.minus(since).0) })
     }

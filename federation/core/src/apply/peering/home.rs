@@ -133,7 +133,7 @@ fn record_grants(state: &mut State, fx: &mut Effects, host: &SiteId, reports: &[
         let key = BorrowedGrantKey { host: host.clone(), grant: report.grant };
         let before = state.held.get(&key);
         let returned = before.is_some_and(|held| held.returned);
-        let proofs = proofs::kept(before, &report.slots);
+        let proofs = proofs::still_valid(before, &report.slots);
         let held = BorrowedGrant {
             slots: report.slots.clone(),
             recalled: report.recalled,
@@ -191,7 +191,7 @@ fn record_guest(
     if on_loan {
         end_loan(state, fx, &end, at);
     } else {
-        job::keep_result(state, fx, &end, at);
+        job::record_late_result(state, fx, &end, at);
     }
 }
 

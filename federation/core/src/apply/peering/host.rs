@@ -183,7 +183,7 @@ pub(crate) fn apply_orders(
             state.agreed.guests.remove(&key);
         }
     }
-    time_limit::obey(state, fx, command);
+    time_limit::apply_orders(state, fx, command);
     let mut specs = Specs::default();
     for order in command.admit.iter() {
         admit(state, fx, &command.peer, order, &mut specs, command.at);
@@ -271,7 +271,7 @@ pub(crate) fn judge(
     if !spec.needs.fit_a_loan() {
         let facts: Vec<_> =
             nodes.iter().map(|(id, _)| state.nodes.get(*id).map(|node| &*node.facts)).collect();
-        if !fits::told_fit(&spec, facts.into_iter()) {
+        if !fits::nodes_fit(&spec, facts.into_iter()) {
             return refuse("its nodes are not, or do not stand, as it asks for".into());
         }
     }

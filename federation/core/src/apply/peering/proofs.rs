@@ -24,12 +24,12 @@ use crate::rules::peer_proofs::{SINCE, find, keys};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, State, VerifiedProof};
 
 /// At the home: the verified proofs that remain valid when a grant's slots are reported again.
-pub(crate) fn kept(before: Option<&BorrowedGrant>, slots: &[Slot]) -> Vec<VerifiedProof> {
+pub(crate) fn still_valid(before: Option<&BorrowedGrant>, slots: &[Slot]) -> Vec<VerifiedProof> {
     let Some(before) = before.filter(|held| !held.proofs.is_empty()) else { return Vec::new() };
-    let mut kept: Vec<VerifiedProof> =
+    let mut valid: Vec<VerifiedProof> =
         slots.iter().flat_map(keys).filter_map(|key| find(&before.proofs, &key).cloned()).collect();
-    sort(&mut kept);
-    kept
+    sort(&mut valid);
+    valid
 }
 
 fn sort(proofs: &mut Vec<VerifiedProof>) {
