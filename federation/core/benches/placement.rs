@@ -1,6 +1,6 @@
 //! The cost of a placement decision at three site sizes, with arrivals and departures at 95 % load
-//! on one thread. A decision is the answer to one arrival, whether it fits or not. Its time includes
-//! the departures that made room for it.
+//! on one thread. A decision is the answer to one arrival, whether it fits or not. Its time
+//! includes the departures that made room for it.
 //!
 //! `cargo bench -p federation-core --bench placement [-- GPUS…]`
 //!
@@ -24,8 +24,9 @@ use federation_core::{
 };
 
 /// The distribution of gang sizes: the share of jobs in hundredths of a per cent, and the least and
-/// most GPUs. It follows the arrivals in the public cluster traces of 2026 ("Gangs by GPUs" of the S1
-/// scenario of `traces/protocol.md`, section 4). A size of zero stands for a fraction of one GPU.
+/// most GPUs. It follows the arrivals in the public cluster traces of 2026 ("Gangs by GPUs" of the
+/// S1 scenario of `traces/protocol.md`, section 4). A size of zero stands for a fraction of one
+/// GPU.
 const GANGS: [(u32, u32, u32); 9] = [
     (1_040, 0, 0),
     (6_370, 1, 1),
@@ -42,8 +43,9 @@ const LOAD_PERCENT: u64 = 95;
 const DECISIONS: u32 = 100_000;
 /// The number of rounds of `DECISIONS` decisions. The least disturbed round counts.
 const ROUNDS: u32 = 7;
-/// Arrivals and departures are drawn for this many decisions at once, outside the timed section. The
-/// job list of a million GPUs is as large as the index, and only the benchmark accesses it randomly.
+/// Arrivals and departures are drawn for this many decisions at once, outside the timed section.
+/// The job list of a million GPUs is as large as the index, and only the benchmark accesses it
+/// randomly.
 const DRAWN: u32 = 250;
 /// Gangs of 1,024 GPUs that are timed, and arrivals between two of them.
 const LARGE: u32 = 2_000;
@@ -227,8 +229,8 @@ impl Site {
         self.used[usize::from(class.0)] -= u64::from(milli);
     }
 
-    /// Removes jobs until the arrival fits under the target load, then places it, so that every site
-    /// size does the same work. Returns whether it was placed, and how long that took.
+    /// Removes jobs until the arrival fits under the target load, then places it, so that every
+    /// site size does the same work. Returns whether it was placed, and how long that took.
     fn step(&mut self, ask: &Ask, milli: u32) -> (bool, Duration) {
         let class = usize::from(ask.classes[0].0);
         while (self.used[class] + u64::from(milli)) * 100 > self.total[class] * LOAD_PERCENT {

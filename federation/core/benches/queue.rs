@@ -1,5 +1,5 @@
-//! The cost of a plan by the number of waiting jobs and accounts: on a full site, where no job fits,
-//! and on a site with room, where a plan places as many jobs as it may.
+//! The cost of a plan by the number of waiting jobs and accounts: on a full site, where no job
+//! fits, and on a site with room, where a plan places as many jobs as it may.
 //!
 //! `cargo bench -p federation-core --bench queue`
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]

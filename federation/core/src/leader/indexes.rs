@@ -125,7 +125,7 @@ impl Indexes {
         {
             return None;
         }
-        self.inventory.lack(state, spec)
+        self.inventory.unmet_rule(state, spec)
     }
 
     pub(crate) fn capacity_violations(&mut self, state: &State) -> Vec<String> {

@@ -181,7 +181,7 @@ impl Leader {
     /// The job for which nodes are held, the nodes, and the job's forecast start.
     #[must_use]
     pub fn kept(&self) -> Option<(JobId, &[NodeId], Option<Timestamp>)> {
-        self.backfill().kept().map(|kept| (kept.job, kept.nodes.as_slice(), kept.starts_at))
+        self.backfill().hold().map(|hold| (hold.job, hold.nodes.as_slice(), hold.starts_at))
     }
 
     /// The jobs for which others are being preempted, with their nodes, in queue order.

@@ -94,7 +94,7 @@ impl Scheduler {
         let (mut capacity, groups) = indexes.for_plan(state);
         let sites = peers.sites(clock, state);
         let plan = plan(state, &inputs, &mut capacity, &mut self.pending_jobs, groups, &sites);
-        self.last_plan = Some(LastPlan::new(now, state, plan.leaves_some));
+        self.last_plan = Some(LastPlan::new(now, state, plan.is_partial));
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
 
@@ -109,8 +109,8 @@ impl Scheduler {
         self.lend(clock, state, peers, &mut capacity, commands);
         drop(capacity);
 
-        self.backfill.see(now, state, indexes.capacity(), waiting, &self.pending_jobs);
-        self.backfill.leave(self.preemption.claims());
+        self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
+        self.backfill.drop_claimed(self.preemption.claims());
     }
 
     fn fair_share_inputs(
@@ -129,9 +129,9 @@ impl Scheduler {
             reign: clock.reign,
             capacity,
             claims: self.preemption.claims().to_vec(),
-            kept: self.backfill.kept().cloned(),
-            soon: indexes.lease_ends().soon(clock.at),
-            looks: LOOKED_AT_MAX,
+            hold: self.backfill.hold().cloned(),
+            free_soon: indexes.lease_ends().soon(clock.at),
+            visits_max: LOOKED_AT_MAX,
         }
     }
 
@@ -146,14 +146,14 @@ impl Scheduler {
     ) -> Vec<Command> {
         let result = PlanResult {
             waiting: &plan.waiting,
-            asking: &plan.asking,
+            spilling_soon: &plan.spilling_soon,
             assignments: &plan.assignments,
             pending_jobs: &self.pending_jobs,
-            kept: self.backfill.kept(),
-            saves: nodes.checkpoints(),
+            hold: self.backfill.hold(),
+            checkpoints: nodes.checkpoints(),
             since: inputs.reign,
         };
-        let preemptions = self.preemption.make(inputs.now, inputs.at, state, &result);
+        let preemptions = self.preemption.propose(inputs.now, inputs.at, state, &result);
         let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
         let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
 
@@ -204,7 +204,7 @@ impl Scheduler {
         let distinct = unplaced.filter(|pending| requests.insert(&pending.ask));
         let mut specs: Vec<Arc<JobSpec>> = distinct.map(|pending| pending.spec.clone()).collect();
 
-        let held = self.backfill.kept().map(|kept| kept.job);
+        let held = self.backfill.hold().map(|hold| hold.job);
         let preempting = self.preemption.claims().iter().map(|claim| claim.job);
         let next = held.into_iter().chain(preempting).chain(self.own_job_reclaimer.awaiting());
         specs.extend(next.filter_map(|id| state.jobs.get(&id)).map(|job| job.spec()));
@@ -251,7 +251,7 @@ impl Scheduler {
         backfill.review(clock.now, clock.at, view, &barred);
         let inputs = FairShareInputs {
             claims: preemption.claims().to_vec(),
-            kept: backfill.kept().cloned(),
+            hold: backfill.hold().cloned(),
             ..self.fair_share_inputs(clock, indexes, peers)
         };
         let (mut capacity, groups) = indexes.for_plan(view);

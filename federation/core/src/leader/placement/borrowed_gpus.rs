@@ -37,8 +37,8 @@ pub(crate) struct BorrowedGpus<'a> {
     nodes: BTreeMap<&'a NodeId, SlotNode<'a>>,
     /// The CPU and memory that come with each node's granted GPUs, in use or not.
     carried: BTreeMap<&'a NodeId, CpuMemory>,
-    /// The index for the last job's proof requirement. Each requirement needs its own index, because
-    /// an index does not store the age of proofs.
+    /// The index for the last job's proof requirement. Each requirement needs its own index,
+    /// because an index does not store the age of proofs.
     index: Option<(Option<ProofNeed>, Slots)>,
 }
 
@@ -113,8 +113,8 @@ impl<'a> BorrowedGpus<'a> {
     }
 
     /// Withholds as many nodes as the job needs from all later jobs. Returns false if too few
-    /// granted nodes could ever hold it. Prefers the nodes with the most free GPUs, so that the next
-    /// plan chooses the same ones.
+    /// granted nodes could ever hold it. Prefers the nodes with the most free GPUs, so that the
+    /// next plan chooses the same ones.
     pub(crate) fn hold(&mut self, spec: &JobSpec, class: &GpuClass) -> bool {
         // Whether a proof is valid depends on when the nodes become free.
         if spec.needs.proof.is_some() {

@@ -1,5 +1,5 @@
-//! The capacity index: the free resources of each node, organised so that a decision costs about the
-//! same on a thousand nodes and on a hundred thousand.
+//! The capacity index: the free resources of each node, organised so that a decision costs about
+//! the same on a thousand nodes and on a hundred thousand.
 //!
 //! ```text
 //!  site ─ hall ─ rack, NVLink domain ─ node ─ GPU ─ fraction        the hardware

@@ -107,7 +107,8 @@ impl<'a> DryRun<'a> {
         HomeBlocker::Held { holder, time_limit }
     }
 
-    /// True if the planner would place the job under `rules`, with another time limit if one is set.
+    /// True if the planner would place the job under `rules`, with another time limit if one is
+    /// set.
     fn fits(&mut self, rules: RulesUpTo, closed: &[GpuClass], time_limit: Option<Millis>) -> bool {
         let mut job = self.job.clone();
         let mut pending = self.pending.clone();
@@ -138,7 +139,7 @@ impl<'a> DryRun<'a> {
     /// nodes are needed. None if no limit helps.
     fn longest_fitting_limit(&mut self, closed: &[GpuClass]) -> Option<Millis> {
         let at = self.inputs.at;
-        let hold = self.inputs.kept.as_ref().and_then(|hold| hold.starts_at);
+        let hold = self.inputs.hold.as_ref().and_then(|hold| hold.starts_at);
         let starts = self.state.reservations.values().map(|it| it.start).chain(hold);
         let starts: BTreeSet<Timestamp> = starts.filter(|start| *start > at).collect();
         let spec = self.pending.spec.clone();
@@ -156,6 +157,6 @@ impl<'a> DryRun<'a> {
 /// The jobs before `job` for which nodes are held or being cleared.
 fn holders_before(inputs: &FairShareInputs, job: JobId) -> impl Iterator<Item = JobId> {
     let claims = inputs.claims.iter().map(|claim| claim.job);
-    let holders = claims.chain(inputs.kept.as_ref().map(|hold| hold.job));
+    let holders = claims.chain(inputs.hold.as_ref().map(|hold| hold.job));
     holders.take_while(move |holder| *holder != job)
 }

@@ -22,8 +22,9 @@ const CACHED_MAX: usize = 256;
 
 /// A rule that only `nodes` nodes meet, which is too few for the job.
 ///
-/// The variants are in the order in which rules are checked. Of several classes, the one that passes
-/// the most rules is reported. `most` is the largest value among the nodes that meet earlier rules.
+/// The variants are in the order in which rules are checked. Of several classes, the one that
+/// passes the most rules is reported. `most` is the largest value among the nodes that meet earlier
+/// rules.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum UnmetRule {
     /// The node has GPUs of a class that the job accepts.
@@ -296,7 +297,7 @@ pub(crate) struct Inventory {
 impl Inventory {
     /// The rule that the site's nodes would not meet even if all were usable and empty. Silent and
     /// drained nodes count as they last reported.
-    pub(crate) fn lack(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
+    pub(crate) fn unmet_rule(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
         let mut has_changed = false;
         state.nodes.changed_since(&self.seen, |id| {
             has_changed |= !have_same_inventory(state.nodes.get(id), self.seen.get(id));

@@ -40,7 +40,7 @@ pub(crate) struct PendingJob {
     /// See [`ask`].
     pub ask: Arc<[u8]>,
     /// The nodes that the last plan excluded, because they lack the job's working directory.
-    pub left_out: Vec<NodeId>,
+    pub excluded: Vec<NodeId>,
     /// The number of the last plan that visited it.
     last_plan: u64,
 }
@@ -58,7 +58,7 @@ impl PendingJob {
             charge: Charge::new(job, &spec, None),
             spec,
             packed: job.spec.clone(),
-            left_out: Vec::new(),
+            excluded: Vec::new(),
             last_plan: 0,
         }
     }
@@ -75,12 +75,12 @@ pub(crate) struct PendingJobs {
     /// The number of the current plan.
     plan: u64,
     /// The key after which the next plan visits groups that the last plan did not reach.
-    pub from: Option<QueueKey>,
+    pub cursor: Option<QueueKey>,
 }
 
 impl PendingJobs {
     /// Returns the job's up-to-date entry and marks it as visited by the current plan.
-    pub(crate) fn see(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
+    pub(crate) fn visit(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
         let pending = self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job));
         // The job's limits may have changed.
         if !pending.packed.is_same(&job.spec) {
@@ -105,14 +105,14 @@ impl PendingJobs {
         self.jobs.get(&job)
     }
 
-    pub(crate) fn leave_out(&mut self, job: JobId, nodes: Vec<NodeId>) {
+    pub(crate) fn set_excluded(&mut self, job: JobId, nodes: Vec<NodeId>) {
         if let Some(pending) = self.jobs.get_mut(&job) {
-            pending.left_out = nodes;
+            pending.excluded = nodes;
         }
     }
 
-    pub(crate) fn left_out(&self, job: JobId) -> &[NodeId] {
-        self.jobs.get(&job).map_or(&[], |pending| &pending.left_out)
+    pub(crate) fn excluded(&self, job: JobId) -> &[NodeId] {
+        self.jobs.get(&job).map_or(&[], |pending| &pending.excluded)
     }
 }
 

@@ -43,13 +43,13 @@ pub(crate) struct Plan {
     /// Jobs that wait for capacity, in queue order.
     pub waiting: Vec<JobId>,
     /// Waiting jobs that may spill to a peer, and for how long they have been allowed to.
-    pub leaving: Vec<(JobId, Millis)>,
+    pub may_spill: Vec<(JobId, Millis)>,
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
-    pub asking: Vec<JobId>,
+    pub spilling_soon: Vec<JobId>,
     /// The waiting times of jobs whose first attempt is placed here.
     pub waited: Vec<WaitSample>,
     /// True if the plan did not reach every queued job.
-    pub leaves_some: bool,
+    pub is_partial: bool,
     /// The number of nodes in all assignments.
     pub parts: usize,
 }
@@ -76,11 +76,11 @@ pub(crate) fn plan(
 ) -> Plan {
     let mut plan = Plan { base: state.revision, ..Plan::default() };
     let mut planner = Planner::new(state, inputs, capacity).with_peers(sites);
-    let mut queue = FairShareQueue::new(state, inputs, groups, pending_jobs.from.take());
+    let mut queue = FairShareQueue::new(state, inputs, groups, pending_jobs.cursor.take());
     while !plan.is_full()
         && let Some(job) = queue.next()
     {
-        let pending = pending_jobs.see(inputs, job);
+        let pending = pending_jobs.visit(inputs, job);
         match planner.place(Request { job, pending }) {
             Decision::Start { place, charge } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
@@ -94,13 +94,13 @@ pub(crate) fn plan(
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
                 plan.wait(job, spill.as_ref(), inputs.at);
                 if !job.avoided().is_empty() {
-                    pending_jobs.leave_out(job.id, excluded);
+                    pending_jobs.set_excluded(job.id, excluded);
                 }
             }
         }
     }
-    plan.leaves_some = queue.leaves_some();
-    pending_jobs.from = queue.end();
+    plan.is_partial = queue.is_partial();
+    pending_jobs.cursor = queue.end();
     capacity.clear_proof_filter();
     plan
 }
@@ -216,10 +216,10 @@ impl Plan {
         self.waiting.push(job.id);
         let Some(timer) = spill else { return };
         if let Some(expired_for) = timer.expired_for() {
-            self.leaving.push((job.id, expired_for));
+            self.may_spill.push((job.id, expired_for));
         }
         if timer.starts_soon(job, at) {
-            self.asking.push(job.id);
+            self.spilling_soon.push(job.id);
         }
     }
 

@@ -6,14 +6,14 @@
 //! forecast uses the account's usual run time, and the job itself never starts on held nodes.
 //!
 //! A job without a forecast start is skipped until it has waited longer than the site's patience.
-//! Then it holds nodes anyway: one job at a time, the longest wait first. Nodes with a service or an
-//! interactive job that has no forecast end are never held.
+//! Then it holds nodes anyway: one job at a time, the longest wait first. Nodes with a service or
+//! an interactive job that has no forecast end are never held.
 //!
 //! # Invariants
 //! * Holds are not in the log. A lost or wrong hold costs only time.
 //! * A job that starts on held nodes ends before the forecast start, if it obeys its time limit.
-//! * Nodes are scanned only to choose a hold, which begins at most once per [`CHOICE_INTERVAL`]. One
-//!   poll scans at most [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
+//! * Nodes are scanned only to choose a hold, which begins at most once per [`CHOICE_INTERVAL`].
+//!   One poll scans at most [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
 
 mod node_scan;
 
@@ -58,7 +58,7 @@ pub(crate) struct BarredNodes<'a> {
 impl BarredNodes<'_> {
     fn of(&self, job: JobId) -> BTreeSet<NodeId> {
         let claimed = self.claims.iter().flat_map(|claim| &claim.nodes);
-        self.jobs.left_out(job).iter().chain(claimed).cloned().collect()
+        self.jobs.excluded(job).iter().chain(claimed).cloned().collect()
     }
 }
 
@@ -93,17 +93,17 @@ impl Default for Backfill {
 }
 
 impl Backfill {
-    pub(crate) fn kept(&self) -> Option<&BackfillHold> {
+    pub(crate) fn hold(&self) -> Option<&BackfillHold> {
         self.hold.as_ref()
     }
 
     /// The job's position among the jobs that wait for capacity; none if it is not one of them.
-    pub(crate) fn before(&self, job: JobId) -> Option<usize> {
+    pub(crate) fn position(&self, job: JobId) -> Option<usize> {
         self.waiting.iter().position(|id| *id == job)
     }
 
     /// Drops the jobs for which a preemption is in progress. They need no hold.
-    pub(crate) fn leave(&mut self, claims: &[PendingPreemption]) {
+    pub(crate) fn drop_claimed(&mut self, claims: &[PendingPreemption]) {
         for claim in claims {
             self.hold.take_if(|hold| hold.job == claim.job);
             self.overdue.retain(|id| *id != claim.job);
@@ -172,7 +172,7 @@ impl Backfill {
     }
 
     /// After a plan, records the jobs that wait for capacity and picks the candidates.
-    pub(crate) fn see(
+    pub(crate) fn record_waiting(
         &mut self,
         now: Instant,
         state: &State,

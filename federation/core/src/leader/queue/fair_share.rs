@@ -4,18 +4,19 @@
 //! An account's share is its largest share of any GPU class (Ghodsi et al., *Dominant Resource
 //! Fairness*, NSDI 2011), here and at peers, including recent use, divided by its weight. Accounts
 //! are compared level by level, organisations first, so that more projects do not gain an
-//! organisation more GPUs. An account below its guarantee comes before all that have reached theirs.
+//! organisation more GPUs. An account below its guarantee comes before all that have reached
+//! theirs.
 //!
-//! Equal jobs are visited as a group ([`super::job_groups`]). After one of them did not fit, the plan
-//! visits enough further jobs of the group to measure the demand. Then it skips the group and
+//! Equal jobs are visited as a group ([`super::job_groups`]). After one of them did not fit, the
+//! plan visits enough further jobs of the group to measure the demand. Then it skips the group and
 //! continues with the account's other jobs. A group that is over its quota or its array's limit is
 //! skipped at once.
 //!
 //! # Invariants
 //! * A visit takes time logarithmic in the number of accounts and jobs.
 //! * An account that receives GPUs moves back at once, within the same plan.
-//! * A plan visits a bounded number of jobs. If there are more groups, each plan also visits some of
-//!   the remaining ones, so that every group is visited eventually.
+//! * A plan visits a bounded number of jobs. If there are more groups, each plan also visits some
+//!   of the remaining ones, so that every group is visited eventually.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -53,11 +54,12 @@ pub(crate) struct FairShareInputs {
     /// Preemptions in progress. Their jobs come first in the queue, in this order.
     pub claims: Vec<PendingPreemption>,
     /// The nodes that backfill holds. Their job comes next.
-    pub kept: Option<BackfillHold>,
+    pub hold: Option<BackfillHold>,
     /// The GPUs that become free here soon.
-    pub soon: FreeSoon,
-    /// The maximum number of groups to visit, and also of further jobs from groups that did not fit.
-    pub looks: usize,
+    pub free_soon: FreeSoon,
+    /// The maximum number of groups to visit, and also of further jobs from groups that did not
+    /// fit.
+    pub visits_max: usize,
 }
 
 /// How close an account is to its entitlement. The smallest key comes first.
@@ -165,7 +167,7 @@ impl<'a> FairShareQueue<'a> {
     ) -> Self {
         let mut holders: Vec<JobId> = inputs.claims.iter().map(|claim| claim.job).collect();
         holders
-            .extend(inputs.kept.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
+            .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
         Self {
             state,
             inputs,
@@ -173,8 +175,8 @@ impl<'a> FairShareQueue<'a> {
             holders,
             holders_visited: 0,
             budget: VisitBudget {
-                jobs: inputs.looks,
-                repeats: inputs.looks,
+                jobs: inputs.visits_max,
+                repeats: inputs.visits_max,
                 barred: BARRED_MAX,
                 extra_groups: EXTRA_GROUPS_MAX,
             },
@@ -192,8 +194,8 @@ impl<'a> FairShareQueue<'a> {
         }
     }
 
-    /// The next job. The previous one counts as a miss, unless [`Self::placed`] or [`Self::bar`] was
-    /// called for it.
+    /// The next job. The previous one counts as a miss, unless [`Self::placed`] or [`Self::bar`]
+    /// was called for it.
     pub(crate) fn next(&mut self) -> Option<&'a Job> {
         if let Some(last) = self.last.take() {
             self.advance(&last, Visit::Missed);
@@ -260,7 +262,7 @@ impl<'a> FairShareQueue<'a> {
     }
 
     /// True if a queued job may not have been visited.
-    pub(crate) fn leaves_some(&self) -> bool {
+    pub(crate) fn is_partial(&self) -> bool {
         self.deferred != Deferred::Nothing
     }
 
@@ -336,7 +338,7 @@ impl<'a> FairShareQueue<'a> {
 
     /// Moves on to the account's next job.
     fn advance(&mut self, account: &AccountId, visit: Visit) {
-        let misses_max = (self.inputs.looks / self.accounts.len().max(1)).max(MISSES_MIN);
+        let misses_max = (self.inputs.visits_max / self.accounts.len().max(1)).max(MISSES_MIN);
         let Some(mut own) = self.accounts.remove(account) else { return };
         if self.continued.remove(&own.next).is_none() {
             own.head = own.next.clone();

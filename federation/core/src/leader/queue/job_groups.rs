@@ -1,5 +1,6 @@
 //! Groups of equal queued jobs. The jobs of a group have the same account, priority and placement
-//! request, so a rule that blocks one blocks all. A plan evaluates a group once, however large it is.
+//! request, so a rule that blocks one blocks all. A plan evaluates a group once, however large it
+//! is.
 //!
 //! # Invariants
 //! * The groups are derived from the state's queue, in time linear in the changes. New jobs are

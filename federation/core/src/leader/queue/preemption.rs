@@ -1,8 +1,8 @@
 //! Proposes which jobs to preempt for waiting jobs, and claims their nodes until the GPUs are free.
 //! The log decides whether a job is stopped.
 //!
-//! Claims are recomputed each time from the free GPUs and the stopping leases, so it does not matter
-//! which leader proposed the stops.
+//! Claims are recomputed each time from the free GPUs and the stopping leases, so it does not
+//! matter which leader proposed the stops.
 //!
 //! # Invariants
 //! * Claims are not in the log. A lost or wrong claim costs only time or another preemption.
@@ -86,11 +86,11 @@ pub(crate) struct PlanResult<'a> {
     /// Jobs that wait for capacity, in queue order.
     pub waiting: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
-    pub asking: &'a [JobId],
+    pub spilling_soon: &'a [JobId],
     pub assignments: &'a [Assignment],
     pub pending_jobs: &'a PendingJobs,
-    pub kept: Option<&'a BackfillHold>,
-    pub saves: &'a CheckpointTimes,
+    pub hold: Option<&'a BackfillHold>,
+    pub checkpoints: &'a CheckpointTimes,
     /// When this leader was elected.
     pub since: Instant,
 }
@@ -121,7 +121,7 @@ impl PreemptionPlanner {
     }
 
     /// After a plan, proposes preemptions for the jobs that wait.
-    pub(crate) fn make(
+    pub(crate) fn propose(
         &mut self,
         now: Instant,
         at: Timestamp,
@@ -182,7 +182,7 @@ fn candidates<'a>(state: &'a State, plan: &PlanResult<'a>, lowest: u32) -> Vec<R
             continue;
         };
         let spec = &*pending.spec;
-        if plan.asking.contains(id) || !supports_preemption(&spec.needs) {
+        if plan.spilling_soon.contains(id) || !supports_preemption(&spec.needs) {
             continue;
         }
         let may_preempt = spec.priority > lowest
@@ -223,13 +223,19 @@ struct PreemptionRound<'a> {
 
 impl<'a> PreemptionRound<'a> {
     fn new(state: &'a State, at: Timestamp, plan: &PlanResult<'_>) -> Self {
-        let held = plan.kept.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
+        let held = plan.hold.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
         Self {
             state,
             at,
-            holder: plan.kept.map(|hold| hold.job),
+            holder: plan.hold.map(|hold| hold.job),
             stops: StopsUnderWay::of(state),
-            search: VictimSearch::of(state, at, plan.saves, &assigned_gpus(plan.assignments), held),
+            search: VictimSearch::of(
+                state,
+                at,
+                plan.checkpoints,
+                &assigned_gpus(plan.assignments),
+                held,
+            ),
         }
     }
 
@@ -246,7 +252,7 @@ impl<'a> PreemptionRound<'a> {
                 nodes,
                 gpus: spec.gpus_per_node.0,
                 needs: &spec.needs,
-                excluded: &pending.left_out,
+                excluded: &pending.excluded,
                 may_use_held: self.holder == Some(job.id),
             };
             Some((class, self.find_allowed(&case, &goal)?))
@@ -283,7 +289,8 @@ impl<'a> PreemptionRound<'a> {
         None
     }
 
-    /// True if a lease on the set's nodes was already preempted for the job or for a less urgent one.
+    /// True if a lease on the set's nodes was already preempted for the job or for a less urgent
+    /// one.
     fn is_being_cleared_for(&self, job: &Job, victims: &VictimSet) -> bool {
         self.search
             .stopping(victims)

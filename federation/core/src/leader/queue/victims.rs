@@ -2,10 +2,10 @@
 //! for equal losses the fewest GPUs. A gang is preempted as a whole and costs as a whole.
 //!
 //! The search clears the cheapest node first, solving a knapsack problem over the jobs on it. GPUs
-//! that a preempted gang frees on other nodes count at once. At the end, victims that turn out to be
-//! unnecessary are spared. The result is optimal if the waiting job or all victims have one node, and
-//! close to optimal otherwise. If CPU or memory is also short, further jobs that hold some are
-//! preempted, the cheapest first.
+//! that a preempted gang frees on other nodes count at once. At the end, victims that turn out to
+//! be unnecessary are spared. The result is optimal if the waiting job or all victims have one
+//! node, and close to optimal otherwise. If CPU or memory is also short, further jobs that hold
+//! some are preempted, the cheapest first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -409,7 +409,8 @@ impl<'s, 'a> Selection<'s, 'a> {
         let candidates = self.search.nodes[node].victims.iter();
         let candidates = candidates
             .filter(|(victim, _)| self.eligible[*victim] && !self.chosen.contains(victim));
-        // `best[n]` is the cheapest way to free `n` GPUs. The last entry also covers more than that.
+        // `best[n]` is the cheapest way to free `n` GPUs. The last entry also covers more than
+        // that.
         let missing = usize::try_from(self.missing_gpus(node)).ok()?;
         let mut best: Vec<Option<NodeVictims>> = alloc::vec![None; missing + 1];
         best[0] = Some(NodeVictims::default());

@@ -40,7 +40,7 @@ pub(super) fn plan(
     let mut jobs: Vec<_> =
         waiting.filter(|(_, job)| job.spec.needs.proof.is_some()).take(JOBS_MAX).collect();
     // The job for which nodes are held is first, and only that job may use them.
-    let hold = result.kept.filter(|hold| jobs.iter().any(|(id, _)| *id == hold.job));
+    let hold = result.hold.filter(|hold| jobs.iter().any(|(id, _)| *id == hold.job));
     if let Some(hold) = hold {
         jobs.sort_by_key(|(id, _)| *id != hold.job);
         capacity.dissolve(&Pool::Backfill);
@@ -62,7 +62,7 @@ pub(super) fn plan(
         // Only where a plan would place the job: not on classes that its quota excludes, and not on
         // nodes that lack its directory.
         let closed = PlannedUse::default().closed_to(state, &job.charge, spec).unwrap_or_default();
-        let filter = NodeFilter { closed: &closed, excluded: result.pending_jobs.left_out(id) };
+        let filter = NodeFilter { closed: &closed, excluded: result.pending_jobs.excluded(id) };
         for part in capacity.take_unproven(spec, filter, at).unwrap_or_default() {
             let gpus = gpus_to_test(at, state, nodes, spec, &part);
             chosen = chosen.saturating_add(u32::try_from(gpus.len()).unwrap_or(u32::MAX));

@@ -52,7 +52,7 @@ impl UnplacedJobs {
             self.history.record(sample.class.clone(), sample.nodes, sample.waited);
         }
         let terms = state.terms();
-        let leaving: BTreeMap<JobId, Millis> = plan.leaving.iter().copied().collect();
+        let leaving: BTreeMap<JobId, Millis> = plan.may_spill.iter().copied().collect();
         let had_demand: BTreeSet<JobId> =
             self.jobs.iter().filter(|job| job.turn.is_some()).map(|job| job.id).collect();
         self.jobs.clear();
@@ -147,7 +147,7 @@ fn choose_host(
     // Granted GPUs that the account's quota excludes would be idle, and would prevent the host from
     // granting others.
     let closed = PlannedUse::default().closed_to(state, &pending.charge, &pending.spec).ok()?;
-    let scores = sites.weigh(job, pending);
+    let scores = sites.scores(job, pending);
     let candidates = scores.candidates.iter();
     let eligible: Vec<_> =
         candidates.filter(|it| it.could_hold && !closed.contains(&it.class)).collect();

@@ -32,7 +32,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
     let could_run = could_run_at_home(state, leader.capacity(state), job, spec, closed);
     let waited = leader.seen_since(job.id).map_or(Millis::ZERO, |since| now.since(since));
     let sites = leader.sites(now, state);
-    let timer = SpillTimer::new(Arc::new(sites.weigh_anew(job, spec)), waited, could_run);
+    let timer = SpillTimer::new(Arc::new(sites.compute_scores(job, spec)), waited, could_run);
     let mut answers = Vec::new();
     for peer in state.peers.values() {
         let capacity = leader.peer_capacity(&peer.site);
@@ -44,7 +44,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))
             .unwrap_or_else(|| match candidate {
                 Some(candidate) if peer_capacity::could_grant(capacity, spec) => {
-                    not_chosen(spec, &timer, candidate, sites.told(&peer.site))
+                    not_chosen(spec, &timer, candidate, sites.status(&peer.site))
                 }
                 // Existing grants may carry the job, but no new grant will.
                 Some(_) | None => peer_capacity::why(capacity, spec),
@@ -126,9 +126,9 @@ fn waits_at_home(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {
         span(timer.patience),
         span(timer.waited)
     );
-    if candidate.bring > Millis::ZERO && candidate.bring.times(2) >= timer.patience {
+    if candidate.transfer > Millis::ZERO && candidate.transfer.times(2) >= timer.patience {
         let data = bytes(candidate.missing);
-        let constraint = format!("data: {data} would take {}; {waits}", span(candidate.bring));
+        let constraint = format!("data: {data} would take {}; {waits}", span(candidate.transfer));
         return Reason::new(constraint, format!("{left} more, its data there, or a faster link"));
     }
     let rate = money(candidate.rate);
@@ -156,7 +156,7 @@ fn no_room(spec: &JobSpec, candidate: &SiteCandidate, status: Option<&PeerStatus
 fn cost(timer: &SpillTimer, candidate: &SiteCandidate) -> SiteCost {
     SiteCost {
         wait: candidate.wait,
-        bring: candidate.bring,
+        bring: candidate.transfer,
         missing_bytes: candidate.missing,
         run: timer.scores.run,
         rate: candidate.rate,

@@ -89,8 +89,8 @@ fn last_preemption(at: Timestamp, job: &Job) -> Option<QueueWhy> {
 
 /// The nodes that are held for the job. The answer for the home site names the jobs there.
 fn held_nodes(state: &State, backfill: &Backfill, at: Timestamp, job: &Job) -> Option<QueueWhy> {
-    backfill.before(job.id)?;
-    let hold = backfill.kept().filter(|hold| hold.job == job.id)?;
+    backfill.position(job.id)?;
+    let hold = backfill.hold().filter(|hold| hold.job == job.id)?;
     let constraint = match hold.nodes.len() {
         1 => String::from("1 node is kept for it until it is free"),
         nodes => format!("{nodes} nodes are kept for it until all of them are free"),

@@ -1,5 +1,5 @@
-//! Ordered sets of small numbers, as three levels of bits. A bit marks a non-empty word on the level
-//! below, so finding the next member reads only a few words, however large the range is.
+//! Ordered sets of small numbers, as three levels of bits. A bit marks a non-empty word on the
+//! level below, so finding the next member reads only a few words, however large the range is.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

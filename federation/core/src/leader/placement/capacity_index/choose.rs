@@ -30,14 +30,14 @@ struct ShapeRank {
 type ShapeVisitor<'a, 'v> = dyn FnMut(&'a Key, &'a NodeSet, Option<u16>) -> ControlFlow<()> + 'v;
 
 impl CapacityIndex {
-    /// Allocates the request on the fullest or the emptiest nodes, as its [`Fill`] specifies. Returns
-    /// none, and allocates nothing, if it does not fit.
+    /// Allocates the request on the fullest or the emptiest nodes, as its [`Fill`] specifies.
+    /// Returns none, and allocates nothing, if it does not fit.
     pub fn place(&mut self, ask: &Ask) -> Option<Placement> {
         self.place_by(ask, None)
     }
 
-    /// Allocates the request on the nodes with the best score. A colocated gang is placed as if there
-    /// were no scorer.
+    /// Allocates the request on the nodes with the best score. A colocated gang is placed as if
+    /// there were no scorer.
     pub fn place_scored(&mut self, ask: &Ask, scorer: &mut dyn Scorer) -> Option<Placement> {
         self.place_by(ask, Some(scorer))
     }

@@ -12,7 +12,7 @@ use super::{CapacityIndex, GPU_MILLI, GpuMask, NodeIndex, TakenPart};
 /// Why a request does not fit, in the class that comes closest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shortage {
-    /// No usable node is of the classes asked for, or none has the attributes.
+    /// No usable node has a requested class, or none has the attributes.
     NoNode { of_class: u32 },
     /// No node is large enough when it is empty.
     NodeTooSmall { gpus: u32, cpu_milli: u32, memory_mib: u32 },
@@ -22,8 +22,8 @@ pub enum Shortage {
     GroupTooSmall { level: Level, nodes: u32, wanted: u32 },
     /// Too few nodes have the GPUs free; `free` GPUs of `total` are.
     Gpus { nodes: u32, free: u32, total: u32 },
-    /// Enough nodes have the GPUs free, but only `nodes` of them also have the CPU and memory, or are
-    /// empty for an exclusive request.
+    /// Enough nodes have the GPUs free, but only `nodes` of them also have the CPU and memory, or
+    /// are empty for an exclusive request.
     Rest { nodes: u32 },
     /// Enough nodes meet the request, but no hall, rack or domain has enough of them.
     Group { level: Level, nodes: u32, wanted: u32, free: u32 },
@@ -51,8 +51,8 @@ impl CapacityIndex {
         ask.is_sound() && self.asked(ask).any(|class| self.never(class, ask).is_none())
     }
 
-    /// Why the request does not fit; none if it appears to fit without trying to allocate it. Linear
-    /// in the racks for a colocated gang, so it is used for explanations, not for decisions.
+    /// Why the request does not fit; none if it appears to fit without trying to allocate it.
+    /// Linear in the racks for a colocated gang, so it is used for explanations, not for decisions.
     #[must_use]
     pub fn shortage(&self, ask: &Ask) -> Option<Shortage> {
         let mut nearest = Shortage::NoNode { of_class: 0 };
@@ -242,7 +242,7 @@ impl CapacityIndex {
         Some(self.kinds[at(self.record(node)?.kind)].class)
     }
 
-    /// Nodes that were ever added, less those removed.
+    /// The number of nodes that exist.
     #[must_use]
     pub fn nodes(&self) -> u32 {
         number(self.records.len() - self.spare.len())

@@ -233,8 +233,8 @@ impl Kind {
         key.whole() == self.gpus && key.cpu() == self.cpu && key.memory() == self.memory
     }
 
-    /// True if the kind has the requested attributes and size, and lent GPUs come with enough CPU and
-    /// memory.
+    /// True if the kind has the requested attributes and size, and lent GPUs come with enough CPU
+    /// and memory.
     pub(super) fn will_do(&self, ask: &Ask) -> bool {
         let (cpu, memory) = self.cpu_memory(ask);
         ask.attributes.iter().all(|it| self.attributes.binary_search(it).is_ok())

@@ -191,7 +191,7 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// A gang of whole GPUs that asks for nothing else.
+    /// A gang of whole GPUs with no other requirement.
     #[must_use]
     pub fn whole(nodes: u32, gpus: u32) -> Self {
         Self {

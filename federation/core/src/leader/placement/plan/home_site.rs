@@ -59,7 +59,7 @@ impl Planner<'_, '_> {
         key: &AskKey,
         excluded: &[NodeId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        if !self.inputs.kept.as_ref()?.leaves_in_time(spec, self.inputs.at) {
+        if !self.inputs.hold.as_ref()?.leaves_in_time(spec, self.inputs.at) {
             return None;
         }
         self.capacity.take_from_pools(spec, key, excluded, |pool| *pool == Pool::Backfill)
@@ -119,7 +119,7 @@ pub(crate) fn hold_nodes(
 ) {
     if let Some(claim) = inputs.claims.iter().find(|claim| claim.job == job) {
         capacity.move_to(state, Pool::Withheld, &claim.nodes);
-    } else if let Some(hold) = inputs.kept.as_ref().filter(|hold| hold.job == job) {
+    } else if let Some(hold) = inputs.hold.as_ref().filter(|hold| hold.job == job) {
         capacity.move_to(state, Pool::Backfill, &hold.nodes);
     }
 }

@@ -87,7 +87,7 @@ impl<'a> PeerPlanner<'a> {
             state,
             inputs,
             sites,
-            free_soon: inputs.soon.clone(),
+            free_soon: inputs.free_soon.clone(),
             borrowed: BTreeMap::new(),
             full: BTreeSet::new(),
             holding: BTreeSet::new(),
@@ -108,7 +108,7 @@ impl<'a> PeerPlanner<'a> {
             return PeerDecision::StayHome;
         }
         let waited = self.inputs.now.since(pending.since);
-        let mut timer = SpillTimer::new(self.sites.weigh(job, pending), waited, could_run);
+        let mut timer = SpillTimer::new(self.sites.scores(job, pending), waited, could_run);
         // A job that is forecast to start at home sooner than it could at a peer waits for that.
         if could_run && self.free_soon.take(&pending.spec, home) && timer.expired_for().is_some() {
             timer.patience = timer.patience.max(SPILL_DELAY);

@@ -55,7 +55,7 @@ pub(crate) fn aged(costs: &SiteCosts, at: Timestamp) -> SiteCosts {
 
 impl AgedSignals<'_> {
     /// Prices and PUE are long-lived settings. The other figures are measurements, which expire.
-    pub(crate) fn known(self, class: &GpuClass, weights: &Weights) -> SiteRates {
+    pub(crate) fn rates(self, class: &GpuClass, weights: &Weights) -> SiteRates {
         let Some(signals) = self.signals else { return SiteRates::default() };
         let mut stale = Vec::new();
         let measurements = [
@@ -196,16 +196,16 @@ mod tests {
             ..SiteCosts::default()
         };
         let weights = Weights::default();
-        let heard = |since| AgedSignals { signals: Some(&signals), since: Millis(since) };
-        let known = heard(0).known(&class(), &weights);
+        let figures = |since| AgedSignals { signals: Some(&signals), since: Millis(since) };
+        let known = figures(0).rates(&class(), &weights);
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), Some(5)));
-        let known = heard(1).known(&class(), &weights);
+        let known = figures(1).rates(&class(), &weights);
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), None));
         assert_eq!(known.stale, ["water, said 120 min ago"]);
         let never = Weights { stale_after: Millis(0), ..weights };
-        assert!(heard(u64::MAX).known(&class(), &never).stale.is_empty());
+        assert!(figures(u64::MAX).rates(&class(), &never).stale.is_empty());
         assert_eq!(
-            AgedSignals { signals: None, since: Millis(0) }.known(&class(), &never).price,
+            AgedSignals { signals: None, since: Millis(0) }.rates(&class(), &never).price,
             None
         );
     }
@@ -217,10 +217,10 @@ mod tests {
             prices: vec![price(None, 2), price(Some(class()), 5)],
             ..SiteCosts::default()
         };
-        let heard = AgedSignals { signals: Some(&signals), since: Millis(0) };
+        let figures = AgedSignals { signals: Some(&signals), since: Millis(0) };
         let weights = Weights::default();
-        assert_eq!(heard.known(&class(), &weights).price, Some(5));
-        assert_eq!(heard.known(&"h200".parse().unwrap(), &weights).price, Some(2));
+        assert_eq!(figures.rates(&class(), &weights).price, Some(5));
+        assert_eq!(figures.rates(&"h200".parse().unwrap(), &weights).price, Some(2));
     }
 
     #[test]
@@ -246,8 +246,8 @@ mod tests {
             gpu_watts: u32::MAX,
             ..Weights::default()
         };
-        let heard = AgedSignals { signals: Some(&signals), since: Millis(0) };
-        assert_eq!(rates(&[heard.known(&class(), &weights)], &weights), [MicroEuro(u64::MAX)]);
+        let figures = AgedSignals { signals: Some(&signals), since: Millis(0) };
+        assert_eq!(rates(&[figures.rates(&class(), &weights)], &weights), [MicroEuro(u64::MAX)]);
         assert_eq!(until(MicroEuro(2_000_000), MicroEuro(1_000_000)), Millis(1_800_000));
     }
 }

@@ -44,7 +44,8 @@ impl WaitHistory {
         starts.push_back(waited);
     }
 
-    /// The 75th percentile of recent waits, or the median age of the waiting jobs if that is longer.
+    /// The 75th percentile of recent waits, or the median age of the waiting jobs if that is
+    /// longer.
     fn forecasts(&self, class: &GpuClass, waiting: &WaitingAges) -> Vec<WaitForecast> {
         let forecasts = SIZES.into_iter().filter_map(|nodes_max| {
             let key = (class.clone(), nodes_max);
@@ -144,8 +145,8 @@ mod tests {
     }
 
     fn forecast(waits: &WaitHistory, waiting: &WaitingAges) -> Vec<(u32, u64, u32)> {
-        let told = waits.forecasts(&class(), waiting);
-        told.iter().map(|it| (it.nodes_max, it.wait.0, it.starts)).collect()
+        let forecasts = waits.forecasts(&class(), waiting);
+        forecasts.iter().map(|it| (it.nodes_max, it.wait.0, it.starts)).collect()
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(crate) struct SiteCandidate {
     /// The forecast wait for room.
     pub wait: Millis,
     /// The time to transfer the `missing` bytes of data.
-    pub bring: Millis,
+    pub transfer: Millis,
     pub missing: u64,
     pub run: Millis,
     /// The rate of a GPU-hour, all costs included.
@@ -139,31 +139,31 @@ impl Rates {
 /// All sites, as one plan sees them.
 pub(crate) struct Sites<'a> {
     state: &'a State,
-    told: BTreeMap<&'a SiteId, &'a PeerStatus>,
+    statuses: BTreeMap<&'a SiteId, &'a PeerStatus>,
     /// This site's own figures.
     own: Option<SiteCosts>,
     now: Instant,
     at: Timestamp,
     rates: OnceCell<Rates>,
-    weighed: RefCell<BTreeMap<Arc<[u8]>, Arc<SiteScores>>>,
+    scores: RefCell<BTreeMap<Arc<[u8]>, Arc<SiteScores>>>,
 }
 
 impl<'a> Sites<'a> {
     pub(crate) fn new(
         state: &'a State,
-        told: impl Iterator<Item = (&'a SiteId, &'a PeerStatus)>,
+        statuses: impl Iterator<Item = (&'a SiteId, &'a PeerStatus)>,
         now: Instant,
         at: Timestamp,
     ) -> Self {
         let rates = OnceCell::new();
-        let weighed = RefCell::default();
+        let scores = RefCell::default();
         let own = state.signals.as_deref().map(|said| cost::aged(said, at));
-        Self { state, told: told.collect(), own, now, at, rates, weighed }
+        Self { state, statuses: statuses.collect(), own, now, at, rates, scores }
     }
 
     /// The peer's report; none before the first.
-    pub(crate) fn told(&self, site: &SiteId) -> Option<&'a PeerStatus> {
-        self.told.get(site).copied()
+    pub(crate) fn status(&self, site: &SiteId) -> Option<&'a PeerStatus> {
+        self.statuses.get(site).copied()
     }
 
     fn rates(&self) -> &Rates {
@@ -178,7 +178,7 @@ impl<'a> Sites<'a> {
             held.extend(grant.slots.iter().map(|slot| (key.host.clone(), slot.class.clone())));
         }
         let mut classes: BTreeSet<GpuClass> = held.iter().map(|(_, class)| class.clone()).collect();
-        for status in state.peers.keys().filter_map(|site| self.told(site)) {
+        for status in state.peers.keys().filter_map(|site| self.status(site)) {
             classes.extend(status.capacity.iter().map(|capacity| capacity.class.clone()));
         }
         let mut of = BTreeMap::new();
@@ -186,7 +186,7 @@ impl<'a> Sites<'a> {
             let sites: Vec<SiteId> =
                 state.own().into_iter().chain(state.peers.keys()).cloned().collect();
             let known: Vec<SiteRates> =
-                sites.iter().map(|site| self.signals(site).known(&class, &weights)).collect();
+                sites.iter().map(|site| self.signals(site).rates(&class, &weights)).collect();
             let rates = cost::rates(&known, &weights);
             for ((site, known), rate) in sites.into_iter().zip(known).zip(rates) {
                 of.insert((site, class.clone()), (rate, known.stale));
@@ -198,7 +198,7 @@ impl<'a> Sites<'a> {
     /// The cost figures of a peer or of this site.
     fn signals(&self, site: &SiteId) -> AgedSignals<'_> {
         if !self.state.is_own(site) {
-            let status = self.told(site);
+            let status = self.status(site);
             let since = status.map_or(Millis::ZERO, |status| self.now.since(status.at));
             return AgedSignals {
                 signals: status.and_then(|status| status.signals.as_ref()),
@@ -209,23 +209,23 @@ impl<'a> Sites<'a> {
     }
 
     /// The scores of the sites for a waiting job. Equal jobs are scored once.
-    pub(crate) fn weigh(&self, job: &Job, pending: &PendingJob) -> Arc<SiteScores> {
+    pub(crate) fn scores(&self, job: &Job, pending: &PendingJob) -> Arc<SiteScores> {
         let key = key(job, pending);
-        if let Some(known) = self.weighed.borrow().get(&key) {
+        if let Some(known) = self.scores.borrow().get(&key) {
             return known.clone();
         }
-        let weighed = Arc::new(self.weigh_anew(job, &pending.spec));
-        self.weighed.borrow_mut().insert(key, weighed.clone());
-        weighed
+        let scores = Arc::new(self.compute_scores(job, &pending.spec));
+        self.scores.borrow_mut().insert(key, scores.clone());
+        scores
     }
 
-    pub(crate) fn weigh_anew(&self, job: &Job, spec: &JobSpec) -> SiteScores {
+    pub(crate) fn compute_scores(&self, job: &Job, spec: &JobSpec) -> SiteScores {
         let run = run_of(self.state, job, spec);
         let mut candidates = Vec::new();
         let may_leave = fits::may_leave(self.state, spec);
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
             if fits::may_go(self.state, spec, &peer.site, peer.country) {
-                self.weigh_at(job, spec, peer, run, &mut candidates);
+                self.add_candidates(job, spec, peer, run, &mut candidates);
             }
         }
         candidates.sort_by(|one, other| order_of(one).cmp(&order_of(other)));
@@ -241,7 +241,7 @@ impl<'a> Sites<'a> {
         key.and_then(|key| self.rates().of.get(&key)).map_or(MicroEuro::ZERO, |(rate, _)| *rate)
     }
 
-    fn weigh_at(
+    fn add_candidates(
         &self,
         job: &Job,
         spec: &JobSpec,
@@ -255,12 +255,12 @@ impl<'a> Sites<'a> {
         }
         let asks_for_proofs = needs_proof || peer_proofs::are_required(self.state, &peer.site);
         let no_report = PeerStatus::default();
-        let status = self.told(&peer.site).unwrap_or(&no_report);
+        let status = self.status(&peer.site).unwrap_or(&no_report);
         let rates = self.rates();
         let mut classes: BTreeSet<&GpuClass> = rates.held_at(&peer.site).collect();
         classes.extend(status.capacity.iter().map(|it| &it.class));
         let missing = residency::missing(self.state, spec, &status.data);
-        let bring = residency::time_to_bring(missing, self.state.links.get(&peer.site));
+        let transfer = residency::time_to_bring(missing, self.state.links.get(&peer.site));
         for class in classes.into_iter().filter(|class| fits::may_take(self.state, spec, class)) {
             let capacity = status.capacity.iter().find(|it| it.class == *class);
             let could_hold = capacity.is_some_and(|it| {
@@ -275,7 +275,7 @@ impl<'a> Sites<'a> {
             let wait = if is_held { Millis::ZERO } else { wait };
             let key = (peer.site.clone(), class.clone());
             let (rate, stale) = rates.of.get(&key).cloned().unwrap_or_default();
-            let delay = wait.plus(bring);
+            let delay = wait.plus(transfer);
             let total = cost::over(rate, run).plus(cost::over(rates.weights.wait, delay));
             let ends = Timestamp(self.at.0.saturating_add(delay.0).saturating_add(run.0));
             let preference = spec.gpu_classes.iter().position(|it| it.covers(class)).unwrap_or(0);
@@ -286,7 +286,7 @@ impl<'a> Sites<'a> {
                 is_held,
                 has_room,
                 wait,
-                bring,
+                transfer,
                 missing,
                 run,
                 rate,
@@ -339,13 +339,13 @@ impl<'a> Sites<'a> {
         let least = self.state.terms().spill_after;
         let Some(best) = best else { return least };
         let weights = &self.rates().weights;
-        let there = cost::over(best.rate, run).plus(cost::over(weights.wait, best.bring));
+        let there = cost::over(best.rate, run).plus(cost::over(weights.wait, best.transfer));
         let more = there.minus(cost::over(self.home_rate(&best.class), run));
         let patience = cost::until(weights.wait, more).plus(work_patience(weights, job, spec));
         let patience = least.max(patience.min(weights.patience_max));
         // A job that would miss its deadline does not wait for a better price.
         let Some(due) = job.due() else { return patience };
-        let taken = run.plus(best.wait).plus(best.bring);
+        let taken = run.plus(best.wait).plus(best.transfer);
         let latest = due.0.saturating_sub(taken.0);
         patience.min(least.max(Millis(latest.saturating_sub(job.submitted_at.0))))
     }

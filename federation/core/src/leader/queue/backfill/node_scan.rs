@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
-use specs::job::JobSpec;
+use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::Timestamp;
 
 use crate::leader::queue::held_nodes::BackfillHold;
@@ -16,9 +16,6 @@ use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Job, Node, State};
-
-/// The thousandths in one whole GPU.
-const GPU_MILLI: u32 = 1_000;
 
 /// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
 type NodePlace = Option<(String, String)>;
@@ -166,8 +163,8 @@ impl NodeScan {
         time
     }
 
-    /// When the requested CPU and memory become free, or the whole node for an exclusive job. None if
-    /// they never do.
+    /// When the requested CPU and memory become free, or the whole node for an exclusive job. None
+    /// if they never do.
     fn cpu_memory_free_at(&mut self, state: &State, at: Timestamp, node: &Node) -> Option<u64> {
         let spec = self.spec.clone();
         let needs = &spec.needs;
@@ -199,7 +196,8 @@ impl NodeScan {
         Some(time)
     }
 
-    /// Holds the nodes that become free soonest. Without a forecast, only an overdue job holds nodes.
+    /// Holds the nodes that become free soonest. Without a forecast, only an overdue job holds
+    /// nodes.
     pub(super) fn into_hold(self, job: JobId, is_overdue: bool) -> Option<BackfillHold> {
         let (mut nodes, ready) = self.soonest()?;
         nodes.sort();

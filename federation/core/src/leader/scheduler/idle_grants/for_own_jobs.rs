@@ -165,12 +165,12 @@ fn choose(
     closed: &[GpuClass],
     mut tried: Vec<NodeId>,
 ) -> Option<ReclaimedNodes> {
-    let excluded = [pending.left_out.as_slice(), &tried].concat();
+    let excluded = [pending.excluded.as_slice(), &tried].concat();
     let filter = NodeFilter { closed, excluded: &excluded };
     let mut found = capacity.take(&pending.spec, filter, inputs.at);
     if found.is_none() && !tried.is_empty() {
         tried.clear();
-        let filter = NodeFilter { closed, excluded: &pending.left_out };
+        let filter = NodeFilter { closed, excluded: &pending.excluded };
         found = capacity.take(&pending.spec, filter, inputs.at);
     }
     let (_, nodes) = found?;
