@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use crate::order::QueueInputs;
 
 use crate::pool::{Piece, Place, Pool};
+use crate::queue::eviction_costs::{EvictionPrice, Room, Seat};
 use crate::queue::line::{Spot, WaitingLine};
-use crate::queue::room::{EvictionPrice, Room, Seat};
 use crate::trace::WHOLE;
 
 /// A job of a queue. Times are seconds.

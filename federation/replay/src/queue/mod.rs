@@ -10,8 +10,8 @@
 //! these.
 
 mod engine;
+mod eviction_costs;
 mod line;
-mod room;
 mod rules;
 
 use std::collections::BTreeSet;
