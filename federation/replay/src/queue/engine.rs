@@ -7,7 +7,7 @@ use crate::order::QueueInputs;
 
 use crate::pool::{Piece, Place, Pool};
 use crate::queue::eviction_costs::{EvictionPrice, Room, Seat};
-use crate::queue::line::{Spot, WaitingLine};
+use crate::queue::waiting_jobs::{Spot, WaitingLine};
 use crate::trace::WHOLE;
 
 /// A job of a queue. Times are seconds.

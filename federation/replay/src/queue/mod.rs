@@ -11,8 +11,8 @@
 
 mod engine;
 mod eviction_costs;
-mod line;
 mod rules;
+mod waiting_jobs;
 
 use std::collections::BTreeSet;
 
