@@ -11,7 +11,7 @@
 
 mod engine;
 mod eviction_costs;
-mod rules;
+mod policies;
 mod waiting_jobs;
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use serde::Serialize;
 
 pub(crate) use crate::queue::engine::restart_cost;
 use crate::queue::engine::{QueueJob, QueueOutcome, serve};
-use crate::queue::rules::{Fifo, LeastService, OursNoPreempt, Sjf, Srtf};
+use crate::queue::policies::{Fifo, LeastService, OursNoPreempt, Sjf, Srtf};
 use crate::read::Progress;
 use crate::trace::JobRow;
 
