@@ -18,7 +18,6 @@
 //! Deliberately absent: printing.
 
 pub mod fgd;
-mod order;
 mod pool;
 pub mod queue;
 pub mod read;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use crate::order::QueueInputs;
+use crate::queue::least_service::QueueInputs;
 
 use crate::pool::{Piece, Place, Pool};
 use crate::queue::eviction_costs::{EvictionPrice, Room, Seat};

@@ -11,12 +11,13 @@
 
 mod engine;
 mod eviction_costs;
+mod least_service;
 mod policies;
 mod waiting_jobs;
 
 use std::collections::BTreeSet;
 
-use crate::order::QueueOrder;
+use crate::queue::least_service::QueueOrder;
 use serde::Serialize;
 
 pub(crate) use crate::queue::engine::restart_cost;

@@ -4,7 +4,7 @@
 //! Workloads in Large-Scale GPU Datacenters*, SC 2021, and its artifact (`HeliosArtifact`, commit
 //! bdaae10, `framework/QSSF Service`).
 
-use crate::order::{QueueOrder, Rank};
+use crate::queue::least_service::{QueueOrder, Rank};
 
 use crate::queue::engine::{Eviction, KnownOfJob, ServiceRule};
 
