@@ -18,7 +18,7 @@
 //! Deliberately absent: printing.
 
 pub mod fgd;
-mod pool;
+mod node_pool;
 pub mod queue;
 pub mod read;
 mod rng;

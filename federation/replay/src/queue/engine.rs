@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use crate::queue::least_service::QueueInputs;
 
-use crate::pool::{Piece, Place, Pool};
+use crate::node_pool::{Piece, Place, Pool};
 use crate::queue::eviction_costs::{EvictionPrice, Room, Seat};
 use crate::queue::waiting_jobs::{Spot, WaitingLine};
 use crate::trace::WHOLE;

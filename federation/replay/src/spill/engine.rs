@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use federation_core::spill::Spill;
 
-use crate::pool::{Place, Pool};
+use crate::node_pool::{Place, Pool};
 use crate::queue::restart_cost;
 use crate::spill::scenario::SpillJob;
 use crate::trace::WHOLE;

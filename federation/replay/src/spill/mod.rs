@@ -19,7 +19,7 @@ mod scenario;
 use federation_core::spill::Spill;
 use serde::Serialize;
 
-use crate::pool::Pool;
+use crate::node_pool::Pool;
 use crate::queue::percentile;
 use crate::read::Progress;
 use crate::spill::engine::{LeavingRule, SpillOutcome, SpillWorld, run};
