@@ -19,8 +19,8 @@ use specs::unit::{GpuCount, Millis};
 
 use crate::queue::restart_cost;
 use crate::read::Progress;
-use crate::simulate::books::Books;
 use crate::simulate::error::SimulateError;
+use crate::simulate::recorder::Books;
 use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
 use crate::simulate::site::{Deed, Part, Site};
 use crate::simulate::tenants::Tenants;

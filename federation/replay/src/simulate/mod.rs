@@ -17,7 +17,6 @@
 //!
 //! Deliberately absent: CPU and memory of nodes, moving of data.
 
-mod books;
 pub mod compare;
 mod engine;
 mod error;
@@ -26,6 +25,7 @@ pub mod html;
 mod notes;
 mod plot;
 pub mod prices;
+mod recorder;
 mod report;
 mod scenario;
 mod site;

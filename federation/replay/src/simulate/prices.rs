@@ -6,8 +6,8 @@ use std::path::Path;
 use specs::id::SiteId;
 
 use crate::read::{KnownColumns, Progress, ReadError, Table};
-use crate::simulate::books::Level;
 use crate::simulate::error::SimulateError;
+use crate::simulate::recorder::Level;
 use crate::simulate::report::Energy;
 use crate::simulate::time::Time;
 use crate::trace::WHOLE;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::queue::percentile;
-use crate::simulate::books::{Books, JobBook, gpu_hours, means};
 use crate::simulate::engine::SimulationOutcome;
+use crate::simulate::recorder::{Books, JobBook, gpu_hours, means};
 use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
