@@ -2,9 +2,9 @@
 //! save them.
 
 mod characters;
-mod figure;
 mod layout;
 mod marks;
+mod number;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -297,7 +297,7 @@ impl<'a> Table<'a> {
         if text.is_empty() {
             return Err(fault("the value is empty; a number was expected".to_owned()));
         }
-        let plain = figure::plain(text, self.marks.of_column(column.at)).map_err(fault)?;
+        let plain = number::plain(text, self.marks.of_column(column.at)).map_err(fault)?;
         if plain.starts_with('-') {
             return Err(fault(format!("`{text}` is negative")));
         }

@@ -2,7 +2,7 @@
 
 use csv::StringRecord;
 
-use super::figure::{DecimalMark, Spelling, spelling};
+use super::number::{DecimalMark, Spelling, spelling};
 
 /// The marks that the numeric columns have shown so far.
 pub(super) struct DecimalMarks {
