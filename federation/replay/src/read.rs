@@ -2,8 +2,8 @@
 //! save them.
 
 mod characters;
+mod decimal_marks;
 mod layout;
-mod marks;
 mod number;
 
 use std::collections::VecDeque;
@@ -17,8 +17,8 @@ use specs::jobfile::closest;
 use specs::text::{GZIP, packed};
 
 use crate::read::characters::Characters;
+use crate::read::decimal_marks::DecimalMarks;
 use crate::read::layout::{ColumnLayout, layout};
-use crate::read::marks::DecimalMarks;
 
 /// Longest span or count that a trace may hold: beyond it a sum could overflow.
 const NUMBER_MAX: u64 = 1 << 40;
