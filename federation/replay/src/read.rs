@@ -1,8 +1,8 @@
 //! Tables from files: CSV, plain or gzip, columns by name in any order, as programs and spreadsheets
 //! save them.
 
-mod characters;
 mod decimal_marks;
+mod decoder;
 mod layout;
 mod number;
 
@@ -16,8 +16,8 @@ use flate2::bufread::MultiGzDecoder;
 use specs::jobfile::closest;
 use specs::text::{GZIP, packed};
 
-use crate::read::characters::Characters;
 use crate::read::decimal_marks::DecimalMarks;
+use crate::read::decoder::Characters;
 use crate::read::layout::{ColumnLayout, layout};
 
 /// Longest span or count that a trace may hold: beyond it a sum could overflow.
