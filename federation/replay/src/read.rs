@@ -3,7 +3,7 @@
 
 mod decimal_marks;
 mod decoder;
-mod layout;
+mod header;
 mod number;
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use specs::text::{GZIP, packed};
 
 use crate::read::decimal_marks::DecimalMarks;
 use crate::read::decoder::Characters;
-use crate::read::layout::{ColumnLayout, layout};
+use crate::read::header::{ColumnLayout, layout};
 
 /// Longest span or count that a trace may hold: beyond it a sum could overflow.
 const NUMBER_MAX: u64 = 1 << 40;
@@ -169,7 +169,7 @@ impl<'a> Table<'a> {
 
     fn read_headers(&mut self) -> Result<(), ReadError> {
         let headers = self.reader.headers().cloned().map_err(|error| self.csv_fault(&error))?;
-        self.headers = headers.iter().map(layout::plain).collect();
+        self.headers = headers.iter().map(header::plain).collect();
         while self.headers.last().is_some_and(String::is_empty) {
             self.headers.pop();
         }
