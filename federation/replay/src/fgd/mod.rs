@@ -8,7 +8,7 @@
 //! out others that have some. Where that is so, all nodes with GPUs are used.
 
 pub mod cluster;
-mod live;
+mod leader_index;
 mod policy;
 mod run;
 mod typical;

@@ -3,7 +3,7 @@
 use federation_core::score::Mix;
 
 use crate::fgd::cluster::{Cluster, Node};
-use crate::fgd::live::Live;
+use crate::fgd::leader_index::Live;
 use crate::fgd::policy::{Choice, Score};
 use crate::fgd::typical::Typical;
 use crate::rng::Rng;
