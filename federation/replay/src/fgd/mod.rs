@@ -11,7 +11,7 @@ pub mod cluster;
 mod leader_index;
 mod policy;
 mod run;
-mod typical;
+mod typical_pods;
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use serde::Serialize;
 use crate::fgd::cluster::Cluster;
 use crate::fgd::policy::{BestFit, Clustering, DotProduct, Fgd, LeastWaste, Packing};
 use crate::fgd::run::{Curve, PlacementRule, run};
-use crate::fgd::typical::Typical;
+use crate::fgd::typical_pods::Typical;
 use crate::read::Progress;
 
 /// Where the allocation is told.

@@ -6,7 +6,7 @@
 use federation_core::score::{Mix, NodeRemainder, Shape};
 
 use crate::fgd::cluster::{Cluster, Node, Pod};
-use crate::fgd::typical::Typical;
+use crate::fgd::typical_pods::Typical;
 use crate::trace::WHOLE;
 
 /// CPU of the largest node that the published scores are scaled by.

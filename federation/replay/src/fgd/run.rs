@@ -5,7 +5,7 @@ use federation_core::score::Mix;
 use crate::fgd::cluster::{Cluster, Node};
 use crate::fgd::leader_index::Live;
 use crate::fgd::policy::{Choice, Score};
-use crate::fgd::typical::Typical;
+use crate::fgd::typical_pods::Typical;
 use crate::rng::Rng;
 
 /// Demand that arrives, in percent of the capacity.
