@@ -1,10 +1,10 @@
-//! Nodes and pods as the protocol sees them.
+//! The nodes and pods of the placement protocol.
 
 use std::collections::BTreeMap;
 
 use crate::trace::{JobRow, NodeRow, WHOLE};
 
-/// What a pod asks for. Equal pods share one.
+/// The request of a pod, also called its shape.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
     pub cpu: u64,
@@ -13,33 +13,33 @@ pub struct Pod {
     pub gpus: u32,
     /// Thousandths of each GPU.
     pub milli: u32,
-    /// Models that will do, by number; `None` for any.
+    /// The acceptable GPU models, by number; `None` for any.
     pub models: Option<Vec<u32>>,
 }
 
 impl Pod {
-    /// All GPU shares together.
+    /// Thousandths of GPUs in total.
     #[must_use]
     pub fn gpu_milli(&self) -> u64 {
         u64::from(self.gpus) * u64::from(self.milli)
     }
 
-    /// True if it takes a part of one GPU.
+    /// True if it requests a part of one GPU.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.gpus == 1 && self.milli < WHOLE
     }
 }
 
-/// A node, and what is left on it.
+/// A node and its free resources.
 #[derive(Debug, Clone)]
 pub struct Node {
     pub cpu: u64,
     pub mem: u64,
     pub model: u32,
-    /// Free shares of each GPU.
+    /// Free thousandths of each GPU.
     pub left: Vec<u32>,
-    /// How many pods of which kind are on it: key 0 for shared, else the number of GPUs.
+    /// The number of its pods by kind: 0 for shared pods, otherwise their number of GPUs.
     pub kinds: BTreeMap<u32, u32>,
 }
 
@@ -63,16 +63,15 @@ impl Node {
             && self.left.iter().filter(|&&left| left >= pod.milli).count() >= pod.gpus as usize
     }
 
-    /// Takes what the pod asks for: of a shared pod, from that GPU; of another, from the first
-    /// GPUs that have it.
-    pub fn take(&mut self, pod: &Pod, gpu: Option<usize>) {
+    /// Allocates the pod's request: a share on `gpu`, or else on the first GPUs with enough room.
+    pub fn allocate(&mut self, pod: &Pod, gpu: Option<usize>) {
         self.cpu = self.cpu.saturating_sub(pod.cpu);
         self.mem = self.mem.saturating_sub(pod.mem);
         match gpu {
             Some(gpu) => self.left[gpu] = self.left[gpu].saturating_sub(pod.milli),
             None => {
-                let able = self.left.iter_mut().filter(|left| **left >= pod.milli);
-                for left in able.take(pod.gpus as usize) {
+                let fitting = self.left.iter_mut().filter(|left| **left >= pod.milli);
+                for left in fitting.take(pod.gpus as usize) {
                     *left -= pod.milli;
                 }
             }
@@ -88,17 +87,17 @@ impl Node {
 #[derive(Debug, Clone)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
-    /// All GPU shares of the nodes.
+    /// Thousandths of GPUs of all nodes.
     pub capacity: u64,
-    /// Different pods.
+    /// The distinct requests.
     pub shapes: Vec<Pod>,
-    /// The list of pods, each by its shape.
+    /// The list of pods, as indexes in `shapes`.
     pub pods: Vec<u32>,
-    /// True if the column that should name the nodes with GPUs named others, and was not used.
+    /// True if column `in_gpu_node_list` was ignored because it includes nodes without GPUs.
     pub is_list_wrong: bool,
 }
 
-/// A cluster on which the experiment makes no sense.
+/// Why the experiment cannot run on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     #[error("no node of the file has a GPU")]
@@ -110,7 +109,7 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    /// The line of the jobs file that is at fault.
+    /// The line of the jobs file that caused the error.
     #[must_use]
     pub fn line(&self) -> Option<u64> {
         match self {
@@ -121,40 +120,36 @@ impl ClusterError {
 }
 
 impl Cluster {
-    /// The nodes that have GPUs, or fewer of them if `in_gpu_node_list` says so; and all jobs.
+    /// All jobs, and the nodes with GPUs that `in_gpu_node_list` does not exclude.
     ///
     /// # Errors
-    /// There is nothing to place, nowhere to place it, or a job that no node could ever hold.
+    /// No job requests a GPU, no node has one, or a job is larger than every node.
     pub fn of(nodes: &[NodeRow], jobs: &[JobRow]) -> Result<Self, ClusterError> {
         let is_list_wrong = nodes.iter().any(|node| node.is_listed == Some(true) && node.gpus == 0);
-        let counts =
-            |node: &&NodeRow| node.gpus > 0 && (is_list_wrong || node.is_listed != Some(false));
-        let mut names: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut number = |name| {
-            let next = u32::try_from(names.len()).unwrap_or(u32::MAX);
-            *names.entry(name).or_insert(next)
-        };
-        // A file without memory is one in which memory does not matter.
+        let mut models: BTreeMap<&str, u32> = BTreeMap::new();
+        // If the file states no memory, memory is no constraint.
         let has_memory = nodes.iter().any(|node| node.mem_mib > 0);
-        let made = nodes.iter().filter(counts).map(|row| Node {
-            cpu: row.cpu_milli,
-            mem: if has_memory { row.mem_mib } else { u64::MAX },
-            model: number(&row.gpu_type),
-            left: vec![WHOLE; row.gpus as usize],
-            kinds: BTreeMap::new(),
-        });
-        let nodes: Vec<Node> = made.collect();
+        let nodes: Vec<Node> = nodes
+            .iter()
+            .filter(|row| row.gpus > 0 && (is_list_wrong || row.is_listed != Some(false)))
+            .map(|row| Node {
+                cpu: row.cpu_milli,
+                mem: if has_memory { row.mem_mib } else { u64::MAX },
+                model: intern(&mut models, &row.gpu_type),
+                left: vec![WHOLE; row.gpus as usize],
+                kinds: BTreeMap::new(),
+            })
+            .collect();
         let most = nodes.iter().map(|node| node.left.len()).max().ok_or(ClusterError::NoGpus)?;
         let most = u32::try_from(most).unwrap_or(u32::MAX);
         let mut shapes: BTreeMap<Pod, u32> = BTreeMap::new();
         let mut pods = Vec::with_capacity(jobs.len());
         for job in jobs {
             if job.gpus > most {
-                let line = job.line;
-                let gpus = job.gpus;
-                return Err(ClusterError::TooLarge { line, gpus, most });
+                return Err(ClusterError::TooLarge { line: job.line, gpus: job.gpus, most });
             }
-            let models: Vec<u32> = job.gpu_types.iter().map(|name| number(name)).collect();
+            let models: Vec<u32> =
+                job.gpu_types.iter().map(|name| intern(&mut models, name)).collect();
             let pod = Pod {
                 cpu: job.cpu_milli,
                 mem: job.mem_mib,
@@ -162,8 +157,7 @@ impl Cluster {
                 milli: job.gpu_milli,
                 models: if models.is_empty() { None } else { Some(models) },
             };
-            let next = u32::try_from(shapes.len()).unwrap_or(u32::MAX);
-            pods.push(*shapes.entry(pod).or_insert(next));
+            pods.push(intern(&mut shapes, pod));
         }
         let capacity = nodes.iter().map(Node::gpu_left).sum();
         let mut by_number: Vec<(u32, Pod)> =
@@ -175,4 +169,10 @@ impl Cluster {
         }
         Ok(Self { nodes, capacity, shapes, pods, is_list_wrong })
     }
+}
+
+/// The number of `key`. New keys are numbered in the order of their first use.
+fn intern<K: Ord>(numbers: &mut BTreeMap<K, u32>, key: K) -> u32 {
+    let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
+    *numbers.entry(key).or_insert(next)
 }

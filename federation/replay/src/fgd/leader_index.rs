@@ -1,6 +1,6 @@
-//! The index of capacity that leaders use, on the protocol's pods: as it fills up by itself, and by
-//! the score. It is told the typical pods, where a leader counts what runs; and a pod that may have
-//! several models prefers none of them.
+//! Places the protocol's pods with the capacity index that leaders use, with or without the score.
+//! The score is given the typical pods, whereas a leader counts the running jobs. A pod that
+//! accepts several models prefers none of them.
 
 use federation_core::score::Mix;
 use federation_core::{Ask, CapacityIndex, ClassIndex, FragmentationScorer, GpuAsk, NodeShape};
@@ -9,13 +9,13 @@ use crate::fgd::cluster::{Node, Pod};
 use crate::fgd::policy::Choice;
 use crate::trace::WHOLE;
 
-/// A fleet of the cluster's nodes, each class of which is one model of GPUs.
-pub(super) struct Live {
-    fleet: CapacityIndex,
-    taste: Option<FragmentationScorer>,
+/// The cluster's nodes in a capacity index, with one class for each GPU model.
+pub(super) struct LeaderIndex {
+    index: CapacityIndex,
+    scorer: Option<FragmentationScorer>,
 }
 
-fn small(value: u64) -> u32 {
+fn saturated(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
@@ -23,15 +23,15 @@ fn class(model: u32) -> ClassIndex {
     ClassIndex(u16::try_from(model).unwrap_or(u16::MAX))
 }
 
-impl Live {
+impl LeaderIndex {
     pub(super) fn of(nodes: &[Node], mix: Option<&Mix>) -> Self {
-        let mut fleet = CapacityIndex::new();
+        let mut index = CapacityIndex::new();
         for node in nodes {
-            fleet.add(&NodeShape {
+            index.add(&NodeShape {
                 class: class(node.model),
                 gpus: u32::try_from(node.left.len()).unwrap_or(u32::MAX),
-                cpu_milli: small(node.cpu),
-                memory_mib: small(node.mem),
+                cpu_milli: saturated(node.cpu),
+                memory_mib: saturated(node.mem),
                 hall: None,
                 rack: None,
                 domain: None,
@@ -39,10 +39,10 @@ impl Live {
                 machine_gpus: 0,
             });
         }
-        Self { fleet, taste: mix.map(|mix| FragmentationScorer::of(mix.clone())) }
+        Self { index, scorer: mix.map(|mix| FragmentationScorer::of(mix.clone())) }
     }
 
-    /// The node that the pod gets, by its place in the list, and the GPU that it shares.
+    /// The index of the pod's node, and the GPU that it shares.
     pub(super) fn place(&mut self, pod: &Pod) -> Option<(usize, Choice)> {
         let gpus = match u16::try_from(pod.milli) {
             Ok(milli) if pod.gpus == 1 && pod.milli < WHOLE => GpuAsk::Milli(milli),
@@ -51,15 +51,15 @@ impl Live {
         let models = pod.models.iter().flatten();
         let ask = Ask {
             gpus,
-            cpu_milli: small(pod.cpu),
-            memory_mib: small(pod.mem),
+            cpu_milli: saturated(pod.cpu),
+            memory_mib: saturated(pod.mem),
             classes: models.map(|model| class(*model)).collect(),
             unordered: true,
             ..Ask::whole(1, 0)
         };
-        let placed = match &mut self.taste {
-            Some(taste) => self.fleet.place_scored(&ask, taste),
-            None => self.fleet.place(&ask),
+        let placed = match &mut self.scorer {
+            Some(scorer) => self.index.place_scored(&ask, scorer),
+            None => self.index.place(&ask),
         };
         let part = placed?.parts.first()?.clone();
         let gpu = part.share.map(|(gpu, _)| usize::from(gpu));

@@ -1,11 +1,11 @@
 //! Placement quality: pods with shares of GPUs on the nodes of a cluster that fills up.
 //!
-//! The protocol is that of Weng et al., *Beware of Fragmentation* (USENIX ATC 2023): the list of
-//! pods in a random order, and then pods drawn from it again, up to 130 % of the GPUs. Pods come
-//! one at a time, none leaves, none is tried twice; a pod that fits is placed.
+//! The protocol is that of Weng et al., *Beware of Fragmentation* (USENIX ATC 2023). The pods of
+//! the list arrive in random order, followed by pods drawn from it again, until the demand is 130 %
+//! of the GPUs. Pods arrive one at a time and never leave. A pod that does not fit is dropped.
 //!
-//! In the published list of the openb nodes, column `in_gpu_node_list` names nodes without GPUs and leaves
-//! out others that have some. Where that is so, all nodes with GPUs are used.
+//! In the published list of openb nodes, column `in_gpu_node_list` includes nodes without GPUs and
+//! omits some with GPUs. For such a list, all nodes with GPUs are used.
 
 pub mod cluster;
 mod leader_index;
@@ -20,21 +20,22 @@ use serde::Serialize;
 use crate::fgd::cluster::Cluster;
 use crate::fgd::policy::{BestFit, Clustering, DotProduct, Fgd, LeastWaste, Packing};
 use crate::fgd::run::{Curve, PlacementRule, run};
-use crate::fgd::typical_pods::Typical;
+use crate::fgd::typical_pods::TypicalPods;
 use crate::read::Progress;
 
-/// Where the allocation is told.
-const TOLD_PERCENT: [usize; 4] = [90, 95, 100, 130];
-/// What a policy must place before it may drop anything, for [`PlacementReport::upper_bound_percent`].
-const KEPT_UNTIL_PERCENT: u64 = 80;
+/// The levels of demand at which the allocation is reported.
+const REPORTED_PERCENT: [usize; 4] = [90, 95, 100, 130];
+/// [`PlacementReport::upper_bound_percent`] assumes that no pod is dropped below this demand.
+const NO_DROPS_UNTIL_PERCENT: u64 = 80;
 
-/// A policy of placement.
+/// A placement policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlacementPolicy {
+    /// The leaders' score, on all nodes.
     Ours,
-    /// The index of a leader with the score.
+    /// The leaders' capacity index with their score.
     Live,
-    /// The index of a leader as it was before the score: the tightest first.
+    /// The leaders' capacity index without the score: the tightest node first.
     LiveTight,
     Fgd,
     BestFit,
@@ -45,7 +46,7 @@ pub enum PlacementPolicy {
 }
 
 impl PlacementPolicy {
-    /// Ours and the published ones: what is compared where none is named.
+    /// The policies that are compared by default: ours and the published ones.
     pub const COMPARED: [Self; 7] = [
         Self::Ours,
         Self::Fgd,
@@ -72,7 +73,7 @@ impl PlacementPolicy {
     }
 }
 
-/// What one policy did with the pods of one seed.
+/// The result of one policy with one seed.
 #[derive(Debug, Clone, Serialize)]
 pub struct PlacementResult {
     pub policy: &'static str,
@@ -86,7 +87,7 @@ pub struct PlacementResult {
     pub dropped_from_percent: Option<f64>,
 }
 
-/// What all did.
+/// The results of all policies.
 #[derive(Debug, Clone, Serialize)]
 pub struct PlacementReport {
     pub results: Vec<PlacementResult>,
@@ -94,8 +95,8 @@ pub struct PlacementReport {
     pub mean: BTreeMap<&'static str, BTreeMap<String, f64>>,
     /// Standard deviation over the seeds at 130 %.
     pub deviation: BTreeMap<&'static str, f64>,
-    /// No policy that places all that comes before 80 % can allocate more at 130 %, by the mean
-    /// over the seeds: large shares leave rests that the small pods which come cannot fill.
+    /// No policy that drops no pod below 80 % demand can allocate more at 130 %, in the mean over
+    /// the seeds: large shares leave remainders that the small pods cannot fill.
     pub upper_bound_percent: f64,
     pub gpus: u64,
     pub nodes: usize,
@@ -110,10 +111,10 @@ pub fn replay(
     seeds: &[u64],
     progress: &mut dyn Progress,
 ) -> PlacementReport {
-    let typical = Typical::of(cluster);
+    let typical = TypicalPods::of(cluster);
     let ours = LeastWaste::of(cluster, &typical);
     let fgd = Fgd(&typical);
-    let of = (policies.len() * seeds.len()) as u64;
+    let total = (policies.len() * seeds.len()) as u64;
     let mut results = Vec::new();
     for &policy in policies {
         let rule = match policy {
@@ -128,15 +129,18 @@ pub fn replay(
             PlacementPolicy::Random => PlacementRule::Any,
         };
         for &seed in seeds {
-            progress.step(policy.name(), results.len() as u64, of);
-            results.push(told(policy, seed, &run(cluster, &typical, &rule, seed)));
+            progress.step(policy.name(), results.len() as u64, total);
+            results.push(summarize(policy, seed, &run(cluster, &typical, &rule, seed)));
         }
     }
-    progress.step("", of, of);
+    progress.step("", total, total);
     let bounds = seeds.iter().map(|&seed| upper_bound(cluster, seed));
     PlacementReport {
         mean: policies.iter().map(|policy| (policy.name(), means(&results, *policy))).collect(),
-        deviation: policies.iter().map(|it| (it.name(), deviation(&results, *it))).collect(),
+        deviation: policies
+            .iter()
+            .map(|&policy| (policy.name(), deviation(&results, policy)))
+            .collect(),
         upper_bound_percent: bounds.sum::<f64>() / seeds.len().max(1) as f64,
         gpus: cluster.capacity / u64::from(crate::trace::WHOLE),
         nodes: cluster.nodes.len(),
@@ -145,12 +149,13 @@ pub fn replay(
     }
 }
 
-fn told(policy: PlacementPolicy, seed: u64, curve: &Curve) -> PlacementResult {
-    let at = |percent: &usize| (percent.to_string(), curve.allocation_percent[*percent]);
+fn summarize(policy: PlacementPolicy, seed: u64, curve: &Curve) -> PlacementResult {
+    let allocations =
+        REPORTED_PERCENT.map(|percent| (percent.to_string(), curve.allocation_percent[percent]));
     PlacementResult {
         policy: policy.name(),
         seed,
-        allocation_percent_at: TOLD_PERCENT.iter().map(at).collect(),
+        allocation_percent_at: allocations.into(),
         fragmented_percent_at_130: curve.fragmented_percent.last().copied().unwrap_or_default(),
         dropped: curve.dropped,
         dropped_from_percent: curve.dropped_from_percent,
@@ -172,11 +177,11 @@ fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
 }
 
 fn means(results: &[PlacementResult], policy: PlacementPolicy) -> BTreeMap<String, f64> {
-    let at = |percent: &usize| {
+    let means = REPORTED_PERCENT.iter().filter_map(|percent| {
         let at = percent.to_string();
         mean(values(results, policy, &at)).map(|mean| (at, mean))
-    };
-    TOLD_PERCENT.iter().filter_map(at).collect()
+    });
+    means.collect()
 }
 
 fn deviation(results: &[PlacementResult], policy: PlacementPolicy) -> f64 {
@@ -185,9 +190,9 @@ fn deviation(results: &[PlacementResult], policy: PlacementPolicy) -> f64 {
     mean(squares).unwrap_or_default().sqrt()
 }
 
-/// Pods that ask for at least a share `x > 1/2` of a GPU never meet, and beside them fits only
-/// what asks for at most the rest. So what those that came before 80 % leave, less all that is so
-/// small and ever comes, is lost; for the `x` that shows most.
+/// Two pods that each request a share of at least `x > 1/2` never share a GPU, and only pods of at
+/// most `1 - x` fit beside them. So the remainders that such pods leave below 80 % demand, minus
+/// all pods that are small enough, are lost. The bound uses the `x` with the largest loss.
 fn upper_bound(cluster: &Cluster, seed: u64) -> f64 {
     let whole = crate::trace::WHOLE as usize;
     let mut rests = vec![0u64; whole + 1];
@@ -201,14 +206,14 @@ fn upper_bound(cluster: &Cluster, seed: u64) -> f64 {
         }
         let milli = shape.milli as usize;
         small[milli] += shape.gpu_milli();
-        if milli > whole / 2 && arrived * 100 <= cluster.capacity * KEPT_UNTIL_PERCENT {
+        if milli > whole / 2 && arrived * 100 <= cluster.capacity * NO_DROPS_UNTIL_PERCENT {
             rests[milli] += (whole - milli) as u64;
         }
     }
-    let lost_from = |least: usize| {
+    let losses = (whole / 2 + 1..=whole).map(|least| {
         let rests: u64 = rests[least..].iter().sum();
         rests.saturating_sub(small[..=whole - least].iter().sum())
-    };
-    let lost = (whole / 2 + 1..=whole).map(lost_from).max().unwrap_or(0);
+    });
+    let lost = losses.max().unwrap_or(0);
     100.0 * (cluster.capacity - lost.min(cluster.capacity)) as f64 / cluster.capacity as f64
 }

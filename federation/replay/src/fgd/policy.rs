@@ -1,4 +1,4 @@
-//! Where each policy puts a pod: those of the publication, and ours.
+//! The scores of the placement policies: the published ones, and ours.
 //!
 //! Sources: Weng et al., *Beware of Fragmentation*, USENIX ATC 2023, and the authors' simulator
 //! (hkust-adsl/kubernetes-scheduler-simulator, commit 8f3d641, `pkg/simulator/plugin`).
@@ -6,16 +6,16 @@
 use federation_core::score::{Mix, NodeRemainder, Shape};
 
 use crate::fgd::cluster::{Cluster, Node, Pod};
-use crate::fgd::typical_pods::Typical;
+use crate::fgd::typical_pods::TypicalPods;
 use crate::trace::WHOLE;
 
 /// CPU of the largest node that the published scores are scaled by.
 const CPU_SCALE: f64 = 128_000.0;
-/// GPU shares of the largest node.
+/// Thousandths of GPUs of the largest node.
 const GPU_SCALE: f64 = 8_000.0;
 const GPU_SCALE_WHOLE: u64 = 8_000;
 
-/// How good a place is, and the GPU to take there if the pod shares one.
+/// The score of a node, and the GPU to use there if the pod shares one.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Choice {
     /// Higher is better.
@@ -23,25 +23,25 @@ pub(super) struct Choice {
     pub gpu: Option<usize>,
 }
 
-/// How one policy sees one node that fits.
+/// Scores a node on which the pod fits.
 pub(super) trait Score {
     fn score(&self, node: &Node, pod: &Pod) -> Choice;
 }
 
-/// The GPU with least left that holds a shared pod.
+/// The fullest GPU on which a shared pod fits.
 fn tightest(node: &Node, pod: &Pod) -> Option<usize> {
     if !pod.is_shared() {
         return None;
     }
-    let able = node.left.iter().enumerate().filter(|(_, left)| **left >= pod.milli);
-    able.min_by_key(|(_, left)| **left).map(|(gpu, _)| gpu)
+    let fitting = node.left.iter().enumerate().filter(|(_, left)| **left >= pod.milli);
+    fitting.min_by_key(|(_, left)| **left).map(|(gpu, _)| gpu)
 }
 
 fn whole_score(score: f64) -> f64 {
     score.floor()
 }
 
-/// Least left of CPU and GPU together.
+/// Prefers the node with the least CPU and GPU left.
 #[derive(Debug)]
 pub(super) struct BestFit;
 
@@ -54,7 +54,7 @@ impl Score for BestFit {
     }
 }
 
-/// Smallest product of what is left and what is asked for.
+/// Prefers the smallest dot product of the free and the requested resources.
 #[derive(Debug)]
 pub(super) struct DotProduct;
 
@@ -67,7 +67,7 @@ impl Score for DotProduct {
     }
 }
 
-/// Pods of one kind together.
+/// Prefers nodes with pods of the same kind.
 #[derive(Debug)]
 pub(super) struct Clustering;
 
@@ -108,20 +108,21 @@ fn packing(node: &Node, pod: &Pod) -> f64 {
     if free == node.left.len() {
         return 33.0 - free as f64;
     }
-    let mut able: Vec<u32> = node.left.iter().copied().filter(|&left| left >= pod.milli).collect();
-    able.sort_unstable();
-    able.truncate(pod.gpus as usize);
-    let opened = able.iter().filter(|&&left| left == WHOLE).count();
+    let mut fitting: Vec<u32> =
+        node.left.iter().copied().filter(|&left| left >= pod.milli).collect();
+    fitting.sort_unstable();
+    fitting.truncate(pod.gpus as usize);
+    let opened = fitting.iter().filter(|&&left| left == WHOLE).count();
     if opened > 0 {
         return (50.0 - opened as f64).max(33.0);
     }
-    let percent: u32 = able.iter().map(|left| left / 10).sum();
+    let percent: u32 = fitting.iter().map(|left| left / 10).sum();
     (100.0 - f64::from(percent / 10)).max(50.0)
 }
 
 /// Fragmentation gradient descent: least growth of the fragment that typical pods would find.
 #[derive(Debug)]
-pub(super) struct Fgd<'a>(pub(super) &'a Typical);
+pub(super) struct Fgd<'a>(pub(super) &'a TypicalPods);
 
 impl Score for Fgd<'_> {
     fn score(&self, node: &Node, pod: &Pod) -> Choice {
@@ -133,19 +134,19 @@ impl Score for Fgd<'_> {
     }
 }
 
-/// Least growth of what will be of no use, by the score of `federation-core`.
+/// Least growth of unusable capacity, by the score of `federation-core`.
 #[derive(Debug)]
 pub(super) struct LeastWaste(Mix);
 
 impl LeastWaste {
     /// Knows the typical pods of the list, as the published policy does.
-    pub(super) fn of(cluster: &Cluster, typical: &Typical) -> Self {
-        let shapes = typical.shapes.iter().map(|it| Shape {
-            cpu_milli: it.pod.cpu,
-            gpus: it.pod.gpus,
-            gpu_milli: it.pod.milli,
-            models: it.pod.models.clone(),
-            count: it.count,
+    pub(super) fn of(cluster: &Cluster, typical: &TypicalPods) -> Self {
+        let shapes = typical.shapes.iter().map(|shape| Shape {
+            cpu_milli: shape.pod.cpu,
+            gpus: shape.pod.gpus,
+            gpu_milli: shape.pod.milli,
+            models: shape.pod.models.clone(),
+            count: shape.count,
         });
         let cpu = cluster.nodes.iter().map(|node| node.cpu).sum();
         Self(Mix::of(shapes.collect(), cpu, cluster.capacity))
@@ -166,12 +167,11 @@ impl Score for LeastWaste {
     }
 }
 
-/// The best of the GPUs that a shared pod could take, by what would be left of CPU and GPUs; for
-/// another pod, the one way there is.
+/// Scores the CPU and GPUs that the pod would leave free. For a shared pod, picks the best GPU.
 fn best_gpu(node: &Node, pod: &Pod, score: impl Fn(u64, &[u32]) -> f64) -> Choice {
     if !pod.is_shared() {
         let mut after = node.clone();
-        after.take(pod, None);
+        after.allocate(pod, None);
         return Choice { score: score(after.cpu, &after.left), gpu: None };
     }
     let mut left = node.left.clone();

@@ -1,18 +1,18 @@
-//! One experiment: pods arrive one at a time, none leaves, none is tried twice.
+//! One placement experiment: pods arrive one at a time, never leave, and are never retried.
 
 use federation_core::score::Mix;
 
 use crate::fgd::cluster::{Cluster, Node};
-use crate::fgd::leader_index::Live;
+use crate::fgd::leader_index::LeaderIndex;
 use crate::fgd::policy::{Choice, Score};
-use crate::fgd::typical_pods::Typical;
+use crate::fgd::typical_pods::TypicalPods;
 use crate::rng::Rng;
 
 /// Demand that arrives, in percent of the capacity.
 const DEMAND_PERCENT: u32 = 130;
 
-/// What was measured at each percent of arrived demand, 0 to 130; what was before where nothing
-/// arrived.
+/// The measurements at each percent of arrived demand, 0 to 130. A percent at which no pod arrived
+/// repeats the previous value.
 #[derive(Debug, Clone)]
 pub(super) struct Curve {
     pub allocation_percent: Vec<f64>,
@@ -23,20 +23,16 @@ pub(super) struct Curve {
     pub dropped_from_percent: Option<f64>,
 }
 
-/// The pods of one seed in the order in which they arrive: all of the list, shuffled, then some
-/// drawn from it again, up to 130 % of the capacity.
+/// The pods of one seed in the order of arrival: the shuffled list, and then pods drawn from it
+/// again, up to 130 % of the capacity.
 pub(super) fn arrivals_of(cluster: &Cluster, seed: u64) -> Vec<u32> {
-    arrivals(cluster, &mut Rng::stream(seed, 0))
-}
-
-fn arrivals(cluster: &Cluster, rng: &mut Rng) -> Vec<u32> {
+    let mut rng = Rng::stream(seed, 0);
     let mut order = cluster.pods.clone();
     rng.shuffle(&mut order);
-    let milli = |pod: u32| cluster.shapes[pod as usize].gpu_milli();
-    let mut demand: u64 = order.iter().map(|&pod| milli(pod)).sum();
+    let mut demand: u64 = order.iter().map(|&pod| cluster.shapes[pod as usize].gpu_milli()).sum();
     loop {
         let pod = cluster.pods[rng.below(cluster.pods.len())];
-        demand += milli(pod);
+        demand += cluster.shapes[pod as usize].gpu_milli();
         if demand * 100 > cluster.capacity * u64::from(DEMAND_PERCENT) {
             return order;
         }
@@ -44,9 +40,9 @@ fn arrivals(cluster: &Cluster, rng: &mut Rng) -> Vec<u32> {
     }
 }
 
-/// Scores of every node for every shape, kept until the node changes.
+/// A cache of the score of every node for every shape. An entry is valid until its node changes.
 struct Scores {
-    /// By shape, then by node: the version of the node that the score is of, and the score.
+    /// By shape and node: the version of the node that was scored, and the score.
     known: Vec<Vec<(u32, Option<Choice>)>>,
     versions: Vec<u32>,
 }
@@ -56,7 +52,7 @@ impl Scores {
         Self { known: vec![vec![(0, None); nodes]; shapes], versions: vec![1; nodes] }
     }
 
-    /// The best node for the shape, the first in order of those that are equal.
+    /// The best node for the shape; among equals, the first.
     fn best(
         &mut self,
         cluster: &Cluster,
@@ -81,23 +77,28 @@ impl Scores {
     }
 }
 
-/// Which node a pod goes to.
+/// Chooses the node for a pod.
 pub(super) enum PlacementRule<'a> {
-    /// The best; the first in a random order of those that are equal.
+    /// The best node. Ties are broken by a random order of the nodes that is fixed per seed.
     Best(&'a dyn Score),
-    /// Any node that fits, then any GPU that fits.
+    /// A random node that fits, and on it a random GPU that fits.
     Any,
-    /// What the index of a leader says, with a score or without.
+    /// The choice of the leaders' index, with or without the score.
     Live(Option<&'a Mix>),
 }
 
-fn any(cluster: &Cluster, nodes: &[Node], pod: u32, rng: &mut Rng) -> Option<(usize, Choice)> {
+fn random_place(
+    cluster: &Cluster,
+    nodes: &[Node],
+    pod: u32,
+    rng: &mut Rng,
+) -> Option<(usize, Choice)> {
     let shape = &cluster.shapes[pod as usize];
-    let able: Vec<usize> = (0..nodes.len()).filter(|&at| nodes[at].fits(shape)).collect();
-    if able.is_empty() {
+    let fitting: Vec<usize> = (0..nodes.len()).filter(|&at| nodes[at].fits(shape)).collect();
+    if fitting.is_empty() {
         return None;
     }
-    let at = able[rng.below(able.len())];
+    let at = fitting[rng.below(fitting.len())];
     let left = nodes[at].left.iter().enumerate();
     let gpus: Vec<usize> =
         left.filter(|(_, left)| **left >= shape.milli).map(|(gpu, _)| gpu).collect();
@@ -108,7 +109,7 @@ fn any(cluster: &Cluster, nodes: &[Node], pod: u32, rng: &mut Rng) -> Option<(us
 /// Runs one experiment.
 pub(super) fn run(
     cluster: &Cluster,
-    typical: &Typical,
+    typical: &TypicalPods,
     rule: &PlacementRule<'_>,
     seed: u64,
 ) -> Curve {
@@ -117,11 +118,10 @@ pub(super) fn run(
     Rng::stream(seed, 1).shuffle(&mut nodes);
     let mut rng = Rng::stream(seed, 2);
     let mut live = match rule {
-        PlacementRule::Live(mix) => Some(Live::of(&nodes, *mix)),
+        PlacementRule::Live(mix) => Some(LeaderIndex::of(&nodes, *mix)),
         PlacementRule::Best(_) | PlacementRule::Any => None,
     };
-    let fragment_of = |node: &Node| typical.fragment(node.cpu, node.model, &node.left);
-    let mut fragments: Vec<f64> = nodes.iter().map(fragment_of).collect();
+    let mut fragments: Vec<f64> = nodes.iter().map(|node| typical.fragment_of(node)).collect();
     let mut fragment: f64 = fragments.iter().sum();
     let mut scores = Scores::new(cluster.shapes.len(), nodes.len());
     let mut used = 0u64;
@@ -129,22 +129,22 @@ pub(super) fn run(
     let mut dropped = 0u64;
     let mut dropped_from = None;
     let points = DEMAND_PERCENT as usize + 1;
-    let mut sums = vec![(0u32, 0.0, 0.0); points];
+    let mut sums = vec![Sums::default(); points];
     let capacity = cluster.capacity as f64;
     for pod in order {
         let shape = &cluster.shapes[pod as usize];
         arrived += shape.gpu_milli();
         let place = match rule {
             PlacementRule::Best(policy) => scores.best(cluster, &nodes, pod, *policy),
-            PlacementRule::Any => any(cluster, &nodes, pod, &mut rng),
+            PlacementRule::Any => random_place(cluster, &nodes, pod, &mut rng),
             PlacementRule::Live(_) => live.as_mut().and_then(|live| live.place(shape)),
         };
         match place {
             Some((at, choice)) => {
-                nodes[at].take(shape, choice.gpu);
+                nodes[at].allocate(shape, choice.gpu);
                 scores.versions[at] += 1;
                 used += shape.gpu_milli();
-                let now = fragment_of(&nodes[at]);
+                let now = typical.fragment_of(&nodes[at]);
                 fragment += now - fragments[at];
                 fragments[at] = now;
             }
@@ -153,29 +153,37 @@ pub(super) fn run(
                 dropped_from.get_or_insert(100.0 * arrived as f64 / capacity);
             }
         }
-        // Half a percent up, in whole numbers: the percent that the demand rounds to.
+        // The demand, rounded to the nearest percent.
         let percent = (arrived * 200 + cluster.capacity) / (cluster.capacity * 2);
         if let Some(sum) = usize::try_from(percent).ok().and_then(|at| sums.get_mut(at)) {
-            sum.0 += 1;
-            sum.1 += 100.0 * used as f64 / capacity;
-            sum.2 += 100.0 * fragment / capacity;
+            sum.arrivals += 1;
+            sum.allocation += 100.0 * used as f64 / capacity;
+            sum.fragmented += 100.0 * fragment / capacity;
         }
     }
     Curve {
-        allocation_percent: means(sums.iter().map(|sum| (sum.0, sum.1))),
-        fragmented_percent: means(sums.iter().map(|sum| (sum.0, sum.2))),
+        allocation_percent: means(&sums, |sum| sum.allocation),
+        fragmented_percent: means(&sums, |sum| sum.fragmented),
         dropped,
         dropped_from_percent: dropped_from,
     }
 }
 
-/// From counts and sums; the one before where the count is zero.
-fn means(sums: impl Iterator<Item = (u32, f64)>) -> Vec<f64> {
-    let mean = |last: &mut f64, (count, sum): (u32, f64)| {
-        if count > 0 {
-            *last = sum / f64::from(count);
+/// The sums of the measurements over all arrivals at one percent of demand.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sums {
+    arrivals: u32,
+    allocation: f64,
+    fragmented: f64,
+}
+
+/// The mean at each percent. A percent without arrivals repeats the previous mean.
+fn means(sums: &[Sums], total: fn(&Sums) -> f64) -> Vec<f64> {
+    let means = sums.iter().scan(0.0, |mean, sum| {
+        if sum.arrivals > 0 {
+            *mean = total(sum) / f64::from(sum.arrivals);
         }
-        Some(*last)
-    };
-    sums.scan(0.0, mean).collect()
+        Some(*mean)
+    });
+    means.collect()
 }

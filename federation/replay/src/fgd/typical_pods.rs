@@ -1,14 +1,14 @@
-//! The pods that are most often asked for, and what of a node they would leave unused.
+//! The most frequent pods, and the capacity of a node that they cannot use.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::fgd::cluster::{Cluster, Pod};
+use crate::fgd::cluster::{Cluster, Node, Pod};
 
 /// Share of the list that the typical pods cover.
 const COVERED_PERCENT: u64 = 95;
 
-/// A pod's shape without its memory, and how often it comes.
+/// A pod's shape without its memory, and its frequency.
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     pub pod: Pod,
@@ -19,11 +19,11 @@ pub(super) struct Shape {
 
 /// The most frequent shapes of the list.
 #[derive(Debug, Clone)]
-pub(super) struct Typical {
+pub(super) struct TypicalPods {
     pub shapes: Vec<Shape>,
 }
 
-impl Typical {
+impl TypicalPods {
     /// The fewest shapes that cover 95 % of the list, scaled to all of it.
     pub(super) fn of(cluster: &Cluster) -> Self {
         let mut counts: BTreeMap<Pod, u64> = BTreeMap::new();
@@ -40,12 +40,18 @@ impl Typical {
             covered * 100 >= total * COVERED_PERCENT
         });
         sorted.truncate(enough.map_or(usize::MAX, |last| last + 1));
-        let kept: u64 = sorted.iter().map(|(_, count)| count).sum();
-        let shape = |(pod, count)| Shape { pod, count, share: count as f64 / kept as f64 };
-        Self { shapes: sorted.into_iter().map(shape).collect() }
+        let covered: u64 = sorted.iter().map(|(_, count)| count).sum();
+        let shapes = sorted.into_iter();
+        let shapes =
+            shapes.map(|(pod, count)| Shape { pod, count, share: count as f64 / covered as f64 });
+        Self { shapes: shapes.collect() }
     }
 
-    /// Idle GPU shares that a typical pod could not use, on average.
+    pub(super) fn fragment_of(&self, node: &Node) -> f64 {
+        self.fragment(node.cpu, node.model, &node.left)
+    }
+
+    /// The mean of the idle thousandths of GPUs that a typical pod could not use.
     pub(super) fn fragment(&self, cpu: u64, model: u32, left: &[u32]) -> f64 {
         let idle: u32 = left.iter().sum();
         if idle == 0 {
@@ -60,16 +66,16 @@ impl Typical {
             {
                 idle
             } else {
-                let mut able = 0;
+                let mut fitting = 0;
                 let mut small = 0;
                 for &left in left {
                     if left >= pod.milli {
-                        able += 1;
+                        fitting += 1;
                     } else {
                         small += left;
                     }
                 }
-                if able >= pod.gpus { small } else { idle }
+                if fitting >= pod.gpus { small } else { idle }
             };
             sum += shape.share * f64::from(wasted);
         }
