@@ -1,5 +1,5 @@
-//! Tables from files: CSV, plain or gzip, columns by name in any order, as programs and spreadsheets
-//! save them.
+//! Reads tables as programs and spreadsheets save them: CSV, plain or gzip, with named columns in
+//! any order.
 
 mod decimal_marks;
 mod decoder;
@@ -17,12 +17,12 @@ use specs::jobfile::closest;
 use specs::text::{GZIP, packed};
 
 use crate::read::decimal_marks::DecimalMarks;
-use crate::read::decoder::Characters;
+use crate::read::decoder::Decoder;
 use crate::read::header::{ColumnLayout, layout};
 
-/// Longest span or count that a trace may hold: beyond it a sum could overflow.
+/// The largest span or count in a trace. With larger values a sum could overflow.
 const NUMBER_MAX: u64 = 1 << 40;
-/// So much of a file is looked at to find its header.
+/// The header is searched for in this many bytes at the start of a file.
 const HEAD_BYTES: u64 = 1 << 16;
 
 /// Why a file cannot be used. Each names the file, and the line where there is one.
@@ -49,15 +49,14 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// True if the file could not be opened or read at all, so that nothing is wrong with its
-    /// content.
+    /// True if the file does not exist.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 }
 
-/// Told how many bytes of how many were read.
+/// Receives the progress of reading and replaying, and warnings.
 pub trait Progress {
     fn read(&mut self, bytes: u64, of: u64);
     fn step(&mut self, what: &str, done: u64, of: u64);
@@ -65,7 +64,7 @@ pub trait Progress {
     fn warn(&mut self, _message: &str) {}
 }
 
-/// Tells nobody.
+/// Discards all progress and warnings.
 #[derive(Debug, Default)]
 pub struct NoProgress;
 
@@ -103,22 +102,20 @@ impl<'a> Table<'a> {
         known: &KnownColumns,
         progress: &'a mut dyn Progress,
     ) -> Result<Self, ReadError> {
-        let fault = |source| ReadError::Io { path: path.to_owned(), source };
-        let file = File::open(path).map_err(fault)?;
-        let bytes = file.metadata().map_err(fault)?.len();
-        let mut buffered = BufReader::new(file);
-        let is_gzip = packed(buffered.fill_buf().map_err(fault)?) == Some(GZIP);
-        let data: Box<dyn Read> =
-            if is_gzip { Box::new(MultiGzDecoder::new(buffered)) } else { Box::new(buffered) };
+        let (file, bytes) =
+            open_file(path).map_err(|source| ReadError::Io { path: path.to_owned(), source })?;
+        let is_gzip = packed(file.buffer()) == Some(GZIP);
         let fault = |source| match is_gzip {
             true => ReadError::Gzip { path: path.to_owned(), line: 1 },
             false => ReadError::Io { path: path.to_owned(), source },
         };
+        let data: Box<dyn Read> =
+            if is_gzip { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
         let mut data = BufReader::new(data);
         if let Some(form) = packed(data.fill_buf().map_err(fault)?) {
             return Err(ReadError::Packed { path: path.to_owned(), form });
         }
-        let mut text = Characters::new(data).map_err(fault)?;
+        let mut text = Decoder::new(data).map_err(fault)?;
         let mut head = Vec::new();
         text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(fault)?;
         let names = [known.numbers, known.texts].concat();
@@ -169,7 +166,7 @@ impl<'a> Table<'a> {
 
     fn read_headers(&mut self) -> Result<(), ReadError> {
         let headers = self.reader.headers().cloned().map_err(|error| self.csv_fault(&error))?;
-        self.headers = headers.iter().map(header::plain).collect();
+        self.headers = headers.iter().map(header::normalize).collect();
         while self.headers.last().is_some_and(String::is_empty) {
             self.headers.pop();
         }
@@ -179,9 +176,11 @@ impl<'a> Table<'a> {
         for (nth, column) in self.headers.iter().enumerate() {
             if !column.is_empty() && self.headers[..nth].contains(column) {
                 let path = self.path.clone();
-                let line = self.line;
-                let column = column.clone();
-                return Err(ReadError::RepeatedColumn { path, line, column });
+                return Err(ReadError::RepeatedColumn {
+                    path,
+                    line: self.line,
+                    column: column.clone(),
+                });
             }
         }
         Ok(())
@@ -191,7 +190,7 @@ impl<'a> Table<'a> {
         self.headers.iter().position(|header| header == name).map(|at| Column { name, at })
     }
 
-    pub(crate) fn needed(&self, name: &'static str) -> Result<Column, ReadError> {
+    pub(crate) fn required(&self, name: &'static str) -> Result<Column, ReadError> {
         self.column(name).ok_or_else(|| ReadError::MissingColumn {
             path: self.path.clone(),
             line: self.layout.lines + 1,
@@ -200,7 +199,7 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// Goes to the next row that is not empty; false after the last.
+    /// Advances to the next row that is not empty. Returns false after the last.
     pub(crate) fn advance(&mut self) -> Result<bool, ReadError> {
         loop {
             let is_row = self.next_record()?;
@@ -227,7 +226,7 @@ impl<'a> Table<'a> {
         Ok(is_row)
     }
 
-    /// Reads the rest of the file into memory, to learn its decimal mark. A pipe cannot be read twice.
+    /// Reads the rest of the file into memory to infer its decimal mark. A pipe cannot be reread.
     fn read_ahead(&mut self) -> Result<(), ReadError> {
         let rest: Result<VecDeque<StringRecord>, csv::Error> = self.reader.records().collect();
         let rest = rest.map_err(|error| self.csv_fault(&error))?;
@@ -239,7 +238,7 @@ impl<'a> Table<'a> {
     }
 
     fn check_row(&mut self, is_row: bool) -> Result<(), ReadError> {
-        // No value has lines; a quote that is not closed would swallow all rows below it.
+        // No value spans lines. An unclosed quote would otherwise swallow all rows below it.
         if is_row && self.record.as_slice().contains('\n') {
             return Err(self.row_fault("a value has several lines; a quote is not closed"));
         }
@@ -252,7 +251,7 @@ impl<'a> Table<'a> {
         }
         if is_row && self.line.is_multiple_of(8_192) {
             let at = self.reader.position().byte();
-            // How far a gzip file is cannot be asked for; such tables shrink about eightfold.
+            // The position in a gzip file is unknown. Such tables compress about eightfold.
             let at = if self.is_gzip { at / 8 } else { at };
             self.progress.read(at.min(self.bytes), self.bytes);
         }
@@ -285,7 +284,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The amount in that column; a fraction is cut off, as in seconds with decimals.
+    /// The number in that column, without its fraction.
     pub(crate) fn number(&self, column: Column) -> Result<u64, ReadError> {
         self.parts(column).map(|(whole, _)| whole)
     }
@@ -293,18 +292,20 @@ impl<'a> Table<'a> {
     /// The whole part of the number in that column, and whether there is a fraction.
     fn parts(&self, column: Column) -> Result<(u64, bool), ReadError> {
         let text = self.text(Some(column));
-        let fault = |reason: String| self.value_fault(column, reason);
         if text.is_empty() {
-            return Err(fault("the value is empty; a number was expected".to_owned()));
+            return Err(self.value_fault(column, "the value is empty; a number was expected"));
         }
-        let plain = number::plain(text, self.marks.of_column(column.at)).map_err(fault)?;
+        let plain = number::normalize(text, self.marks.of_column(column.at))
+            .map_err(|reason| self.value_fault(column, reason))?;
         if plain.starts_with('-') {
-            return Err(fault(format!("`{text}` is negative")));
+            return Err(self.value_fault(column, format!("`{text}` is negative")));
         }
         let (whole, fraction) = plain.split_once('.').unwrap_or((&plain, ""));
-        let number = whole.parse().map_err(|_| fault(format!("`{text}` is far too large")))?;
+        let Ok(number) = whole.parse() else {
+            return Err(self.value_fault(column, format!("`{text}` is far too large")));
+        };
         if number > NUMBER_MAX {
-            return Err(fault(format!("{number} is more than {NUMBER_MAX}")));
+            return Err(self.value_fault(column, format!("{number} is more than {NUMBER_MAX}")));
         }
         Ok((number, fraction.bytes().any(|digit| digit != b'0')))
     }
@@ -312,13 +313,13 @@ impl<'a> Table<'a> {
     /// The number in that column, with decimals and of either sign.
     pub(crate) fn decimal(&self, column: Column) -> Result<f64, ReadError> {
         let text = self.text(Some(column));
-        // A comma can be nothing but the decimal mark of such a number.
+        // In such a number a comma can only be the decimal mark.
         let number = text.replacen(',', ".", 1).parse().ok();
         let number = number.filter(|number: &f64| number.is_finite());
         number.ok_or_else(|| self.value_fault(column, format!("`{text}` is not a number")))
     }
 
-    /// As [`Table::number`], for a column that may be absent or empty.
+    /// Like [`Table::number`], for a column that may be absent or empty.
     pub(crate) fn maybe_number(&self, column: Option<Column>) -> Result<Option<u64>, ReadError> {
         match column {
             Some(column) if !self.text(Some(column)).is_empty() => self.number(column).map(Some),
@@ -331,12 +332,15 @@ impl<'a> Table<'a> {
         let (number, has_fraction) = self.parts(column)?;
         if has_fraction {
             let text = self.text(Some(column));
-            let reason = format!("`{text}` is not a whole number{}", column.beside());
+            let reason = format!("`{text}` is not a whole number{}", column.fraction_hint());
             return Err(self.value_fault(column, reason));
         }
-        let fits = u32::try_from(number).ok().filter(|number| (min..=max).contains(number));
-        let reason = || format!("{number} is not between {min} and {max}");
-        fits.ok_or_else(|| self.value_fault(column, reason()))
+        match u32::try_from(number) {
+            Ok(count) if (min..=max).contains(&count) => Ok(count),
+            Ok(_) | Err(_) => {
+                Err(self.value_fault(column, format!("{number} is not between {min} and {max}")))
+            }
+        }
     }
 
     pub(crate) fn row_fault(&self, reason: impl Into<String>) -> ReadError {
@@ -362,7 +366,16 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Where a column is.
+/// Opens a file and fills its buffer. Also returns its size.
+fn open_file(path: &Path) -> io::Result<(BufReader<File>, u64)> {
+    let file = File::open(path)?;
+    let bytes = file.metadata()?.len();
+    let mut file = BufReader::new(file);
+    file.fill_buf()?;
+    Ok((file, bytes))
+}
+
+/// The name and the index of a column.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Column {
     name: &'static str,
@@ -370,8 +383,8 @@ pub(crate) struct Column {
 }
 
 impl Column {
-    /// How a part of one is written, where that can be said.
-    fn beside(self) -> &'static str {
+    /// Explains how to express a fraction, if the column has a way.
+    fn fraction_hint(self) -> &'static str {
         match self.name {
             "gpus" => "; for a part of a GPU write 1, and its thousandths in column `gpu_milli`",
             _ => "",

@@ -1,4 +1,4 @@
-//! Jobs and nodes as traces tell of them.
+//! Reads the jobs and nodes of trace files.
 
 mod extra_rows;
 
@@ -29,10 +29,10 @@ const NODE_COLUMNS: &KnownColumns = &KnownColumns {
 /// A whole GPU.
 pub const WHOLE: u32 = 1_000;
 
-/// One row of a jobs file. What the file does not say is zero or empty.
+/// One row of a jobs file. Absent values are zero or empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JobRow {
-    /// Where it stood in the file.
+    /// The line in the file.
     pub line: u64,
     pub id: String,
     pub tenant: String,
@@ -41,7 +41,7 @@ pub struct JobRow {
     /// All GPUs of the gang; zero for a job that needs none.
     pub gpus: u32,
     pub gpus_per_node: u32,
-    /// What will do; empty for any.
+    /// The acceptable types; empty for any.
     pub gpu_types: Vec<String>,
     pub duration_s: Option<u64>,
     pub cpu_milli: u64,
@@ -58,13 +58,13 @@ pub struct NodeRow {
     pub gpus: u32,
     pub gpu_type: String,
     pub cpu_milli: u64,
-    /// Zero if the file does not say.
+    /// Zero if absent.
     pub mem_mib: u64,
-    /// What column `in_gpu_node_list` says.
+    /// The value of column `in_gpu_node_list`.
     pub is_listed: Option<bool>,
 }
 
-/// Which columns a protocol cannot do without.
+/// The columns that a protocol requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// GPUs, CPU, memory and shares; no times.
@@ -89,18 +89,15 @@ struct JobColumns {
 
 impl JobColumns {
     fn of(table: &Table<'_>, needs: Needs) -> Result<Self, ReadError> {
-        let when = |needed: bool, name| {
-            if needed { table.needed(name).map(Some) } else { Ok(table.column(name)) }
-        };
         let shapes = needs == Needs::Shapes;
         let times = needs == Needs::Times;
         Ok(Self {
-            gpus: table.needed("gpus")?,
-            submit: when(times, "submit_s")?,
-            duration: when(times, "duration_s")?,
-            cpu: when(shapes, "cpu_milli")?,
-            mem: when(shapes, "mem_mib")?,
-            milli: when(shapes, "gpu_milli")?,
+            gpus: table.required("gpus")?,
+            submit: find_column(table, "submit_s", times)?,
+            duration: find_column(table, "duration_s", times)?,
+            cpu: find_column(table, "cpu_milli", shapes)?,
+            mem: find_column(table, "mem_mib", shapes)?,
+            milli: find_column(table, "gpu_milli", shapes)?,
             per_node: table.column("gpus_per_node"),
             gpu_type: table.column("gpu_type"),
             id: table.column("job_id"),
@@ -110,10 +107,18 @@ impl JobColumns {
     }
 }
 
+fn find_column(
+    table: &Table<'_>,
+    name: &'static str,
+    is_required: bool,
+) -> Result<Option<Column>, ReadError> {
+    if is_required { table.required(name).map(Some) } else { Ok(table.column(name)) }
+}
+
 /// Reads a jobs file.
 ///
 /// # Errors
-/// The first thing in the file that cannot be used.
+/// The first invalid row or column of the file.
 pub fn read_jobs(
     path: &Path,
     needs: Needs,
@@ -141,14 +146,6 @@ fn job(table: &Table<'_>, columns: &JobColumns, needs: Needs) -> Result<JobRow, 
         Some(column) if !table.text(Some(column)).is_empty() => table.bounded(column, 0, WHOLE)?,
         Some(_) | None => WHOLE,
     };
-    let required = |column: Option<Column>| match column {
-        Some(column) if needs == Needs::Times => table.number(column).map(Some),
-        other => table.maybe_number(other),
-    };
-    let shape = |column: Option<Column>| match column {
-        Some(column) if needs == Needs::Shapes => table.number(column),
-        other => Ok(table.maybe_number(other)?.unwrap_or(0)),
-    };
     let per_node = match columns.per_node {
         Some(column) if !table.text(Some(column)).is_empty() => {
             table.bounded(column, 0, GPUS_MAX)?
@@ -164,25 +161,37 @@ fn job(table: &Table<'_>, columns: &JobColumns, needs: Needs) -> Result<JobRow, 
         id: table.text(columns.id).to_owned(),
         tenant: table.text(columns.tenant).to_owned(),
         cluster: table.text(columns.cluster).to_owned(),
-        submit_s: required(columns.submit)?.unwrap_or(0),
+        submit_s: number_or_zero(table, columns.submit, needs == Needs::Times)?,
         gpus,
         gpus_per_node: per_node,
         gpu_types: types.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
         duration_s: table.maybe_number(columns.duration)?,
-        cpu_milli: shape(columns.cpu)?,
-        mem_mib: shape(columns.mem)?,
+        cpu_milli: number_or_zero(table, columns.cpu, needs == Needs::Shapes)?,
+        mem_mib: number_or_zero(table, columns.mem, needs == Needs::Shapes)?,
         gpu_milli: if gpus == 0 { 0 } else { milli },
     })
+}
+
+/// An empty value is zero, unless it is required.
+fn number_or_zero(
+    table: &Table<'_>,
+    column: Option<Column>,
+    is_required: bool,
+) -> Result<u64, ReadError> {
+    match column {
+        Some(column) if is_required => table.number(column),
+        Some(_) | None => Ok(table.maybe_number(column)?.unwrap_or(0)),
+    }
 }
 
 /// Reads a nodes file.
 ///
 /// # Errors
-/// The first thing in the file that cannot be used.
+/// The first invalid row or column of the file.
 pub fn read_nodes(path: &Path, progress: &mut dyn Progress) -> Result<Vec<NodeRow>, ReadError> {
     let mut table = Table::open(path, NODE_COLUMNS, progress)?;
-    let gpus = table.needed("gpus")?;
-    let cpu = table.needed("cpu_milli")?;
+    let gpus = table.required("gpus")?;
+    let cpu = table.required("cpu_milli")?;
     let name = table.column("node");
     let gpu_type = table.column("gpu_type");
     let mem = table.column("mem_mib");

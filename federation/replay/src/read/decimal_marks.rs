@@ -1,4 +1,4 @@
-//! Infers the decimal mark of a table from those numbers that can be read in one way only.
+//! Infers the decimal mark of a table from its unambiguous numbers.
 
 use csv::StringRecord;
 
@@ -36,7 +36,7 @@ impl DecimalMarks {
         is_ambiguous
     }
 
-    /// The mark of a column, or of the other columns if it shows none. None if they contradict each other.
+    /// The mark of a column, or of the other columns if it shows none. `None` if they conflict.
     pub(super) fn of_column(&self, index: usize) -> Option<DecimalMark> {
         let own = self.columns.iter().find(|column| column.index == index);
         if let Some(own) = own.filter(|own| own.has_point || own.has_comma) {

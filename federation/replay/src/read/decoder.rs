@@ -1,28 +1,28 @@
-//! The characters of a file of any size, as UTF-8 with `\n` at the end of each line.
+//! Decodes a text file of any size to UTF-8, with `\n` at the end of each line.
 
 use std::io::{self, BufRead, Read};
 
 use specs::text::{Encoding, encoding};
 
-/// Reads UTF-8, and UTF-16 that is marked or plainly so, without a byte-order mark.
-pub(super) struct Characters<R> {
+/// Reads UTF-8, and UTF-16 that is marked or can be detected. Drops the byte-order mark.
+pub(super) struct Decoder<R> {
     from: R,
     encoding: Encoding,
-    /// What was decoded and not yet taken, and how much of it was.
+    /// The decoded bytes, and how many of them were consumed.
     ready: Vec<u8>,
     taken: usize,
-    /// The last character was `\r`, so that a `\n` now is of the same line end.
+    /// The last character was `\r`, so a following `\n` belongs to the same line end.
     was_return: bool,
 }
 
-impl<R: BufRead> Characters<R> {
+impl<R: BufRead> Decoder<R> {
     pub(super) fn new(mut from: R) -> io::Result<Self> {
         let (encoding, mark) = encoding(from.fill_buf()?);
         from.consume(mark);
         Ok(Self { from, encoding, ready: Vec::new(), taken: 0, was_return: false })
     }
 
-    /// Decodes some more; false at the end.
+    /// Decodes the next chunk. Returns false at the end of the file.
     fn refill(&mut self) -> io::Result<bool> {
         self.ready.clear();
         self.taken = 0;
@@ -34,9 +34,9 @@ impl<R: BufRead> Characters<R> {
             Encoding::Utf16Be => Some(u16::from_be_bytes as fn([u8; 2]) -> u16),
         };
         if let Some(unit) = unit {
-            // A character of two units is not torn apart.
+            // A surrogate pair must not be split between chunks.
             let last = more.as_chunks::<2>().0.last().map(|pair| unit(*pair));
-            if read == 1 << 16 && last.is_some_and(|it| (0xd800..0xdc00).contains(&it)) {
+            if read == 1 << 16 && last.is_some_and(|last| (0xd800..0xdc00).contains(&last)) {
                 self.from.by_ref().take(2).read_to_end(&mut more)?;
             }
             let units = more.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
@@ -56,9 +56,9 @@ impl<R: BufRead> Characters<R> {
     }
 }
 
-impl<R: BufRead> Read for Characters<R> {
+impl<R: BufRead> Read for Decoder<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        // A piece may be no more than the second half of a line end.
+        // A chunk may contain nothing but the second half of a line end.
         while self.taken == self.ready.len() && self.refill()? {}
         let rest = &self.ready[self.taken..];
         let count = rest.len().min(into.len());
@@ -74,21 +74,23 @@ mod tests {
 
     use super::*;
 
+    fn read(bytes: &[u8]) -> String {
+        let mut text = String::new();
+        Decoder::new(BufReader::new(bytes)).unwrap().read_to_string(&mut text).unwrap();
+        text
+    }
+
     #[test]
-    fn a_long_file_is_the_same_however_it_was_saved() {
+    fn all_encodings_and_line_ends_decode_to_the_same_text() {
         let text: String = (0..30_000).map(|nth| format!("{nth},Zoë 🚀\n")).collect();
-        let read = |bytes: &[u8]| {
-            let mut read = String::new();
-            Characters::new(BufReader::new(bytes)).unwrap().read_to_string(&mut read).unwrap();
-            read
-        };
         assert!(read(text.as_bytes()) == text);
         for ends in ["\n", "\r\n", "\r"] {
             let saved = format!("\u{feff}{}", text.replace('\n', ends));
             assert!(read(saved.as_bytes()) == text, "{ends:?}");
-            let wide = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes);
-            assert!(read(&wide(u16::to_le_bytes).collect::<Vec<u8>>()) == text, "{ends:?}");
-            assert!(read(&wide(u16::to_be_bytes).collect::<Vec<u8>>()) == text, "{ends:?}");
+            for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+                let wide: Vec<u8> = saved.encode_utf16().flat_map(to_bytes).collect();
+                assert!(read(&wide) == text, "{ends:?}");
+            }
         }
     }
 }

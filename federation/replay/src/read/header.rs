@@ -1,7 +1,7 @@
-//! Where the header of a table stands, and what separates its columns: spreadsheets put a title above
-//! it, and semicolons where a comma is the decimal point. Slurm's `sacct` writes `|`.
+//! Finds the header and the delimiter of a table. Spreadsheets put a title above the header, and
+//! use semicolons where the comma is the decimal mark. Slurm's `sacct` writes `|`.
 
-/// Lines among which the header is looked for.
+/// The header is searched for in this many lines.
 const LINES_MAX: usize = 20;
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
@@ -13,23 +13,23 @@ pub(super) struct ColumnLayout {
     pub(super) bytes: usize,
 }
 
-/// The name of a column, as it is compared: people write `GPUs` or `# gpus`.
-pub(super) fn plain(name: &str) -> String {
+/// Normalizes the name of a column: people write `GPUs` or `# gpus`.
+pub(super) fn normalize(name: &str) -> String {
     let name =
         name.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '#' | '\u{feff}'));
     name.to_ascii_lowercase().replace([' ', '-'], "_")
 }
 
-/// The layout of a table that begins so. The header is the line with the most names that are known,
-/// and the first line if there is none.
+/// Detects the layout from the start of a file. The header is the line with the most known names,
+/// or the first line if no name is known.
 pub(super) fn layout(head: &[u8], known: &[&str]) -> ColumnLayout {
     let mut found = ColumnLayout { delimiter: b',', lines: 0, bytes: 0 };
     let mut most = 0;
     let mut bytes = 0;
-    for (lines, line) in (0..).zip(head.split_inclusive(|&it| it == b'\n').take(LINES_MAX)) {
+    for (lines, line) in (0..).zip(head.split_inclusive(|&byte| byte == b'\n').take(LINES_MAX)) {
         let text = String::from_utf8_lossy(line);
         for delimiter in DELIMITERS {
-            let names = text.split(char::from(delimiter)).map(plain);
+            let names = text.split(char::from(delimiter)).map(normalize);
             let count = names.filter(|name| known.contains(&name.as_str())).count();
             if count > most {
                 most = count;

@@ -1,4 +1,4 @@
-//! Numbers as programs and people write them.
+//! Parses numbers with any decimal mark and thousands separator.
 
 /// The character before the fraction of a number. The other one may separate thousands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,12 +54,12 @@ pub(super) fn spelling(text: &str) -> Spelling {
     if may_be_group && fraction.len() == 3 { Spelling::Ambiguous } else { Spelling::Implies(last) }
 }
 
-/// A number with its separators taken out: digits, and after a point the fraction. `known` is the decimal mark
-/// that other values of the file imply; it decides only where the number itself does not.
+/// Normalizes a number to digits with an optional decimal point. `known` is the decimal mark that
+/// other values of the file imply. It is used only if the number itself is ambiguous.
 ///
 /// # Errors
-/// Why it could mean two things, or none.
-pub(super) fn plain(text: &str, known: Option<DecimalMark>) -> Result<String, String> {
+/// The text is ambiguous or not a number.
+pub(super) fn normalize(text: &str, known: Option<DecimalMark>) -> Result<String, String> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if is_digits(digits) {
         return Ok(text.to_owned());
@@ -87,7 +87,7 @@ fn scientific(text: &str, digits: &str) -> Result<f64, String> {
     let (number, power) = digits.split_once(['e', 'E']).unwrap_or_default();
     let figures = number.bytes().filter(u8::is_ascii_digit).count();
     let places = power.trim_start_matches('+').parse::<usize>();
-    // A spreadsheet shows three figures of a long number, and saves what it shows.
+    // A spreadsheet shows three digits of a long number, and saves only those.
     if digits.contains('E') && figures <= 3 && places.is_ok_and(|places| places >= figures) {
         return Err(format!("`{text}` is rounded; write all of its digits"));
     }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_means_the_same_with_the_marks_of_any_country() {
+    fn unambiguous_numbers_do_not_depend_on_the_mark_of_the_file() {
         let cases = [
             ("12", "12"),
             ("-5", "-5"),
@@ -150,25 +150,25 @@ mod tests {
         ];
         for (text, number) in cases {
             for known in [None, Some(DecimalMark::Point), Some(DecimalMark::Comma)] {
-                assert_eq!(plain(text, known).as_deref(), Ok(number), "{text}");
+                assert_eq!(normalize(text, known).as_deref(), Ok(number), "{text}");
             }
         }
     }
 
     #[test]
     fn three_decimals_depend_on_the_mark_of_the_file() {
-        assert_eq!(plain("12.345", Some(DecimalMark::Point)).as_deref(), Ok("12.345"));
-        assert_eq!(plain("12.345", Some(DecimalMark::Comma)).as_deref(), Ok("12345"));
-        assert_eq!(plain("1,234", Some(DecimalMark::Point)).as_deref(), Ok("1234"));
-        assert!(plain("1,234", None).unwrap_err().starts_with("`1,234` may be 1234 or 1.234"));
+        assert_eq!(normalize("12.345", Some(DecimalMark::Point)).as_deref(), Ok("12.345"));
+        assert_eq!(normalize("12.345", Some(DecimalMark::Comma)).as_deref(), Ok("12345"));
+        assert_eq!(normalize("1,234", Some(DecimalMark::Point)).as_deref(), Ok("1234"));
+        assert!(normalize("1,234", None).unwrap_err().starts_with("`1,234` may be 1234 or 1.234"));
     }
 
     #[test]
     fn rounded_and_malformed_numbers_are_refused() {
-        let rounded = plain("1.23E+05", None).unwrap_err();
+        let rounded = normalize("1.23E+05", None).unwrap_err();
         assert_eq!(rounded, "`1.23E+05` is rounded; write all of its digits");
         for text in ["", "x", "12 34", "1,2,3", "1.2.3", "--1", "NaN", "+5", ".5", "1,23.4,5"] {
-            assert_eq!(plain(text, None).unwrap_err(), format!("`{text}` is not a number"));
+            assert_eq!(normalize(text, None).unwrap_err(), format!("`{text}` is not a number"));
         }
     }
 }

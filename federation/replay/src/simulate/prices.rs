@@ -61,9 +61,9 @@ pub fn read_prices(
     progress: &mut dyn Progress,
 ) -> Result<Prices, ReadError> {
     let mut table = Table::open(path, COLUMNS, progress)?;
-    let time = table.needed("time_s")?;
-    let site = table.needed("site")?;
-    let eur = table.needed("eur_per_kwh")?;
+    let time = table.required("time_s")?;
+    let site = table.required("site")?;
+    let eur = table.required("eur_per_kwh")?;
     let co2 = table.column("kg_co2_per_kwh");
     let mut prices = Prices { path: path.display().to_string(), ..Prices::new(watts_per_gpu) };
     while table.advance()? {

@@ -1,4 +1,4 @@
-//! Rows of a jobs file that look like jobs but are not: job steps, totals, and rows that were commented out.
+//! Rows of a jobs file that are not jobs: job steps, totals, and rows that were commented out.
 
 use super::JobRow;
 use crate::read::Table;
@@ -17,7 +17,7 @@ pub(super) struct ExtraRows {
 }
 
 impl ExtraRows {
-    /// Returns true if the current row is no job. `previous` is the job above it.
+    /// Returns true if the current row is not a job. `previous` is the job above it.
     pub(super) fn skips(&mut self, table: &Table<'_>, id: &str, previous: Option<&JobRow>) -> bool {
         if previous.is_some_and(|job| is_step_of(id, &job.id)) {
             self.steps.push(table.line());
@@ -29,7 +29,7 @@ impl ExtraRows {
         false
     }
 
-    /// Removes a total and the jobs that were commented out, and reports all rows that do not count.
+    /// Removes a total and the jobs that were commented out, and reports all omitted rows.
     pub(super) fn finish(self, table: &mut Table<'_>, jobs: &mut Vec<JobRow>) {
         report(table, &self.steps, "job steps");
         if let [_, .., last] = jobs.as_slice()
@@ -63,7 +63,7 @@ fn report(table: &mut Table<'_>, lines: &[u64], what: &str) {
     }
 }
 
-/// Exports of overlapping periods list some jobs twice. So do retries, which is why all rows count.
+/// Exports of overlapping periods list some jobs twice. So do retries, so all rows count.
 fn report_repeated_ids(table: &mut Table<'_>, jobs: &[JobRow]) {
     let mut sorted: Vec<&JobRow> = jobs.iter().filter(|job| !job.id.is_empty()).collect();
     sorted.sort_by(|a, b| (&a.id, a.submit_s).cmp(&(&b.id, b.submit_s)));
