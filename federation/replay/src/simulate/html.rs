@@ -1,21 +1,21 @@
-//! A report as a page of its own: no script, nothing from elsewhere, light or dark as the reader
-//! likes it.
+//! Renders a report as a self-contained HTML page: no scripts, no external resources, and the
+//! reader's light or dark colour scheme.
 
 mod compare;
 
 use std::fmt::Write;
 
 pub use crate::simulate::html::compare::compare_page;
-use crate::simulate::plot::{Bars, Chart, PlotLine, bars, number, plain};
-use crate::simulate::report::{Report, SiteReport, Waits};
-use crate::simulate::sweep::{SweepReport, Trial};
+use crate::simulate::plot::{Bars, Chart, PlotLine, bars, escape, number};
+use crate::simulate::report::{Energy, Report, Series, SiteReport, Waits};
+use crate::simulate::sweep::SweepReport;
 
 const HOUR: f64 = 3_600.0;
 const DAY: f64 = 86_400.0;
-/// A wait is shown up to so many times its bound.
+/// The axis of waits ends at this multiple of the goal's bound.
 const BOUNDS_SHOWN: f64 = 6.0;
 
-/// How many lines and bars can be told apart.
+/// The number of distinct colours of lines and bars.
 const COLOURS: usize = 8;
 
 const STYLE: &str = "\
@@ -64,15 +64,15 @@ pub fn page(report: &Report) -> String {
     document("Simulation", &body)
 }
 
-/// The page of a sweep: all trials, and the plots of the one that answers it, or of the last.
+/// The page of a sweep: all trials, and the plots of the answer or else of the last trial.
 #[must_use]
 pub fn sweep_page(sweep: &SweepReport) -> String {
-    let varied = plain(&sweep.varied);
+    let varied = escape(&sweep.varied);
     let mut body = format!("<h1>Sweep of {varied}</h1>");
     if let Some(trial) = sweep.trials.first() {
         body.push_str(&scope(&trial.report));
     }
-    let answer = sweep.told().map_or(String::new(), |told| format!("{}.", plain(&told)));
+    let answer = sweep.told().map_or(String::new(), |text| format!("{}.", escape(&text)));
     let _ = write!(body, "<p class=\"answer\">{answer}</p>");
     body.push_str("<div class=\"grid2\">");
     body.push_str(&trials_chart(sweep));
@@ -81,7 +81,7 @@ pub fn sweep_page(sweep: &SweepReport) -> String {
     body.push_str(&trials_table(sweep));
     let answered = sweep.trials.iter().find(|trial| Some(&trial.value) == sweep.answer.as_ref());
     if let Some(trial) = answered.or(sweep.trials.last()) {
-        let _ = write!(body, "<h2>{varied} = {}</h2>", plain(&trial.value));
+        let _ = write!(body, "<h2>{varied} = {}</h2>", escape(&trial.value));
         body.push_str(&summary(&trial.report));
         body.push_str(&sites(&trial.report));
     }
@@ -108,47 +108,63 @@ fn scope(report: &Report) -> String {
     )
 }
 
-/// A span in its two largest units.
+/// Formats a span in its two largest units.
 fn span(seconds: Option<f64>) -> String {
     let Some(seconds) = seconds else { return "never".to_owned() };
-    let part =
-        |large: f64, small: f64| ((seconds / large).floor(), (seconds % large / small).floor());
     if seconds >= DAY {
-        let (days, hours) = part(DAY, HOUR);
-        format!("{days} d {hours} h")
+        format!("{} d {} h", (seconds / DAY).floor(), (seconds % DAY / HOUR).floor())
     } else if seconds >= HOUR {
-        let (hours, minutes) = part(HOUR, 60.0);
-        format!("{hours} h {minutes} min")
+        format!("{} h {} min", (seconds / HOUR).floor(), (seconds % HOUR / 60.0).floor())
     } else if seconds >= 60.0 {
-        let (minutes, rest) = part(60.0, 1.0);
-        format!("{minutes} min {rest} s")
+        format!("{} min {} s", (seconds / 60.0).floor(), (seconds % 60.0).floor())
     } else {
         format!("{} s", number((seconds * 10.0).round() / 10.0))
     }
 }
 
-fn whole(seconds: Option<u64>) -> String {
+fn whole_span(seconds: Option<u64>) -> String {
     span(seconds.map(|seconds| seconds as f64))
 }
 
-fn percent(part: f64) -> String {
-    format!("{:.1} %", 100.0 * part)
+fn percent(fraction: f64) -> String {
+    format!("{:.1} %", 100.0 * fraction)
+}
+
+/// A dash in place of `text` if no job was submitted at the site.
+fn wait_cell(site: &SiteReport, text: String) -> String {
+    if site.jobs > 0 { text } else { "-".to_owned() }
+}
+
+fn energy_cell(site: &SiteReport, value: fn(&Energy) -> Option<f64>) -> String {
+    site.energy.as_ref().and_then(value).map_or("-".to_owned(), number)
+}
+
+/// The name of a column, and the function that computes its cell for a site.
+type SiteColumn = (&'static str, fn(&SiteReport) -> String);
+
+const ENERGY_COLUMNS: [SiteColumn; 3] = [
+    ("MWh", |site| energy_cell(site, |energy| Some(energy.kwh / 1_000.0))),
+    ("EUR", |site| energy_cell(site, |energy| Some(energy.eur.round()))),
+    ("t CO2", |site| energy_cell(site, |energy| energy.co2_kg.map(|kg| kg / 1_000.0))),
+];
+
+fn class(header: &str) -> &'static str {
+    match header {
+        "case" | "site" | "goal met" => " class=\"text\"",
+        _ => "",
+    }
 }
 
 fn table(headers: &[&str], rows: &[Vec<String>]) -> String {
-    let class = |header: &str| match header {
-        "case" | "site" | "goal met" => " class=\"text\"",
-        _ => "",
-    };
     let mut text = "<div class=\"scroll\"><table><tr>".to_owned();
     for header in headers {
-        let _ = write!(text, "<th{}>{}</th>", class(header), plain(header));
+        let _ = write!(text, "<th{}>{}</th>", class(header), escape(header));
     }
     text.push_str("</tr>");
     for row in rows {
         text.push_str("<tr>");
         for (header, cell) in headers.iter().zip(row) {
-            let _ = write!(text, "<td{}>{}</td>", class(header), plain(cell));
+            let _ = write!(text, "<td{}>{}</td>", class(header), escape(cell));
         }
         text.push_str("</tr>");
     }
@@ -157,57 +173,31 @@ fn table(headers: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 fn summary(report: &Report) -> String {
-    let mut headers = vec![
-        "site",
-        "GPUs",
-        "lends",
-        "own jobs",
-        "mean wait",
-        "median",
-        "95 %",
-        "longest",
-        "in use",
-        "stranded",
-        "jobs that left",
-        "GPU-h out",
-        "GPU-h in",
+    let mut columns: Vec<SiteColumn> = vec![
+        ("site", |site| site.site.clone()),
+        ("GPUs", |site| number(f64::from(site.gpus))),
+        ("lends", |site| number(f64::from(site.lent_gpus_max))),
+        ("own jobs", |site| number(site.jobs as f64)),
+        ("mean wait", |site| wait_cell(site, span(site.mean_wait_s))),
+        ("median", |site| wait_cell(site, whole_span(site.p50_wait_s))),
+        ("95 %", |site| wait_cell(site, whole_span(site.p95_wait_s))),
+        ("longest", |site| wait_cell(site, whole_span(site.max_wait_s))),
+        ("in use", |site| percent(site.utilisation)),
+        ("stranded", |site| percent(site.stranded)),
+        ("jobs that left", |site| number(site.spilled_jobs as f64)),
+        ("GPU-h out", |site| number(site.spilled_gpu_hours_out.round())),
+        ("GPU-h in", |site| number(site.spilled_gpu_hours_in.round())),
     ];
-    let has_energy = report.sites.iter().any(|site| site.energy.is_some());
-    if has_energy {
-        headers.extend(["MWh", "EUR", "t CO2"]);
+    if report.sites.iter().any(|site| site.energy.is_some()) {
+        columns.extend(ENERGY_COLUMNS);
     }
-    let row = |site: &SiteReport| {
-        let wait = |text: String| if site.jobs > 0 { text } else { "-".to_owned() };
-        let mut row = vec![
-            site.site.clone(),
-            number(f64::from(site.gpus)),
-            number(f64::from(site.lent_gpus_max)),
-            number(site.jobs as f64),
-            wait(span(site.mean_wait_s)),
-            wait(whole(site.p50_wait_s)),
-            wait(whole(site.p95_wait_s)),
-            wait(whole(site.max_wait_s)),
-            percent(site.utilisation),
-            percent(site.stranded),
-            number(site.spilled_jobs as f64),
-            number(site.spilled_gpu_hours_out.round()),
-            number(site.spilled_gpu_hours_in.round()),
-        ];
-        if has_energy {
-            let told = site.energy.as_ref();
-            let cell = |value: Option<f64>| value.map_or("-".to_owned(), number);
-            row.push(cell(told.map(|it| it.kwh / 1_000.0)));
-            row.push(cell(told.map(|it| it.eur.round())));
-            row.push(cell(told.and_then(|it| it.co2_kg).map(|it| it / 1_000.0)));
-        }
-        row
-    };
-    let rows: Vec<Vec<String>> = report.sites.iter().map(row).collect();
-    table(&headers, &rows)
+    let headers: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
+    let rows = report.sites.iter().map(|site| columns.iter().map(|(_, cell)| cell(site)).collect());
+    table(&headers, &rows.collect::<Vec<_>>())
 }
 
-/// The axis of time: its unit, and how many seconds that is.
-fn time(report: &SiteReport) -> (&'static str, f64) {
+/// The label of the time axis, and the seconds of its unit.
+fn time_axis(report: &SiteReport) -> (&'static str, f64) {
     let all = report.series.step_s * report.series.utilisation.len() as f64;
     if all > 3.0 * DAY {
         ("days since the first job", DAY)
@@ -224,21 +214,22 @@ fn over_time<'a>(
     values: &[f64],
     scale: f64,
 ) -> PlotLine<'a> {
-    let (_, unit) = time(site);
-    let at = |nth: usize| (nth as f64 + 0.5) * site.series.step_s / unit;
-    let points = values.iter().enumerate().map(|(nth, value)| (at(nth), value * scale)).collect();
-    PlotLine { name, colour, is_filled, points }
+    let (_, unit) = time_axis(site);
+    let step = site.series.step_s;
+    let points = values.iter().enumerate();
+    let points = points.map(|(nth, value)| ((nth as f64 + 0.5) * step / unit, value * scale));
+    PlotLine { name, colour, is_filled, points: points.collect() }
 }
 
 fn sites(report: &Report) -> String {
     let mut body = String::new();
     for site in &report.sites {
-        let _ = write!(body, "<h2>{}</h2><div class=\"grid2\">", plain(&site.site));
+        let _ = write!(body, "<h2>{}</h2><div class=\"grid2\">", escape(&site.site));
         body.push_str(&utilisation(site));
         body.push_str(&fragments(site));
         if site.jobs > 0 {
             body.push_str(&queue(site));
-            body.push_str(&abroad(site));
+            body.push_str(&spilled_work(site));
             body.push_str(&waits("Wait by gang size (GPUs)", &site.wait_by_gang));
             body.push_str(&waits("Wait by tenant (most GPU-hours first)", &site.wait_by_tenant));
         }
@@ -251,7 +242,7 @@ fn utilisation(site: &SiteReport) -> String {
     let series = &site.series;
     Chart {
         title: "GPUs in use",
-        x_unit: time(site).0,
+        x_unit: time_axis(site).0,
         y_unit: "% of the site's GPUs",
         y_least: 100.0,
         y_most: f64::INFINITY,
@@ -268,7 +259,7 @@ fn fragments(site: &SiteReport) -> String {
     let series = &site.series;
     Chart {
         title: "Fragmentation",
-        x_unit: time(site).0,
+        x_unit: time_axis(site).0,
         y_unit: "% of the site's GPUs",
         y_least: 5.0,
         y_most: f64::INFINITY,
@@ -284,7 +275,7 @@ fn fragments(site: &SiteReport) -> String {
 fn queue(site: &SiteReport) -> String {
     Chart {
         title: "Queue: GPUs that waiting jobs ask for",
-        x_unit: time(site).0,
+        x_unit: time_axis(site).0,
         y_unit: "GPUs",
         y_least: f64::from(site.gpus) / 10.0,
         y_most: f64::INFINITY,
@@ -294,21 +285,21 @@ fn queue(site: &SiteReport) -> String {
     .draw()
 }
 
-fn abroad(site: &SiteReport) -> String {
-    let step = site.series.step_s / HOUR;
-    let mut sum = 0.0;
-    let sums: Vec<f64> = site
-        .series
-        .abroad_gpus
-        .iter()
-        .map(|gpus| {
-            sum += gpus * step;
-            sum
-        })
-        .collect();
+/// The cumulative GPU-hours at other sites, for each step.
+fn cumulative_spill(series: &Series) -> Vec<f64> {
+    let step = series.step_s / HOUR;
+    let sums = series.abroad_gpus.iter().scan(0.0, |sum, gpus| {
+        *sum += gpus * step;
+        Some(*sum)
+    });
+    sums.collect()
+}
+
+fn spilled_work(site: &SiteReport) -> String {
+    let sums = cumulative_spill(&site.series);
     Chart {
         title: "Spilled work of its jobs, summed up",
-        x_unit: time(site).0,
+        x_unit: time_axis(site).0,
         y_unit: "GPU-hours",
         y_least: 1.0,
         y_most: f64::INFINITY,
@@ -319,16 +310,16 @@ fn abroad(site: &SiteReport) -> String {
 }
 
 fn waits(title: &str, all: &[Waits]) -> String {
-    let group = |waits: &Waits| {
-        let jobs = number(waits.jobs as f64);
-        let noun = if waits.jobs == 1 { "job" } else { "jobs" };
-        Bars {
-            name: format!("{} ({jobs} {noun})", shortened(&waits.of)),
-            values: vec![waits.mean_s, waits.p95_s.map(|seconds| seconds as f64)],
-        }
-    };
-    let groups: Vec<Bars> = all.iter().map(group).collect();
-    bars(title, &[(1, "mean"), (2, "95th percentile")], &groups, span)
+    let groups = all.iter().map(|waits| Bars {
+        name: group_label(&waits.of, waits.jobs),
+        values: vec![waits.mean_s, waits.p95_s.map(|seconds| seconds as f64)],
+    });
+    bars(title, &[(1, "mean"), (2, "95th percentile")], &groups.collect::<Vec<_>>(), span)
+}
+
+fn group_label(name: &str, jobs: u64) -> String {
+    let noun = if jobs == 1 { "job" } else { "jobs" };
+    format!("{} ({} {noun})", shortened(name), number(jobs as f64))
 }
 
 fn shortened(name: &str) -> String {
@@ -339,24 +330,23 @@ fn shortened(name: &str) -> String {
     format!("{head}…")
 }
 
-/// Where the trial stands on its axis: its value if that is a number, or its place.
-fn place(nth: usize, trial: &Trial) -> f64 {
-    trial.value.trim_end_matches('s').parse().unwrap_or(nth as f64)
+/// One point for each trial that has a value. Its x is the trial's value if that is a number, and
+/// otherwise its index.
+fn trial_points(sweep: &SweepReport, value: impl Fn(&Report) -> Option<f64>) -> Vec<(f64, f64)> {
+    let points = sweep.trials.iter().enumerate().filter_map(|(nth, trial)| {
+        let x = trial.value.trim_end_matches('s').parse().unwrap_or(nth as f64);
+        Some((x, value(&trial.report)?))
+    });
+    points.collect()
 }
 
 fn trials_chart(sweep: &SweepReport) -> String {
-    let home = |trial: &Trial| trial.report.sites.iter().position(|site| site.jobs > 0);
-    let nth = sweep.trials.first().and_then(home).unwrap_or(0);
-    let name = sweep.trials.first().and_then(|trial| trial.report.sites.get(nth));
-    let name = name.map_or(String::new(), |site| site.site.clone());
-    let of = |pick: fn(&SiteReport) -> Option<f64>| -> Vec<(f64, f64)> {
-        let point = |(at, trial): (usize, &Trial)| {
-            let value = trial.report.sites.get(nth).and_then(pick)?;
-            Some((place(at, trial), value / 60.0))
-        };
-        sweep.trials.iter().enumerate().filter_map(point).collect()
-    };
-    // The search for a bound begins far from it; what matters is near.
+    let sites = sweep.trials.first().map_or(&[][..], |trial| &trial.report.sites);
+    let home = sites.iter().position(|site| site.jobs > 0).unwrap_or(0);
+    let name = sites.get(home).map_or("", |site| &site.site);
+    let means = trial_points(sweep, |report| Some(report.sites.get(home)?.mean_wait_s? / 60.0));
+    let p95 = trial_points(sweep, |report| Some(report.sites.get(home)?.p95_wait_s? as f64 / 60.0));
+    // A bisection starts far from the bound, but only the values near it matter.
     let bound = sweep.bound_s.map(|bound| bound / 60.0);
     let most = bound.map_or(f64::INFINITY, |bound| bound * BOUNDS_SHOWN);
     let cut = if bound.is_some() { "; what is longer is cut off" } else { "" };
@@ -369,28 +359,17 @@ fn trials_chart(sweep: &SweepReport) -> String {
         y_most: most,
         bound: bound.map(|bound| (bound, sweep.goal.clone().unwrap_or_default())),
         lines: vec![
-            PlotLine {
-                name: "mean",
-                colour: 1,
-                is_filled: false,
-                points: of(|site| site.mean_wait_s),
-            },
-            PlotLine {
-                name: "95th percentile",
-                colour: 2,
-                is_filled: false,
-                points: of(|site| site.p95_wait_s.map(|wait| wait as f64)),
-            },
+            PlotLine { name: "mean", colour: 1, is_filled: false, points: means },
+            PlotLine { name: "95th percentile", colour: 2, is_filled: false, points: p95 },
         ],
     }
     .draw()
 }
 
 fn trials_spill(sweep: &SweepReport) -> String {
-    let point = |(at, trial): (usize, &Trial)| {
-        let sum: f64 = trial.report.sites.iter().map(|site| site.spilled_gpu_hours_out).sum();
-        (place(at, trial), sum)
-    };
+    let points = trial_points(sweep, |report| {
+        Some(report.sites.iter().map(|site| site.spilled_gpu_hours_out).sum())
+    });
     Chart {
         title: "Spilled work",
         x_unit: &sweep.varied,
@@ -402,7 +381,7 @@ fn trials_spill(sweep: &SweepReport) -> String {
             name: "GPU-hours away from home",
             colour: 3,
             is_filled: false,
-            points: sweep.trials.iter().enumerate().map(point).collect(),
+            points,
         }],
     }
     .draw()
@@ -430,9 +409,9 @@ fn trials_table(sweep: &SweepReport) -> String {
                 met.to_owned(),
                 site.site.clone(),
                 span(site.mean_wait_s),
-                whole(site.p50_wait_s),
-                whole(site.p95_wait_s),
-                whole(site.max_wait_s),
+                whole_span(site.p50_wait_s),
+                whole_span(site.p95_wait_s),
+                whole_span(site.max_wait_s),
                 percent(site.utilisation),
                 number(site.spilled_gpu_hours_out.round()),
                 number(site.never_started as f64),

@@ -1,20 +1,20 @@
-//! Plots as SVG, for a page that styles them by class.
+//! Draws plots as SVG. The page styles them by class.
 
 use std::fmt::Write;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 220.0;
-/// Room for the labels of both axes.
+/// The margins, which hold the labels of both axes.
 const LEFT: f64 = 80.0;
 const RIGHT: f64 = 14.0;
 const TOP: f64 = 10.0;
 const BOTTOM: f64 = 42.0;
-/// About so many labels on an axis.
+/// The approximate number of labels on an axis.
 const TICKS: f64 = 5.0;
 /// Height of a bar, and of the gap between two groups of them.
 const BAR: f64 = 15.0;
 const GAP: f64 = 10.0;
-/// Room for the names of bars, and for their values.
+/// The widths of the names of bars, and of their values.
 const NAMES: f64 = 130.0;
 const VALUES: f64 = 76.0;
 
@@ -32,11 +32,11 @@ pub(super) struct Chart<'a> {
     pub(super) title: &'a str,
     pub(super) x_unit: &'a str,
     pub(super) y_unit: &'a str,
-    /// The axis goes at least so far.
+    /// The y axis reaches at least this value.
     pub(super) y_least: f64,
-    /// What is higher is cut off.
+    /// Higher values are clipped.
     pub(super) y_most: f64,
-    /// A line across, and what it is.
+    /// The value and the label of a horizontal line.
     pub(super) bound: Option<(f64, String)>,
     pub(super) lines: Vec<PlotLine<'a>>,
 }
@@ -44,12 +44,31 @@ pub(super) struct Chart<'a> {
 /// A group of bars.
 pub(super) struct Bars {
     pub(super) name: String,
-    /// None is for ever.
+    /// `None` is an infinite value.
     pub(super) values: Vec<Option<f64>>,
 }
 
-/// Text as it may stand in a page.
-pub(super) fn plain(text: &str) -> String {
+/// The ranges of both axes. Maps values to coordinates.
+struct Scale {
+    x_from: f64,
+    x_to: f64,
+    /// The distance between labels on the y axis, which starts at zero.
+    y_step: f64,
+    y_to: f64,
+}
+
+impl Scale {
+    fn x(&self, value: f64) -> f64 {
+        LEFT + (value - self.x_from) / (self.x_to - self.x_from) * (WIDTH - LEFT - RIGHT)
+    }
+
+    fn y(&self, value: f64) -> f64 {
+        HEIGHT - BOTTOM - value.min(self.y_to) / self.y_to * (HEIGHT - TOP - BOTTOM)
+    }
+}
+
+/// Escapes text for HTML.
+pub(super) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -76,7 +95,7 @@ fn tick(most: f64) -> f64 {
     step
 }
 
-/// A number with as many digits as it needs.
+/// Formats a number with only as many digits as it needs.
 pub(super) fn number(value: f64) -> String {
     let text = match value.abs() {
         size if size >= 100.0 || (value - value.round()).abs() < 1e-9 => format!("{value:.0}"),
@@ -106,46 +125,33 @@ fn figure(title: &str, legend: &[(u32, &str)], svg: &str) -> String {
     let mut keys = String::new();
     for (colour, name) in legend {
         let _ =
-            write!(keys, "<span class=\"key\"><i class=\"k{colour}\"></i>{}</span>", plain(name));
+            write!(keys, "<span class=\"key\"><i class=\"k{colour}\"></i>{}</span>", escape(name));
     }
     format!(
         "<figure><figcaption><b>{}</b><span class=\"keys\">{keys}</span></figcaption>{svg}</figure>\n",
-        plain(title)
+        escape(title)
     )
 }
 
 impl Chart<'_> {
-    /// The plot with its title and, if there is more than one line, its legend.
+    /// The plot with its title and its legend.
     pub(super) fn draw(&self) -> String {
-        let points = || self.lines.iter().flat_map(|line| line.points.iter());
-        let least = points().map(|point| point.0).fold(f64::INFINITY, f64::min);
-        let from = if least.is_finite() { least } else { 0.0 };
-        let to = points().map(|point| point.0).fold(from, f64::max);
-        // Near the origin an axis begins there.
-        let from = if from < to / 2.0 { from.min(0.0) } else { from };
-        let to = if to > from { to } else { from + 1.0 };
-        let bound = self.bound.as_ref().map_or(0.0, |bound| bound.0);
-        let most = points().map(|point| point.1).fold(self.y_least.max(bound), f64::max);
-        let most = most.min(self.y_most);
-        let step = tick(most.max(1e-6));
-        let top = (most.max(1e-6) / step).ceil() * step;
-        let x = |value: f64| LEFT + (value - from) / (to - from) * (WIDTH - LEFT - RIGHT);
-        let y = |value: f64| HEIGHT - BOTTOM - value.min(top) / top * (HEIGHT - TOP - BOTTOM);
+        let scale = self.scale();
         let mut svg = self.open();
-        self.axes(&mut svg, (from, to), (step, top), &x, &y);
+        self.axes(&mut svg, &scale);
         for line in &self.lines {
-            draw_line(&mut svg, line, &x, &y);
+            draw_line(&mut svg, line, &scale);
         }
         if let Some((value, name)) = &self.bound {
             let left = LEFT;
             let right = WIDTH - RIGHT;
-            let at = y(*value);
+            let at = scale.y(*value);
             let _ = write!(
                 svg,
                 "<line class=\"bound\" x1=\"{left}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
                  <text class=\"note\" x=\"{right}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
                 at - 5.0,
-                plain(name)
+                escape(name)
             );
         }
         svg.push_str("</svg>");
@@ -154,24 +160,32 @@ impl Chart<'_> {
         figure(self.title, &legend, &svg)
     }
 
+    fn scale(&self) -> Scale {
+        let points = self.lines.iter().flat_map(|line| &line.points);
+        let least = points.clone().map(|(x, _)| *x).fold(f64::INFINITY, f64::min);
+        let from = if least.is_finite() { least } else { 0.0 };
+        let to = points.clone().map(|(x, _)| *x).fold(from, f64::max);
+        // An axis that would begin near the origin begins there.
+        let x_from = if from < to / 2.0 { from.min(0.0) } else { from };
+        let x_to = if to > x_from { to } else { x_from + 1.0 };
+        let bound = self.bound.as_ref().map_or(0.0, |(value, _)| *value);
+        let most = points.map(|(_, y)| *y).fold(self.y_least.max(bound), f64::max);
+        let most = most.min(self.y_most).max(1e-6);
+        let y_step = tick(most);
+        Scale { x_from, x_to, y_step, y_to: (most / y_step).ceil() * y_step }
+    }
+
     fn open(&self) -> String {
-        let title = plain(self.title);
+        let title = escape(self.title);
         format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{title}\">")
     }
 
-    fn axes(
-        &self,
-        svg: &mut String,
-        (from, to): (f64, f64),
-        (step, top): (f64, f64),
-        x: &impl Fn(f64) -> f64,
-        y: &impl Fn(f64) -> f64,
-    ) {
+    fn axes(&self, svg: &mut String, scale: &Scale) {
         let right = WIDTH - RIGHT;
         let floor = HEIGHT - BOTTOM;
         let mut value = 0.0;
-        while value <= top + step / 2.0 {
-            let at = y(value);
+        while value <= scale.y_to + scale.y_step / 2.0 {
+            let at = scale.y(value);
             let _ = write!(
                 svg,
                 "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -180,15 +194,15 @@ impl Chart<'_> {
                 at + 4.0,
                 number(value)
             );
-            value += step;
+            value += scale.y_step;
         }
-        let step = tick(to - from);
-        let mut value = (from / step).ceil() * step;
-        while value <= to + step * 1e-6 {
+        let step = tick(scale.x_to - scale.x_from);
+        let mut value = (scale.x_from / step).ceil() * step;
+        while value <= scale.x_to + step * 1e-6 {
             let _ = write!(
                 svg,
                 "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
-                x(value),
+                scale.x(value),
                 floor + 16.0,
                 number(value)
             );
@@ -203,44 +217,39 @@ impl Chart<'_> {
              <text class=\"unit\" transform=\"translate(13 {half}) rotate(-90)\" \
              text-anchor=\"middle\">{}</text>",
             HEIGHT - 7.0,
-            plain(self.x_unit),
-            plain(self.y_unit)
+            escape(self.x_unit),
+            escape(self.y_unit)
         );
     }
 }
 
-fn draw_line(
-    svg: &mut String,
-    line: &PlotLine<'_>,
-    x: &impl Fn(f64) -> f64,
-    y: &impl Fn(f64) -> f64,
-) {
+fn draw_line(svg: &mut String, line: &PlotLine<'_>, scale: &Scale) {
     let mut path = String::new();
-    for (nth, (at, value)) in line.points.iter().enumerate() {
+    for (nth, &(x, y)) in line.points.iter().enumerate() {
         let letter = if nth == 0 { 'M' } else { 'L' };
-        let _ = write!(path, "{letter}{:.1} {:.1}", x(*at), y(*value));
+        let _ = write!(path, "{letter}{:.1} {:.1}", scale.x(x), scale.y(y));
     }
-    if let (true, Some(first), Some(last)) =
-        (line.is_filled, line.points.first(), line.points.last())
+    if line.is_filled
+        && let (Some(first), Some(last)) = (line.points.first(), line.points.last())
     {
-        let floor = y(0.0);
+        let floor = scale.y(0.0);
         let _ = write!(
             svg,
             "<path class=\"area c{}\" d=\"{path}L{:.1} {floor:.1}L{:.1} {floor:.1}Z\"/>",
             line.colour,
-            x(last.0),
-            x(first.0)
+            scale.x(last.0),
+            scale.x(first.0)
         );
     }
     let _ = write!(svg, "<path class=\"line c{}\" d=\"{path}\"/>", line.colour);
     if line.points.len() <= 40 {
-        for (at, value) in &line.points {
-            let colour = line.colour;
-            let at = x(*at);
-            let value = y(*value);
+        for &(x, y) in &line.points {
             let _ = write!(
                 svg,
-                "<circle class=\"dot c{colour}\" cx=\"{at:.1}\" cy=\"{value:.1}\" r=\"3\"/>"
+                "<circle class=\"dot c{}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>",
+                line.colour,
+                scale.x(x),
+                scale.y(y)
             );
         }
     }
@@ -251,7 +260,7 @@ pub(super) fn bars(
     title: &str,
     legend: &[(u32, &str)],
     groups: &[Bars],
-    told: fn(Option<f64>) -> String,
+    format_value: fn(Option<f64>) -> String,
 ) -> String {
     let all = groups.iter().flat_map(|group| group.values.iter().flatten());
     let most = all.copied().fold(1e-9, f64::max);
@@ -259,7 +268,7 @@ pub(super) fn bars(
     let height = groups.len() as f64 * per_group + GAP;
     let mut svg = format!(
         "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{}\">",
-        plain(title)
+        escape(title)
     );
     let mut top = GAP;
     for group in groups {
@@ -268,7 +277,7 @@ pub(super) fn bars(
             "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
             NAMES - 8.0,
             top + (per_group - GAP) / 2.0 + 4.0,
-            plain(&group.name)
+            escape(&group.name)
         );
         for ((colour, _), value) in legend.iter().zip(&group.values) {
             let full = WIDTH - NAMES - VALUES;
@@ -282,7 +291,7 @@ pub(super) fn bars(
                 BAR - 3.0,
                 NAMES + width + 6.0,
                 top + BAR - 3.5,
-                plain(&told(*value))
+                escape(&format_value(*value))
             );
             top += BAR;
         }
@@ -297,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_stand_at_round_numbers_and_are_few() {
+    fn labels_are_few_and_round() {
         for most in [0.003, 0.9, 1.0, 7.0, 61.0, 999.0, 1_000.0, 123_456.0] {
             let step = tick(most);
             let count = (most / step).ceil();
@@ -307,14 +316,13 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_the_digits_that_it_needs() {
-        let told = [0.0, 0.25, 1.5, 20.0, 1_234.6, 1_234_567.0].map(number);
-        assert_eq!(told, ["0", "0.25", "1.5", "20", "1,235", "1,234,567"]);
+    fn numbers_have_no_needless_digits() {
+        let texts = [0.0, 0.25, 1.5, 20.0, 1_234.6, 1_234_567.0].map(number);
+        assert_eq!(texts, ["0", "0.25", "1.5", "20", "1,235", "1,234,567"]);
     }
 
     #[test]
-    fn a_plot_stays_within_its_frame_and_holds_no_text_as_markup() {
-        let line = |points| PlotLine { name: "<b>", colour: 1, is_filled: true, points };
+    fn a_plot_has_finite_coordinates_and_escapes_text() {
         for points in [vec![], vec![(3.0, 0.0)], vec![(0.0, 1.0), (5.0, 9.0)]] {
             let chart = Chart {
                 title: "a & b",
@@ -323,7 +331,7 @@ mod tests {
                 y_least: 0.0,
                 y_most: f64::INFINITY,
                 bound: Some((2.0, "at most".to_owned())),
-                lines: vec![line(points)],
+                lines: vec![PlotLine { name: "<b>", colour: 1, is_filled: true, points }],
             };
             let drawn = chart.draw();
             assert!(drawn.contains("a &amp; b") && drawn.contains("&lt;b&gt;"));

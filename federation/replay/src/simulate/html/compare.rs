@@ -1,14 +1,17 @@
-//! The page of a comparison: all cases in one table, and in each plot.
+//! The page of a comparison: all cases in one table and in each plot.
 
-use super::{document, over_time, percent, shortened, span, table, time, whole};
+use super::{
+    ENERGY_COLUMNS, SiteColumn, cumulative_spill, document, group_label, over_time, percent, span,
+    table, time_axis, wait_cell, whole_span,
+};
 use crate::simulate::compare::{CaseReport, Comparison};
-use crate::simulate::plot::{Bars, Chart, bars, number, plain};
-use crate::simulate::report::{Energy, Series, SiteReport, Waits};
+use crate::simulate::plot::{Bars, Chart, bars, escape, number};
+use crate::simulate::report::{SiteReport, Waits};
 
 /// The page of several cases side by side.
 #[must_use]
 pub fn compare_page(comparison: &Comparison) -> String {
-    let name = plain(&comparison.name);
+    let name = escape(&comparison.name);
     let mut body = format!("<h1>{name}</h1>");
     body.push_str(&scope(comparison));
     body.push_str(&cases_table(comparison));
@@ -25,16 +28,16 @@ pub fn compare_page(comparison: &Comparison) -> String {
 }
 
 fn scope(comparison: &Comparison) -> String {
-    let of_case = |CaseReport { case, report }: &CaseReport| {
+    let cases = comparison.cases.iter().map(|CaseReport { case, report }| {
         format!(
             "{}: {} jobs in {}, the last of them ended after {}.",
-            plain(case),
+            escape(case),
             number(report.jobs as f64),
             span(Some(report.span_s)),
             span(Some(report.end_s))
         )
-    };
-    let cases: Vec<String> = comparison.cases.iter().map(of_case).collect();
+    });
+    let cases: Vec<String> = cases.collect();
     format!(
         "<p>All decisions are those of the planner, in virtual time; nothing fails, and links, logs \
          and launches take no time.</p><p>{}</p>",
@@ -42,58 +45,42 @@ fn scope(comparison: &Comparison) -> String {
     )
 }
 
-type Cell = fn(&SiteReport) -> String;
-
 fn cases_table(comparison: &Comparison) -> String {
-    let any = |test: fn(&SiteReport) -> bool| {
-        comparison.cases.iter().flat_map(|case| &case.report.sites).any(test)
-    };
-    let mut columns: Vec<(&str, Cell)> = vec![
+    let sites: Vec<&SiteReport> =
+        comparison.cases.iter().flat_map(|case| &case.report.sites).collect();
+    let mut columns: Vec<SiteColumn> = vec![
         ("GPUs", |site| number(f64::from(site.gpus))),
         ("lends", |site| number(f64::from(site.lent_gpus_max))),
         ("jobs", |site| number(site.jobs as f64)),
-        ("mean wait", |site| of_jobs(site, span(site.mean_wait_s))),
-        ("median", |site| of_jobs(site, whole(site.p50_wait_s))),
-        ("95 %", |site| of_jobs(site, whole(site.p95_wait_s))),
-        ("longest", |site| of_jobs(site, whole(site.max_wait_s))),
+        ("mean wait", |site| wait_cell(site, span(site.mean_wait_s))),
+        ("median", |site| wait_cell(site, whole_span(site.p50_wait_s))),
+        ("95 %", |site| wait_cell(site, whole_span(site.p95_wait_s))),
+        ("longest", |site| wait_cell(site, whole_span(site.max_wait_s))),
         ("in use", |site| percent(site.utilisation)),
         ("stranded", |site| percent(site.stranded)),
         ("GPU-h out", |site| number(site.spilled_gpu_hours_out.round())),
         ("GPU-h in", |site| number(site.spilled_gpu_hours_in.round())),
     ];
-    if any(|site| site.stops > 0) {
+    if sites.iter().any(|site| site.stops > 0) {
         columns.push(("stops", |site| number(site.stops as f64)));
     }
-    if any(|site| site.never_started > 0) {
+    if sites.iter().any(|site| site.never_started > 0) {
         columns.push(("never started", |site| number(site.never_started as f64)));
     }
-    if any(|site| site.energy.is_some()) {
-        columns.extend::<[(&str, Cell); 3]>([
-            ("MWh", |site| of_energy(site, |it| Some(it.kwh / 1_000.0))),
-            ("EUR", |site| of_energy(site, |it| Some(it.eur.round()))),
-            ("t CO2", |site| of_energy(site, |it| it.co2_kg.map(|kg| kg / 1_000.0))),
-        ]);
+    if sites.iter().any(|site| site.energy.is_some()) {
+        columns.extend(ENERGY_COLUMNS);
     }
     let mut headers = vec!["case", "site"];
     headers.extend(columns.iter().map(|(name, _)| *name));
-    let row = |case: &CaseReport, site: &SiteReport| {
-        let mut row = vec![case.case.clone(), site.site.clone()];
-        row.extend(columns.iter().map(|(_, cell)| cell(site)));
-        row
-    };
-    let of_case = |case: &CaseReport| {
-        case.report.sites.iter().map(|site| row(case, site)).collect::<Vec<_>>()
-    };
-    let rows: Vec<Vec<String>> = comparison.cases.iter().flat_map(of_case).collect();
+    let mut rows = Vec::new();
+    for case in &comparison.cases {
+        for site in &case.report.sites {
+            let mut row = vec![case.case.clone(), site.site.clone()];
+            row.extend(columns.iter().map(|(_, cell)| cell(site)));
+            rows.push(row);
+        }
+    }
     table(&headers, &rows)
-}
-
-fn of_jobs(site: &SiteReport, text: String) -> String {
-    if site.jobs > 0 { text } else { "-".to_owned() }
-}
-
-fn of_energy(site: &SiteReport, pick: fn(&Energy) -> Option<f64>) -> String {
-    site.energy.as_ref().and_then(pick).map_or("-".to_owned(), number)
 }
 
 /// The colour of a case, from 1.
@@ -103,7 +90,7 @@ fn colour(nth: usize) -> u32 {
 
 fn site(cases: &[(&str, &SiteReport)]) -> String {
     let Some((_, first)) = cases.first() else { return String::new() };
-    let mut body = format!("<h2>{}</h2><div class=\"grid2\">", plain(&first.site));
+    let mut body = format!("<h2>{}</h2><div class=\"grid2\">", escape(&first.site));
     let percents = "% of the site's GPUs";
     body.push_str(&chart(cases, "GPUs in use", percents, 100.0, |site| {
         scaled(&site.series.utilisation, 100.0)
@@ -125,7 +112,7 @@ fn site(cases: &[(&str, &SiteReport)]) -> String {
             |site| site.series.queued_gpus.clone(),
         ));
         body.push_str(&chart(cases, "Spilled work, summed up", "GPU-hours", 1.0, |site| {
-            summed(&site.series)
+            cumulative_spill(&site.series)
         }));
         let gangs = "95th percentile of waits by gang size (GPUs)";
         body.push_str(&waits(cases, gangs, |site| &site.wait_by_gang));
@@ -138,16 +125,6 @@ fn site(cases: &[(&str, &SiteReport)]) -> String {
 
 fn scaled(values: &[f64], scale: f64) -> Vec<f64> {
     values.iter().map(|value| value * scale).collect()
-}
-
-fn summed(series: &Series) -> Vec<f64> {
-    let step = series.step_s / super::HOUR;
-    let mut sum = 0.0;
-    let added = series.abroad_gpus.iter().map(|gpus| {
-        sum += gpus * step;
-        sum
-    });
-    added.collect()
 }
 
 fn chart(
@@ -163,7 +140,7 @@ fn chart(
         .map(|(nth, (name, site))| over_time(site, name, colour(nth), false, &values(site), 1.0));
     Chart {
         title,
-        x_unit: cases.first().map_or("", |(_, site)| time(site).0),
+        x_unit: cases.first().map_or("", |(_, site)| time_axis(site).0),
         y_unit,
         y_least,
         y_most: f64::INFINITY,
@@ -176,28 +153,25 @@ fn chart(
 fn waits(
     cases: &[(&str, &SiteReport)],
     title: &str,
-    pick: fn(&SiteReport) -> &Vec<Waits>,
+    groups_of: fn(&SiteReport) -> &Vec<Waits>,
 ) -> String {
     let mut names: Vec<&str> = Vec::new();
-    for waits in cases.iter().flat_map(|(_, site)| pick(site)) {
+    for waits in cases.iter().flat_map(|(_, site)| groups_of(site)) {
         if !names.contains(&waits.of.as_str()) {
             names.push(&waits.of);
         }
     }
-    let group = |name: &&str| {
-        let of: Vec<Option<&Waits>> = cases
+    let mut groups = Vec::new();
+    for name in names {
+        let by_case: Vec<Option<&Waits>> = cases
             .iter()
-            .map(|(_, site)| pick(site).iter().find(|waits| waits.of == **name))
+            .map(|(_, site)| groups_of(site).iter().find(|waits| waits.of == name))
             .collect();
-        let jobs = of.iter().flatten().next().map_or(0, |waits| waits.jobs);
-        let noun = if jobs == 1 { "job" } else { "jobs" };
-        let p95 = |waits: &Waits| waits.p95_s.map(|seconds| seconds as f64);
-        Bars {
-            name: format!("{} ({} {noun})", shortened(name), number(jobs as f64)),
-            values: of.iter().map(|waits| waits.map_or(Some(0.0), p95)).collect(),
-        }
-    };
-    let groups: Vec<Bars> = names.iter().map(group).collect();
+        let jobs = by_case.iter().flatten().next().map_or(0, |waits| waits.jobs);
+        let p95 = by_case.iter().map(|waits| waits.map_or(Some(0), |waits| waits.p95_s));
+        let values = p95.map(|p95| p95.map(|seconds| seconds as f64)).collect();
+        groups.push(Bars { name: group_label(name, jobs), values });
+    }
     let legend: Vec<(u32, &str)> =
         cases.iter().enumerate().map(|(nth, (name, _))| (colour(nth), *name)).collect();
     bars(title, &legend, &groups, span)
