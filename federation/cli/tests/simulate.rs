@@ -133,7 +133,7 @@ fn a_report_keeps_its_shape() {
 }
 
 #[test]
-fn equal_commands_print_equal_reports_and_all_jobs_are_in_them() {
+fn equal_commands_print_equal_reports_with_all_jobs() {
     let report = json(&[]);
     assert_eq!(report, json(&[]));
     let berlin = &report["sites"][0];

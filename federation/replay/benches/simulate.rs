@@ -1,8 +1,8 @@
-//! What a simulation costs, without the command line around it.
+//! The cost of a simulation, without the command line.
 //!
 //! `cargo bench -p federation-replay --bench simulate -- JOBS.csv[.gz] [JOBS] SITE… [REPORT.json]`:
-//! the first so many jobs of the file, on sites as `federation simulate --site` has them. The report
-//! is written out, so that those of two builds can be compared byte for byte.
+//! simulates the first JOBS jobs of the file, on sites in the form of `federation simulate --site`.
+//! The report is written to a file, so that two builds can be compared byte for byte.
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
@@ -16,7 +16,7 @@ use federation_replay::simulate::{PlannerPolicy, Scenario, SiteSetup, Source, si
 use federation_replay::trace::{Needs, read_jobs};
 use specs::unit::Millis;
 
-/// Seconds of processor time that this process has had.
+/// Seconds of processor time that this process has used.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let after_name = stat.rsplit(')').next().unwrap();
@@ -44,7 +44,7 @@ fn main() {
         load: Vec::new(),
         shift: Vec::new(),
         policy: PlannerPolicy::default(),
-        look: Millis(30_000),
+        poll_interval: Millis(30_000),
         prices: None,
         seed: 1,
     };

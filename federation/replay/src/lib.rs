@@ -1,24 +1,25 @@
-//! Jobs of trace files, replayed. In published protocols: which figures would the decisions of
-//! `federation-core` have had, and which have the policies that were published? And on sites that
-//! an operator makes up: what would the core do there?
+//! Replays the jobs of trace files. Three published protocols compare the decisions of
+//! `federation-core` with published policies. Simulations run the jobs on sites that an operator
+//! describes.
 //!
 //! ```text
-//!   file.csv[.gz] ─▶ read, trace ─┬▶ fgd       one cluster fills up: which place    ─▶ report
-//!                                 ├▶ queue     gangs on one cluster: who runs first ─▶ report
-//!                                 ├▶ spill     a home and a remote: who leaves      ─▶ report
-//!                                 └▶ simulate  sites as they are, what if           ─▶ report
+//!   file.csv[.gz] ─▶ read, trace ─┬▶ fgd       placement on a cluster that fills up ─▶ report
+//!                                 ├▶ queue     order of gangs on one cluster        ─▶ report
+//!                                 ├▶ spill     a home and a remote site             ─▶ report
+//!                                 └▶ simulate  any sites, with their real leaders   ─▶ report
 //! ```
 //!
 //! # Invariants
-//! * Time is virtual and chance comes from a seed: equal arguments give equal reports.
-//! * Our policies for placement and spilling are functions of `federation-core`; this crate feeds them and
-//!   keeps the books. Our order of a queue (`order`) is used here alone: sites go by fair share.
-//! * A policy that knows durations says so; ours never does.
+//! * Time is virtual and random numbers are seeded: equal arguments produce equal reports.
+//! * In `queue` and `spill`, the policy `ours` is the planner that leaders run, driven by
+//!   `simulate`. In `fgd` it is the leaders' score, and `live` is their index with that score.
+//! * A report marks each policy that knows durations. `ours` never does.
 //!
 //! Deliberately absent: printing.
 
 pub mod fgd;
 mod node_pool;
+mod protocol;
 pub mod queue;
 pub mod read;
 mod rng;

@@ -1,4 +1,4 @@
-//! Equal nodes whose GPUs are free or taken.
+//! The modelled cluster of the queueing and spilling protocols: equal nodes and their free GPUs.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ pub(crate) struct Piece {
     pub(crate) gpus: u32,
 }
 
-/// Where a gang stands.
+/// The GPUs of one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Place {
     Pieces(Vec<Piece>),
-    /// A share of a GPU, by number of the shared GPU.
+    /// A share of a GPU. `shared` is its index in [`Pool::shared`].
     Share {
         shared: u32,
         milli: u32,
@@ -29,19 +29,19 @@ struct Shared {
     left: u32,
 }
 
-/// Equal nodes. The gang that needs a part of a node takes the tightest that holds it; a larger
-/// one takes wholly free nodes, and a part of one more.
+/// Equal nodes. A gang that fits on one node is placed on the fullest such node. A larger gang gets
+/// free nodes, and a part of one more node.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool {
     per_node: u32,
     free: Vec<u32>,
-    /// Nodes by how many GPUs they have free.
+    /// Nodes by their number of free GPUs.
     by_free: Vec<BTreeSet<u32>>,
     free_total: u64,
     shared: Vec<Shared>,
-    /// Shared GPUs with room: what is left, and the number.
-    roomy: BTreeSet<(u32, u32)>,
-    /// Numbers of shared GPUs that may be given again.
+    /// The shared GPUs in use: their free thousandths and their indexes.
+    shared_by_free: BTreeSet<(u32, u32)>,
+    /// Indexes in `shared` that may be reused.
     spare: Vec<u32>,
 }
 
@@ -55,7 +55,7 @@ impl Pool {
             by_free,
             free_total: u64::from(nodes) * u64::from(per_node),
             shared: Vec::new(),
-            roomy: BTreeSet::new(),
+            shared_by_free: BTreeSet::new(),
             spare: Vec::new(),
         }
     }
@@ -80,7 +80,6 @@ impl Pool {
         self.free[node as usize]
     }
 
-    /// The nodes on which a gang stands.
     pub(crate) fn nodes_of(&self, place: &Place) -> Vec<u32> {
         match place {
             Place::Pieces(pieces) => pieces.iter().map(|piece| piece.node).collect(),
@@ -88,16 +87,16 @@ impl Pool {
         }
     }
 
-    /// Nodes with at least that many GPUs free, the tightest first.
+    /// The fullest node with at least `gpus` free GPUs.
     fn tightest(&self, gpus: u32) -> Option<u32> {
         self.by_free[gpus as usize..].iter().find_map(|nodes| nodes.first().copied())
     }
 
-    /// True if a gang of that size would find a place.
+    /// True if a gang of this size can be placed.
     pub(crate) fn fits(&self, gpus: u32, milli: u32) -> bool {
         if milli < WHOLE {
-            let is_roomy = self.roomy.range((milli, 0)..).next().is_some();
-            return is_roomy || self.free_total > 0;
+            let has_shared = self.shared_by_free.range((milli, 0)..).next().is_some();
+            return has_shared || self.free_total > 0;
         }
         if u64::from(gpus) > self.free_total {
             return false;
@@ -121,7 +120,7 @@ impl Pool {
         self.free_total = self.free_total + u64::from(gpus) - u64::from(before);
     }
 
-    /// Takes a place for a gang of whole GPUs, or for one share of a GPU.
+    /// Allocates whole GPUs for a gang, or a share of one GPU.
     pub(crate) fn place(&mut self, gpus: u32, milli: u32) -> Option<Place> {
         if !self.fits(gpus, milli) {
             return None;
@@ -142,9 +141,9 @@ impl Pool {
     }
 
     fn place_share(&mut self, milli: u32) -> Option<Place> {
-        let roomy = self.roomy.range((milli, 0)..).next().copied();
-        let shared = if let Some((left, shared)) = roomy {
-            self.roomy.remove(&(left, shared));
+        let tightest = self.shared_by_free.range((milli, 0)..).next().copied();
+        let shared = if let Some((left, shared)) = tightest {
+            self.shared_by_free.remove(&(left, shared));
             shared
         } else {
             let node = self.tightest(1)?;
@@ -158,16 +157,15 @@ impl Pool {
                 u32::try_from(self.shared.len() - 1).ok()?
             }
         };
-        let it = &mut self.shared[shared as usize];
-        it.left -= milli;
-        self.roomy.insert((it.left, shared));
+        let gpu = &mut self.shared[shared as usize];
+        gpu.left -= milli;
+        self.shared_by_free.insert((gpu.left, shared));
         Some(Place::Share { shared, milli })
     }
 
-    /// Takes exactly these GPUs again, if all are still free.
-    pub(crate) fn take_pieces(&mut self, pieces: &[Piece]) -> bool {
-        let is_free = |piece: &Piece| self.free[piece.node as usize] >= piece.gpus;
-        if !pieces.iter().all(is_free) {
+    /// Allocates exactly these pieces. Returns false and changes nothing unless all are free.
+    pub(crate) fn allocate(&mut self, pieces: &[Piece]) -> bool {
+        if pieces.iter().any(|piece| self.free[piece.node as usize] < piece.gpus) {
             return false;
         }
         for piece in pieces {
@@ -185,13 +183,13 @@ impl Pool {
             }
             &Place::Share { shared, milli } => {
                 let Shared { node, left } = self.shared[shared as usize];
-                self.roomy.remove(&(left, shared));
+                self.shared_by_free.remove(&(left, shared));
                 if left + milli == WHOLE {
                     self.set_free(node, self.free[node as usize] + 1);
                     self.spare.push(shared);
                 } else {
                     self.shared[shared as usize].left = left + milli;
-                    self.roomy.insert((left + milli, shared));
+                    self.shared_by_free.insert((left + milli, shared));
                 }
             }
         }
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_released_is_free_again() {
+    fn released_gpus_are_free_again() {
         let mut pool = Pool::new(2, 8);
         let whole = pool.place(12, WHOLE).unwrap();
         let half = pool.place(1, 500).unwrap();

@@ -1,6 +1,11 @@
-//! Chance from a seed, the same on every machine and in every release.
+//! Seeded random numbers that are the same on every machine and in every release.
 
-/// A stream of numbers: `SplitMix64`, by Steele, Lea and Flood (OOPSLA 2014).
+/// Most copies of one job.
+pub(crate) const COPIES_MAX: f64 = 1_000.0;
+/// The submission of a copy differs from that of its job by at most this many seconds.
+const JITTER_SECONDS: u32 = 1_800;
+
+/// A stream of random numbers: `SplitMix64`, by Steele, Lea and Flood (OOPSLA 2014).
 #[derive(Debug, Clone)]
 pub(crate) struct Rng(u64);
 
@@ -10,7 +15,7 @@ impl Rng {
         Self(seed)
     }
 
-    /// A stream of its own for each use of a seed, so that one use does not disturb another.
+    /// An independent stream for each use of a seed, so that the uses do not affect each other.
     pub(crate) fn stream(seed: u64, name: u64) -> Self {
         Self(Self(seed).next() ^ Self(!name).next())
     }
@@ -23,7 +28,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `bound`, which is at least 1. The bias is below `bound` in 2^64.
+    /// A number below `bound`, which must be at least 1. The bias is less than `bound` in 2^64.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         let wide = u128::from(self.next()) * bound as u128;
         usize::try_from(wide >> 64).unwrap_or(0)
@@ -34,6 +39,31 @@ impl Rng {
             items.swap(last, self.below(last + 1));
         }
     }
+
+    /// Draws the number of copies of a job: `mean`, rounded up or down at random. `None` if `mean`
+    /// is not between 0 and [`COPIES_MAX`].
+    pub(crate) fn copies(&mut self, mean: f64) -> Option<u32> {
+        if !(0.0..=COPIES_MAX).contains(&mean) {
+            return None;
+        }
+        let whole = (0u32..).take_while(|&count| f64::from(count + 1) <= mean).count();
+        let rounds_up = self.below(1_000_000) < millionths(mean - whole as f64);
+        Some(u32::try_from(whole).unwrap_or(u32::MAX) + u32::from(rounds_up))
+    }
+
+    /// Draws the submission time of a copy. A second has `per_second` units of `time`.
+    pub(crate) fn jitter(&mut self, time: u64, per_second: u64) -> u64 {
+        let offset = self.below(2 * JITTER_SECONDS as usize + 1) as u64;
+        (time + offset * per_second).saturating_sub(u64::from(JITTER_SECONDS) * per_second)
+    }
+}
+
+/// A fraction of 1 in millionths, rounded down.
+fn millionths(fraction: f64) -> usize {
+    (0..=20).rev().fold(0, |sum, bit| {
+        let next = sum + (1usize << bit);
+        if next as f64 <= fraction * 1e6 { next } else { sum }
+    })
 }
 
 #[cfg(test)]
@@ -41,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_seeds_give_equal_orders_of_the_same_items() {
+    fn equal_seeds_shuffle_equally() {
         let shuffled = |seed| {
             let mut items: Vec<u32> = (0..100).collect();
             Rng::new(seed).shuffle(&mut items);
@@ -55,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drawn_number_stays_below_its_bound_and_reaches_all_below_it() {
+    fn draws_cover_the_range_below_the_bound() {
         let mut rng = Rng::new(7);
         let mut seen = [0u32; 5];
         for _ in 0..1_000 {

@@ -1,5 +1,5 @@
-//! Traces, prices and scenarios as exports, spreadsheets and editors leave them. Each is read as its author
-//! meant, or produces a message that names the cause.
+//! Traces, prices and scenarios as exports, spreadsheets and editors write them. Each is read as
+//! its author intended, or produces a message that names the cause.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::fs;

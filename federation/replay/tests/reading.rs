@@ -1,4 +1,4 @@
-//! What becomes of files that cannot be used.
+//! Reading trace files, and the errors for unusable ones.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::fs;
@@ -56,7 +56,7 @@ fn columns_are_found_by_name_in_any_order_and_gzip_by_its_content() {
 }
 
 #[test]
-fn a_fault_names_the_file_the_line_the_column_and_the_reason() {
+fn an_error_names_file_line_column_and_reason() {
     let folder = Folder::new();
     let row = |row: &str| format!("{HEADER}\n0,1,1,a\n{row}\n").into_bytes();
     let cases = [
@@ -95,7 +95,7 @@ fn a_fault_names_the_file_the_line_the_column_and_the_reason() {
 }
 
 #[test]
-fn a_table_says_the_same_as_a_spreadsheet_saves_it() {
+fn spreadsheet_formats_are_read_like_plain_csv() {
     let folder = Folder::new();
     let text = format!("{HEADER}\n5,16,30,Zoë\n0,1,1234567,b\n");
     let jobs = folder.jobs(text.as_bytes()).unwrap();
@@ -128,7 +128,7 @@ fn a_table_says_the_same_as_a_spreadsheet_saves_it() {
 }
 
 #[test]
-fn a_packed_table_is_told_by_its_name() {
+fn an_unsupported_archive_format_is_named() {
     let folder = Folder::new();
     let packed = [
         (&b"\x28\xb5\x2f\xfd\0"[..], "zstd"),
@@ -153,7 +153,7 @@ fn a_packed_table_is_told_by_its_name() {
 }
 
 #[test]
-fn a_directory_is_not_read_and_is_not_said_to_be_missing() {
+fn a_directory_is_refused_but_not_reported_as_missing() {
     let folder = Folder::new();
     let error = read_jobs(folder.0.path(), Needs::Times, &mut NoProgress).unwrap_err();
     assert!(error.to_string().starts_with("cannot read ") && !error.is_missing(), "{error}");
@@ -162,7 +162,7 @@ fn a_directory_is_not_read_and_is_not_said_to_be_missing() {
 }
 
 #[test]
-fn gzip_that_is_cut_off_is_told_as_such() {
+fn truncated_gzip_is_reported() {
     let folder = Folder::new();
     let rows: String =
         (0..5_000).map(|nth| format!("{nth},1,{},a\n", nth * 7919 % 9_973)).collect();
@@ -175,7 +175,7 @@ fn gzip_that_is_cut_off_is_told_as_such() {
 }
 
 #[test]
-fn a_gang_larger_than_the_cluster_is_told_with_its_line() {
+fn a_gang_larger_than_the_cluster_is_reported_with_its_line() {
     let folder = Folder::new();
     let jobs = folder.jobs(format!("{HEADER}\n0,8,1,a\n0,17,1,a\n").as_bytes()).unwrap();
     let question =
@@ -188,25 +188,25 @@ fn a_gang_larger_than_the_cluster_is_told_with_its_line() {
 }
 
 #[test]
-fn a_question_about_no_job_is_told_what_there_is() {
+fn an_empty_selection_reports_the_available_clusters_or_times() {
     let folder = Folder::new();
     let jobs = folder.jobs(format!("{HEADER}\n5,8,1,a\n9,8,1,b\n").as_bytes()).unwrap();
-    let told = |cluster, from, to| {
+    let error = |cluster, from, to| {
         let question = QueueQuestion { cluster, nodes: 2, gpus_per_node: 8, from, to };
         replay(&jobs, &question, &QueueingPolicy::ALL, &mut NoProgress).unwrap_err().to_string()
     };
-    assert_eq!(told(Some("c"), 0, u64::MAX), "there is no cluster `c`; there are: a, b");
+    assert_eq!(error(Some("c"), 0, u64::MAX), "there is no cluster `c`; there are: a, b");
     let window = |window: &str, last| {
         format!(
             "no job of GPUs was submitted {window}; the first came at 5 s, the last at {last} s"
         )
     };
-    assert_eq!(told(Some("a"), 6, u64::MAX), window("from 6 s on", 5));
-    assert_eq!(told(None, 10, 8), window("from 10 s to 8 s", 9));
+    assert_eq!(error(Some("a"), 6, u64::MAX), window("from 6 s on", 5));
+    assert_eq!(error(None, 10, 8), window("from 10 s to 8 s", 9));
 }
 
 #[test]
-fn a_list_of_nodes_that_names_nodes_without_gpus_is_not_used() {
+fn a_node_list_with_nodes_without_gpus_is_ignored() {
     let folder = Folder::new();
     let nodes = |rows: &str| {
         let text = format!("node,gpus,cpu_milli,in_gpu_node_list\n{rows}");

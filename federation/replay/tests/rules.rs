@@ -1,9 +1,13 @@
-//! Small worlds in which it is plain what must happen.
+//! The queueing and spilling policies on small inputs with predictable results.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
+use std::sync::Arc;
+
 use federation_replay::read::NoProgress;
+use federation_replay::simulate::{PlannerPolicy, Scenario, SiteReport, Source, simulate};
 use federation_replay::trace::JobRow;
 use federation_replay::{queue, spill};
+use specs::unit::Millis;
 
 fn job(submit_s: u64, gpus: u32, duration_s: u64) -> JobRow {
     let duration_s = Some(duration_s);
@@ -18,50 +22,50 @@ fn served(jobs: &[JobRow], nodes: u32, policy: queue::QueueingPolicy) -> queue::
 }
 
 #[test]
-fn the_head_of_a_published_queue_holds_up_what_would_fit() {
+fn a_blocked_head_delays_later_jobs_only_in_fifo() {
     let jobs = [job(0, 4, 100), job(1, 8, 100), job(2, 4, 10)];
-    // The gang of 8 waits for 99 s and then holds the last up until 200 s.
+    // The gang of 8 waits for 99 s and then blocks the last job until 200 s.
     assert_eq!(
         served(&jobs, 1, queue::QueueingPolicy::Fifo).mean_queue_s,
         f64::from(99 + 198) / 3.0
     );
-    // The short one goes ahead, and nobody else waits for longer.
+    // The short job passes, and no other job waits longer.
     let sjf = served(&jobs, 1, queue::QueueingPolicy::Sjf);
     assert_eq!(sjf.mean_queue_s, 99.0 / 3.0);
-    let ours = served(&jobs, 1, queue::QueueingPolicy::OursNoPreempt);
+    let ours = served(&jobs, 1, queue::QueueingPolicy::Ours);
     assert_eq!(ours.mean_queue_s, 99.0 / 3.0);
 }
 
 #[test]
-fn who_had_more_makes_room_and_pays_for_the_restart() {
+fn least_service_evicts_a_higher_level_and_charges_the_restart() {
     // After 400 GPU-seconds the first is in the second level.
     let jobs = [job(0, 8, 1_000), job(50, 8, 10)];
-    let ours = served(&jobs, 1, queue::QueueingPolicy::Ours);
-    assert_eq!(ours.evictions, 1);
+    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
+    assert_eq!(result.evictions, 1);
     // The first waits for 10 s, and starts again for 30 s.
-    assert_eq!(ours.mean_queue_s, f64::from(10 + 30) / 2.0);
-    assert_eq!(served(&jobs, 1, queue::QueueingPolicy::OursNoPreempt).evictions, 0);
+    assert_eq!(result.mean_queue_s, f64::from(10 + 30) / 2.0);
+    assert_eq!(served(&jobs, 1, queue::QueueingPolicy::Ours).evictions, 0);
 }
 
 #[test]
-fn who_had_as_little_does_not_make_room() {
+fn least_service_does_not_evict_within_a_level() {
     let jobs = [job(0, 8, 1_000), job(10, 8, 10)];
-    let ours = served(&jobs, 1, queue::QueueingPolicy::Ours);
+    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
     // It waits until the first has had 300 GPU-seconds, at 38 s.
-    assert_eq!((ours.evictions, ours.max_queue_s), (1, 40));
+    assert_eq!((result.evictions, result.max_queue_s), (1, 40));
 }
 
 #[test]
-fn a_long_job_under_a_flood_of_short_ones_waits_no_longer_than_the_bound() {
+fn least_service_bounds_the_wait_of_a_long_job() {
     let mut jobs = vec![job(0, 8, 500_000)];
     jobs.extend((0..20_000).map(|nth| job(100 + nth * 20, 8, 20)));
-    let ours = served(&jobs, 1, queue::QueueingPolicy::Ours);
+    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
     let bound = 3 * 86_400;
-    assert!(ours.longest_wait_s <= bound + 20, "{}", ours.longest_wait_s);
+    assert!(result.longest_wait_s <= bound + 20, "{}", result.longest_wait_s);
     let question =
         queue::QueueQuestion { cluster: None, nodes: 1, gpus_per_node: 8, from: 0, to: 0 };
     assert_eq!(
-        queue::replay(&jobs, &question, &[queue::QueueingPolicy::Ours], &mut NoProgress)
+        queue::replay(&jobs, &question, &[queue::QueueingPolicy::LeastService], &mut NoProgress)
             .unwrap()
             .results[0]
             .mean_queue_s,
@@ -70,7 +74,7 @@ fn a_long_job_under_a_flood_of_short_ones_waits_no_longer_than_the_bound() {
 }
 
 #[test]
-fn all_rules_do_all_the_work() {
+fn all_policies_complete_all_work() {
     let jobs: Vec<JobRow> = (0..500u32)
         .map(|nth| job(u64::from(nth * 37 % 3_000), 1 + nth * 7 % 24, u64::from(nth * 13 % 900)))
         .collect();
@@ -83,7 +87,7 @@ fn all_rules_do_all_the_work() {
 }
 
 #[test]
-fn all_rules_decide_as_they_did_when_each_job_looked_at_all_others() {
+fn modelled_policies_match_the_results_of_an_exhaustive_search() {
     let gpus = [1, 1, 2, 4, 8, 8, 16, 3];
     let jobs: Vec<JobRow> = (0..3_000u64)
         .zip(0usize..)
@@ -92,11 +96,12 @@ fn all_rules_decide_as_they_did_when_each_job_looked_at_all_others() {
             job(nth * 400 + nth * 7_919 % 600, gpus[index * 31 % 8], duration)
         })
         .collect();
-    let seen = queue::QueueingPolicy::ALL.map(|policy| {
+    let [_ours, modelled @ ..] = queue::QueueingPolicy::ALL;
+    let seen = modelled.map(|policy| {
         let result = served(&jobs, 40, policy);
         (format!("{:.0}", result.mean_queue_s * 3_000.0), result.evictions)
     });
-    let sums = [(903_089, 3_072), (2_032_866, 0), (6_056_187, 0), (2_398_079, 0), (670_342, 2_264)]
+    let sums = [(903_089, 3_072), (6_056_187, 0), (2_398_079, 0), (670_342, 2_264)]
         .map(|(queued, evictions)| (queued.to_string(), evictions));
     assert_eq!(seen, sums);
 }
@@ -126,7 +131,7 @@ fn spilled(
 }
 
 #[test]
-fn a_job_leaves_when_its_patience_ends() {
+fn a_job_spills_when_its_patience_ends() {
     let jobs = [job(0, 8, 100_000), job(0, 8, 3_600), job(100_000, 1, 1)];
     let no_wait = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::NoWait);
     assert_eq!((no_wait.spilled_jobs, no_wait.longest_first_wait_s), (1, 0));
@@ -136,33 +141,33 @@ fn a_job_leaves_when_its_patience_ends() {
 }
 
 #[test]
-fn a_job_that_home_has_room_for_in_time_went_the_wrong_way() {
+fn a_spill_is_wrong_if_the_home_has_room_within_the_transfer_time() {
     let jobs = [job(0, 8, 130), job(100, 8, 1_000), job(5_000, 1, 1)];
-    let no_wait = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::NoWait);
-    assert_eq!((no_wait.spilled_jobs, no_wait.wrong_way_percent), (1, 100.0));
     let late = [job(0, 8, 300), job(100, 8, 1_000), job(5_000, 1, 1)];
-    assert_eq!(
-        spilled(&late, &question(8, 8), spill::SpillingPolicy::NoWait).wrong_way_percent,
-        0.0
-    );
+    for policy in [spill::SpillingPolicy::NoWait, spill::SpillingPolicy::Ours] {
+        let result = spilled(&jobs, &question(8, 8), policy);
+        assert_eq!((result.spilled_jobs, result.wrong_way_percent), (1, 100.0), "{policy:?}");
+        let result = spilled(&late, &question(8, 8), policy);
+        assert_eq!((result.spilled_jobs, result.wrong_way_percent), (1, 0.0), "{policy:?}");
+    }
 }
 
 #[test]
-fn ours_brings_a_long_job_back_when_home_has_room() {
+fn call_back_returns_a_long_job_when_the_home_has_room() {
     let jobs = [job(0, 8, 7_200), job(10, 8, 100_000), job(50_000, 1, 1)];
     let stay = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::NoWait);
-    let ours = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::Ours);
-    assert!(ours.returned > 0 && stay.returned == 0);
-    assert!(ours.remote_gpu_hours < stay.remote_gpu_hours / 2.0, "{}", ours.remote_gpu_hours);
+    let result = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::CallBack);
+    assert!(result.returned > 0 && stay.returned == 0);
+    assert!(result.remote_gpu_hours < stay.remote_gpu_hours / 2.0, "{}", result.remote_gpu_hours);
 }
 
 #[test]
-fn a_job_that_finds_both_full_takes_the_place_of_another_in_the_end() {
+fn call_back_evicts_for_a_starved_job_if_both_sites_are_full() {
     let long = 40 * 86_400;
     let jobs = [job(0, 8, long), job(1_000, 8, 10), job(10_000, 1, 1)];
     let bound = 3 * 86_400 + 600;
-    let ours = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::Ours);
-    assert_eq!((ours.longest_first_wait_s, ours.evicted), (bound, 1));
+    let result = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::CallBack);
+    assert_eq!((result.longest_first_wait_s, result.evicted), (bound, 1));
     let no_wait = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::NoWait);
     assert_eq!(no_wait.longest_first_wait_s, long - 1_000);
 }
@@ -174,8 +179,11 @@ fn the_mean_wait_stays_within_the_budget() {
         .collect();
     let question = spill::SpillQuestion { wait_budget: Some(300.0), ..question(64, 800) };
     for policy in spill::SpillingPolicy::ALL {
-        let result = spilled(&jobs, &question, policy);
+        // The planner is much slower than the models.
+        let count = if policy == spill::SpillingPolicy::Ours { 80 } else { jobs.len() };
+        let result = spilled(&jobs[..count], &question, policy);
         assert!(result.mean_wait_s <= 300.0, "{policy:?}: {}", result.mean_wait_s);
+        assert!(result.mean_wait_s > 250.0 || policy != spill::SpillingPolicy::Ours, "{result:?}");
     }
     let constant = spilled(&jobs, &question, spill::SpillingPolicy::ConstantWait);
     assert!(constant.mean_wait_s > 250.0, "{}", constant.mean_wait_s);
@@ -193,4 +201,77 @@ fn a_load_is_reached_by_copies() {
         let load = report.work_gpu_hours * 3_600.0 / (80.0 * report.span_s as f64);
         assert!((1.0..1.4).contains(&load), "{recipe:?}: {load}");
     }
+}
+
+/// Gangs of up to three nodes that overload a site of four.
+fn overload() -> Vec<JobRow> {
+    let rows = (0..120u32)
+        .map(|nth| job(u64::from(nth * 100), 1 + nth * 7 % 24, u64::from(50 + nth * 131 % 900)));
+    rows.collect()
+}
+
+/// The report of the first site in `federation simulate`.
+fn simulated(jobs: &[JobRow], sites: &[&str]) -> SiteReport {
+    let scenario = Scenario {
+        sites: sites.iter().map(|site| site.parse().unwrap()).collect(),
+        sources: vec![Source::new("home".parse().unwrap(), "jobs.csv", Arc::new(jobs.to_vec()))],
+        load: Vec::new(),
+        shift: Vec::new(),
+        policy: PlannerPolicy::default(),
+        poll_interval: Millis(30_000),
+        prices: None,
+        seed: 1,
+    };
+    simulate(&scenario, &mut NoProgress).unwrap().sites.remove(0)
+}
+
+#[test]
+fn ours_queues_like_a_simulated_site() {
+    let site = simulated(&overload(), &["home=4x8"]);
+    for policy in [queue::QueueingPolicy::Ours, queue::QueueingPolicy::OursNoPreempt] {
+        let result = served(&overload(), 4, policy);
+        assert!(result.mean_queue_s > 0.0);
+        assert_eq!((Some(result.mean_queue_s), result.evictions), (site.mean_wait_s, 0));
+        assert_eq!(Some(result.longest_wait_s), site.max_wait_s);
+    }
+}
+
+#[test]
+fn ours_spills_like_a_simulated_site() {
+    let site = simulated(&overload(), &["home=4x8", "remote=4x8"]);
+    let result = spilled(&overload(), &question(32, 32), spill::SpillingPolicy::Ours);
+    assert!(result.spilled_jobs > 0);
+    assert_eq!(result.spilled_jobs, site.spilled_jobs);
+    assert_eq!(Some(result.mean_wait_s), site.mean_wait_s);
+    assert!((result.remote_gpu_hours - site.spilled_gpu_hours_out).abs() < 1e-6);
+    assert!((result.home_utilisation - site.utilisation).abs() < 1e-9);
+}
+
+#[test]
+fn ours_holds_a_job_at_home_no_longer_than_the_maximum() {
+    let jobs = [job(0, 8, 100_000), job(0, 8, 100_000)];
+    let question =
+        spill::SpillQuestion { wait_budget: Some(3_000.0), patience_max: 600, ..question(8, 8) };
+    let result = spilled(&jobs, &question, spill::SpillingPolicy::Ours);
+    assert_eq!((result.knob, result.longest_wait_s), (600.0, 600));
+}
+
+#[test]
+fn ours_spills_a_gang_larger_than_the_home_after_a_long_delay() {
+    let question = spill::SpillQuestion { wait_budget: Some(86_400.0), ..question(8, 16) };
+    let result = spilled(&[job(0, 16, 3_600)], &question, spill::SpillingPolicy::Ours);
+    assert_eq!(result.spilled_jobs, 1);
+    assert!((result.remote_gpu_hours - 16.0).abs() < 1e-9, "{}", result.remote_gpu_hours);
+}
+
+#[test]
+fn ours_is_left_out_if_the_nodes_exceed_the_limits_of_a_site() {
+    let jobs = [job(0, 8, 100)];
+    let question =
+        queue::QueueQuestion { cluster: None, nodes: 1, gpus_per_node: 128, from: 0, to: 0 };
+    let all = queue::replay(&jobs, &question, &queue::QueueingPolicy::ALL, &mut NoProgress);
+    let policies: Vec<&str> = all.unwrap().results.iter().map(|result| result.policy).collect();
+    assert_eq!(policies, ["least-service", "fifo", "sjf", "srtf"]);
+    let alone = queue::replay(&jobs, &question, &[queue::QueueingPolicy::Ours], &mut NoProgress);
+    assert!(alone.unwrap_err().to_string().ends_with("each with at most 72 GPUs"));
 }

@@ -1,4 +1,4 @@
-//! Scenarios that are written as files: what they mean, and what is said of a slip.
+//! Scenario files: their meaning, and the errors for invalid ones.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::path::Path;
@@ -23,7 +23,7 @@ spec:
     - {jobs: jobs.csv, home: berlin}
 ";
 
-/// What is read from the text, with [`JOBS`] beside it.
+/// Reads a scenario file with this text, with [`JOBS`] beside it.
 fn read(text: &str) -> Result<Simulation, String> {
     read_named("what.yaml", text)
 }
@@ -57,7 +57,7 @@ fn the_example_is_read_and_each_of_its_cases_runs() {
 }
 
 #[test]
-fn a_file_without_cases_says_what_flags_say() {
+fn a_file_without_cases_has_the_defaults_of_the_flags() {
     let simulation = read(WHOLE).unwrap();
     let report = simulate_checked(&simulation.cases[0].scenario).unwrap();
     let berlin = &report.sites[0];
@@ -78,14 +78,14 @@ fn toml_and_json_mean_the_same() {
         "spec": {"sites": [{"name": "berlin", "nodes": 2, "gpusPerNode": 8, "lend": []},
         {"name": "giga", "nodes": 4, "gpusPerNode": 8, "lend": [{"to": "berlin", "gpus": "50%"}]}],
         "workload": [{"jobs": "jobs.csv", "home": "berlin"}]}}"#;
-    let told = |simulation: Simulation| compare(&simulation, &mut NoProgress).unwrap();
-    let yaml = told(read(WHOLE).unwrap());
-    assert_eq!(told(read_named("what.toml", toml).unwrap()), yaml);
-    assert_eq!(told(read_named("what.json", json).unwrap()), yaml);
+    let report = |simulation: Simulation| compare(&simulation, &mut NoProgress).unwrap();
+    let yaml = report(read(WHOLE).unwrap());
+    assert_eq!(report(read_named("what.toml", toml).unwrap()), yaml);
+    assert_eq!(report(read_named("what.json", json).unwrap()), yaml);
 }
 
 #[test]
-fn cases_differ_in_what_they_change_and_in_nothing_else() {
+fn cases_differ_only_in_their_overrides() {
     let text = with(
         "  compare:
     - name: as it is
@@ -97,7 +97,7 @@ fn cases_differ_in_what_they_change_and_in_nothing_else() {
     );
     let found = compared(&text);
     let wait = |nth: usize| found.cases[nth].report.sites[0].max_wait_s;
-    // Nodes come free at home after 1,860 s and 3,600 s.
+    // Nodes become free at home after 1,860 s and 3,600 s.
     assert_eq!((wait(0), wait(1)), (Some(0), Some(3_530)));
     assert!((300..=360).contains(&wait(2).unwrap()), "{:?}", wait(2));
     // A gang of 16 has no place on the 8 GPUs that are left there.
@@ -115,7 +115,7 @@ fn a_case_that_cannot_be_run_is_named_with_the_line_of_its_job() {
 }
 
 #[test]
-fn an_urgent_job_takes_the_place_of_another_unless_nobody_may_be_stopped() {
+fn an_urgent_job_preempts_unless_preemption_is_off() {
     let text = "\
 apiVersion: spillway/v1
 kind: Simulation
@@ -140,7 +140,7 @@ spec:
 }
 
 #[test]
-fn gangs_that_must_stand_together_wait_for_a_rack_that_holds_them() {
+fn colocated_gangs_need_a_large_enough_rack() {
     let text = |how: &str| {
         WHOLE.replace("lend: []}", "lend: [], layout: {nodesPerRack: 1}}").replace(
             "home: berlin}",
@@ -157,7 +157,7 @@ fn gangs_that_must_stand_together_wait_for_a_rack_that_holds_them() {
 }
 
 #[test]
-fn electricity_is_paid_with_the_cooling_and_at_a_flat_price_if_there_is_one() {
+fn energy_includes_cooling_and_uses_a_flat_price() {
     let text = WHOLE.replace(
         "lend: []}",
         "lend: [], power: {wattsPerGpu: 500, pue: 1.2, eurPerKwh: 0.5, kgCo2PerKwh: 0.3}}",
@@ -171,7 +171,7 @@ fn electricity_is_paid_with_the_cooling_and_at_a_flat_price_if_there_is_one() {
 }
 
 #[test]
-fn a_name_that_no_job_has_is_told() {
+fn a_name_that_matches_no_job_is_noted() {
     let text = WHOLE.replace("home: berlin}", "home: berlin, only: [lab, frim]}");
     let notes = read(&format!("{text}  policy: {{quota: {{lba: {{max: 1}}}}}}\n")).unwrap().notes;
     assert!(notes[0].ends_with("is of `frim`; there are: firm, lab"), "{notes:?}");
@@ -180,7 +180,7 @@ fn a_name_that_no_job_has_is_told() {
 }
 
 #[test]
-fn a_part_of_a_site_that_is_busy_is_never_nothing() {
+fn a_busy_percentage_is_rounded_up() {
     let text = WHOLE.replace("lend: []}", "lend: [], busy: 12%}");
     let report = &compared(&text).cases[0].report;
     // 12 % of 16 GPUs are 1.92.
@@ -189,7 +189,7 @@ fn a_part_of_a_site_that_is_busy_is_never_nothing() {
 }
 
 #[test]
-fn a_scenario_may_be_saved_by_any_editor() {
+fn a_scenario_is_read_in_any_encoding() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("jobs.csv"), JOBS).unwrap();
     let path = folder.path().join("what.yaml");
@@ -203,7 +203,7 @@ fn a_scenario_may_be_saved_by_any_editor() {
 }
 
 #[test]
-fn a_slip_is_named_with_its_field_and_line() {
+fn an_error_names_its_field_and_line() {
     let slips = [
         (WHOLE.replace("nodes: 2", "nodes: -2"), "`spec.sites[0].nodes`"),
         (WHOLE.replace("nodes: 2", "nodes: 999999"), "999999 is not between 0 and 200000"),

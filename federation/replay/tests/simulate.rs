@@ -1,4 +1,4 @@
-//! Small federations in which it is plain what must happen.
+//! Small federations with predictable results.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn job(submit_s: u64, gpus: u32, duration_s: u64) -> JobRow {
     JobRow { submit_s, gpus, duration_s, gpu_milli: 1_000, line: submit_s, ..JobRow::default() }
 }
 
-/// All jobs are at home at the first site.
+/// All jobs are submitted at the first site.
 fn scenario(sites: &[&str], rows: Vec<JobRow>) -> Scenario {
     let sites: Vec<_> = sites.iter().map(|site| site.parse().unwrap()).collect();
     let sites: Vec<federation_replay::simulate::SiteSetup> = sites;
@@ -28,7 +28,7 @@ fn scenario(sites: &[&str], rows: Vec<JobRow>) -> Scenario {
         load: Vec::new(),
         shift: Vec::new(),
         policy: PlannerPolicy::default(),
-        look: Millis(30_000),
+        poll_interval: Millis(30_000),
         prices: None,
         seed: 1,
     }
@@ -38,7 +38,7 @@ fn run(sites: &[&str], rows: Vec<JobRow>) -> Report {
     simulate_checked(&scenario(sites, rows)).unwrap()
 }
 
-/// Many jobs of all sizes, from nobody's trace.
+/// Many synthetic jobs of all sizes.
 fn mixed(count: u32) -> Vec<JobRow> {
     let sizes = [1, 2, 8, 4, 1, 16, 8, 3, 24, 1];
     let row = |nth: u32| JobRow {
@@ -50,10 +50,10 @@ fn mixed(count: u32) -> Vec<JobRow> {
 }
 
 #[test]
-fn a_second_job_waits_for_the_first_where_there_is_one_site() {
+fn a_second_job_waits_at_a_single_site() {
     let report = run(&["berlin=1x8"], vec![job(10, 8, 100), job(40, 8, 50)]);
     let berlin = &report.sites[0];
-    // The first runs from 0 to 100 s, the second, which comes at 30 s, from 100 to 150.
+    // The first runs from 0 to 100 s, the second, submitted at 30 s, from 100 to 150.
     assert_eq!(berlin.mean_wait_s, Some(35.0));
     assert_eq!((berlin.p50_wait_s, berlin.p95_wait_s), (Some(0), Some(70)));
     assert_eq!((report.span_s, report.end_s), (30.0, 150.0));
@@ -62,7 +62,7 @@ fn a_second_job_waits_for_the_first_where_there_is_one_site() {
 }
 
 #[test]
-fn a_second_job_leaves_at_once_for_a_site_that_lends() {
+fn a_second_job_spills_at_once_to_a_site_that_lends() {
     let report =
         run(&["berlin=1x8", "giga=2x8"], vec![job(0, 8, 3_600), job(60, 8, 1_800), job(70, 1, 1)]);
     let berlin = &report.sites[0];
@@ -76,13 +76,13 @@ fn a_second_job_leaves_at_once_for_a_site_that_lends() {
 }
 
 #[test]
-fn a_job_that_may_leave_after_a_time_waits_for_it() {
+fn a_job_spills_only_after_the_spill_delay() {
     let rows = vec![job(0, 8, 3_600), job(60, 8, 1_800)];
     let mut late = scenario(&["berlin=1x8", "giga=1x8"], rows.clone());
     late.policy.spill_after = Some(Millis(600_000));
     let report = simulate_checked(&late).unwrap();
     let wait = report.sites[0].max_wait_s.unwrap();
-    // A leader looks each 30 s, and then asks for a grant.
+    // The leader is polled every 30 s, and then requests a grant.
     assert!((600..=660).contains(&wait), "{wait}");
     late.policy.spill_after = None;
     let report = simulate_checked(&late).unwrap();
@@ -90,7 +90,7 @@ fn a_job_that_may_leave_after_a_time_waits_for_it() {
 }
 
 #[test]
-fn a_site_lends_no_more_than_it_says_and_its_own_jobs_go_first() {
+fn a_site_lends_within_its_rule_and_prefers_its_own_jobs() {
     let long = || vec![job(0, 8, 10_000), job(1, 8, 10_000), job(2, 8, 10_000)];
     let report = run(&["berlin=1x8", "giga=4x8:lend=8"], long());
     assert_eq!(report.sites[0].spilled_jobs, 1);
@@ -104,8 +104,8 @@ fn a_site_lends_no_more_than_it_says_and_its_own_jobs_go_first() {
 }
 
 #[test]
-fn at_each_step_of_a_busy_federation_the_invariants_of_the_core_hold() {
-    // `simulate_checked` fails at the first command after which one does not.
+fn core_invariants_hold_at_each_step_of_a_busy_federation() {
+    // `simulate_checked` fails at the first command that violates one.
     for sites in [
         &["berlin=3x8"][..],
         &["berlin=3x8", "giga=4x8"],
@@ -117,7 +117,7 @@ fn at_each_step_of_a_busy_federation_the_invariants_of_the_core_hold() {
     let mut both = scenario(&["berlin=3x8", "giga=3x8"], mixed(80));
     let giga = both.sites[1].name.clone();
     both.sources.push(Source { home: giga.clone(), ..both.sources[0].clone() });
-    // Who has a job that waits lends nothing.
+    // A site with a waiting job lends nothing.
     both.shift = vec![SiteSetting { site: Some(giga), value: Millis(4_000_000) }];
     let report = simulate_checked(&both).unwrap();
     assert_eq!(report.sites.iter().map(|site| site.finished).sum::<u64>(), 160);
@@ -125,7 +125,7 @@ fn at_each_step_of_a_busy_federation_the_invariants_of_the_core_hold() {
 }
 
 #[test]
-fn all_gpu_time_that_jobs_held_was_held_at_some_site() {
+fn the_gpu_time_of_jobs_equals_that_of_sites() {
     let report = run(&["berlin=3x8", "giga=4x8"], mixed(150));
     let held = |site: &federation_replay::simulate::SiteReport| {
         site.utilisation_until_end * f64::from(site.gpus) * report.end_s / 3_600.0
@@ -138,19 +138,19 @@ fn all_gpu_time_that_jobs_held_was_held_at_some_site() {
 }
 
 #[test]
-fn equal_scenarios_give_equal_reports_and_other_seeds_other_copies() {
+fn reports_depend_only_on_scenario_and_seed() {
     let mut scenario = scenario(&["berlin=3x8", "giga=4x8"], mixed(300));
     scenario.load = vec![SiteSetting { site: None, value: 1.4 }];
-    let told = |scenario: &Scenario| simulate(scenario, &mut NoProgress).unwrap();
-    let report = told(&scenario);
-    assert_eq!(report, told(&scenario));
+    let report_of = |scenario: &Scenario| simulate(scenario, &mut NoProgress).unwrap();
+    let report = report_of(&scenario);
+    assert_eq!(report, report_of(&scenario));
     assert!((380..=460).contains(&report.jobs), "{}", report.jobs);
     scenario.seed = 2;
-    assert_ne!(report, told(&scenario));
+    assert_ne!(report, report_of(&scenario));
 }
 
 #[test]
-fn energy_is_told_where_there_are_prices_and_a_slip_in_them_is_named() {
+fn energy_is_reported_for_sites_with_valid_prices() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("prices.csv");
     let read = |text: &str| {
@@ -192,8 +192,8 @@ fn a_shift_moves_the_jobs_of_one_site() {
 }
 
 #[test]
-fn a_job_that_nobody_lets_in_never_starts_and_is_told_so() {
-    // The one node that is lent is needed as a whole, and one GPU of it has a job for good.
+fn a_job_that_no_site_admits_is_reported_as_never_started() {
+    // The one node that is lent is needed as a whole, and one GPU of it is permanently busy.
     let rows = vec![job(0, 1, 50), job(1, 8, 1), job(2, 16, 5)];
     let report = run(&["berlin=1x8", "giga=2x8:keep=1"], rows);
     let berlin = &report.sites[0];
@@ -202,7 +202,7 @@ fn a_job_that_nobody_lets_in_never_starts_and_is_told_so() {
 }
 
 #[test]
-fn what_cannot_be_simulated_is_told_with_file_line_and_reason() {
+fn an_impossible_job_is_reported_with_file_line_and_reason() {
     let fault = |sites: &[&str], rows| {
         simulate(&scenario(sites, rows), &mut NoProgress).unwrap_err().to_string()
     };
@@ -232,7 +232,7 @@ fn what_cannot_be_simulated_is_told_with_file_line_and_reason() {
 }
 
 #[test]
-fn a_sweep_finds_the_least_size_that_will_do() {
+fn a_sweep_finds_the_smallest_sufficient_size() {
     // Four jobs at once: one has its place at home, so three nodes are needed elsewhere.
     let rows = (0..4).map(|nth| job(nth, 8, 10_000)).collect();
     let scenario = scenario(&["berlin=1x8:lend=0", "giga=1x8"], rows);
@@ -248,8 +248,8 @@ fn a_sweep_finds_the_least_size_that_will_do() {
     assert_eq!(run("giga=0,16,32,80").answer.as_deref(), Some("32"));
     assert_eq!(run("giga=0,16").answer, None);
     assert_eq!(run("spill-after=never,0s").trials[0].measured, Some(29_997.0));
-    assert_eq!(found.told().unwrap(), "max_wait(berlin)<1m from gpus(giga) = 24 on");
-    let listed = run("giga=32,0,80").told().unwrap();
+    assert_eq!(found.conclusion().unwrap(), "max_wait(berlin)<1m from gpus(giga) = 24 on");
+    let listed = run("giga=32,0,80").conclusion().unwrap();
     assert_eq!(listed, "max_wait(berlin)<1m with gpus(giga) = 32, 80");
     let none = sweep(&scenario, &"giga=3..5".parse().unwrap(), None, &mut NoProgress).unwrap_err();
     assert_eq!(none.to_string(), "no number of GPUs from 3 to 5 fills nodes of 8");
@@ -258,7 +258,7 @@ fn a_sweep_finds_the_least_size_that_will_do() {
 }
 
 #[test]
-fn a_site_is_read_from_one_word_and_a_slip_is_named() {
+fn a_site_is_parsed_and_its_errors_are_named() {
     let site = |text: &str| text.parse::<federation_replay::simulate::SiteSetup>();
     assert_eq!(site("giga=12500x8:lend=50%,busy=95%").unwrap().gpus(), 100_000);
     let slips = [

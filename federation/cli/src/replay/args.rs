@@ -105,7 +105,7 @@ pub(crate) struct SpillArgs {
     /// A job that left went the wrong way if it could have started at home within this time
     #[arg(long, default_value = "60s", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) transfer: Millis,
-    /// The longest that a job of `ours` waits at once
+    /// The longest that `ours` and `call-back` hold a job at home at once
     #[arg(
         long = "max-home-wait",
         alias = "patience-max",
@@ -143,9 +143,12 @@ pub(crate) enum FgdPolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum QueuePolicy {
-    /// Evicts
+    /// The planner that leaders run
     Ours,
+    /// The same as `ours`
     OursNopreempt,
+    /// Least attained service; evicts. No site runs it
+    LeastService,
     Fifo,
     /// Is told durations
     Sjf,
@@ -156,12 +159,15 @@ pub(crate) enum QueuePolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SpillPolicy {
+    /// The planner that leaders run
     Ours,
     NoWait,
     ConstantWait,
     ResourceWait,
     /// Is told durations
     ComputeWait,
+    /// Moves running jobs back home. No site runs it
+    CallBack,
     All,
 }
 
@@ -211,6 +217,7 @@ impl QueueArgs {
         match self.policy {
             QueuePolicy::Ours => vec![queue::QueueingPolicy::Ours],
             QueuePolicy::OursNopreempt => vec![queue::QueueingPolicy::OursNoPreempt],
+            QueuePolicy::LeastService => vec![queue::QueueingPolicy::LeastService],
             QueuePolicy::Fifo => vec![queue::QueueingPolicy::Fifo],
             QueuePolicy::Sjf => vec![queue::QueueingPolicy::Sjf],
             QueuePolicy::Srtf => vec![queue::QueueingPolicy::Srtf],
@@ -227,17 +234,18 @@ impl SpillArgs {
             SpillPolicy::ConstantWait => vec![spill::SpillingPolicy::ConstantWait],
             SpillPolicy::ResourceWait => vec![spill::SpillingPolicy::ResourceWait],
             SpillPolicy::ComputeWait => vec![spill::SpillingPolicy::ComputeWait],
+            SpillPolicy::CallBack => vec![spill::SpillingPolicy::CallBack],
             SpillPolicy::All => spill::SpillingPolicy::ALL.to_vec(),
         }
     }
 }
 
-/// Both ends belong to it, as in the publication's `42..51` for ten seeds.
+/// Parses an inclusive range: `42..51` is ten seeds, as in the publication.
 fn parse_seeds(text: &str) -> Result<Seeds, String> {
-    let wrong = || "write it as `42..51` (both ends belong to it) or `42`".to_owned();
+    let hint = "write it as `42..51` (both ends belong to it) or `42`";
     let (first, last) = text.split_once("..").unwrap_or((text, text));
-    let first: u64 = first.parse().map_err(|_| wrong())?;
-    let last: u64 = last.trim_start_matches('=').parse().map_err(|_| wrong())?;
+    let first: u64 = first.parse().map_err(|_| hint)?;
+    let last: u64 = last.trim_start_matches('=').parse().map_err(|_| hint)?;
     if last < first {
         return Err(format!("{last} is before {first}"));
     }
@@ -248,7 +256,7 @@ fn parse_seeds(text: &str) -> Result<Seeds, String> {
 }
 
 fn parse_factor(text: &str) -> Result<f64, String> {
-    let factor = text.parse().ok().filter(|it: &f64| it.is_finite() && *it > 0.0);
+    let factor = text.parse().ok().filter(|factor: &f64| factor.is_finite() && *factor > 0.0);
     factor.ok_or_else(|| format!("`{text}` is not a number above 0"))
 }
 
@@ -270,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_of_a_range_of_seeds_belong_to_it() {
+    fn a_range_of_seeds_is_inclusive() {
         assert_eq!(parse_seeds("42..51").unwrap().0.len(), 10);
         assert_eq!(parse_seeds("42..=43").unwrap(), parse_seeds("42..43").unwrap());
         assert_eq!(parse_seeds("7").unwrap(), Seeds(vec![7]));
@@ -280,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_lies_between_nothing_and_all() {
+    fn a_part_is_between_zero_and_one() {
         assert_eq!(parse_part("0.95"), Ok(0.95));
         for wrong in ["-0.1", "1.1", "NaN", "x", ""] {
             assert!(parse_part(wrong).is_err(), "{wrong:?}");

@@ -19,7 +19,7 @@ use crate::app::App;
 use crate::error::{Failure, Outcome, chain};
 use crate::options::{Format, FormatArgs};
 use crate::output::{Item, Listed, note};
-use args::{FgdArgs, QueueArgs, SpillArgs};
+use args::{FgdArgs, QueueArgs, QueuePolicy, SpillArgs};
 
 pub(crate) use args::ReplayCommand;
 
@@ -35,11 +35,11 @@ pub(crate) fn run(app: &App, command: ReplayCommand) -> Outcome<()> {
 
 fn placement(app: &App, args: &FgdArgs) -> Outcome<()> {
     let mut bar = Bar::new();
-    let nodes = read_nodes(&args.nodes, &mut bar).map_err(unread)?;
-    let pods = read_jobs(&args.pods, Needs::Shapes, &mut bar).map_err(unread)?;
+    let nodes = read_nodes(&args.nodes, &mut bar).map_err(read_failure)?;
+    let pods = read_jobs(&args.pods, Needs::Shapes, &mut bar).map_err(read_failure)?;
     let cluster = Cluster::of(&nodes, &pods).map_err(|error| {
         let path = if error == ClusterError::NoGpus { &args.nodes } else { &args.pods };
-        wrong(path, error.line(), &error.to_string())
+        unusable_file(path, error.line(), &error.to_string())
     })?;
     if cluster.is_list_wrong {
         note(&format!(
@@ -53,17 +53,21 @@ fn placement(app: &App, args: &FgdArgs) -> Outcome<()> {
     bar.end();
     let rows = policies.iter().filter_map(|policy| {
         let mean = report.mean.get(policy.name())?;
-        let at = |percent: &str| told(mean.get(percent).copied().unwrap_or(f64::NAN), 2);
+        let cells = ["90", "95", "100", "130"].map(|percent| mean.get(percent).copied());
+        let cells = cells.map(|value| value.unwrap_or(f64::NAN));
         let deviation = report.deviation.get(policy.name()).copied().unwrap_or_default();
-        let cells = vec![at("90"), at("95"), at("100"), at("130"), told(deviation, 2)];
+        let cells = cells.into_iter().chain([deviation]).map(|value| decimal(value, 2)).collect();
         Some(PolicyRow { name: policy.name(), cells })
     });
     print::<Placement>(app, args.format, "FgdReplay", &report, rows.collect())
 }
 
 fn queueing(app: &App, args: &QueueArgs) -> Outcome<()> {
+    if args.policy == QueuePolicy::OursNopreempt {
+        note("`ours-nopreempt` is the same as `ours`, which preempts no job in this protocol");
+    }
     let mut bar = Bar::new();
-    let jobs = read_jobs(&args.jobs, Needs::Times, &mut bar).map_err(unread)?;
+    let jobs = read_jobs(&args.jobs, Needs::Times, &mut bar).map_err(read_failure)?;
     let question = queue::QueueQuestion {
         cluster: args.cluster.as_deref(),
         nodes: args.nodes,
@@ -73,17 +77,18 @@ fn queueing(app: &App, args: &QueueArgs) -> Outcome<()> {
     };
     let report = queue::replay(&jobs, &question, &args.policies(), &mut bar);
     bar.end();
-    let report = report.map_err(|error| wrong(&args.jobs, error.line(), &error.to_string()))?;
+    let report =
+        report.map_err(|error| unusable_file(&args.jobs, error.line(), &error.to_string()))?;
     let rows = report.results.iter().map(|result| PolicyRow {
         name: result.policy,
         cells: vec![
             result.jobs.to_string(),
-            told(result.mean_jct_s, 0),
-            told(result.mean_queue_s, 0),
+            decimal(result.mean_jct_s, 0),
+            decimal(result.mean_queue_s, 0),
             result.p95_queue_s.to_string(),
             result.longest_wait_s.to_string(),
             result.evictions.to_string(),
-            yes(result.knows_durations),
+            yes_or_no(result.knows_durations),
         ],
     });
     let rows = rows.collect();
@@ -92,7 +97,7 @@ fn queueing(app: &App, args: &QueueArgs) -> Outcome<()> {
 
 fn spilling(app: &App, args: &SpillArgs) -> Outcome<()> {
     let mut bar = Bar::new();
-    let jobs: Vec<JobRow> = read_jobs(&args.jobs, Needs::Times, &mut bar).map_err(unread)?;
+    let jobs: Vec<JobRow> = read_jobs(&args.jobs, Needs::Times, &mut bar).map_err(read_failure)?;
     let question = spill::SpillQuestion {
         recipe: args.scenario.into(),
         load: args.load,
@@ -107,46 +112,47 @@ fn spilling(app: &App, args: &SpillArgs) -> Outcome<()> {
     };
     let report = spill::replay(&jobs, &question, &args.policies(), &mut bar);
     bar.end();
-    let report = report.map_err(|error| wrong(&args.jobs, error.line(), &error.to_string()))?;
+    let report =
+        report.map_err(|error| unusable_file(&args.jobs, error.line(), &error.to_string()))?;
     let rows = report.results.iter().map(|result| PolicyRow {
         name: result.policy,
         cells: vec![
-            told(result.mean_wait_s, 0),
-            told(result.remote_gpu_hours, 0),
-            told(result.home_utilisation, 4),
-            told(result.mean_jct_s, 0),
+            decimal(result.mean_wait_s, 0),
+            decimal(result.remote_gpu_hours, 0),
+            decimal(result.home_utilisation, 4),
+            decimal(result.mean_jct_s, 0),
             result.longest_first_wait_s.to_string(),
             result.longest_wait_s.to_string(),
             result.spilled_jobs.to_string(),
-            told(result.wrong_way_percent, 2),
-            yes(result.knows_durations),
+            decimal(result.wrong_way_percent, 2),
+            yes_or_no(result.knows_durations),
         ],
     });
     let rows = rows.collect();
     print::<Spilling>(app, args.format, "SpillReplay", &report, rows)
 }
 
-fn yes(is: bool) -> String {
-    if is { "yes" } else { "no" }.to_owned()
+fn yes_or_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
 }
 
-fn told(value: f64, decimals: usize) -> String {
+fn decimal(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
 }
 
-/// Bad content is bad usage; a file that is not there is not found.
-pub(crate) fn unread(error: ReadError) -> Failure {
+/// A missing file is `NotFound`; invalid content is a usage error.
+pub(crate) fn read_failure(error: ReadError) -> Failure {
     let code = if error.is_missing() { FaultCode::NotFound } else { FaultCode::InvalidArgument };
     Failure::new(code, chain(&error))
 }
 
-/// Rows that are well formed, and yet of no use here.
-fn wrong(path: &Path, line: Option<u64>, reason: &str) -> Failure {
+/// A usage error for a well-formed file that the protocol cannot use.
+fn unusable_file(path: &Path, line: Option<u64>, reason: &str) -> Failure {
     let line = line.map(|line| format!(":{line}")).unwrap_or_default();
     Failure::usage(format!("{}{line}: {reason}", path.display()))
 }
 
-/// What one policy did, as a line of a table.
+/// The result of one policy, as a row of a table.
 struct PolicyRow {
     name: &'static str,
     cells: Vec<String>,
@@ -223,17 +229,20 @@ fn print<C: Columns>(
 ) -> Outcome<()> {
     let output = app.output(format);
     if format.format == Format::Json {
-        let body = serde_json::to_value(report).map_err(|error| {
-            Failure::new(FaultCode::Internal, format!("cannot write the report: {error}"))
-        })?;
-        return output.document(kind, body);
+        return output.document(kind, document(report)?);
     }
     let lines: Vec<Line<C>> =
         rows.into_iter().map(|row| Line(row, std::marker::PhantomData)).collect();
     output.list(&lines, None)
 }
 
-/// Says on a terminal how far it is.
+pub(crate) fn document(report: &impl Serialize) -> Outcome<Value> {
+    serde_json::to_value(report).map_err(|error| {
+        Failure::new(FaultCode::Internal, format!("cannot write the report: {error}"))
+    })
+}
+
+/// A progress bar, which is shown only on a terminal.
 pub(crate) struct Bar(Option<ProgressBar>);
 
 impl Bar {

@@ -86,7 +86,8 @@ pub(crate) struct SimulateArgs {
     pub(crate) format: FormatArgs,
 }
 
-/// What makes no sense beside `--schema`. Not `exclusive`: the configuration may be named in the environment.
+/// The arguments that conflict with `--schema`. `exclusive` would also refuse a configuration that
+/// is named in the environment.
 const OTHERS: [&str; 17] = [
     "scenario",
     "jobs",
@@ -114,8 +115,8 @@ Examples:
     --sweep gigafactory=0..512 --until 'p95_wait(berlin)<10m'
   federation simulate --scenario specs/examples/what-if.yaml --html report.html";
 
-/// The site that something is said of, if any, and what is said.
-fn of_site(text: &str) -> Result<(Option<SiteId>, &str), String> {
+/// Splits `[SITE=]VALUE`.
+fn split_site(text: &str) -> Result<(Option<SiteId>, &str), String> {
     match text.split_once('=') {
         Some((site, value)) => {
             let site = site.parse().map_err(|error| format!("{error}"))?;
@@ -126,7 +127,7 @@ fn of_site(text: &str) -> Result<(Option<SiteId>, &str), String> {
 }
 
 fn parse_load(text: &str) -> Result<SiteSetting<f64>, String> {
-    let (site, text) = of_site(text)?;
+    let (site, text) = split_site(text)?;
     let value: f64 = text.parse().map_err(|_| format!("`{text}` is not a number"))?;
     if (0.0..=LOAD_MAX).contains(&value) {
         Ok(SiteSetting { site, value })
@@ -136,7 +137,7 @@ fn parse_load(text: &str) -> Result<SiteSetting<f64>, String> {
 }
 
 fn parse_shift(text: &str) -> Result<SiteSetting<Millis>, String> {
-    let (site, text) = of_site(text)?;
+    let (site, text) = split_site(text)?;
     Ok(SiteSetting { site, value: parse_span(text)? })
 }
 

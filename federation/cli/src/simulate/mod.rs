@@ -1,4 +1,4 @@
-//! `federation simulate`: what if, with the decisions of the core in virtual time.
+//! `federation simulate`: what-if simulations with the real planner, in virtual time.
 
 mod args;
 mod tables;
@@ -13,10 +13,9 @@ use federation_replay::simulate::file::{self, Case, FileError, Simulation, read_
 use federation_replay::simulate::prices::{Prices, read_prices};
 use federation_replay::simulate::sweep::{SweepReport, sweep};
 use federation_replay::simulate::{
-    PlannerPolicy, Report, Scenario, SimulateError, SiteReport, SiteSetup, Source, html, simulate,
+    PlannerPolicy, Report, Scenario, SimulateError, SiteSetup, Source, html, simulate,
 };
 use federation_replay::trace::{Needs, read_jobs};
-use serde_json::Value;
 use specs::fault::FaultCode;
 use specs::id::SiteId;
 
@@ -24,7 +23,7 @@ use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::Format;
 use crate::output::{line, note};
-use crate::replay::{Bar, unread};
+use crate::replay::{Bar, document, read_failure};
 use tables::{CaseLine, GangLine, SiteLine, TrialLine};
 
 pub(crate) use args::SimulateArgs;
@@ -37,52 +36,55 @@ pub(crate) fn run(app: &App, args: &SimulateArgs) -> Outcome<()> {
     }
     let mut bar = Bar::new();
     let simulation = match &args.scenario {
-        Some(path) => read_file(path, &mut bar).map_err(|error| unfit(path, error))?,
+        Some(path) => read_file(path, &mut bar).map_err(|error| scenario_failure(path, error))?,
         None => {
-            let case = Case { name: "as set".to_owned(), scenario: flags(args, &mut bar)? };
+            let case =
+                Case { name: "as set".to_owned(), scenario: scenario_from_flags(args, &mut bar)? };
             let notes = case.scenario.notes();
             Simulation { name: "Simulation".to_owned(), cases: vec![case], notes, html: None }
         }
     };
-    simulation.notes.iter().for_each(|told| note(told));
+    simulation.notes.iter().for_each(|text| note(text));
     let page = args.html.as_deref().or(simulation.html.as_deref());
     match (&args.sweep, simulation.cases.as_slice()) {
-        (Some(what), [case]) => {
-            let report = sweep(&case.scenario, what, args.until.as_ref(), &mut bar);
+        (Some(varied), [case]) => {
+            let report = sweep(&case.scenario, varied, args.until.as_ref(), &mut bar);
             bar.end();
-            let report = report.map_err(impossible)?;
-            put_page(page, || html::sweep_page(&report))?;
-            tell_sweep(app, args, report)
+            let report = report.map_err(simulation_failure)?;
+            write_page(page, || html::sweep_page(&report))?;
+            print_sweep(app, args, report)
         }
         (Some(_), _) => Err(Failure::usage("a sweep is over one case; the scenario has several")
             .with_hint("take the list `compare` out of the scenario")),
         (None, [case]) => {
             let report = simulate(&case.scenario, &mut bar);
             bar.end();
-            let report = report.map_err(impossible)?;
-            put_page(page, || html::page(&report))?;
-            tell(app, args, &report)
+            let report = report.map_err(simulation_failure)?;
+            write_page(page, || html::page(&report))?;
+            print_report(app, args, &report)
         }
         (None, _) => {
             let report = compare(&simulation, &mut bar);
             bar.end();
-            let report = report.map_err(impossible)?;
-            put_page(page, || html::compare_page(&report))?;
-            tell_cases(app, args, report)
+            let report = report.map_err(simulation_failure)?;
+            write_page(page, || html::compare_page(&report))?;
+            print_cases(app, args, report)
         }
     }
 }
 
 /// The scenario that the flags describe.
-fn flags(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Scenario> {
-    let sources = args.jobs.iter().map(|text| {
+fn scenario_from_flags(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Scenario> {
+    let mut sources = Vec::new();
+    for text in &args.jobs {
         let mut source = source(text, &args.site, bar)?;
-        source.pick.of = args.cluster.iter().cloned().collect();
-        (source.pick.from, source.pick.to) = (args.from, args.to);
-        Ok(source)
-    });
+        source.filter.of = args.cluster.iter().cloned().collect();
+        source.filter.from = args.from;
+        source.filter.to = args.to;
+        sources.push(source);
+    }
     Ok(Scenario {
-        sources: sources.collect::<Outcome<Vec<Source>>>()?,
+        sources,
         sites: args.site.clone(),
         load: args.load_scale.clone(),
         shift: args.time_shift.clone(),
@@ -90,13 +92,13 @@ fn flags(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Scenario> {
             spill_after: (!args.no_spill).then_some(args.spill_after),
             ..PlannerPolicy::default()
         },
-        look: args.look,
+        poll_interval: args.look,
         prices: prices(args, bar)?,
         seed: args.seed,
     })
 }
 
-fn unfit(path: &Path, error: FileError) -> Failure {
+fn scenario_failure(path: &Path, error: FileError) -> Failure {
     match error {
         FileError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
             Failure::file("read", path, &source)
@@ -116,21 +118,21 @@ fn unfit(path: &Path, error: FileError) -> Failure {
 fn source(text: &str, sites: &[SiteSetup], bar: &mut Bar) -> Outcome<Source> {
     let named = text.split_once('=').and_then(|(site, path)| {
         let site: SiteId = site.parse().ok()?;
-        sites.iter().any(|it| it.name == site).then_some((site, path))
+        sites.iter().any(|setup| setup.name == site).then_some((site, path))
     });
     let first = sites.first().map(|site| (site.name.clone(), text));
     let (home, path) =
         named.or(first).ok_or_else(|| Failure::usage("there is no site; name one with --site"))?;
-    let rows = read_jobs(Path::new(path), Needs::Times, bar).map_err(unread)?;
+    let rows = read_jobs(Path::new(path), Needs::Times, bar).map_err(read_failure)?;
     Ok(Source::new(home, path, Arc::new(rows)))
 }
 
 fn prices(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Option<Prices>> {
-    let read = |path| read_prices(path, args.watts_per_gpu, bar).map_err(unread);
-    args.prices.as_deref().map(read).transpose()
+    let Some(path) = &args.prices else { return Ok(None) };
+    read_prices(path, args.watts_per_gpu, bar).map(Some).map_err(read_failure)
 }
 
-fn impossible(error: SimulateError) -> Failure {
+fn simulation_failure(error: SimulateError) -> Failure {
     Failure::new(code_of(&error), error.to_string())
 }
 
@@ -148,18 +150,20 @@ fn code_of(error: &SimulateError) -> FaultCode {
         | SimulateError::PriceClock { .. }
         | SimulateError::Nodes { .. }
         | SimulateError::Range { .. }
+        | SimulateError::SiteSize { .. }
+        | SimulateError::NeverStarted { .. }
         | SimulateError::Load { .. } => FaultCode::InvalidArgument,
     }
 }
 
-/// Writes the page, if one is wanted.
-fn put_page(path: Option<&Path>, page: impl FnOnce() -> String) -> Outcome<()> {
+/// Writes the HTML page, if one was requested.
+fn write_page(path: Option<&Path>, page: impl FnOnce() -> String) -> Outcome<()> {
     let Some(path) = path else { return Ok(()) };
     fs::write(path, page()).map_err(|error| Failure::file("write", path, &error))
 }
 
-fn tell(app: &App, args: &SimulateArgs, report: &Report) -> Outcome<()> {
-    notes(report);
+fn print_report(app: &App, args: &SimulateArgs, report: &Report) -> Outcome<()> {
+    print_notes(report);
     let output = app.output(args.format);
     if args.format.format == Format::Json {
         return output.document(KIND, document(report)?);
@@ -167,21 +171,20 @@ fn tell(app: &App, args: &SimulateArgs, report: &Report) -> Outcome<()> {
     let sites: Vec<SiteLine> = report.sites.iter().map(SiteLine).collect();
     output.list(&sites, None)?;
     if args.format.format == Format::Table {
-        let of_site = |site: &SiteReport| {
-            let gangs = site.wait_by_gang.clone().into_iter();
-            let name = site.site.clone();
-            gangs.map(move |waits| GangLine { site: name.clone(), waits })
-        };
-        let gangs: Vec<GangLine> = report.sites.iter().flat_map(of_site).collect();
+        let mut gangs = Vec::new();
+        for site in &report.sites {
+            let by_gang = site.wait_by_gang.iter().cloned();
+            gangs.extend(by_gang.map(|waits| GangLine { site: site.site.clone(), waits }));
+        }
         line("", "\n")?;
         output.list(&gangs, None)?;
-        energy("", report);
+        print_energy("", report);
     }
     Ok(())
 }
 
-/// What electricity came to, on a line of its own for each site with prices.
-fn energy(prefix: &str, report: &Report) {
+/// Prints the energy costs, one line for each site with prices.
+fn print_energy(prefix: &str, report: &Report) {
     for site in &report.sites {
         let Some(energy) = &site.energy else { continue };
         let carbon =
@@ -192,9 +195,9 @@ fn energy(prefix: &str, report: &Report) {
     }
 }
 
-fn tell_sweep(app: &App, args: &SimulateArgs, mut report: SweepReport) -> Outcome<()> {
+fn print_sweep(app: &App, args: &SimulateArgs, mut report: SweepReport) -> Outcome<()> {
     if let Some(trial) = report.trials.first() {
-        notes(&trial.report);
+        print_notes(&trial.report);
     }
     let output = app.output(args.format);
     if args.format.format == Format::Json {
@@ -208,26 +211,26 @@ fn tell_sweep(app: &App, args: &SimulateArgs, mut report: SweepReport) -> Outcom
         let lines: Vec<TrialLine> = lines.filter(|line| line.site.jobs > 0).collect();
         output.list(&lines, None)?;
     }
-    if let Some(told) = report.told() {
-        note(&told);
+    if let Some(conclusion) = report.conclusion() {
+        note(&conclusion);
     } else if report.searched {
         note("without --until only both ends of a range are tried");
     }
     let answers = report.trials.iter().find(|trial| Some(&trial.value) == report.answer.as_ref());
     if let Some(trial) = answers.filter(|_| args.format.format == Format::Table) {
-        energy(&format!("{} = {}: ", report.varied, trial.value), &trial.report);
+        print_energy(&format!("{} = {}: ", report.varied, trial.value), &trial.report);
     }
     Ok(())
 }
 
-fn tell_cases(app: &App, args: &SimulateArgs, report: Comparison) -> Outcome<()> {
+fn print_cases(app: &App, args: &SimulateArgs, report: Comparison) -> Outcome<()> {
     let output = app.output(args.format);
     if args.format.format == Format::Json {
         return output.document("SimulationComparison", document(&report)?);
     }
     for CaseReport { case, report } in &report.cases {
-        for told in notes_of(report) {
-            note(&format!("{case}: {told}"));
+        for text in notes_of(report) {
+            note(&format!("{case}: {text}"));
         }
     }
     let lines: Vec<CaseLine> = report
@@ -237,18 +240,12 @@ fn tell_cases(app: &App, args: &SimulateArgs, report: Comparison) -> Outcome<()>
         .collect();
     output.list(&lines, None)?;
     for CaseReport { case, report } in &report.cases {
-        energy(&format!("{case}: "), report);
+        print_energy(&format!("{case}: "), report);
     }
     Ok(())
 }
 
-fn document(report: &impl serde::Serialize) -> Outcome<Value> {
-    serde_json::to_value(report).map_err(|error| {
-        Failure::new(FaultCode::Internal, format!("cannot write the report: {error}"))
-    })
-}
-
-/// What is not as the files say.
+/// Notes on jobs that were left out, were enlarged or never started.
 fn notes_of(report: &Report) -> Vec<String> {
     let mut notes = Vec::new();
     if report.rows_without_gpus > 0 {
@@ -269,6 +266,6 @@ fn notes_of(report: &Report) -> Vec<String> {
     notes
 }
 
-fn notes(report: &Report) {
-    notes_of(report).iter().for_each(|told| note(told));
+fn print_notes(report: &Report) {
+    notes_of(report).iter().for_each(|text| note(text));
 }

@@ -9,8 +9,8 @@ use specs::unit::{Millis, Timestamp};
 use super::KIND;
 use crate::output::{Item, Listed, Mood, span};
 
-/// A span for people; a dash for ever.
-fn told(seconds: Option<f64>) -> Item {
+/// Formats a wait. `None` is an infinite wait.
+fn wait(seconds: Option<f64>) -> Item {
     match seconds {
         Some(seconds) if seconds >= 1.0 || seconds == 0.0 => Item::of(span(millis(seconds))),
         Some(_) => Item::of("<1s"),
@@ -24,8 +24,8 @@ fn millis(seconds: f64) -> Millis {
     Millis(whole.parse().unwrap_or(u64::MAX))
 }
 
-fn whole(seconds: Option<u64>) -> Item {
-    told(seconds.map(|seconds| seconds as f64))
+fn whole_wait(seconds: Option<u64>) -> Item {
+    wait(seconds.map(|seconds| seconds as f64))
 }
 
 fn percent(part: f64) -> String {
@@ -36,7 +36,7 @@ fn hours(gpu_hours: f64) -> String {
     format!("{gpu_hours:.0}")
 }
 
-/// What is told of a site, under which name.
+/// The name of a column, and the function that computes its cell for a site.
 type Column = (&'static str, fn(&SiteReport) -> Item);
 
 const COLUMNS: [Column; 14] = [
@@ -44,10 +44,10 @@ const COLUMNS: [Column; 14] = [
     ("GPUS", |site| Item::of(site.gpus)),
     ("LENT", |site| Item::of(site.lent_gpus_max)),
     ("JOBS", |site| Item::of(site.jobs)),
-    ("MEAN WAIT", |site| of_jobs(site, told(site.mean_wait_s))),
-    ("P50", |site| of_jobs(site, whole(site.p50_wait_s))),
-    ("P95", |site| of_jobs(site, whole(site.p95_wait_s))),
-    ("LONGEST", |site| of_jobs(site, whole(site.max_wait_s))),
+    ("MEAN WAIT", |site| of_jobs(site, wait(site.mean_wait_s))),
+    ("P50", |site| of_jobs(site, whole_wait(site.p50_wait_s))),
+    ("P95", |site| of_jobs(site, whole_wait(site.p95_wait_s))),
+    ("LONGEST", |site| of_jobs(site, whole_wait(site.max_wait_s))),
     ("USE", |site| Item::of(percent(site.utilisation))),
     ("STRANDED", |site| Item::of(percent(site.stranded))),
     ("STOPS", |site| Item::of(site.stops)),
@@ -61,7 +61,7 @@ fn of_jobs(site: &SiteReport, item: Item) -> Item {
     if site.jobs > 0 { item } else { Item::of("-") }
 }
 
-/// The names of the columns behind as many others as there is room for, which all have this one.
+/// The names of [`COLUMNS`], preceded by enough copies of `before` to make `N` headers.
 const fn headers<const N: usize>(before: &'static str) -> [&'static str; N] {
     let mut names = [before; N];
     let first = N - COLUMNS.len();
@@ -136,10 +136,10 @@ impl Listed for GangLine {
             Item::of(&waits.of),
             Item::of(waits.jobs),
             Item::of(hours(waits.gpu_hours)),
-            told(waits.mean_s),
-            whole(waits.p50_s),
-            whole(waits.p95_s),
-            whole(waits.max_s),
+            wait(waits.mean_s),
+            whole_wait(waits.p50_s),
+            whole_wait(waits.p95_s),
+            whole_wait(waits.max_s),
         ]
     }
 
@@ -185,10 +185,10 @@ impl Listed for TrialLine<'_> {
             Item::of(&self.trial.value),
             met,
             Item::of(&site.site),
-            told(site.mean_wait_s),
-            whole(site.p50_wait_s),
-            whole(site.p95_wait_s),
-            whole(site.max_wait_s),
+            wait(site.mean_wait_s),
+            whole_wait(site.p50_wait_s),
+            whole_wait(site.p95_wait_s),
+            whole_wait(site.max_wait_s),
             Item::of(percent(site.utilisation)),
             Item::of(site.spilled_jobs),
             Item::of(hours(site.spilled_gpu_hours_out)),

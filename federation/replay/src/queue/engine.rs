@@ -1,92 +1,74 @@
-//! One cluster with a queue, in virtual time, event by event.
+//! The model of one cluster with a queue: a discrete-event simulation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use crate::queue::least_service::QueueInputs;
-
 use crate::node_pool::{Piece, Place, Pool};
-use crate::queue::eviction_costs::{EvictionPrice, Room, Seat};
-use crate::queue::waiting_jobs::{Spot, WaitingLine};
+use crate::protocol::{FinishedJob, JobEvent, ProtocolJob, ProtocolOutcome, restart_cost};
+use crate::queue::eviction_costs::{EvictionCost, EvictionCosts, Victim};
+use crate::queue::least_service::QueueInputs;
+use crate::queue::waiting_jobs::{Position, WaitingJobs};
 use crate::trace::WHOLE;
 
-/// A job of a queue. Times are seconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct QueueJob {
-    pub(super) submit: u64,
-    pub(super) gpus: u32,
-    pub(super) duration: u64,
-}
-
-/// What a rule may know of a job when it decides.
+/// The facts about a job that a policy may use.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KnownOfJob {
-    pub(super) seen: QueueInputs,
-    /// For rules that are told durations.
+pub(super) struct JobView {
+    pub(super) inputs: QueueInputs,
+    /// Seconds of work left. Only for policies that know durations.
     pub(super) remaining: u64,
 }
 
-/// How a queue is served. What a rule says of a waiting job changes when its patience ends, and not
-/// before.
+/// A queueing policy. The key and the grade of a waiting job change only when it becomes starved.
 pub(super) trait ServiceRule {
-    /// The place among waiting jobs of one grade: lower goes first.
+    /// Orders the waiting jobs of one grade: the lowest is served first.
     type Key: Ord + Copy;
-    fn key(&self, waiting: &KnownOfJob, now: u64) -> Self::Key;
-    /// Jobs of a lower grade go before all of a higher one. Unless a grade blocks, its jobs have the
-    /// same claim.
-    fn grade(&self, _waiting: &KnownOfJob, _now: u64) -> u32 {
+    /// True if the first job of a grade blocks all later jobs while it does not fit. Otherwise all
+    /// jobs of a grade must have the same claim.
+    const BLOCKS: bool = true;
+
+    fn key(&self, waiting: &JobView, now: u64) -> Self::Key;
+    /// Jobs of a lower grade are served before all jobs of a higher grade.
+    fn grade(&self, _waiting: &JobView, _now: u64) -> u32 {
         0
     }
-    /// True if the first of a grade that does not fit holds up all behind it.
-    fn blocks(&self, grade: u32) -> bool;
-    /// None for a rule that never evicts.
+    /// `None` if the policy never evicts.
     fn eviction(&self) -> Option<&dyn Eviction> {
         None
     }
-    /// After how many more seconds of work a running job's standing changes.
-    fn changes_after(&self, _running: &KnownOfJob) -> Option<u64> {
+    /// Seconds of work after which the standing of a running job changes.
+    fn changes_after(&self, _running: &JobView) -> Option<u64> {
         None
     }
-    /// After how long a waiting job's place changes by itself.
-    fn patience(&self) -> Option<u64> {
+    /// Seconds after which a waiting job is starved.
+    fn starved_after(&self) -> Option<u64> {
         None
     }
-    fn is_starved(&self, _waiting: &KnownOfJob, _now: u64) -> bool {
+    fn is_starved(&self, _waiting: &JobView, _now: u64) -> bool {
         false
     }
 }
 
-/// How running jobs make room for waiting ones. A waiting job may evict a running one exactly if the
-/// claim of the first is below the standing of the second, and the second is not guarded.
+/// The eviction rules of a policy. A waiting job may evict a running job if and only if its *claim*
+/// is below the running job's *standing*, and the running job is not protected.
 pub(super) trait Eviction {
-    fn may_evict(&self, waiting: &KnownOfJob, running: &KnownOfJob, now: u64) -> bool;
-    fn claim(&self, waiting: &KnownOfJob, now: u64) -> u64;
-    fn standing(&self, running: &KnownOfJob, now: u64) -> u64;
-    /// The moment before which nobody evicts the job.
-    fn guarded_until(&self, _running: &KnownOfJob) -> Option<u64> {
+    fn may_evict(&self, waiting: &JobView, running: &JobView, now: u64) -> bool;
+    fn claim(&self, waiting: &JobView, now: u64) -> u64;
+    fn standing(&self, running: &JobView, now: u64) -> u64;
+    /// The time before which the job is not evicted.
+    fn protected_until(&self, _running: &JobView) -> Option<u64> {
         None
     }
-    /// True if a job's standing changes all the time while it starts again.
+    /// True if a job's standing changes continuously during its restart.
     fn drifts(&self) -> bool {
         false
     }
-    /// The order of eviction among jobs of equal standing: lower goes first. Otherwise the job with
-    /// the higher standing does.
-    fn evicted_first(&self, running: &KnownOfJob) -> u64;
-}
-
-/// Seconds that a start costs after the job was evicted: those of the published preemptive rule.
-pub(crate) fn restart_cost(gpus: u32) -> u64 {
-    match gpus {
-        0..=1 => 7,
-        2..=8 => 30,
-        _ => 60,
-    }
+    /// The highest standing is evicted first, and among equals the lowest of these values.
+    fn tie_break(&self, running: &JobView) -> u64;
 }
 
 #[derive(Debug, Clone)]
 enum QueuePhase {
-    Unborn,
+    Unsubmitted,
     Waiting,
     Running { place: Place, cost: u64 },
     Ended,
@@ -94,11 +76,13 @@ enum QueuePhase {
 
 #[derive(Debug, Clone)]
 struct QueueEntry {
-    job: QueueJob,
+    job: ProtocolJob,
     phase: QueuePhase,
+    /// Seconds of work before the current run.
     attained: u64,
+    /// The start of the current run or wait.
     since: u64,
-    /// Numbers its runs, so that an event of an earlier one is known.
+    /// Grows with each start and stop, which invalidates earlier events.
     run: u32,
     was_evicted: bool,
     was_starved: bool,
@@ -106,189 +90,184 @@ struct QueueEntry {
     longest_wait: u64,
 }
 
-/// What became of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FinishedJob {
-    pub(super) jct: u64,
-    /// All time between submission and end in which it did no work of its own.
-    pub(super) queue: u64,
-    /// The longest single wait.
-    pub(super) longest_wait: u64,
-}
+impl QueueEntry {
+    fn new(job: ProtocolJob) -> Self {
+        Self {
+            job,
+            phase: QueuePhase::Unsubmitted,
+            attained: 0,
+            since: job.submit,
+            run: 0,
+            was_evicted: false,
+            was_starved: false,
+            end: 0,
+            longest_wait: 0,
+        }
+    }
 
-/// What became of all.
-#[derive(Debug, Clone, Default)]
-pub(super) struct QueueOutcome {
-    pub(super) jobs: Vec<FinishedJob>,
-    pub(super) evictions: u64,
+    fn result(&self) -> FinishedJob {
+        let jct = self.end.saturating_sub(self.job.submit);
+        let wait = jct.saturating_sub(self.job.duration);
+        FinishedJob { jct, wait, longest_wait: self.longest_wait }
+    }
 }
 
 struct QueueEngine<'a, R: ServiceRule> {
     rule: &'a R,
     pool: Pool,
     entries: Vec<QueueEntry>,
-    line: WaitingLine<R::Key>,
-    /// Running jobs by node, with their GPUs there.
+    waiting: WaitingJobs<R::Key>,
+    /// The running jobs of each node, with their GPUs on that node.
     on_node: Vec<BTreeMap<u32, u32>>,
-    /// Time, job, run. Ends and changes of order alike: both make the queue be looked at.
-    events: BinaryHeap<Reverse<(u64, u32, u32)>>,
+    /// The ends of jobs and the changes of their order. Both trigger a pass over the queue.
+    events: BinaryHeap<Reverse<JobEvent>>,
     evictions: u64,
-    /// Prices of room, if the rule evicts, and the nodes whose prices are old.
-    room: Option<Room>,
-    stirred: BTreeSet<u32>,
-    /// Running jobs whose standing changes without an event, by the moment at which that ends.
+    /// `None` if the policy never evicts.
+    costs: Option<EvictionCosts>,
+    /// Nodes whose entries in `costs` are outdated.
+    stale_nodes: BTreeSet<u32>,
+    /// Running jobs whose standing changes without an event, by the end of that change.
     unsettled: BTreeSet<(u64, u32)>,
 }
 
-/// Serves all jobs, which are in the order of their submission, until the last has ended. A job
-/// larger than the cluster must not be among them.
+/// Runs the jobs until the last has ended. They must be sorted by submission, and none may be
+/// larger than the cluster.
 pub(super) fn serve<R: ServiceRule>(
-    jobs: &[QueueJob],
+    jobs: &[ProtocolJob],
     nodes: u32,
     per_node: u32,
     rule: &R,
-) -> QueueOutcome {
-    let entry = |&job: &QueueJob| QueueEntry {
-        job,
-        phase: QueuePhase::Unborn,
-        attained: 0,
-        since: job.submit,
-        run: 0,
-        was_evicted: false,
-        was_starved: false,
-        end: 0,
-        longest_wait: 0,
-    };
+) -> ProtocolOutcome {
     let gangs = jobs.iter().map(|job| job.gpus);
     let mut engine = QueueEngine {
         rule,
         pool: Pool::new(nodes, per_node),
-        entries: jobs.iter().map(entry).collect(),
-        line: WaitingLine::new(jobs.len()),
+        entries: jobs.iter().copied().map(QueueEntry::new).collect(),
+        waiting: WaitingJobs::new(jobs.len()),
         on_node: vec![BTreeMap::new(); nodes as usize],
         events: BinaryHeap::new(),
         evictions: 0,
-        room: rule.eviction().map(|_| Room::new(nodes, per_node, gangs)),
-        stirred: BTreeSet::new(),
+        costs: rule.eviction().map(|_| EvictionCosts::new(nodes, per_node, gangs)),
+        stale_nodes: BTreeSet::new(),
         unsettled: BTreeSet::new(),
     };
     engine.run();
-    let done = |entry: &QueueEntry| {
-        let jct = entry.end.saturating_sub(entry.job.submit);
-        let queue = jct.saturating_sub(entry.job.duration);
-        FinishedJob { jct, queue, longest_wait: entry.longest_wait }
-    };
-    QueueOutcome { jobs: engine.entries.iter().map(done).collect(), evictions: engine.evictions }
+    ProtocolOutcome {
+        jobs: engine.entries.iter().map(QueueEntry::result).collect(),
+        evictions: engine.evictions,
+        ..ProtocolOutcome::default()
+    }
 }
 
 impl<R: ServiceRule> QueueEngine<'_, R> {
     fn run(&mut self) {
         let mut next = 0;
         loop {
-            let born = self.entries.get(next).map(|entry| entry.job.submit);
-            let event = self.events.peek().map(|Reverse((at, ..))| *at);
-            let Some(now) = born.into_iter().chain(event).min() else { break };
-            while let Some(&Reverse((at, id, run))) = self.events.peek() {
-                if at > now {
-                    break;
-                }
+            let next_submit = self.entries.get(next).map(|entry| entry.job.submit);
+            let next_event = self.events.peek().map(|Reverse(event)| event.at);
+            let Some(now) = next_submit.into_iter().chain(next_event).min() else { break };
+            while let Some(&Reverse(event)) = self.events.peek()
+                && event.at <= now
+            {
                 self.events.pop();
-                self.pass(id, run, now);
+                self.handle_event(event, now);
             }
             while self.entries.get(next).is_some_and(|entry| entry.job.submit == now) {
                 let id = u32::try_from(next).unwrap_or(u32::MAX);
-                self.entries[next].phase = QueuePhase::Waiting;
-                self.wait(id, now);
-                self.line_up(id, now);
+                self.begin_wait(id, now);
+                self.enqueue(id, now);
                 next += 1;
             }
-            // Who was evicted may fit elsewhere.
+            // An evicted job may fit on other nodes.
             while self.serve(now) {}
         }
     }
 
-    fn wait(&mut self, id: u32, now: u64) {
-        self.entries[id as usize].since = now;
-        if let Some(patience) = self.rule.patience() {
-            let at = now.saturating_add(patience);
-            self.events.push(Reverse((at, id, self.entries[id as usize].run)));
+    fn begin_wait(&mut self, id: u32, now: u64) {
+        let entry = &mut self.entries[id as usize];
+        entry.phase = QueuePhase::Waiting;
+        entry.since = now;
+        if let Some(starved_after) = self.rule.starved_after() {
+            let at = now.saturating_add(starved_after);
+            self.events.push(Reverse(JobEvent { at, id, run: entry.run }));
         }
     }
 
-    /// Puts a waiting job where it stands now.
-    fn line_up(&mut self, id: u32, now: u64) {
-        let known = self.known(id, now);
-        let grade = self.rule.grade(&known, now);
-        let key = self.rule.key(&known, now);
-        // Where the first holds up all, sizes do not matter.
-        let size = if self.rule.blocks(grade) { 0 } else { known.seen.gpus };
-        self.line.put(Spot { grade, key, id }, size);
+    /// Inserts a waiting job at its current position in the queue.
+    fn enqueue(&mut self, id: u32, now: u64) {
+        let job = self.view(id, now);
+        let grade = self.rule.grade(&job, now);
+        let key = self.rule.key(&job, now);
+        // Sizes do not matter if the first job blocks all others.
+        let size = if R::BLOCKS { 0 } else { job.inputs.gpus };
+        self.waiting.insert(Position { grade, key, id }, size);
     }
 
-    fn known(&self, id: u32, now: u64) -> KnownOfJob {
+    fn view(&self, id: u32, now: u64) -> JobView {
         let entry = &self.entries[id as usize];
         let worked = match entry.phase {
             QueuePhase::Running { cost, .. } => now.saturating_sub(entry.since + cost),
-            QueuePhase::Unborn | QueuePhase::Waiting | QueuePhase::Ended => 0,
+            QueuePhase::Unsubmitted | QueuePhase::Waiting | QueuePhase::Ended => 0,
         };
         let attained = entry.attained + worked;
-        let seen = QueueInputs {
+        let inputs = QueueInputs {
             submitted: entry.job.submit,
             gpus: entry.job.gpus,
             attained,
             since: entry.since,
             was_starved: entry.was_starved,
         };
-        KnownOfJob { seen, remaining: entry.job.duration.saturating_sub(attained) }
+        JobView { inputs, remaining: entry.job.duration.saturating_sub(attained) }
     }
 
-    /// A job's run has come to its end, or a job to where its order changes.
-    fn pass(&mut self, id: u32, run: u32, now: u64) {
+    /// Handles the end of a job, or a change of its position or standing.
+    fn handle_event(&mut self, event: JobEvent, now: u64) {
+        let id = event.id;
         let entry = &self.entries[id as usize];
-        if entry.run != run {
+        if entry.run != event.run {
             return;
         }
         match entry.phase {
-            QueuePhase::Waiting => self.line_up(id, now),
+            QueuePhase::Waiting => self.enqueue(id, now),
             QueuePhase::Running { .. } => {
-                let known = self.known(id, now);
-                if known.remaining > 0 {
-                    self.stir(id);
-                    self.watch(id, &known, now);
+                let job = self.view(id, now);
+                if job.remaining > 0 {
+                    self.invalidate_costs(id);
+                    self.schedule_next_event(id, &job, now);
                     return;
                 }
-                self.leave(id);
+                self.release(id);
                 let entry = &mut self.entries[id as usize];
                 entry.phase = QueuePhase::Ended;
                 entry.end = now;
             }
-            QueuePhase::Unborn | QueuePhase::Ended => {}
+            QueuePhase::Unsubmitted | QueuePhase::Ended => {}
         }
     }
 
-    /// Sets the next moment at which this running job matters.
-    fn watch(&mut self, id: u32, known: &KnownOfJob, now: u64) {
+    /// Schedules the end of a running job, or the next change of its standing if that is earlier.
+    fn schedule_next_event(&mut self, id: u32, job: &JobView, now: u64) {
         let entry = &self.entries[id as usize];
         let QueuePhase::Running { cost, .. } = entry.phase else { return };
         let from = now.max(entry.since + cost);
-        let changes = self.rule.changes_after(known).filter(|&after| after < known.remaining);
-        let at = from + changes.unwrap_or(known.remaining);
-        self.events.push(Reverse((at, id, entry.run)));
+        let changes = self.rule.changes_after(job).filter(|&after| after < job.remaining);
+        let at = from + changes.unwrap_or(job.remaining);
+        self.events.push(Reverse(JobEvent { at, id, run: entry.run }));
     }
 
-    /// Marks the prices on the nodes of a running job as old.
-    fn stir(&mut self, id: u32) {
-        if self.room.is_none() {
+    /// Marks the eviction costs on the nodes of a running job as outdated.
+    fn invalidate_costs(&mut self, id: u32) {
+        if self.costs.is_none() {
             return;
         }
         if let QueuePhase::Running { place, .. } = &self.entries[id as usize].phase {
-            self.stirred.extend(self.pool.nodes_of(place));
+            self.stale_nodes.extend(self.pool.nodes_of(place));
         }
     }
 
-    /// Frees what a running job has.
-    fn leave(&mut self, id: u32) {
-        self.stir(id);
+    /// Frees the GPUs of a running job.
+    fn release(&mut self, id: u32) {
+        self.invalidate_costs(id);
         let entry = &mut self.entries[id as usize];
         entry.run += 1;
         if let QueuePhase::Running { place, .. } = &entry.phase {
@@ -307,7 +286,7 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
                 *self.on_node[piece.node as usize].entry(id).or_default() += piece.gpus;
             }
         }
-        let is_starved = self.rule.is_starved(&self.known(id, now), now);
+        let is_starved = self.rule.is_starved(&self.view(id, now), now);
         let entry = &mut self.entries[id as usize];
         entry.was_starved = is_starved;
         let cost = if entry.was_evicted { restart_cost(entry.job.gpus) } else { 0 };
@@ -315,105 +294,117 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
         entry.phase = QueuePhase::Running { place, cost };
         entry.since = now;
         entry.run += 1;
-        self.line.remove(id);
-        self.stir(id);
-        let known = self.known(id, now);
+        self.waiting.remove(id);
+        self.invalidate_costs(id);
+        let job = self.view(id, now);
         if let Some(rule) = self.rule.eviction() {
-            let starts = (rule.drifts() && cost > 0).then_some(now + cost);
-            self.unsettled.extend(starts.or(rule.guarded_until(&known)).map(|at| (at, id)));
+            let restarted = (rule.drifts() && cost > 0).then_some(now + cost);
+            self.unsettled.extend(restarted.or(rule.protected_until(&job)).map(|at| (at, id)));
         }
-        self.watch(id, &known, now);
+        self.schedule_next_event(id, &job, now);
     }
 
     fn evict(&mut self, id: u32, now: u64) {
-        let attained = self.known(id, now).seen.attained;
-        self.leave(id);
+        let attained = self.view(id, now).inputs.attained;
+        self.release(id);
         let entry = &mut self.entries[id as usize];
         entry.attained = attained;
-        entry.phase = QueuePhase::Waiting;
         entry.was_evicted = true;
         self.evictions += 1;
-        self.wait(id, now);
+        self.begin_wait(id, now);
     }
 
-    /// Looks through the queue once; true if somebody was evicted.
+    /// Makes one pass over the queue. Returns true if a job was evicted.
     fn serve(&mut self, now: u64) -> bool {
-        self.settle(now);
+        self.invalidate_unsettled(now);
         let mut evicted = Vec::new();
-        let mut passed = None;
+        let mut last_started = None;
         loop {
-            self.price(now);
-            let Some(spot) = self.next(passed, now) else { break };
-            let gpus = self.entries[spot.id as usize].job.gpus;
+            self.update_costs(now);
+            let Some(position) = self.next_to_start(last_started, now) else { break };
+            let gpus = self.entries[position.id as usize].job.gpus;
             let place = self.pool.place(gpus, WHOLE);
-            let place = place.or_else(|| self.make_room(spot.id, now, &mut evicted));
+            let place = place.or_else(|| self.evict_for(position.id, now, &mut evicted));
             let Some(place) = place else { break };
-            self.start(spot.id, place, now);
-            passed = Some(spot);
+            self.start(position.id, place, now);
+            last_started = Some(position);
         }
         for &id in &evicted {
-            self.line_up(id, now);
+            self.enqueue(id, now);
         }
         !evicted.is_empty()
     }
 
-    /// Marks the nodes of jobs whose standing has changed without an event.
-    fn settle(&mut self, now: u64) {
+    /// Invalidates the costs on the nodes of jobs whose standing has changed without an event.
+    fn invalidate_unsettled(&mut self, now: u64) {
         let Some(rule) = self.rule.eviction() else { return };
         let until = if rule.drifts() { u64::MAX } else { now };
         let due: Vec<(u64, u32)> = self.unsettled.range(..=(until, u32::MAX)).copied().collect();
         for (at, id) in due {
-            self.stir(id);
+            self.invalidate_costs(id);
             if at <= now {
                 self.unsettled.remove(&(at, id));
             }
         }
     }
 
-    /// Renews the prices that are old.
-    fn price(&mut self, now: u64) {
-        let (Some(rule), Some(mut room)) = (self.rule.eviction(), self.room.take()) else { return };
-        while let Some(node) = self.stirred.pop_first() {
-            let on_node = self.on_node[node as usize].iter();
-            let mut seats: Vec<_> = on_node
-                .map(|(&id, &here)| (id, here, self.known(id, now)))
-                .filter(|(_, _, known)| rule.guarded_until(known).is_none_or(|until| until <= now))
-                .map(|(id, here, known)| {
-                    let standing = rule.standing(&known, now);
-                    let seat = Seat { standing, here, gang: known.seen.gpus };
-                    ((Reverse(standing), rule.evicted_first(&known), id), seat)
-                })
-                .collect();
-            seats.sort_unstable_by_key(|&(order, _)| order);
-            let seats = seats.into_iter().map(|(_, seat)| seat);
-            room.set(node, self.pool.free_on(node), seats);
+    /// Recomputes the outdated eviction costs.
+    fn update_costs(&mut self, now: u64) {
+        let Some(rule) = self.rule.eviction() else { return };
+        let Some(mut costs) = self.costs.take() else { return };
+        while let Some(node) = self.stale_nodes.pop_first() {
+            let victims = self.victims(rule, node, now, |_, job| {
+                rule.protected_until(job).is_none_or(|until| until <= now)
+            });
+            costs.set(node, self.pool.free_on(node), victims.into_iter());
         }
-        self.room = Some(room);
+        self.costs = Some(costs);
     }
 
-    /// True if the job would find a place, also one that others must leave.
-    fn finds_room(&self, id: u32, now: u64) -> bool {
+    /// The jobs on a node that pass `is_evictable`, in the order of eviction.
+    fn victims(
+        &self,
+        rule: &dyn Eviction,
+        node: u32,
+        now: u64,
+        is_evictable: impl Fn(u32, &JobView) -> bool,
+    ) -> Vec<Victim> {
+        let mut victims = Vec::new();
+        for (&id, &node_gpus) in &self.on_node[node as usize] {
+            let job = self.view(id, now);
+            if is_evictable(id, &job) {
+                let standing = rule.standing(&job, now);
+                let tie_break = rule.tie_break(&job);
+                victims.push(Victim { id, standing, tie_break, node_gpus, gpus: job.inputs.gpus });
+            }
+        }
+        victims.sort_unstable_by_key(|job| (Reverse(job.standing), job.tie_break, job.id));
+        victims
+    }
+
+    /// True if the job fits, if necessary after evictions.
+    fn can_start(&self, id: u32, now: u64) -> bool {
         let gpus = self.entries[id as usize].job.gpus;
-        match (&self.room, self.rule.eviction()) {
-            (Some(room), Some(rule)) => room.has(gpus, rule.claim(&self.known(id, now), now)),
+        match (&self.costs, self.rule.eviction()) {
+            (Some(costs), Some(rule)) => costs.fits(gpus, rule.claim(&self.view(id, now), now)),
             _ => self.pool.fits(gpus, WHOLE),
         }
     }
 
-    /// The next job that starts after `passed`.
-    fn next(&self, passed: Option<Spot<R::Key>>, now: u64) -> Option<Spot<R::Key>> {
-        let mut from = passed.map_or(0, |spot| spot.grade);
-        while let Some(grade) = self.line.grade_from(from) {
-            let mut heads = self.line.heads(grade, passed);
-            if self.rule.blocks(grade) {
+    /// The first job behind `after` in the queue that can start.
+    fn next_to_start(&self, after: Option<Position<R::Key>>, now: u64) -> Option<Position<R::Key>> {
+        let mut from = after.map_or(0, |position| position.grade);
+        while let Some(grade) = self.waiting.first_grade_from(from) {
+            let mut heads = self.waiting.heads(grade, after);
+            if R::BLOCKS {
                 if let Some(first) = heads.next() {
-                    return self.finds_room(first.id, now).then_some(first);
+                    return self.can_start(first.id, now).then_some(first);
                 }
             } else {
-                // Where a gang finds no room, a larger one does not either.
-                let fit = heads.take_while(|spot| self.finds_room(spot.id, now)).min();
-                if fit.is_some() {
-                    return fit;
+                // If a gang does not fit, no larger gang does.
+                let first = heads.take_while(|head| self.can_start(head.id, now)).min();
+                if first.is_some() {
+                    return first;
                 }
             }
             from = grade + 1;
@@ -421,33 +412,34 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
         None
     }
 
-    /// Evicts the fewest GPUs that make room, if the rule lets it, and notes the jobs.
-    fn make_room(&mut self, id: u32, now: u64, evicted: &mut Vec<u32>) -> Option<Place> {
+    /// Places a job by evicting as few GPUs as the policy allows. Appends the victims to `evicted`.
+    fn evict_for(&mut self, id: u32, now: u64, evicted: &mut Vec<u32>) -> Option<Place> {
         let rule = self.rule.eviction()?;
-        let waiting = self.known(id, now);
+        let waiting = self.view(id, now);
         let claim = rule.claim(&waiting, now);
-        let mut left = waiting.seen.gpus;
+        let mut left = waiting.inputs.gpus;
         let mut chosen = BTreeSet::new();
         let mut pieces: Vec<Piece> = Vec::new();
-        // Nodes whose prices in `room` do not hold: the gang has a piece there, or evicts somebody.
-        let mut apart: BTreeSet<u32> = BTreeSet::new();
+        // Nodes whose entries in `costs` do not apply, because they hold a piece or a victim.
+        let mut touched: BTreeSet<u32> = BTreeSet::new();
         while left > 0 {
             let want = left.min(self.pool.per_node());
-            let others = self.room.as_ref()?.cheapest(want, claim, &apart);
-            let is_free = |node: &&u32| !pieces.iter().any(|piece| piece.node == **node);
-            let near = apart.iter().filter(is_free).filter_map(|&node| {
-                self.cost(node, want, &waiting, &chosen, now).map(|(price, _)| (price, node))
-            });
-            let (price, node) = near.chain(others).min()?;
-            let (found, whom) = self.cost(node, want, &waiting, &chosen, now)?;
-            debug_assert_eq!(found, price, "the prices of room are old");
-            for &victim in &whom {
+            let untouched = self.costs.as_ref()?.cheapest(want, claim, &touched);
+            let (cost, node) = touched
+                .iter()
+                .filter(|&&node| !pieces.iter().any(|piece| piece.node == node))
+                .filter_map(|&node| Some((self.cost(node, want, &waiting, &chosen, now)?.0, node)))
+                .chain(untouched)
+                .min()?;
+            let (actual, victims) = self.cost(node, want, &waiting, &chosen, now)?;
+            debug_assert_eq!(actual, cost, "the eviction costs are outdated");
+            for &victim in &victims {
                 if let QueuePhase::Running { place, .. } = &self.entries[victim as usize].phase {
-                    apart.extend(self.pool.nodes_of(place));
+                    touched.extend(self.pool.nodes_of(place));
                 }
             }
-            apart.insert(node);
-            chosen.extend(whom);
+            touched.insert(node);
+            chosen.extend(victims);
             pieces.push(Piece { node, gpus: want });
             left -= want;
         }
@@ -455,42 +447,36 @@ impl<R: ServiceRule> QueueEngine<'_, R> {
             self.evict(victim, now);
         }
         evicted.extend(chosen);
-        // The pieces were counted on what is free now.
-        self.pool.take_pieces(&pieces).then_some(Place::Pieces(pieces))
+        // The evictions have freed the GPUs of all pieces.
+        self.pool.allocate(&pieces).then_some(Place::Pieces(pieces))
     }
 
-    /// The price of room on a node, and the jobs that must go besides those `chosen` already.
+    /// The cost of `want` GPUs on a node, and the jobs to evict in addition to `chosen`.
     fn cost(
         &self,
         node: u32,
         want: u32,
-        waiting: &KnownOfJob,
+        waiting: &JobView,
         chosen: &BTreeSet<u32>,
         now: u64,
-    ) -> Option<(EvictionPrice, Vec<u32>)> {
+    ) -> Option<(EvictionCost, Vec<u32>)> {
         let rule = self.rule.eviction()?;
-        let mut free = self.pool.free_on(node);
-        let mut able = Vec::new();
-        for (&id, &gpus) in &self.on_node[node as usize] {
-            let known = self.known(id, now);
-            if chosen.contains(&id) {
-                free += gpus;
-            } else if rule.may_evict(waiting, &known, now) {
-                let standing = Reverse(rule.standing(&known, now));
-                able.push((standing, rule.evicted_first(&known), id, gpus));
-            }
-        }
-        able.sort_unstable();
-        let mut cost = 0u32;
-        let mut whom = Vec::new();
-        for (_, _, id, gpus) in able {
+        let freed = self.on_node[node as usize].iter().filter(|(id, _)| chosen.contains(id));
+        let mut free = self.pool.free_on(node) + freed.map(|(_, gpus)| gpus).sum::<u32>();
+        let candidates = self.victims(rule, node, now, |id, job| {
+            !chosen.contains(&id) && rule.may_evict(waiting, job, now)
+        });
+        let mut evicted_gpus = 0u32;
+        let mut victims = Vec::new();
+        for victim in candidates {
             if free >= want {
                 break;
             }
-            free += gpus;
-            cost = cost.saturating_add(self.entries[id as usize].job.gpus);
-            whom.push(id);
+            free += victim.node_gpus;
+            evicted_gpus = evicted_gpus.saturating_add(victim.gpus);
+            victims.push(victim.id);
         }
-        (free >= want).then(|| ((cost, free - want), whom))
+        let spare_gpus = free.checked_sub(want)?;
+        Some((EvictionCost { evicted_gpus, spare_gpus }, victims))
     }
 }

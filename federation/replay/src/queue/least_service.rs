@@ -1,115 +1,109 @@
-//! The order of a queue, and which jobs make room for which, when nobody knows how long jobs run.
+//! The order of the policy `least-service`, which does not know durations. No site runs it: leaders
+//! order jobs by priority and fair share, and do not preempt a job for its attained service.
 //!
-//! The order goes by a job's service so far alone; where few jobs use most of the time, a job that
-//! has run long will likely run longer still. So jobs are in levels by the GPU-seconds they have
-//! had (least attained service in two dimensions: Gu et al., *Tiresias*, NSDI 2019), the lower
-//! first; within a level in the order of submission. A waiting job may evict jobs of higher levels
-//! only. Levels grow by a factor, so that two jobs change places a bounded number of times.
+//! Where a few jobs use most of the GPU time, a job that has run long is likely to run longer
+//! still. So jobs are grouped into levels by the GPU-seconds that they have used (two-dimensional
+//! least attained service: Gu et al., *Tiresias*, NSDI 2019). Lower levels are served first, and
+//! each level in the order of submission. A waiting job may evict only jobs of higher levels.
+//! Levels grow geometrically, so two jobs swap places a bounded number of times.
 //!
-//! A job that has waited for longer than the starvation bound goes first of all, and is not
-//! evicted before it has run for a turn.
+//! A job that has waited longer than the starvation bound is served before all others. It is then
+//! protected from eviction for one turn.
 
 use core::cmp::Reverse;
 
 /// The inputs of the order. Times are seconds on one clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct QueueInputs {
-    pub(crate) submitted: u64,
-    pub(crate) gpus: u32,
-    /// Seconds of its own work so far.
-    pub(crate) attained: u64,
-    /// Since when it waits, or runs, without a break.
-    pub(crate) since: u64,
-    /// True if it waited for longer than the bound before it started this time.
-    pub(crate) was_starved: bool,
+pub(super) struct QueueInputs {
+    pub(super) submitted: u64,
+    pub(super) gpus: u32,
+    /// Seconds of work so far.
+    pub(super) attained: u64,
+    /// The start of the current run or wait.
+    pub(super) since: u64,
+    /// True if the job was starved before its current run.
+    pub(super) was_starved: bool,
 }
 
-/// The order of a queue.
+/// The settings of the order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct QueueOrder {
+pub(super) struct QueueOrder {
     /// GPU-seconds at which the second level begins.
-    pub(crate) first: u64,
-    /// How much larger each level is than the one below it; at least 2.
-    pub(crate) factor: u64,
-    /// How many there are; the last has no end.
-    pub(crate) levels: u32,
-    /// How long a job may wait before it goes first.
-    pub(crate) starved_after: u64,
-    /// For how long a job that was starved is left alone.
-    pub(crate) turn: u64,
+    first: u64,
+    /// The ratio between the bounds of adjacent levels; at least 2.
+    factor: u64,
+    /// The number of levels. The last has no upper bound.
+    levels: u32,
+    /// The starvation bound.
+    pub(super) starved_after: u64,
+    /// How long a job that was starved is protected from eviction.
+    pub(super) turn: u64,
 }
 
-/// The place in a queue: lower goes first.
+/// The position in the queue: the lowest is served first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Rank {
+pub(super) struct Rank {
     is_starved: Reverse<bool>,
     level: u32,
     submitted: u64,
 }
 
 impl Default for QueueOrder {
-    /// Ten levels from five GPU-minutes on, four times as large each: the last begins after 9
-    /// GPU-months. Nobody waits for more than three days without a turn of an hour, if there is
-    /// any place that the others would have to leave.
+    /// Ten levels from five GPU-minutes on, each four times as large as the one below: the last
+    /// begins at 9 GPU-months. After a wait of three days a job runs for at least an hour, provided
+    /// that enough jobs may be evicted for it.
     fn default() -> Self {
         Self { first: 300, factor: 4, levels: 10, starved_after: 3 * 86_400, turn: 3_600 }
     }
 }
 
 impl QueueOrder {
-    /// The level after that many GPU-seconds; 0 is the first to be served.
-    #[must_use]
-    pub(crate) fn level(&self, gpu_seconds: u64) -> u32 {
+    /// The level after that many GPU-seconds. Level 0 is served first.
+    fn level(&self, gpu_seconds: u64) -> u32 {
         let reached = self.bounds().take_while(|&bound| gpu_seconds >= bound).count();
         u32::try_from(reached).unwrap_or(u32::MAX)
     }
 
     fn bounds(&self) -> impl Iterator<Item = u64> {
         let factor = self.factor.max(2);
-        let grow = move |bound: &u64| bound.checked_mul(factor);
-        let bounds = core::iter::successors(Some(self.first.max(1)), grow);
-        bounds.take(self.levels.saturating_sub(1) as usize)
+        core::iter::successors(Some(self.first.max(1)), move |bound| bound.checked_mul(factor))
+            .take(self.levels.saturating_sub(1) as usize)
     }
 
     fn service(job: &QueueInputs) -> u64 {
         job.attained.saturating_mul(u64::from(job.gpus))
     }
 
-    /// True if a waiting job has waited for too long.
     #[must_use]
-    pub(crate) fn is_starved(&self, waiting: &QueueInputs, now: u64) -> bool {
+    pub(super) fn is_starved(&self, waiting: &QueueInputs, now: u64) -> bool {
         now.saturating_sub(waiting.since) >= self.starved_after
     }
 
-    /// The place of a waiting job.
     #[must_use]
-    pub(crate) fn rank(&self, waiting: &QueueInputs, now: u64) -> Rank {
+    pub(super) fn rank(&self, waiting: &QueueInputs, now: u64) -> Rank {
         Rank {
             is_starved: Reverse(self.is_starved(waiting, now)),
-            level: self.level(Self::service(waiting)),
+            level: self.level_of(waiting),
             submitted: waiting.submitted,
         }
     }
 
-    /// True if a waiting job may take the place of a running one.
     #[must_use]
-    pub(crate) fn may_evict(&self, waiting: &QueueInputs, running: &QueueInputs, now: u64) -> bool {
+    pub(super) fn may_evict(&self, waiting: &QueueInputs, running: &QueueInputs, now: u64) -> bool {
         if running.was_starved && now.saturating_sub(running.since) < self.turn {
             return false;
         }
-        let rank = self.rank(waiting, now);
-        rank.is_starved.0 || rank.level < self.level(Self::service(running))
+        self.is_starved(waiting, now) || self.level_of(waiting) < self.level_of(running)
     }
 
-    /// The level of a running job: of several that may be evicted, the highest goes first.
     #[must_use]
-    pub(crate) fn evicted_first(&self, running: &QueueInputs) -> u32 {
-        self.level(Self::service(running))
+    pub(super) fn level_of(&self, job: &QueueInputs) -> u32 {
+        self.level(Self::service(job))
     }
 
-    /// After how many more seconds of work the job is in the next level.
+    /// Seconds of work after which the job reaches the next level.
     #[must_use]
-    pub(crate) fn rises_after(&self, running: &QueueInputs) -> Option<u64> {
+    pub(super) fn rises_after(&self, running: &QueueInputs) -> Option<u64> {
         let service = Self::service(running);
         let next = self.bounds().find(|&bound| bound > service)?;
         Some((next - service).div_ceil(u64::from(running.gpus.max(1))))
@@ -125,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn levels_grow_by_the_factor_and_the_last_has_no_end() {
+    fn levels_grow_geometrically_and_the_last_is_unbounded() {
         let order = QueueOrder { first: 10, factor: 10, levels: 3, ..QueueOrder::default() };
         let levels = [0, 9, 10, 99, 100, u64::MAX].map(|service| order.level(service));
         assert_eq!(levels, [0, 0, 1, 1, 2, 2]);
     }
 
     #[test]
-    fn who_had_less_goes_first_and_equals_go_in_order() {
+    fn jobs_are_ordered_by_service_and_then_by_submission() {
         let order = QueueOrder::default();
         let rank = |seen: QueueInputs| order.rank(&seen, 100);
         assert!(rank(job(1, 0, 50)) < rank(job(8, 3_000, 10)));
@@ -140,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_higher_levels_make_room() {
+    fn only_higher_levels_are_evicted() {
         let order = QueueOrder::default();
         assert!(order.may_evict(&job(8, 0, 0), &job(1, 400, 0), 10));
         assert!(!order.may_evict(&job(8, 0, 0), &job(1, 200, 0), 10));
@@ -148,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_starved_job_goes_first_evicts_and_keeps_its_turn() {
+    fn a_starved_job_is_served_first_and_protected_for_a_turn() {
         let order = QueueOrder::default();
         let now = order.starved_after;
         let starved = job(64, 1_000_000, 0);
@@ -160,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_rises_when_it_has_had_the_rest_of_its_level() {
+    fn a_job_rises_at_the_end_of_its_level() {
         let order = QueueOrder::default();
         assert_eq!(order.rises_after(&job(8, 0, 0)), Some(38));
         assert_eq!(order.rises_after(&job(1, 299, 0)), Some(1));
@@ -168,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_settings_do_not_panic() {
+    fn extreme_settings_do_not_panic() {
         let order = QueueOrder { first: 0, factor: 0, levels: 0, starved_after: 0, turn: u64::MAX };
         assert_eq!(order.level(u64::MAX), 0);
         assert_eq!(order.rises_after(&job(0, 0, 0)), None);

@@ -1,13 +1,15 @@
-//! Queues of gangs on one cluster.
+//! Queueing of gangs on one cluster.
 //!
-//! The protocol is that of Hu et al. (SC 2021) on the Philly trace: equal nodes, empty at the
-//! beginning; a gang of at most one node takes the tightest node, a larger one wholly free nodes
-//! and a part of one more; all jobs that were submitted in the window run to their end.
+//! The protocol is that of Hu et al. (SC 2021) on the Philly trace. The nodes are equal and start
+//! empty. All jobs that were submitted in the window run to their end. A gang that fits on one node
+//! is placed on the fullest such node; a larger gang gets free nodes and a part of one more.
 //!
-//! A rule that evicts pays for it: a job that starts again after it was evicted holds its GPUs for
-//! 7 s (one GPU), 30 s (up to 8) or 60 s (more) before it goes on where it was. Queue seconds are
-//! all time between submission and end in which a job does no work of its own: its waits, and
-//! these.
+//! The policy `ours` is the planner that leaders run, with its own placement (see
+//! [`crate::simulate`]). All other policies run on the model in `engine`.
+//!
+//! An evicted job holds its GPUs for 7 s (one GPU), 30 s (up to 8) or 60 s (more) when it restarts,
+//! and then continues. Queue time is all time between submission and end in which a job makes no
+//! progress: its waits and its restarts.
 
 mod engine;
 mod eviction_costs;
@@ -17,39 +19,45 @@ mod waiting_jobs;
 
 use std::collections::BTreeSet;
 
-use crate::queue::least_service::QueueOrder;
 use serde::Serialize;
 
-pub(crate) use crate::queue::engine::restart_cost;
-use crate::queue::engine::{QueueJob, QueueOutcome, serve};
-use crate::queue::policies::{Fifo, LeastService, OursNoPreempt, Sjf, Srtf};
+use crate::protocol::{JobStatistics, ProtocolJob, ProtocolOutcome};
+use crate::queue::engine::serve;
+use crate::queue::least_service::QueueOrder;
+use crate::queue::policies::{Fifo, LeastService, Sjf, Srtf};
 use crate::read::Progress;
-use crate::trace::JobRow;
+use crate::simulate::{ProtocolSites, SimulateError, run_planner};
+use crate::trace::{JobRow, WHOLE};
 
-/// For how long others may pass a job that does not fit, where nobody is evicted: a week, since
-/// then all behind it must wait for the longest that runs.
-const PASSED_FOR: u64 = 7 * 86_400;
+/// Most cluster names that an error lists.
+const NAMES_MAX: usize = 20;
 
-/// A rule of service.
+/// A queueing policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QueueingPolicy {
+    /// The planner that leaders run.
     Ours,
+    /// Another name for [`Self::Ours`], which preempts no job in this protocol.
     OursNoPreempt,
+    /// Least attained service, with eviction. No site runs it.
+    LeastService,
     Fifo,
-    /// Is told durations.
+    /// Knows durations.
     Sjf,
-    /// Is told durations.
+    /// Knows durations.
     Srtf,
 }
 
 impl QueueingPolicy {
-    pub const ALL: [Self; 5] = [Self::Ours, Self::OursNoPreempt, Self::Fifo, Self::Sjf, Self::Srtf];
+    /// The policies that are compared by default.
+    pub const ALL: [Self; 5] = [Self::Ours, Self::LeastService, Self::Fifo, Self::Sjf, Self::Srtf];
 
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Ours => "ours",
             Self::OursNoPreempt => "ours-nopreempt",
+            Self::LeastService => "least-service",
             Self::Fifo => "fifo",
             Self::Sjf => "sjf",
             Self::Srtf => "srtf",
@@ -59,15 +67,15 @@ impl QueueingPolicy {
     fn knows_durations(self) -> bool {
         match self {
             Self::Sjf | Self::Srtf => true,
-            Self::Ours | Self::OursNoPreempt | Self::Fifo => false,
+            Self::Ours | Self::OursNoPreempt | Self::LeastService | Self::Fifo => false,
         }
     }
 }
 
-/// The cluster, and which jobs come.
+/// The cluster, and the selection of jobs.
 #[derive(Debug, Clone)]
 pub struct QueueQuestion<'a> {
-    /// Jobs of this tenant or, if there is none, of this cluster; of all if it is `None`.
+    /// Selects the jobs of this tenant or, if there is none, of this cluster. `None` selects all.
     pub cluster: Option<&'a str>,
     pub nodes: u32,
     pub gpus_per_node: u32,
@@ -76,8 +84,8 @@ pub struct QueueQuestion<'a> {
     pub to: u64,
 }
 
-/// Why a question has no answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// Why the jobs cannot be replayed.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum QuestionError {
     #[error("there is no cluster `{name}`; there are: {has}")]
     NoCluster { name: String, has: String },
@@ -89,20 +97,22 @@ pub enum QuestionError {
     TooLarge { line: u64, gpus: u32, most: u64 },
     #[error("column `duration_s` is empty")]
     NoDuration { line: u64 },
+    #[error("policy `ours` cannot run: {0}")]
+    Planner(SimulateError),
 }
 
 impl QuestionError {
-    /// The line of the file that is at fault.
+    /// The line of the file that caused the error.
     #[must_use]
     pub fn line(&self) -> Option<u64> {
         match self {
-            Self::NoCluster { .. } | Self::NoJobs { .. } => None,
+            Self::NoCluster { .. } | Self::NoJobs { .. } | Self::Planner(_) => None,
             Self::TooLarge { line, .. } | Self::NoDuration { line } => Some(*line),
         }
     }
 }
 
-/// What one rule did.
+/// The result of one policy.
 #[derive(Debug, Clone, Serialize)]
 pub struct QueueResult {
     pub policy: &'static str,
@@ -111,119 +121,132 @@ pub struct QueueResult {
     pub mean_queue_s: f64,
     pub p95_queue_s: u64,
     pub max_queue_s: u64,
-    /// The longest that a job waited without a break.
+    /// The longest uninterrupted wait of a job.
     pub longest_wait_s: u64,
     pub evictions: u64,
     pub knows_durations: bool,
 }
 
-/// What all did.
+/// The results of all policies.
 #[derive(Debug, Clone, Serialize)]
 pub struct QueueReport {
     pub results: Vec<QueueResult>,
 }
 
-/// Serves the jobs by every rule.
+/// Runs the jobs under each policy. If the cluster or a gang exceeds the limits of a site, `ours`
+/// is left out with a warning, unless it is the only policy.
 ///
 /// # Errors
-/// There are no jobs, or one that the cluster could never hold.
+/// No job is selected, or a job can never run on the cluster.
 pub fn replay(
     rows: &[JobRow],
     question: &QueueQuestion<'_>,
     policies: &[QueueingPolicy],
     progress: &mut dyn Progress,
 ) -> Result<QueueReport, QuestionError> {
-    let jobs = jobs(rows, question)?;
-    let nodes = question.nodes;
-    let per_node = question.gpus_per_node;
+    let jobs = select_jobs(rows, question)?;
+    let total = policies.len() as u64;
     let mut results = Vec::new();
-    for &policy in policies {
-        progress.step(policy.name(), results.len() as u64, policies.len() as u64);
-        let order = QueueOrder::default();
-        let outcome = match policy {
-            QueueingPolicy::Ours => serve(&jobs, nodes, per_node, &LeastService(order)),
-            QueueingPolicy::OursNoPreempt => {
-                let order = QueueOrder { starved_after: PASSED_FOR, ..order };
-                serve(&jobs, nodes, per_node, &OursNoPreempt(order))
-            }
-            QueueingPolicy::Fifo => serve(&jobs, nodes, per_node, &Fifo),
-            QueueingPolicy::Sjf => serve(&jobs, nodes, per_node, &Sjf),
-            QueueingPolicy::Srtf => serve(&jobs, nodes, per_node, &Srtf),
-        };
-        results.push(told(policy, &outcome));
+    for (done, &policy) in (0..).zip(policies) {
+        progress.step(policy.name(), done, total);
+        match run_policy(&jobs, question, policy, progress).map_err(QuestionError::Planner) {
+            Ok(outcome) => results.push(summarize(policy, &outcome)),
+            Err(error) if total > 1 => progress.warn(&error.to_string()),
+            Err(error) => return Err(error),
+        }
     }
-    progress.step("", policies.len() as u64, policies.len() as u64);
+    progress.step("", total, total);
     Ok(QueueReport { results })
 }
 
-fn jobs(rows: &[JobRow], question: &QueueQuestion<'_>) -> Result<Vec<QueueJob>, QuestionError> {
-    let is_named = |row: &&JobRow| question.cluster.is_none_or(|name| row.tenant == name);
-    let is_in = |row: &&JobRow| question.cluster.is_none_or(|name| row.cluster == name);
-    let by_tenant = rows.iter().any(|row| is_named(&row));
-    let of_cluster = rows.iter().filter(|row| if by_tenant { is_named(row) } else { is_in(row) });
+fn run_policy(
+    jobs: &[ProtocolJob],
+    question: &QueueQuestion<'_>,
+    policy: QueueingPolicy,
+    progress: &mut dyn Progress,
+) -> Result<ProtocolOutcome, SimulateError> {
+    let &QueueQuestion { nodes, gpus_per_node, .. } = question;
+    Ok(match policy {
+        QueueingPolicy::Ours | QueueingPolicy::OursNoPreempt => {
+            let sites =
+                ProtocolSites { home_nodes: nodes, gpus_per_node, ..ProtocolSites::default() };
+            run_planner(jobs, &sites, progress)?
+        }
+        QueueingPolicy::LeastService => {
+            serve(jobs, nodes, gpus_per_node, &LeastService(QueueOrder::default()))
+        }
+        QueueingPolicy::Fifo => serve(jobs, nodes, gpus_per_node, &Fifo),
+        QueueingPolicy::Sjf => serve(jobs, nodes, gpus_per_node, &Sjf),
+        QueueingPolicy::Srtf => serve(jobs, nodes, gpus_per_node, &Srtf),
+    })
+}
+
+/// The selected jobs, sorted by submission. A share of a GPU counts as a whole GPU.
+fn select_jobs(
+    rows: &[JobRow],
+    question: &QueueQuestion<'_>,
+) -> Result<Vec<ProtocolJob>, QuestionError> {
+    let cluster_rows = rows_of_cluster(rows, question.cluster);
     let most = u64::from(question.nodes) * u64::from(question.gpus_per_node);
     let mut jobs = Vec::new();
-    for row in of_cluster.clone() {
-        if !(question.from..=question.to).contains(&row.submit_s) || row.gpus == 0 {
+    for &&JobRow { line, gpus, submit_s, duration_s, .. } in &cluster_rows {
+        if !(question.from..=question.to).contains(&submit_s) || gpus == 0 {
             continue;
         }
-        let line = row.line;
-        let gpus = row.gpus;
         if u64::from(gpus) > most {
             return Err(QuestionError::TooLarge { line, gpus, most });
         }
-        let duration = row.duration_s.ok_or(QuestionError::NoDuration { line })?;
-        jobs.push(QueueJob { submit: row.submit_s, gpus, duration });
+        let duration = duration_s.ok_or(QuestionError::NoDuration { line })?;
+        jobs.push(ProtocolJob { submit: submit_s, gpus, milli: WHOLE, duration });
     }
     if jobs.is_empty() {
-        return Err(nothing(
-            rows,
-            question,
-            &of_cluster.map(|row| row.submit_s).collect::<Vec<_>>(),
-        ));
+        return Err(no_jobs_error(rows, &cluster_rows, question));
     }
     jobs.sort_by_key(|job| job.submit);
     Ok(jobs)
 }
 
-/// Why no job is left of those of the cluster, which were submitted then.
-fn nothing(rows: &[JobRow], question: &QueueQuestion<'_>, submits: &[u64]) -> QuestionError {
-    let first = submits.iter().min().copied();
-    let last = submits.iter().max().copied();
-    if let (None, Some(name)) = (first, question.cluster) {
+fn rows_of_cluster<'a>(rows: &'a [JobRow], cluster: Option<&str>) -> Vec<&'a JobRow> {
+    let Some(name) = cluster else { return rows.iter().collect() };
+    if rows.iter().any(|row| row.tenant == name) {
+        return rows.iter().filter(|row| row.tenant == name).collect();
+    }
+    rows.iter().filter(|row| row.cluster == name).collect()
+}
+
+fn no_jobs_error(
+    rows: &[JobRow],
+    cluster_rows: &[&JobRow],
+    question: &QueueQuestion<'_>,
+) -> QuestionError {
+    if let ([], Some(name)) = (cluster_rows, question.cluster) {
         let known = rows.iter().flat_map(|row| [row.tenant.as_str(), row.cluster.as_str()]);
         let has: BTreeSet<&str> = known.filter(|name| !name.is_empty()).collect();
-        let has = has.into_iter().take(20).collect::<Vec<_>>().join(", ");
+        let has = has.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
         return QuestionError::NoCluster { name: name.to_owned(), has };
     }
     let to = match question.to {
         u64::MAX => "on".to_owned(),
         to => format!("to {to} s"),
     };
-    let window = format!("from {} s {to}", question.from);
-    QuestionError::NoJobs { window, first: first.unwrap_or(0), last: last.unwrap_or(0) }
-}
-
-fn told(policy: QueueingPolicy, outcome: &QueueOutcome) -> QueueResult {
-    let jobs = outcome.jobs.len();
-    let mut queue: Vec<u64> = outcome.jobs.iter().map(|job| job.queue).collect();
-    queue.sort_unstable();
-    let mean = |sum: u64| sum as f64 / jobs.max(1) as f64;
-    QueueResult {
-        policy: policy.name(),
-        jobs,
-        mean_jct_s: mean(outcome.jobs.iter().map(|job| job.jct).sum()),
-        mean_queue_s: mean(queue.iter().sum()),
-        p95_queue_s: percentile(&queue, 95),
-        max_queue_s: queue.last().copied().unwrap_or(0),
-        longest_wait_s: outcome.jobs.iter().map(|job| job.longest_wait).max().unwrap_or(0),
-        evictions: outcome.evictions,
-        knows_durations: policy.knows_durations(),
+    QuestionError::NoJobs {
+        window: format!("from {} s {to}", question.from),
+        first: cluster_rows.iter().map(|row| row.submit_s).min().unwrap_or(0),
+        last: cluster_rows.iter().map(|row| row.submit_s).max().unwrap_or(0),
     }
 }
 
-/// The value that so many percent do not exceed (nearest rank); zero of nothing.
-pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
-    let rank = (sorted.len() * percent).div_ceil(100).max(1);
-    sorted.get(rank - 1).copied().unwrap_or(0)
+fn summarize(policy: QueueingPolicy, outcome: &ProtocolOutcome) -> QueueResult {
+    let statistics = JobStatistics::of(&outcome.jobs);
+    QueueResult {
+        policy: policy.name(),
+        jobs: outcome.jobs.len(),
+        mean_jct_s: statistics.mean_jct,
+        mean_queue_s: statistics.mean_wait,
+        p95_queue_s: statistics.p95_wait,
+        max_queue_s: statistics.max_wait,
+        longest_wait_s: statistics.longest_wait,
+        evictions: outcome.evictions,
+        knows_durations: policy.knows_durations(),
+    }
 }

@@ -1,55 +1,42 @@
-//! How queues are served: the rules that were published, and ours.
+//! The modelled queueing policies: the published ones, and least attained service.
 //!
-//! Source of the published ones: Hu et al., *Characterization and Prediction of Deep Learning
+//! Source of the published policies: Hu et al., *Characterization and Prediction of Deep Learning
 //! Workloads in Large-Scale GPU Datacenters*, SC 2021, and its artifact (`HeliosArtifact`, commit
 //! bdaae10, `framework/QSSF Service`).
 
+use crate::queue::engine::{Eviction, JobView, ServiceRule};
 use crate::queue::least_service::{QueueOrder, Rank};
 
-use crate::queue::engine::{Eviction, KnownOfJob, ServiceRule};
-
-/// In the order of submission; the head holds up all.
+/// First in, first out.
 pub(super) struct Fifo;
 
 impl ServiceRule for Fifo {
     type Key = u64;
 
-    fn key(&self, waiting: &KnownOfJob, _: u64) -> u64 {
-        waiting.seen.submitted
-    }
-
-    fn blocks(&self, _: u32) -> bool {
-        true
+    fn key(&self, waiting: &JobView, _: u64) -> u64 {
+        waiting.inputs.submitted
     }
 }
 
-/// The shortest first; it is told how long jobs run. The head holds up all.
+/// Shortest job first. It knows durations.
 pub(super) struct Sjf;
 
 impl ServiceRule for Sjf {
     type Key = (u64, u64);
 
-    fn key(&self, waiting: &KnownOfJob, _: u64) -> (u64, u64) {
-        (waiting.remaining, waiting.seen.submitted)
-    }
-
-    fn blocks(&self, _: u32) -> bool {
-        true
+    fn key(&self, waiting: &JobView, _: u64) -> (u64, u64) {
+        (waiting.remaining, waiting.inputs.submitted)
     }
 }
 
-/// The shortest remaining first; it is told how long jobs run, and evicts those that run longer.
+/// Shortest remaining time first. It knows durations, and evicts jobs that would end later.
 pub(super) struct Srtf;
 
 impl ServiceRule for Srtf {
     type Key = (u64, u64);
 
-    fn key(&self, waiting: &KnownOfJob, _: u64) -> (u64, u64) {
-        (waiting.remaining, waiting.seen.submitted)
-    }
-
-    fn blocks(&self, _: u32) -> bool {
-        true
+    fn key(&self, waiting: &JobView, _: u64) -> (u64, u64) {
+        (waiting.remaining, waiting.inputs.submitted)
     }
 
     fn eviction(&self) -> Option<&dyn Eviction> {
@@ -57,18 +44,18 @@ impl ServiceRule for Srtf {
     }
 }
 
-/// The standing of a job is the moment at which it would end if nothing stopped it: it stays the
-/// same as time goes on.
+/// The standing of a job is the time at which it would end if it were not evicted. That is constant
+/// while the job makes progress.
 impl Eviction for Srtf {
-    fn may_evict(&self, waiting: &KnownOfJob, running: &KnownOfJob, _: u64) -> bool {
+    fn may_evict(&self, waiting: &JobView, running: &JobView, _: u64) -> bool {
         waiting.remaining < running.remaining
     }
 
-    fn claim(&self, waiting: &KnownOfJob, now: u64) -> u64 {
+    fn claim(&self, waiting: &JobView, now: u64) -> u64 {
         now + waiting.remaining
     }
 
-    fn standing(&self, running: &KnownOfJob, now: u64) -> u64 {
+    fn standing(&self, running: &JobView, now: u64) -> u64 {
         now + running.remaining
     }
 
@@ -76,95 +63,64 @@ impl Eviction for Srtf {
         true
     }
 
-    fn evicted_first(&self, running: &KnownOfJob) -> u64 {
-        running.seen.submitted
+    fn tie_break(&self, running: &JobView) -> u64 {
+        running.inputs.submitted
     }
 }
 
-/// By what a job has had so far; evicts those that have had more. Nothing is held up by what does
-/// not fit.
+/// Least attained service first. It evicts jobs that have had more service, and a job that does not
+/// fit blocks no other job.
 pub(super) struct LeastService(pub(super) QueueOrder);
 
 impl ServiceRule for LeastService {
     type Key = Rank;
 
-    fn key(&self, waiting: &KnownOfJob, now: u64) -> Rank {
-        self.0.rank(&waiting.seen, now)
+    const BLOCKS: bool = false;
+
+    fn key(&self, waiting: &JobView, now: u64) -> Rank {
+        self.0.rank(&waiting.inputs, now)
     }
 
-    fn grade(&self, waiting: &KnownOfJob, now: u64) -> u32 {
-        if self.0.is_starved(&waiting.seen, now) {
-            0
-        } else {
-            1 + self.0.evicted_first(&waiting.seen)
-        }
-    }
-
-    fn blocks(&self, _: u32) -> bool {
-        false
+    fn grade(&self, waiting: &JobView, now: u64) -> u32 {
+        if self.is_starved(waiting, now) { 0 } else { 1 + self.0.level_of(&waiting.inputs) }
     }
 
     fn eviction(&self) -> Option<&dyn Eviction> {
         Some(self)
     }
 
-    fn changes_after(&self, running: &KnownOfJob) -> Option<u64> {
-        self.0.rises_after(&running.seen)
+    fn changes_after(&self, running: &JobView) -> Option<u64> {
+        self.0.rises_after(&running.inputs)
     }
 
-    fn patience(&self) -> Option<u64> {
+    fn starved_after(&self) -> Option<u64> {
         Some(self.0.starved_after)
     }
 
-    fn is_starved(&self, waiting: &KnownOfJob, now: u64) -> bool {
-        self.0.is_starved(&waiting.seen, now)
+    fn is_starved(&self, waiting: &JobView, now: u64) -> bool {
+        self.0.is_starved(&waiting.inputs, now)
     }
 }
 
 impl Eviction for LeastService {
-    fn may_evict(&self, waiting: &KnownOfJob, running: &KnownOfJob, now: u64) -> bool {
-        self.0.may_evict(&waiting.seen, &running.seen, now)
+    fn may_evict(&self, waiting: &JobView, running: &JobView, now: u64) -> bool {
+        self.0.may_evict(&waiting.inputs, &running.inputs, now)
     }
 
-    fn claim(&self, waiting: &KnownOfJob, now: u64) -> u64 {
+    fn claim(&self, waiting: &JobView, now: u64) -> u64 {
         u64::from(self.grade(waiting, now))
     }
 
-    fn standing(&self, running: &KnownOfJob, _: u64) -> u64 {
-        1 + u64::from(self.0.evicted_first(&running.seen))
+    fn standing(&self, running: &JobView, _: u64) -> u64 {
+        1 + u64::from(self.0.level_of(&running.inputs))
     }
 
-    fn guarded_until(&self, running: &KnownOfJob) -> Option<u64> {
-        let seen = &running.seen;
-        seen.was_starved.then(|| seen.since.saturating_add(self.0.turn))
+    fn protected_until(&self, running: &JobView) -> Option<u64> {
+        let inputs = &running.inputs;
+        inputs.was_starved.then(|| inputs.since.saturating_add(self.0.turn))
     }
 
-    fn evicted_first(&self, running: &KnownOfJob) -> u64 {
-        u64::MAX - running.seen.submitted
-    }
-}
-
-/// In the order of submission, and whatever fits goes ahead; but once the head has waited for
-/// too long, nothing passes it any more.
-pub(super) struct OursNoPreempt(pub(super) QueueOrder);
-
-impl ServiceRule for OursNoPreempt {
-    type Key = Rank;
-
-    fn key(&self, waiting: &KnownOfJob, now: u64) -> Rank {
-        self.0.rank(&waiting.seen, now)
-    }
-
-    fn grade(&self, waiting: &KnownOfJob, now: u64) -> u32 {
-        u32::from(!self.0.is_starved(&waiting.seen, now))
-    }
-
-    /// Starved jobs do.
-    fn blocks(&self, grade: u32) -> bool {
-        grade == 0
-    }
-
-    fn patience(&self) -> Option<u64> {
-        Some(self.0.starved_after)
+    fn tie_break(&self, running: &JobView) -> u64 {
+        u64::MAX - running.inputs.submitted
     }
 }

@@ -8,7 +8,7 @@ use crate::simulate::file::Simulation;
 use crate::simulate::report::Report;
 use crate::simulate::simulate;
 
-/// What one case showed.
+/// The result of one case.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct CaseReport {
     pub case: String,
@@ -16,7 +16,7 @@ pub struct CaseReport {
     pub report: Report,
 }
 
-/// What all cases showed, in the order of the file.
+/// The results of all cases, in the order of the file.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Comparison {
     pub name: String,
@@ -27,19 +27,17 @@ pub struct Comparison {
 /// Runs each case.
 ///
 /// # Errors
-/// As [`simulate`]; a case that cannot be run is named.
+/// As for [`simulate`], with the name of the case.
 pub fn compare(
     simulation: &Simulation,
     progress: &mut dyn Progress,
 ) -> Result<Comparison, SimulateError> {
     let mut cases = Vec::new();
     for case in &simulation.cases {
-        let named = |fault| {
-            let case = case.name.clone();
-            let fault = Box::new(fault);
-            SimulateError::Case { case, fault }
-        };
-        let report = simulate(&case.scenario, progress).map_err(named)?;
+        let report = simulate(&case.scenario, progress).map_err(|fault| SimulateError::Case {
+            case: case.name.clone(),
+            fault: Box::new(fault),
+        })?;
         cases.push(CaseReport { case: case.name.clone(), report });
     }
     Ok(Comparison { name: simulation.name.clone(), cases })

@@ -1,13 +1,13 @@
-//! Virtual time: what happens next, at all sites, and what is written down of it.
+//! The event loop of a simulation, over all sites.
 //!
 //! ```text
-//!   the next instant ─▶ jobs come, processes exit ─▶ settle: at each site plans, agents' questions;
-//!        ▲                                            between sites reports and orders
-//!        └───────────── exits of what has started ◀──────────┘
+//!   next instant ─▶ submissions, exits ─▶ settle: plans and node reports at each site,
+//!        ▲                                        reports and orders between sites
+//!        └────────── exits of the jobs that started ◀──────────┘
 //! ```
 //!
-//! Commands are agreed on and answers come in no time at all. What follows from the passing of time
-//! alone (grants that idle, turns) is looked for each [`Scenario::look`].
+//! Commands are committed and messages are delivered instantly. For decisions that depend on time
+//! alone, such as returning idle grants, leaders are polled every [`Scenario::poll_interval`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -17,50 +17,54 @@ use specs::id::{JobId, LeaseId, SiteId};
 use specs::job::{JobClass, JobSpec, NodeRequirements, OnPartition, PlacementSpec, RETRIES_MAX};
 use specs::unit::{GpuCount, Millis};
 
-use crate::queue::restart_cost;
+use crate::protocol::restart_cost;
 use crate::read::Progress;
 use crate::simulate::error::SimulateError;
-use crate::simulate::recorder::Books;
+use crate::simulate::recorder::Recorder;
 use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
-use crate::simulate::site::{Deed, Part, Site};
+use crate::simulate::site::{AttemptChange, AttemptEvent, Site};
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
 
-/// Instants at which nodes are looked at one by one.
+/// How often all nodes are sampled until the last submission.
 const SAMPLES: u64 = 200;
-/// Further looks after the last job has come.
+/// Further samples after the last submission.
 const SAMPLES_AFTER: u64 = 200;
-/// Looks at grants after the last command: idle ones are given back within two.
-const GRANT_LOOKS: u32 = 4;
-/// Looks in which nothing starts although nothing runs, before what waits is given up.
-const IDLE_LOOKS_MAX: u32 = 64;
-/// The priority of a job of which nothing else is said, as in a job's file.
+/// Polls after the last command while grants exist. An idle grant is returned within two.
+const GRANT_POLLS: u32 = 4;
+/// After this many polls without a running job or a start, the waiting jobs are abandoned.
+const IDLE_POLLS_MAX: u32 = 64;
+/// The default priority, as in a job file.
 const PRIORITY: u32 = 50;
-/// Exchanges that one change may take before something goes round in circles.
+/// More rounds of exchanges within one instant indicate a livelock.
 const ROUNDS_MAX: u32 = 10_000;
 
-/// What comes, in the order in which it is handled within an instant.
+/// The events of one instant are handled in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// The processes of a job exit, if they still run in this turn.
+    /// The processes of a job exit, unless this attempt was stopped.
     Exit {
         job: usize,
-        turn: u32,
+        attempt: u32,
     },
     Submit {
         job: usize,
     },
-    Look,
+    /// The spill delay of a job has ended. Only the protocols schedule this.
+    SpillDue {
+        job: usize,
+    },
+    Poll,
     Sample,
 }
 
-/// A job as its processes are.
+/// The simulated processes of a job.
 #[derive(Debug, Clone, Default)]
 struct Run {
-    /// Work that is left.
-    left: Time,
-    turn: u32,
-    /// Where the present attempt runs.
+    /// The work that was left when the current attempt started.
+    remaining: Time,
+    attempt: u32,
+    /// The site and the lease of the current attempt.
     lease: Option<(usize, LeaseId)>,
     nodes: Vec<usize>,
     since: Time,
@@ -68,9 +72,9 @@ struct Run {
     was_stopped: bool,
 }
 
-/// What a simulation leaves behind.
+/// The raw results of a simulation.
 pub(super) struct SimulationOutcome {
-    pub(super) books: Books,
+    pub(super) recorder: Recorder,
     /// Commands that were applied, at all sites.
     pub(super) commands: u64,
 }
@@ -78,68 +82,41 @@ pub(super) struct SimulationOutcome {
 pub(super) struct SimulatedWorld<'a> {
     jobs: &'a [SimulatedJob],
     tenants: &'a Tenants,
-    look: Millis,
+    poll_interval: Millis,
     may_spill: bool,
     sites: Vec<Site>,
-    heap: BinaryHeap<Reverse<(Time, Event)>>,
+    events: BinaryHeap<Reverse<(Time, Event)>>,
+    events_handled: u64,
     runs: Vec<Run>,
-    books: Books,
+    recorder: Recorder,
     now: Time,
-    /// Questions that are due: the host, and the home that it asks.
-    due: BTreeSet<(usize, usize)>,
-    /// Which home last wanted more of which host.
-    wanted: BTreeSet<(usize, usize)>,
-    /// Sites that jobs come to. The others draw on nobody, so nobody has to ask them.
-    are_homes: Vec<bool>,
+    /// Pairs of a host and a home to which it is due to report.
+    reports_due: BTreeSet<(usize, usize)>,
+    /// Pairs of a home and a host from which its last orders requested GPUs.
+    demands: BTreeSet<(usize, usize)>,
+    /// Whether jobs are submitted at each site. Other sites never borrow, and need no reports.
+    is_home: Vec<bool>,
     index: BTreeMap<SiteId, usize>,
-    is_look_due: bool,
-    /// Jobs with an end, that run.
+    is_poll_scheduled: bool,
+    /// Running jobs, without the background jobs.
     running: u64,
-    to_come: u64,
-    idle_looks: u32,
-    /// Looks since a command was applied, and how many had been then.
-    quiet_looks: u32,
+    unsubmitted: u64,
+    /// Jobs that started at a peer in the last step.
+    just_spilled: Vec<usize>,
+    idle_polls: u32,
+    /// Polls since the last command was applied.
+    quiet_polls: u32,
+    /// The number of applied commands when `quiet_polls` was last reset.
     commands: u64,
 }
 
-/// Runs the whole of it. With `is_checked` the invariants of agreed state are checked after each
-/// command.
-pub(super) fn run(
-    scenario: &Scenario,
-    jobs: &Jobs,
-    is_checked: bool,
-    progress: &mut dyn Progress,
-) -> Result<SimulationOutcome, SimulateError> {
-    let mut world = SimulatedWorld::new(scenario, jobs, is_checked)?;
-    let mut handled = 0;
-    let total = 2 * jobs.jobs.len() as u64;
-    while let Some(Reverse((time, event))) = world.heap.pop() {
-        world.now = time;
-        world.handle(event)?;
-        while let Some(Reverse((next, _))) = world.heap.peek()
-            && *next == time
-            && let Some(Reverse((_, event))) = world.heap.pop()
-        {
-            world.handle(event)?;
-            handled += 1;
-        }
-        world.settle()?;
-        handled += 1;
-        if handled % 256 == 0 {
-            progress.step("simulating", world.books.ended + world.books.submitted, total);
-        }
-        if world.is_over() {
-            break;
-        }
-    }
-    progress.step("", total, total);
-    let commands = world.sites.iter().map(|site| site.commands).sum();
-    world.books.close(world.now);
-    Ok(SimulationOutcome { books: world.books, commands })
-}
-
 impl<'a> SimulatedWorld<'a> {
-    fn new(scenario: &Scenario, jobs: &'a Jobs, is_checked: bool) -> Result<Self, SimulateError> {
+    /// With `is_checked`, the invariants of the state are checked after each command.
+    pub(super) fn new(
+        scenario: &Scenario,
+        jobs: &'a Jobs,
+        is_checked: bool,
+    ) -> Result<Self, SimulateError> {
         let quotas = jobs.tenants.quotas(&scenario.policy.quotas);
         let mut sites = Vec::new();
         for setup in &scenario.sites {
@@ -148,30 +125,32 @@ impl<'a> SimulatedWorld<'a> {
         let names: Vec<SiteId> = sites.iter().map(|site| site.name.clone()).collect();
         for (nth, site) in sites.iter_mut().enumerate() {
             for (_, other) in names.iter().enumerate().filter(|(at, _)| *at != nth) {
-                site.join(other)?;
+                site.add_peer(other)?;
             }
         }
         let last = jobs.jobs.iter().map(|job| job.submit).max().unwrap_or(0);
-        let run = |job: &SimulatedJob| Run { left: job.duration, ..Run::default() };
+        let runs = jobs.jobs.iter().map(|job| Run { remaining: job.duration, ..Run::default() });
         let mut world = Self {
             jobs: &jobs.jobs,
             tenants: &jobs.tenants,
-            look: Millis(scenario.look.0.max(1_000)),
+            poll_interval: Millis(scenario.poll_interval.0.max(1_000)),
             may_spill: scenario.policy.spill_after.is_some(),
             index: names.into_iter().enumerate().map(|(nth, name)| (name, nth)).collect(),
-            books: Books::new(sites.len(), &jobs.jobs, last),
+            recorder: Recorder::new(sites.len(), &jobs.jobs, last),
             sites,
-            heap: BinaryHeap::new(),
-            runs: jobs.jobs.iter().map(run).collect(),
+            events: BinaryHeap::new(),
+            events_handled: 0,
+            runs: runs.collect(),
             now: 0,
-            due: BTreeSet::new(),
-            wanted: BTreeSet::new(),
-            are_homes: homes(jobs, scenario.sites.len()),
-            is_look_due: false,
+            reports_due: BTreeSet::new(),
+            demands: BTreeSet::new(),
+            is_home: homes(jobs, scenario.sites.len()),
+            is_poll_scheduled: false,
             running: 0,
-            to_come: jobs.jobs.len() as u64,
-            idle_looks: 0,
-            quiet_looks: 0,
+            unsubmitted: jobs.jobs.len() as u64,
+            just_spilled: Vec::new(),
+            idle_polls: 0,
+            quiet_polls: 0,
             commands: 0,
         };
         for (nth, job) in jobs.jobs.iter().enumerate() {
@@ -184,24 +163,84 @@ impl<'a> SimulatedWorld<'a> {
         Ok(world)
     }
 
-    fn schedule(&mut self, at: Time, event: Event) {
-        self.heap.push(Reverse((at, event)));
+    /// Also polls the home of each job that has not started `delay` after its submission.
+    pub(super) fn poll_after_submissions(&mut self, delay: Time) {
+        for (nth, job) in self.jobs.iter().enumerate() {
+            self.schedule(job.submit + delay, Event::SpillDue { job: nth });
+        }
     }
 
-    fn is_over(&self) -> bool {
-        let given_up = self.idle_looks > IDLE_LOOKS_MAX;
-        self.to_come == 0 && self.running == 0 && (self.books.is_all_started() || given_up)
+    /// True once every job has ended or was abandoned.
+    pub(super) fn is_over(&self) -> bool {
+        let is_drained = self.unsubmitted == 0
+            && self.running == 0
+            && (self.recorder.is_all_started() || self.idle_polls > IDLE_POLLS_MAX);
+        is_drained || self.events.is_empty()
+    }
+
+    /// Advances to the next instant, and handles its events and all that follows from them.
+    pub(super) fn step(&mut self, progress: &mut dyn Progress) -> Result<(), SimulateError> {
+        self.just_spilled.clear();
+        self.now = self.events.peek().map_or(self.now, |Reverse((time, _))| *time);
+        while let Some(&Reverse((time, event))) = self.events.peek()
+            && time == self.now
+        {
+            self.events.pop();
+            self.handle(event)?;
+            self.events_handled += 1;
+        }
+        self.settle()?;
+        if self.events_handled.is_multiple_of(256) {
+            let done = self.recorder.ended + self.recorder.submitted;
+            progress.step("simulating", done, 2 * self.jobs.len() as u64);
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> SimulationOutcome {
+        self.recorder.end = self.now;
+        SimulationOutcome { commands: self.applied_commands(), recorder: self.recorder }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.now
+    }
+
+    pub(super) fn recorder(&self) -> &Recorder {
+        &self.recorder
+    }
+
+    pub(super) fn site(&self, index: usize) -> &Site {
+        &self.sites[index]
+    }
+
+    pub(super) fn just_spilled(&self) -> &[usize] {
+        &self.just_spilled
+    }
+
+    fn applied_commands(&self) -> u64 {
+        self.sites.iter().map(|site| site.commands).sum()
+    }
+
+    fn schedule(&mut self, at: Time, event: Event) {
+        self.events.push(Reverse((at, event)));
     }
 
     fn handle(&mut self, event: Event) -> Result<(), SimulateError> {
         match event {
             Event::Submit { job } => self.submit(job)?,
-            Event::Exit { job, turn } => self.exit(job, turn),
-            Event::Look => self.look(),
+            Event::Exit { job, attempt } => self.exit(job, attempt),
+            Event::SpillDue { job } => {
+                if self.runs[job].attempt == 0 {
+                    let home = self.jobs[job].home;
+                    self.sites[home].needs_poll = true;
+                    self.request_reports(home);
+                }
+            }
+            Event::Poll => self.poll(),
             Event::Sample => {
                 for (nth, site) in self.sites.iter().enumerate() {
-                    let (stranded, idle) = site.stranded();
-                    self.books.sample(nth, self.now, stranded, idle);
+                    self.recorder.sites[nth].samples.push(site.sample(self.now));
                 }
             }
         }
@@ -216,15 +255,15 @@ impl<'a> SimulatedWorld<'a> {
             self.tenants.get(job.tenant).map_or("tenant", |tenant| tenant.account.as_str())
         };
         let spec = spec(job, self.may_spill)?;
-        self.to_come -= 1;
-        self.idle_looks = 0;
-        self.books.came(nth, self.now);
+        self.unsubmitted -= 1;
+        self.idle_polls = 0;
+        self.recorder.job_submitted(nth, self.now);
         self.sites[job.home].submit(self.now, JobId(nth as u128 + 1), &spec, tenant)
     }
 
-    fn exit(&mut self, nth: usize, turn: u32) {
+    fn exit(&mut self, nth: usize, attempt: u32) {
         let run = &mut self.runs[nth];
-        if run.turn != turn || !run.is_running {
+        if run.attempt != attempt || !run.is_running {
             return;
         }
         let Some((site, lease)) = run.lease else { return };
@@ -234,54 +273,54 @@ impl<'a> SimulatedWorld<'a> {
         run.is_running = false;
         run.lease = None;
         self.running -= 1;
-        self.books.left(nth, site, self.now);
-        self.books.finished(nth, self.now);
+        self.recorder.attempt_ended(nth, site, self.now);
+        self.recorder.job_finished(nth, self.now);
     }
 
-    /// Time has passed: leaders look, and hosts ask who waits.
-    fn look(&mut self) {
-        self.is_look_due = false;
-        self.quiet_looks += 1;
-        if self.running == 0 && self.to_come == 0 {
-            self.idle_looks += 1;
+    /// Marks all leaders for polling, and requests reports to each home with waiting jobs.
+    fn poll(&mut self) {
+        self.is_poll_scheduled = false;
+        self.quiet_polls += 1;
+        if self.running == 0 && self.unsubmitted == 0 {
+            self.idle_polls += 1;
         }
         for home in 0..self.sites.len() {
-            self.sites[home].is_stirred = true;
-            if self.books.waits(home) {
-                self.ask_all(home);
+            self.sites[home].needs_poll = true;
+            if self.recorder.has_queued_jobs(home) {
+                self.request_reports(home);
             }
         }
     }
 
-    /// All others are to ask that home.
-    fn ask_all(&mut self, home: usize) {
+    /// Makes all other sites report to `home`.
+    fn request_reports(&mut self, home: usize) {
         let others = (0..self.sites.len()).filter(|host| *host != home);
-        self.due.extend(others.map(|host| (host, home)));
+        self.reports_due.extend(others.map(|host| (host, home)));
     }
 
-    /// Until nothing more follows anywhere.
+    /// Runs all sites and their exchanges until nothing changes any more.
     fn settle(&mut self) -> Result<(), SimulateError> {
         for _ in 0..ROUNDS_MAX {
             for nth in 0..self.sites.len() {
                 self.sites[nth].settle(self.now)?;
-                for part in std::mem::take(&mut self.sites[nth].parts) {
-                    self.happened(nth, part);
+                for event in std::mem::take(&mut self.sites[nth].attempt_events) {
+                    self.handle_attempt_event(nth, event);
                 }
                 if self.sites[nth].leader.waits_anew() {
-                    self.ask_all(nth);
+                    self.request_reports(nth);
                 }
                 for peer in std::mem::take(&mut self.sites[nth].peers_due) {
                     let Some(&other) = self.index.get(&peer) else { continue };
-                    self.due.extend([(nth, other), (other, nth)]);
+                    self.reports_due.extend([(nth, other), (other, nth)]);
                 }
             }
-            let is_quiet = self.sites.iter().all(|site| !site.is_stirred);
-            if self.due.is_empty() && is_quiet {
-                self.look_again();
+            let is_quiet = self.sites.iter().all(|site| !site.needs_poll);
+            if self.reports_due.is_empty() && is_quiet {
+                self.schedule_poll();
                 return Ok(());
             }
-            for (host, home) in std::mem::take(&mut self.due) {
-                if self.are_homes[home] {
+            for (host, home) in std::mem::take(&mut self.reports_due) {
+                if self.is_home[home] {
                     self.exchange(host, home)?;
                 }
             }
@@ -289,78 +328,81 @@ impl<'a> SimulatedWorld<'a> {
         Err(SimulateError::Internal("sites and their peers do not come to rest"))
     }
 
-    /// One question of a host to a home, and its orders.
+    /// Sends one report from a host to a home, and the home's orders back.
     fn exchange(&mut self, host: usize, home: usize) -> Result<(), SimulateError> {
         let name = self.sites[home].name.clone();
-        let Some(report) = self.sites[host].ask_peer(self.now, &name) else { return Ok(()) };
-        let orders = self.sites[home].answer(self.now, &report)?;
-        let wants = !orders.demand.is_empty();
+        let Some(report) = self.sites[host].peer_report(self.now, &name) else { return Ok(()) };
+        let orders = self.sites[home].handle_peer_report(self.now, &report)?;
+        let has_demand = !orders.demand.is_empty();
         let pair = (home, host);
-        let wanted = if wants { !self.wanted.insert(pair) } else { self.wanted.remove(&pair) };
-        // What was wanted may be wanted in another number.
-        self.sites[host].is_stirred |= wants || wanted;
-        self.sites[host].obey_peer(self.now, &orders)
+        let had_demand =
+            if has_demand { !self.demands.insert(pair) } else { self.demands.remove(&pair) };
+        // The size of the demand may have changed.
+        self.sites[host].needs_poll |= has_demand || had_demand;
+        self.sites[host].handle_peer_orders(self.now, &orders)
     }
 
-    /// What waits, and what is granted, is looked at again after a while.
-    fn look_again(&mut self) {
-        let commands = self.sites.iter().map(|site| site.commands).sum();
+    /// Schedules the next poll if a job waits or a grant may become idle.
+    fn schedule_poll(&mut self) {
+        let commands = self.applied_commands();
         if commands != self.commands {
             self.commands = commands;
-            self.quiet_looks = 0;
+            self.quiet_polls = 0;
         }
-        let may_idle = self.quiet_looks < GRANT_LOOKS;
-        let is_needed = (0..self.sites.len())
-            .any(|nth| self.books.waits(nth) || (may_idle && self.sites[nth].has_grants()));
-        if is_needed && !self.is_look_due {
-            self.is_look_due = true;
-            self.schedule(self.now + self.look.0, Event::Look);
-        }
-    }
-
-    fn happened(&mut self, site: usize, part: Part) {
-        let Some(nth) = usize::try_from(part.job.0 - 1).ok().filter(|it| *it < self.jobs.len())
-        else {
-            return;
-        };
-        match part.deed {
-            Deed::Started => self.started(site, nth, part),
-            Deed::Stopped => self.stopped(site, nth, part.lease),
+        let may_idle = self.quiet_polls < GRANT_POLLS;
+        let is_needed = (0..self.sites.len()).any(|nth| {
+            self.recorder.has_queued_jobs(nth) || (may_idle && self.sites[nth].has_grants())
+        });
+        if is_needed && !self.is_poll_scheduled {
+            self.is_poll_scheduled = true;
+            self.schedule(self.now + self.poll_interval.0, Event::Poll);
         }
     }
 
-    fn started(&mut self, site: usize, nth: usize, part: Part) {
+    fn handle_attempt_event(&mut self, site: usize, event: AttemptEvent) {
+        let nth = usize::try_from(event.job.0 - 1).ok();
+        let Some(nth) = nth.filter(|&nth| nth < self.jobs.len()) else { return };
+        match event.change {
+            AttemptChange::Started => self.started(site, nth, event),
+            AttemptChange::Stopped => self.stopped(site, nth, event.lease),
+        }
+    }
+
+    /// An attempt has started on one node. The job runs once it has started on all.
+    fn started(&mut self, site: usize, nth: usize, event: AttemptEvent) {
         let job = &self.jobs[nth];
         let run = &mut self.runs[nth];
-        if run.lease != Some((site, part.lease)) {
-            run.lease = Some((site, part.lease));
+        if run.lease != Some((site, event.lease)) {
+            run.lease = Some((site, event.lease));
             run.nodes.clear();
         }
-        run.nodes.push(part.node);
+        run.nodes.push(event.node);
         if run.nodes.len() < job.nodes as usize {
             return;
         }
-        run.turn += 1;
+        run.attempt += 1;
         run.is_running = true;
         run.since = self.now;
         if run.was_stopped {
-            run.left += restart_cost(job.gpus()) * 1_000;
+            run.remaining += restart_cost(job.gpus()) * 1_000;
         }
-        let turn = run.turn;
-        let ends = self.now.saturating_add(run.left);
-        self.idle_looks = 0;
-        self.books.began(nth, site, self.now);
+        let attempt = run.attempt;
+        let ends = self.now.saturating_add(run.remaining);
+        self.idle_polls = 0;
+        self.recorder.attempt_started(nth, site, self.now);
         if !job.is_background {
             self.running += 1;
-            self.schedule(ends, Event::Exit { job: nth, turn });
+            self.schedule(ends, Event::Exit { job: nth, attempt });
         }
-        // The home's wish has changed, and its hosts would hear of it within a second.
-        let home = job.home;
-        let hosts = self.wanted.iter().filter(|(of, _)| *of == home);
-        self.due.extend(hosts.map(|(home, host)| (*host, *home)));
+        if site != job.home {
+            self.just_spilled.push(nth);
+        }
+        // The home's demand has changed, and real hosts would learn of that within a second.
+        let demands = self.demands.iter().filter(|(home, _)| *home == job.home);
+        self.reports_due.extend(demands.map(|(home, host)| (*host, *home)));
     }
 
-    /// The orders ended it. Its work is kept; to start again will cost what it costs in `replay`.
+    /// Orders have stopped an attempt. The job keeps its work, and pays [`restart_cost`] later.
     fn stopped(&mut self, site: usize, nth: usize, lease: LeaseId) {
         let run = &mut self.runs[nth];
         if run.lease != Some((site, lease)) || !run.is_running {
@@ -370,12 +412,12 @@ impl<'a> SimulatedWorld<'a> {
         run.was_stopped = true;
         run.lease = None;
         run.nodes.clear();
-        run.left = run.left.saturating_sub(self.now - run.since);
+        run.remaining = run.remaining.saturating_sub(self.now - run.since);
         if !self.jobs[nth].is_background {
             self.running -= 1;
         }
-        self.books.left(nth, site, self.now);
-        self.books.waits_again(nth, self.now);
+        self.recorder.attempt_ended(nth, site, self.now);
+        self.recorder.job_requeued(nth, self.now);
     }
 }
 
@@ -387,14 +429,14 @@ fn homes(jobs: &Jobs, sites: usize) -> Vec<bool> {
     homes
 }
 
-/// What a site is told of a job. How long it will run is not in it.
+/// The spec that is submitted for a job. It does not contain the duration.
 fn spec(job: &SimulatedJob, may_spill: bool) -> Result<JobSpec, SimulateError> {
     let class = if job.is_background { JobClass::Service } else { JobClass::Training };
-    let together = job.manner.together.clone();
+    let together = job.options.together.clone();
     let needs = NodeRequirements { gpu_milli: job.milli, together, ..NodeRequirements::default() };
     let spec = JobSpec {
         class,
-        priority: job.manner.priority.unwrap_or(PRIORITY),
+        priority: job.options.priority.unwrap_or(PRIORITY),
         nodes: job.nodes,
         gpus_per_node: GpuCount(job.per_node),
         gpu_classes: job.classes.clone(),
@@ -411,7 +453,7 @@ fn spec(job: &SimulatedJob, may_spill: bool) -> Result<JobSpec, SimulateError> {
         time_limit: Millis(0),
         labels: BTreeMap::new(),
         needs: OrDefault(needs),
-        preemptible: job.manner.preemptible,
+        preemptible: job.options.preemptible,
         ..JobSpec::named(&"job".parse().map_err(|_| SimulateError::Internal("a job's name"))?)
     };
     spec.check().map_err(|error| SimulateError::Refused(error.to_string()))?;

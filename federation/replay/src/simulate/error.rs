@@ -1,6 +1,6 @@
 //! Errors of a simulation.
 
-/// Most copies of a job that a load may ask for.
+/// The largest load factor: the mean number of copies of each job.
 pub const LOAD_MAX: f64 = 100.0;
 
 /// Why a scenario cannot be simulated.
@@ -22,6 +22,10 @@ pub enum SimulateError {
     Range { from: u32, to: u32, per_node: u32 },
     #[error("a load of {load} is not between 0 and {LOAD_MAX}")]
     Load { load: f64 },
+    #[error("a site has at most {nodes} nodes, each with at most {gpus} GPUs")]
+    SiteSize { nodes: u32, gpus: u32 },
+    #[error("a job of {gpus} GPUs never started")]
+    NeverStarted { gpus: u32 },
     #[error("case `{case}`: {fault}")]
     Case { case: String, fault: Box<SimulateError> },
     #[error(

@@ -72,7 +72,7 @@ pub fn sweep_page(sweep: &SweepReport) -> String {
     if let Some(trial) = sweep.trials.first() {
         body.push_str(&scope(&trial.report));
     }
-    let answer = sweep.told().map_or(String::new(), |text| format!("{}.", escape(&text)));
+    let answer = sweep.conclusion().map_or(String::new(), |text| format!("{}.", escape(&text)));
     let _ = write!(body, "<p class=\"answer\">{answer}</p>");
     body.push_str("<div class=\"grid2\">");
     body.push_str(&trials_chart(sweep));

@@ -1,21 +1,21 @@
-//! What if: jobs of trace files, on sites that an operator makes up, in virtual time.
+//! What-if simulations: the jobs of trace files on hypothetical sites, in virtual time.
 //!
 //! ```text
-//!   jobs, sites ─▶ scenario ─▶ engine ─┬▶ site: State, Leader, agents     ─▶ books ─▶ report
+//!   jobs, sites ─▶ scenario ─▶ engine ─┬▶ site: State, Leader, agents     ─▶ recorder ─▶ report
 //!                                      └▶ site: State, Leader, agents
 //! ```
 //!
-//! Each site is agreed state of `federation-core` with its leader, and each decision is the
-//! core's: `plan` proposes, `apply` rechecks, a home draws loans on grants that a host made by its
-//! lend rules, over the very reports and orders that controllers send.
+//! Each site is a `State` of `federation-core` with its `Leader`, and the core makes every
+//! decision: the leader plans, and `apply` checks the plan again. A home draws loans on the grants
+//! that a host makes under its lend rules. Sites exchange the same messages as controllers do.
 //!
 //! # Invariants
-//! * How long a job will run is known to the engine alone: no spec, report or order has it.
-//! * Equal scenarios give equal reports; chance is in the copies of jobs only.
-//! * Between two instants nothing is lost, late or repeated, and nothing takes time: what the
-//!   network, the log and the launch of a process cost is absent, and so are failures.
+//! * Only the engine knows the duration of a job. No spec, report or order contains it.
+//! * Equal scenarios produce equal reports. Only the copies of jobs are random.
+//! * No message is lost, delayed or repeated, and nothing fails. The network, the log and the
+//!   launch of a process take no time.
 //!
-//! Deliberately absent: CPU and memory of nodes, moving of data.
+//! Deliberately absent: CPU and memory of nodes, and the transfer of data.
 
 pub mod compare;
 mod engine;
@@ -25,37 +25,41 @@ pub mod html;
 mod notes;
 mod plot;
 pub mod prices;
+mod protocol_run;
 mod recorder;
 mod report;
 mod scenario;
 mod site;
+mod site_setup;
 pub mod sweep;
 mod tenants;
 mod time;
 
-use crate::read::Progress;
+use crate::read::{NoProgress, Progress};
+use crate::simulate::engine::SimulatedWorld;
 pub use crate::simulate::error::{LOAD_MAX, SimulateError};
+pub(crate) use crate::simulate::protocol_run::{ProtocolSites, run_planner};
 pub use crate::simulate::report::{Energy, Report, Series, SiteReport, Spill, Waits};
 pub use crate::simulate::scenario::{
-    Amount, Lending, Manner, NodeLayout, Pick, PlannerPolicy, SITE_NODES_MAX, SITES_MAX, Scenario,
-    SiteSetting, SiteSetup, Source,
+    JobFilter, JobOptions, PlannerPolicy, SITES_MAX, Scenario, SiteSetting, Source,
 };
+pub use crate::simulate::site_setup::{Amount, Lending, NodeLayout, SITE_NODES_MAX, SiteSetup};
 
 /// Runs the scenario.
 ///
 /// # Errors
-/// It cannot be made of these jobs and sites.
+/// These jobs cannot be simulated on these sites.
 pub fn simulate(scenario: &Scenario, progress: &mut dyn Progress) -> Result<Report, SimulateError> {
     run(scenario, false, progress)
 }
 
-/// As [`simulate`], and checks the invariants of agreed state after each command, which takes as
-/// long as there is state: for tests.
+/// Like [`simulate`], but checks the invariants of the state after each command. Each check is
+/// linear in the size of the state, so this is meant for tests.
 ///
 /// # Errors
-/// As there, or the first violation.
+/// As for [`simulate`], or the first violated invariant.
 pub fn simulate_checked(scenario: &Scenario) -> Result<Report, SimulateError> {
-    run(scenario, true, &mut crate::read::NoProgress)
+    run(scenario, true, &mut NoProgress)
 }
 
 fn run(
@@ -64,6 +68,11 @@ fn run(
     progress: &mut dyn Progress,
 ) -> Result<Report, SimulateError> {
     let jobs = scenario.jobs()?;
-    let outcome = engine::run(scenario, &jobs, is_checked, progress)?;
-    Ok(report::told(scenario, &jobs, &outcome))
+    let mut world = SimulatedWorld::new(scenario, &jobs, is_checked)?;
+    while !world.is_over() {
+        world.step(progress)?;
+    }
+    let total = 2 * jobs.jobs.len() as u64;
+    progress.step("", total, total);
+    Ok(Report::new(scenario, &jobs, &world.finish()))
 }

@@ -1,8 +1,9 @@
-//! Parts of a scenario that are valid but have no effect, or not the one that their author is likely to expect.
+//! Warnings about parts of a scenario that are valid but have no effect, or an unexpected one.
 
 use std::collections::BTreeSet;
 
-use crate::simulate::scenario::{Scenario, SiteSetup, name_of};
+use crate::simulate::scenario::{Scenario, tenant_of};
+use crate::simulate::site_setup::SiteSetup;
 
 /// Most names that a note lists.
 const NAMES_MAX: usize = 20;
@@ -25,10 +26,10 @@ impl Scenario {
 
     fn unmatched_filters(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        for source in self.sources.iter().filter(|source| !source.pick.of.is_empty()) {
+        for source in self.sources.iter().filter(|source| !source.filter.of.is_empty()) {
             let known: BTreeSet<&str> =
-                source.rows.iter().map(|row| name_of(row).as_str()).collect();
-            for name in source.pick.of.iter().filter(|name| !known.contains(name.as_str())) {
+                source.rows.iter().map(|row| tenant_of(row).as_str()).collect();
+            for name in source.filter.of.iter().filter(|name| !known.contains(name.as_str())) {
                 notes.push(format!("no job of {} is of `{name}`{}", source.path, listing(&known)));
             }
         }
@@ -54,7 +55,7 @@ impl Scenario {
         }
         let mut requested = BTreeSet::new();
         for source in self.sources.iter().filter(|source| source.home != site.name) {
-            for row in source.picked() {
+            for row in source.selected_rows() {
                 let classes = self.classes_of(source, row).ok()?;
                 if site.has_one_of(&classes) {
                     return None;
@@ -76,11 +77,12 @@ impl Scenario {
     }
 }
 
-/// The first rule that fits a peer decides, so a rule below a wider one never applies.
+/// The first rule that matches a peer applies, so a rule below a wider one never does.
 fn unused_lend_rules(site: &SiteSetup) -> Vec<String> {
     let mut notes = Vec::new();
     for (index, rule) in site.lend.iter().enumerate() {
-        let earlier = site.lend[..index].iter().position(|it| it.to.is_none() || it.to == rule.to);
+        let earlier =
+            site.lend[..index].iter().position(|other| other.to.is_none() || other.to == rule.to);
         let reason = match earlier {
             Some(earlier) => format!("`lend[{earlier}]` comes first and fits the same sites"),
             None if rule.to.as_ref() == Some(&site.name) => "it names the site itself".to_owned(),

@@ -1,4 +1,4 @@
-//! What electricity costs at each site as time goes on.
+//! Electricity prices of each site over time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,54 +7,63 @@ use specs::id::SiteId;
 
 use crate::read::{KnownColumns, Progress, ReadError, Table};
 use crate::simulate::error::SimulateError;
-use crate::simulate::recorder::Level;
+use crate::simulate::recorder::SiteLoad;
 use crate::simulate::report::Energy;
 use crate::simulate::time::Time;
 use crate::trace::WHOLE;
 
 const COLUMNS: &KnownColumns =
     &KnownColumns { numbers: &["time_s", "eur_per_kwh", "kg_co2_per_kwh"], texts: &["site"] };
-/// Prices that are further from the jobs use another clock: Unix time against a trace that counts from zero.
+/// Prices further from the jobs than this use another clock, such as Unix time against a trace that
+/// counts from zero.
 const GAP_MAX_S: u64 = 10 * 365 * 86_400;
 /// A larger mean price is probably per MWh, or in cents.
 const USUAL_EUR_PER_KWH_MAX: f64 = 3.0;
 /// A larger mean is probably in grams: lignite emits about 1.2 kg.
 const USUAL_KG_CO2_PER_KWH_MAX: f64 = 3.0;
 
-/// A span of time by the clock of the jobs' file.
+/// A period on the clock of the jobs file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Period {
     pub(super) first_s: u64,
     pub(super) last_s: u64,
 }
 
-/// A price that holds until the next one.
+/// A price that applies until the next one.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Price {
-    /// The time by the clock of the jobs' file.
+    /// On the clock of the jobs file.
     from_s: u64,
-    /// Less than nothing, at times.
+    /// May be negative.
     eur_per_kwh: f64,
     kg_co2_per_kwh: Option<f64>,
+}
+
+impl Price {
+    /// The virtual time from which the price applies, if the simulation starts at `first_s`.
+    fn start(&self, first_s: u64) -> Time {
+        self.from_s.saturating_sub(first_s) * 1_000
+    }
 }
 
 /// Prices of sites.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Prices {
-    /// The file, as messages name it; empty if all prices are flat.
+    /// The file's name in messages; empty if all prices are flat.
     path: String,
-    of: BTreeMap<String, Vec<Price>>,
-    /// What a GPU in use takes, with its part of the node and of the cooling.
+    by_site: BTreeMap<String, Vec<Price>>,
+    /// The power of a GPU in use, including its share of the node and of the cooling.
     watts_per_gpu: u32,
-    /// The same of sites of which it was said.
-    watts_of: BTreeMap<String, f64>,
+    /// Overrides `watts_per_gpu`.
+    watts_by_site: BTreeMap<String, f64>,
 }
 
-/// Reads a file with the columns `time_s`, `site`, `eur_per_kwh` and, if it likes,
-/// `kg_co2_per_kwh`. Each row holds until the site's next; the first also before, the last for ever.
+/// Reads a file with the columns `time_s`, `site`, `eur_per_kwh` and optionally `kg_co2_per_kwh`.
+/// A row applies until the site's next row. The first also applies before its time, and the last
+/// never ends.
 ///
 /// # Errors
-/// The first thing in the file that cannot be used.
+/// The first invalid row or column of the file.
 pub fn read_prices(
     path: &Path,
     watts_per_gpu: u32,
@@ -76,7 +85,7 @@ pub fn read_prices(
         if name.is_empty() {
             return Err(table.row_fault("column `site` is empty"));
         }
-        let known = prices.of.entry(name).or_default();
+        let known = prices.by_site.entry(name).or_default();
         if let Some(last) = known.last().filter(|last| last.from_s >= price.from_s) {
             let reason = format!(
                 "column `time_s`: {} does not come after {}, the site's row before",
@@ -86,7 +95,7 @@ pub fn read_prices(
         }
         known.push(price);
     }
-    if prices.of.is_empty() {
+    if prices.by_site.is_empty() {
         return Err(table.no_rows());
     }
     for warning in prices.unit_warnings() {
@@ -95,7 +104,7 @@ pub fn read_prices(
     Ok(prices)
 }
 
-/// From the first row of a series to the last; none for a single price, which holds at all times.
+/// From the first row of a series to the last. `None` for a single price, which always applies.
 fn period_of(series: &[Price]) -> Option<Period> {
     let [first, .., last] = series else { return None };
     Some(Period { first_s: first.from_s, last_s: last.from_s })
@@ -108,37 +117,37 @@ impl Prices {
         Self { watts_per_gpu, ..Self::default() }
     }
 
-    /// A GPU in use takes so much at the site, with its part of the node and of the cooling.
+    /// Sets the power of a GPU in use, including its share of the node and of the cooling.
     pub fn set_watts(&mut self, site: &SiteId, watts: f64) {
-        self.watts_of.insert(site.to_string(), watts);
+        self.watts_by_site.insert(site.to_string(), watts);
     }
 
-    /// What holds at the site at all times, where nothing is said that goes with time.
+    /// Sets a constant price, unless the site already has prices.
     pub fn set_flat(&mut self, site: &SiteId, eur_per_kwh: f64, kg_co2_per_kwh: Option<f64>) {
         let price = Price { from_s: 0, eur_per_kwh, kg_co2_per_kwh };
-        self.of.entry(site.to_string()).or_insert_with(|| vec![price]);
+        self.by_site.entry(site.to_string()).or_insert_with(|| vec![price]);
     }
 
-    /// The carbon of a kilowatt-hour at the site wherever its prices do not say.
+    /// Sets the carbon intensity of all of the site's prices that have none.
     pub fn set_carbon(&mut self, site: &SiteId, kg_co2_per_kwh: f64) {
-        for price in self.of.entry(site.to_string()).or_default() {
+        for price in self.by_site.entry(site.to_string()).or_default() {
             price.kg_co2_per_kwh.get_or_insert(kg_co2_per_kwh);
         }
     }
 
     #[must_use]
     pub fn has(&self, site: &SiteId) -> bool {
-        self.of.contains_key(site.as_str())
+        self.by_site.contains_key(site.as_str())
     }
 
     /// The sites that have prices.
     pub(super) fn sites(&self) -> impl Iterator<Item = &str> {
-        self.of.keys().map(String::as_str)
+        self.by_site.keys().map(String::as_str)
     }
 
     fn unit_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for (site, series) in &self.of {
+        for (site, series) in &self.by_site {
             let count = series.len() as f64;
             let eur = series.iter().map(|price| price.eur_per_kwh).sum::<f64>() / count;
             if eur > USUAL_EUR_PER_KWH_MAX {
@@ -162,7 +171,7 @@ impl Prices {
     /// Refuses a series that cannot be on the clock of the jobs.
     pub(super) fn check_clock(&self, jobs: Option<Period>) -> Result<(), SimulateError> {
         let Some(jobs) = jobs else { return Ok(()) };
-        for (site, series) in &self.of {
+        for (site, series) in &self.by_site {
             let Some(prices) = period_of(series) else { continue };
             if prices.first_s > jobs.last_s + GAP_MAX_S || jobs.first_s > prices.last_s + GAP_MAX_S
             {
@@ -179,12 +188,12 @@ impl Prices {
         Ok(())
     }
 
-    /// Notes each series that covers less than half of the jobs' period. The last row counts for as long as
-    /// the longest interval before it.
+    /// Notes each series that covers less than half of the jobs' period. The last row is assumed to
+    /// last as long as the longest interval before it.
     pub(super) fn coverage_notes(&self, jobs: Option<Period>) -> Vec<String> {
         let mut notes = Vec::new();
         let Some(jobs) = jobs.filter(|_| self.check_clock(jobs).is_ok()) else { return notes };
-        for (site, series) in &self.of {
+        for (site, series) in &self.by_site {
             let Some(prices) = period_of(series) else { continue };
             let intervals = series.windows(2).map(|pair| pair[1].from_s - pair[0].from_s);
             let end_s = prices.last_s + intervals.max().unwrap_or(0);
@@ -202,29 +211,27 @@ impl Prices {
         notes
     }
 
-    /// What a site's GPUs took from the beginning, which is that second of the jobs' file, to `end`.
+    /// The energy that a site's GPUs used until `end`, if the simulation starts at `first_s`.
     pub(super) fn energy(
         &self,
         site: &str,
-        levels: &[Level],
+        loads: &[SiteLoad],
         first_s: u64,
         end: Time,
     ) -> Option<Energy> {
-        let prices = self.of.get(site)?;
-        let at = |price: &Price| price.from_s.saturating_sub(first_s) * 1_000;
-        let usual = f64::from(self.watts_per_gpu);
-        let watts = self.watts_of.get(site).copied().unwrap_or(usual);
+        let prices = self.by_site.get(site)?;
+        let watts = self.watts_by_site.get(site).copied().unwrap_or(f64::from(self.watts_per_gpu));
         let mut kwh = 0.0;
         let mut eur = 0.0;
         let mut co2 = 0.0;
-        for (nth, level) in levels.iter().enumerate().filter(|(_, level)| level.busy > 0) {
-            let until = levels.get(nth + 1).map_or(end, |next| next.at).min(end);
-            let gpus = level.busy as f64 / f64::from(WHOLE);
+        for (nth, load) in loads.iter().enumerate().filter(|(_, load)| load.busy > 0) {
+            let until = loads.get(nth + 1).map_or(end, |next| next.at).min(end);
+            let gpus = load.busy as f64 / f64::from(WHOLE);
             let kilowatts = gpus * watts / 1_000.0;
-            let first = prices.partition_point(|price| at(price) <= level.at).saturating_sub(1);
-            let mut from = level.at;
-            for (nth, price) in prices.iter().enumerate().skip(first) {
-                let to = prices.get(nth + 1).map_or(until, at).min(until);
+            let begun = prices.partition_point(|price| price.start(first_s) <= load.at);
+            let mut from = load.at;
+            for (nth, price) in prices.iter().enumerate().skip(begun.saturating_sub(1)) {
+                let to = prices.get(nth + 1).map_or(until, |next| next.start(first_s)).min(until);
                 if to > from {
                     let used = kilowatts * (to - from) as f64 / 3_600_000.0;
                     kwh += used;
@@ -247,18 +254,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_is_paid_at_the_price_of_its_time() {
-        let price = |from_s, eur_per_kwh| Price { from_s, eur_per_kwh, kg_co2_per_kwh: None };
-        let of = [("b".to_owned(), vec![price(1_000, 0.1), price(4_600, 0.3)])];
-        let prices = Prices { of: of.into(), ..Prices::new(1_000) };
-        let level = |at, busy| Level { at, busy, ..Level::default() };
+    fn energy_is_charged_at_the_price_of_its_time() {
+        let series = [(1_000, 0.1), (4_600, 0.3)].map(|(from_s, eur_per_kwh)| Price {
+            from_s,
+            eur_per_kwh,
+            kg_co2_per_kwh: None,
+        });
+        let prices =
+            Prices { by_site: [("b".to_owned(), series.into())].into(), ..Prices::new(1_000) };
         // Two GPUs for two hours from second 1,000 on: one hour at each price.
-        let levels = [level(0, 2_000), level(7_200_000, 0)];
-        let told = prices.energy("b", &levels, 1_000, 9_000_000).unwrap();
-        assert!((told.kwh - 4.0).abs() < 1e-9 && (told.eur - 0.8).abs() < 1e-9, "{told:?}");
-        assert_eq!((told.co2_kg, prices.energy("c", &levels, 0, 1)), (None, None));
-        // Before the first price that one holds.
-        let told = prices.energy("b", &levels, 0, 3_600_000).unwrap();
-        assert!((told.eur - 0.2).abs() < 1e-9, "{told:?}");
+        let loads = [(0, 2_000), (7_200_000, 0)].map(|(at, busy)| SiteLoad {
+            at,
+            busy,
+            ..SiteLoad::default()
+        });
+        let energy = prices.energy("b", &loads, 1_000, 9_000_000).unwrap();
+        assert!((energy.kwh - 4.0).abs() < 1e-9 && (energy.eur - 0.8).abs() < 1e-9, "{energy:?}");
+        assert_eq!((energy.co2_kg, prices.energy("c", &loads, 0, 1)), (None, None));
+        // The first price also applies before its time.
+        let energy = prices.energy("b", &loads, 0, 3_600_000).unwrap();
+        assert!((energy.eur - 0.2).abs() < 1e-9, "{energy:?}");
     }
 }

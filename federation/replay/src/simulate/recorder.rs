@@ -1,4 +1,4 @@
-//! What is written down while a simulation runs.
+//! Records the load of each site and the history of each job during a simulation.
 
 use std::collections::BTreeMap;
 
@@ -6,198 +6,204 @@ use crate::simulate::scenario::SimulatedJob;
 use crate::simulate::time::Time;
 use crate::trace::WHOLE;
 
-/// What a site is doing from an instant on. GPUs are in thousandths.
+/// The load of a site from one instant until the next change. GPUs are in thousandths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Level {
+pub(super) struct SiteLoad {
     pub(super) at: Time,
-    /// Held by attempts.
+    /// GPUs that attempts hold.
     pub(super) busy: u64,
-    /// GPUs among these that other sites' jobs use.
+    /// The part of `busy` that jobs of other sites hold.
     pub(super) guests: u64,
-    /// Jobs that are at home here and wait.
+    /// Waiting jobs of this home.
     pub(super) queued: u64,
-    /// GPUs that these ask for.
+    /// GPUs that these jobs request.
     pub(super) queued_gpus: u64,
-    /// GPUs that jobs that are at home here hold elsewhere.
-    pub(super) abroad: u64,
+    /// GPUs that jobs of this home hold at other sites.
+    pub(super) remote: u64,
 }
 
-/// A look at the nodes of a site.
+/// The unused GPUs of a site at one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sample {
     pub(super) at: Time,
-    /// Free GPUs of nodes that are in use.
+    /// Free GPUs on nodes that are in use.
     pub(super) stranded: u64,
-    /// Granted to others, and idle.
+    /// GPUs that are granted to other sites and idle.
     pub(super) idle: u64,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct SiteBooks {
-    pub(super) levels: Vec<Level>,
+pub(super) struct SiteHistory {
+    pub(super) loads: Vec<SiteLoad>,
     pub(super) samples: Vec<Sample>,
 }
 
-impl SiteBooks {
-    fn level(&mut self, now: Time) -> &mut Level {
-        let last = self.levels.last().copied().unwrap_or_default();
-        if self.levels.is_empty() || last.at != now {
-            self.levels.push(Level { at: now, ..last });
+impl SiteHistory {
+    /// The entry for `now`, which starts as a copy of the previous entry.
+    fn load_mut(&mut self, now: Time) -> &mut SiteLoad {
+        let last = self.current();
+        if self.loads.is_empty() || last.at != now {
+            self.loads.push(SiteLoad { at: now, ..last });
         }
-        let end = self.levels.len() - 1;
-        &mut self.levels[end]
+        let end = self.loads.len() - 1;
+        &mut self.loads[end]
     }
 
-    fn now(&self) -> Level {
-        self.levels.last().copied().unwrap_or_default()
+    pub(super) fn current(&self) -> SiteLoad {
+        self.loads.last().copied().unwrap_or_default()
+    }
+
+    /// The mean of a value, in whole GPUs, from the beginning until `end`.
+    pub(super) fn mean_until(&self, end: Time, value: fn(&SiteLoad) -> u64) -> f64 {
+        means(&self.loads, end.max(1), 1, value).first().copied().unwrap_or(0.0)
     }
 }
 
-/// How a job fared.
+/// The history of one job.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct JobBook {
+pub(super) struct JobRecord {
     home: usize,
     held: u64,
     is_background: bool,
     waiting_since: Option<Time>,
-    began_at: Option<Time>,
+    started_at: Option<Time>,
     /// From submission to the first start.
     pub(super) first_wait: Option<Time>,
+    /// The longest uninterrupted wait that has ended.
+    pub(super) longest_wait: Time,
     pub(super) ended: Option<Time>,
     pub(super) stops: u32,
-    /// Held at other sites, in thousandths of GPU-milliseconds.
-    pub(super) abroad: u128,
+    /// Usage at other sites, in thousandths of GPU-milliseconds.
+    pub(super) remote_usage: u128,
 }
 
-pub(super) struct Books {
-    pub(super) sites: Vec<SiteBooks>,
-    pub(super) jobs: Vec<JobBook>,
-    /// Held of whose home by which host: jobs, and thousandths of GPU-milliseconds.
-    pub(super) spills: BTreeMap<(usize, usize), (u64, u128)>,
-    /// When the last job comes.
-    pub(super) last: Time,
+/// The use of one host by one home.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SpillTotals {
+    pub(super) attempts: u64,
+    /// Thousandths of GPU-milliseconds.
+    pub(super) usage: u128,
+}
+
+pub(super) struct Recorder {
+    pub(super) sites: Vec<SiteHistory>,
+    pub(super) jobs: Vec<JobRecord>,
+    /// By home and host.
+    pub(super) spills: BTreeMap<(usize, usize), SpillTotals>,
+    pub(super) last_submit: Time,
     pub(super) submitted: u64,
     pub(super) ended: u64,
-    pub(super) closed: Time,
+    /// The end of the simulation; zero until then.
+    pub(super) end: Time,
 }
 
-impl Books {
-    pub(super) fn new(sites: usize, jobs: &[SimulatedJob], last: Time) -> Self {
-        let book = |job: &SimulatedJob| JobBook {
+impl Recorder {
+    pub(super) fn new(sites: usize, jobs: &[SimulatedJob], last_submit: Time) -> Self {
+        let records = jobs.iter().map(|job| JobRecord {
             home: job.home,
             held: job.held(),
             is_background: job.is_background,
-            ..JobBook::default()
-        };
+            ..JobRecord::default()
+        });
         Self {
-            sites: vec![SiteBooks::default(); sites],
-            jobs: jobs.iter().map(book).collect(),
+            sites: vec![SiteHistory::default(); sites],
+            jobs: records.collect(),
             spills: BTreeMap::new(),
-            last,
+            last_submit,
             submitted: 0,
             ended: 0,
-            closed: 0,
+            end: 0,
         }
     }
 
-    pub(super) fn came(&mut self, nth: usize, now: Time) {
+    pub(super) fn job_submitted(&mut self, nth: usize, now: Time) {
         self.submitted += 1;
-        self.waits_again(nth, now);
-        self.jobs[nth].stops = 0;
+        self.enqueue(nth, now);
     }
 
-    pub(super) fn waits_again(&mut self, nth: usize, now: Time) {
+    pub(super) fn job_requeued(&mut self, nth: usize, now: Time) {
+        self.jobs[nth].stops += 1;
+        self.enqueue(nth, now);
+    }
+
+    fn enqueue(&mut self, nth: usize, now: Time) {
         let job = &mut self.jobs[nth];
         job.waiting_since = Some(now);
-        job.stops += 1;
-        let held = job.held;
-        let level = self.sites[job.home].level(now);
-        level.queued += 1;
-        level.queued_gpus += held;
+        let load = self.sites[job.home].load_mut(now);
+        load.queued += 1;
+        load.queued_gpus += job.held;
     }
 
-    pub(super) fn began(&mut self, nth: usize, site: usize, now: Time) {
+    pub(super) fn attempt_started(&mut self, nth: usize, site: usize, now: Time) {
         let job = &mut self.jobs[nth];
-        let home = job.home;
-        let held = job.held;
-        job.began_at = Some(now);
+        job.started_at = Some(now);
         if let Some(since) = job.waiting_since.take() {
             job.first_wait.get_or_insert(now - since);
-            let level = self.sites[home].level(now);
-            level.queued -= 1;
-            level.queued_gpus -= held;
+            job.longest_wait = job.longest_wait.max(now - since);
+            let load = self.sites[job.home].load_mut(now);
+            load.queued -= 1;
+            load.queued_gpus -= job.held;
         }
-        let level = self.sites[site].level(now);
-        level.busy += held;
-        if site != home {
-            level.guests += held;
-            self.sites[home].level(now).abroad += held;
-            self.spills.entry((home, site)).or_default().0 += 1;
+        let load = self.sites[site].load_mut(now);
+        load.busy += job.held;
+        if site != job.home {
+            load.guests += job.held;
+            self.sites[job.home].load_mut(now).remote += job.held;
+            self.spills.entry((job.home, site)).or_default().attempts += 1;
         }
     }
 
-    /// An attempt is over.
-    pub(super) fn left(&mut self, nth: usize, site: usize, now: Time) {
+    pub(super) fn attempt_ended(&mut self, nth: usize, site: usize, now: Time) {
         let job = &mut self.jobs[nth];
-        let Some(began) = job.began_at.take() else { return };
-        let held = u128::from(job.held) * u128::from(now - began);
-        let is_abroad = site != job.home;
-        let level = self.sites[site].level(now);
-        level.busy -= job.held;
-        if is_abroad {
-            level.guests -= job.held;
-            self.sites[job.home].level(now).abroad -= job.held;
-            job.abroad += held;
-            self.spills.entry((job.home, site)).or_default().1 += held;
+        let Some(started_at) = job.started_at.take() else { return };
+        let load = self.sites[site].load_mut(now);
+        load.busy -= job.held;
+        if site != job.home {
+            let usage = u128::from(job.held) * u128::from(now - started_at);
+            load.guests -= job.held;
+            self.sites[job.home].load_mut(now).remote -= job.held;
+            job.remote_usage += usage;
+            self.spills.entry((job.home, site)).or_default().usage += usage;
         }
     }
 
-    pub(super) fn finished(&mut self, nth: usize, now: Time) {
+    pub(super) fn job_finished(&mut self, nth: usize, now: Time) {
         self.jobs[nth].ended = Some(now);
         self.ended += 1;
     }
 
-    pub(super) fn sample(&mut self, site: usize, at: Time, stranded: u64, idle: u64) {
-        self.sites[site].samples.push(Sample { at, stranded, idle });
-    }
-
-    pub(super) fn close(&mut self, now: Time) {
-        self.closed = now;
-    }
-
-    /// True if a job that is at home there waits.
-    pub(super) fn waits(&self, home: usize) -> bool {
-        self.sites[home].now().queued > 0
+    pub(super) fn has_queued_jobs(&self, home: usize) -> bool {
+        self.sites[home].current().queued > 0
     }
 
     pub(super) fn is_all_started(&self) -> bool {
-        (0..self.sites.len()).all(|home| !self.waits(home))
+        (0..self.sites.len()).all(|home| !self.has_queued_jobs(home))
     }
 
-    /// Jobs of a home, without those in the background.
-    pub(super) fn of(&self, home: usize) -> impl Iterator<Item = (usize, &JobBook)> {
+    /// The jobs of a home with their indexes, without the background jobs.
+    pub(super) fn jobs_of(&self, home: usize) -> impl Iterator<Item = (usize, &JobRecord)> {
         let jobs = self.jobs.iter().enumerate();
         jobs.filter(move |(_, job)| job.home == home && !job.is_background)
     }
 }
 
-/// The mean of a level in each of so many steps from the beginning.
+/// The mean of a value, divided by [`WHOLE`], in each of `steps` intervals from the beginning.
 pub(super) fn means(
-    levels: &[Level],
+    loads: &[SiteLoad],
     step: Time,
     steps: usize,
-    pick: fn(&Level) -> u64,
+    value: fn(&SiteLoad) -> u64,
 ) -> Vec<f64> {
     let mut sums = vec![0u128; steps];
     let end = step * steps as u64;
-    for (nth, level) in levels.iter().enumerate() {
-        let until = levels.get(nth + 1).map_or(end, |next| next.at).min(end);
-        let mut at = level.at;
-        let value = u128::from(pick(level));
+    for (nth, load) in loads.iter().enumerate() {
+        let until = loads.get(nth + 1).map_or(end, |next| next.at).min(end);
+        let mut at = load.at;
+        let value = u128::from(value(load));
         while at < until {
             let bucket = at / step;
             let to = ((bucket + 1) * step).min(until);
-            if let Some(sum) = usize::try_from(bucket).ok().and_then(|it| sums.get_mut(it)) {
+            if let Some(sum) = usize::try_from(bucket).ok().and_then(|index| sums.get_mut(index)) {
                 *sum += value * u128::from(to - at);
             }
             at = to;
@@ -207,9 +213,9 @@ pub(super) fn means(
     sums.into_iter().map(|sum| sum as f64 / scale).collect()
 }
 
-/// Thousandths of GPU-milliseconds as GPU-hours.
-pub(super) fn gpu_hours(held: u128) -> f64 {
-    held as f64 / (f64::from(WHOLE) * 3_600_000.0)
+/// Converts thousandths of GPU-milliseconds to GPU-hours.
+pub(super) fn gpu_hours(usage: u128) -> f64 {
+    usage as f64 / (f64::from(WHOLE) * 3_600_000.0)
 }
 
 #[cfg(test)]
@@ -217,10 +223,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_counts_for_as_long_as_it_lasts() {
-        let level = |at, busy| Level { at, busy, ..Level::default() };
-        let levels = [level(0, 1_000), level(150, 3_000), level(250, 0)];
-        let seen = means(&levels, 100, 4, |level| level.busy);
-        assert_eq!(seen, [1.0, 2.0, 1.5, 0.0]);
+    fn a_load_is_weighted_by_its_duration() {
+        let loads = [(0, 1_000), (150, 3_000), (250, 0)].map(|(at, busy)| SiteLoad {
+            at,
+            busy,
+            ..SiteLoad::default()
+        });
+        assert_eq!(means(&loads, 100, 4, |load| load.busy), [1.0, 2.0, 1.5, 0.0]);
     }
 }

@@ -1,12 +1,13 @@
-//! One site: agreed state, its leader, and agents who are never silent. All that happens goes
-//! through the leader's `handle_…` and `poll_…`, and through `apply`.
+//! One simulated site: its state, its leader, and agents that never fail. Every change passes
+//! through the leader's `handle_*` and `poll_*`, and through `apply`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use federation_core::{
-    AcceptNode, AddPeer, AdmitJobs, Command, Effect, FoundSite, IssueToken, KNOWN, Leader,
-    PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetVersion, State, TokenKind, apply, check,
+    AcceptNode, AddPeer, AdmitJobs, Command, Effect, FoundSite, Gpu, IssueToken, KNOWN, Leader,
+    PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetVersion, State, TokenKind, Violation,
+    apply, check,
 };
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
@@ -20,67 +21,70 @@ use specs::site::{SiteSpec, Terms};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
-    AttemptPhase, AttemptReport, DesiredState, Ending, Inventory, NodeReport, Outcome,
+    AttemptPhase, AttemptReport, DesiredState, Ending, Inventory, NodeOrders, NodeReport, Outcome,
 };
 use specs::wire::peer::{PeerOrders, PeerReport};
 
 use crate::simulate::error::SimulateError;
-use crate::simulate::scenario::{PlannerPolicy, SiteSetup};
+use crate::simulate::recorder::Sample;
+use crate::simulate::scenario::PlannerPolicy;
+use crate::simulate::site_setup::SiteSetup;
 use crate::simulate::time::Time;
 
-/// Midnight, 1 January 2026: the second 0 of a simulation. Nothing but stamps rests on it.
+/// Midnight, 1 January 2026: the start of a simulation. Only timestamps depend on it.
 const EPOCH: u64 = 1_767_225_600_000;
-/// Ended jobs that stay in the state; nobody looks at them, and all others only cost memory.
+/// Ended jobs that remain in the state. Nothing reads them, so more would only cost memory.
 const ENDED_KEPT: usize = 1_024;
-/// Links and agents are never silent here, so that no heartbeat has to be simulated.
+/// A term that never expires, so that no heartbeat has to be simulated.
 const NEVER: Millis = Millis(u64::MAX / 4);
-/// Rounds of question and orders that one change may take an agent before something goes round in
-/// circles.
+/// More rounds of report and orders for one change on a node indicate a livelock.
 const ROUNDS_MAX: u32 = 64;
 
-/// What an agent did on a node, told to whoever keeps the books.
+/// An agent has started or stopped its part of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct AttemptEvent {
     pub(super) node: usize,
     pub(super) lease: LeaseId,
     pub(super) job: JobId,
-    pub(super) deed: Deed,
+    pub(super) change: AttemptChange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum AttemptChange {
     Started,
-    /// The orders said so.
+    /// Stopped by orders, before its end.
     Stopped,
 }
 
 pub(super) struct Site {
     pub(super) name: SiteId,
-    pub(super) state: State,
+    state: State,
     pub(super) leader: Leader,
+    /// The state of each agent, in the form of its next report.
     agents: Vec<NodeReport>,
-    /// Nodes whose agents are to ask.
+    /// Nodes whose agents are due to report.
     nodes_due: BTreeSet<usize>,
-    /// Peers that should hear of a change, and be heard.
+    /// Peers with which an exchange is due, in both directions.
     pub(super) peers_due: BTreeSet<SiteId>,
-    /// The leader has something to look at.
-    pub(super) is_stirred: bool,
-    pub(super) parts: Vec<Part>,
+    /// True if something has changed since the leader was last polled.
+    pub(super) needs_poll: bool,
+    pub(super) attempt_events: Vec<AttemptEvent>,
     pub(super) commands: u64,
     is_checked: bool,
     last_token: u128,
 }
 
-fn at(time: Time) -> (Instant, Timestamp) {
+/// The monotonic clock and the wall clock at a virtual time.
+fn clocks(time: Time) -> (Instant, Timestamp) {
     (Instant(time), Timestamp(EPOCH + time))
 }
 
-fn name_of(node: usize) -> String {
+fn node_name(node: usize) -> String {
     format!("n{node:05}")
 }
 
 impl Site {
-    /// Founds the site at the newest version, with all its nodes, before anything else happens.
+    /// Founds the site at the newest version and enrols all of its nodes, at time zero.
     pub(super) fn found(
         setup: &SiteSetup,
         policy: &PlannerPolicy,
@@ -113,8 +117,8 @@ impl Site {
             agents: Vec::new(),
             nodes_due: BTreeSet::new(),
             peers_due: BTreeSet::new(),
-            is_stirred: true,
-            parts: Vec::new(),
+            needs_poll: true,
+            attempt_events: Vec::new(),
             commands: 0,
             is_checked: false,
             last_token: 0,
@@ -139,10 +143,10 @@ impl Site {
 
     fn enrol(&mut self, number: u32, setup: &SiteSetup) -> Result<(), SimulateError> {
         let node = number as usize;
-        let name = name_of(node);
+        let name = node_name(node);
         self.last_token += 1;
         let token = TokenId(self.last_token);
-        let (_, now) = at(0);
+        let (_, now) = clocks(0);
         self.apply(
             0,
             &Command::IssueToken(IssueToken {
@@ -165,11 +169,10 @@ impl Site {
         let mut report = first_report(id, &setup.class, setup.gpus_per_node);
         report.inventory.facts = OrDefault(setup.layout.facts(number));
         self.agents.push(report);
-        self.ask(node, 0)
+        self.sync_node(node, 0)
     }
 
-    /// Makes the site know another.
-    pub(super) fn join(&mut self, other: &SiteId) -> Result<(), SimulateError> {
+    pub(super) fn add_peer(&mut self, other: &SiteId) -> Result<(), SimulateError> {
         let peer = PeerRecord {
             site: other.clone(),
             country: "DE".parse().map_err(|_| SimulateError::Internal("country"))?,
@@ -192,7 +195,7 @@ impl Site {
             jobs: vec![job],
             spec: PackedSpec::from(spec),
             submitter: tenant.to_owned(),
-            at: at(time).1,
+            at: clocks(time).1,
         };
         match self.apply(time, &Command::AdmitJobs(admit))? {
             Reply::Refused(fault) => Err(SimulateError::Refused(fault.message)),
@@ -207,27 +210,21 @@ impl Site {
     fn apply(&mut self, time: Time, command: &Command) -> Result<Reply, SimulateError> {
         let (reply, effects) = apply(&mut self.state, command);
         self.commands += 1;
-        self.is_stirred = true;
-        if self.is_checked
-            && let Some(found) = check(&self.state).into_iter().next()
-        {
-            return Err(SimulateError::Broken {
-                site: self.name.to_string(),
-                at_s: time / 1_000,
-                detail: format!("{}: {}", found.invariant, found.detail),
-            });
+        self.needs_poll = true;
+        if self.is_checked {
+            self.fail_on(&check(&self.state), time)?;
         }
         for effect in effects {
             match effect {
                 Effect::SyncNode(node) => {
                     let number = node.as_str().strip_prefix('n');
-                    let number: Option<usize> = number.and_then(|it| it.parse().ok());
+                    let number: Option<usize> = number.and_then(|digits| digits.parse().ok());
                     self.nodes_due.extend(number);
                 }
                 Effect::SyncPeer(peer) => {
                     self.peers_due.insert(peer);
                 }
-                // A leader looks whenever something was applied.
+                // The leader is polled after every command.
                 Effect::Plan | Effect::SyncTrust | Effect::SyncMembers => {}
             }
         }
@@ -238,37 +235,41 @@ impl Site {
         commands.iter().try_for_each(|command| self.apply(time, command).map(|_| ()))
     }
 
-    /// Lets the leader look, and the agents ask, until nothing more follows here.
+    fn fail_on(&self, violations: &[Violation], time: Time) -> Result<(), SimulateError> {
+        let Some(violation) = violations.first() else { return Ok(()) };
+        Err(SimulateError::Broken {
+            site: self.name.to_string(),
+            at_s: time / 1_000,
+            detail: format!("{}: {}", violation.invariant, violation.detail),
+        })
+    }
+
+    /// Polls the leader and synchronizes the agents until nothing changes at this site.
     pub(super) fn settle(&mut self, time: Time) -> Result<(), SimulateError> {
-        while self.is_stirred || !self.nodes_due.is_empty() {
-            self.is_stirred = false;
-            let (now, wall) = at(time);
+        while self.needs_poll || !self.nodes_due.is_empty() {
+            self.needs_poll = false;
+            let (now, wall) = clocks(time);
             let (commands, _) = self.leader.poll_commands(now, wall, &self.state);
             self.apply_all(time, &commands)?;
             while let Some(node) = self.nodes_due.pop_first() {
-                self.ask(node, time)?;
+                self.sync_node(node, time)?;
             }
         }
-        if self.is_checked
-            && let Some(found) = self.leader.check_capacity(&self.state).into_iter().next()
-        {
-            return Err(SimulateError::Broken {
-                site: self.name.to_string(),
-                at_s: time / 1_000,
-                detail: format!("{}: {}", found.invariant, found.detail),
-            });
+        if self.is_checked {
+            let violations = self.leader.check_capacity(&self.state);
+            self.fail_on(&violations, time)?;
         }
         Ok(())
     }
 
-    /// An agent asks and obeys, until its orders ask for nothing more.
-    fn ask(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
-        let (now, wall) = at(time);
+    /// Exchanges reports and orders with an agent until the orders change nothing.
+    fn sync_node(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
+        let (now, wall) = clocks(time);
         for _ in 0..ROUNDS_MAX {
             let Some(report) = self.agents.get_mut(node) else { return Ok(()) };
             report.question = HeartbeatSeq(report.question.0 + 1);
-            let asked = self.leader.handle_node_report(now, wall, &self.state, report);
-            let commands = asked.map_err(|fault| SimulateError::Refused(fault.message))?;
+            let commands = self.leader.handle_node_report(now, wall, &self.state, report);
+            let commands = commands.map_err(|fault| SimulateError::Refused(fault.message))?;
             self.apply_all(time, &commands)?;
             let Some(report) = self.agents.get_mut(node) else { return Ok(()) };
             let orders = self.leader.node_orders(now, &self.state, report);
@@ -277,34 +278,35 @@ impl Site {
             };
             report.answered = orders.question;
             report.obeyed = orders.revision;
-            if !obey(report, &orders, node, wall, &mut self.parts) {
+            if !execute_orders(report, &orders, node, wall, &mut self.attempt_events) {
                 return Ok(());
             }
         }
         Err(SimulateError::Internal("an agent and its leader do not come to rest"))
     }
 
-    /// The processes of a lease end by themselves on that node.
+    /// Lets the processes of a lease on one node exit successfully.
     pub(super) fn exit(&mut self, node: usize, lease: LeaseId, time: Time) {
-        let (_, wall) = at(time);
+        let (_, wall) = clocks(time);
         let Some(report) = self.agents.get_mut(node) else { return };
-        if let Some(attempt) = report.attempts.iter_mut().find(|it| it.lease == lease) {
+        if let Some(attempt) = report.attempts.iter_mut().find(|attempt| attempt.lease == lease) {
             end(attempt, Outcome::exited(0, 0), wall);
             self.nodes_due.insert(node);
         }
     }
 
-    pub(super) fn ask_peer(&mut self, time: Time, home: &SiteId) -> Option<PeerReport> {
-        self.leader.ask_peer(at(time).0, &self.state, home)
+    /// As a host: returns the next report to a home.
+    pub(super) fn peer_report(&mut self, time: Time, home: &SiteId) -> Option<PeerReport> {
+        self.leader.ask_peer(Instant(time), &self.state, home)
     }
 
-    /// As a home: takes a host's report in, and answers.
-    pub(super) fn answer(
+    /// As a home: applies a host's report and returns the orders.
+    pub(super) fn handle_peer_report(
         &mut self,
         time: Time,
         report: &PeerReport,
     ) -> Result<PeerOrders, SimulateError> {
-        let (now, wall) = at(time);
+        let (now, wall) = clocks(time);
         let commands = self
             .leader
             .handle_peer_report(now, wall, &self.state, report)
@@ -314,49 +316,55 @@ impl Site {
         orders.ok_or(SimulateError::Internal("a host got no orders"))
     }
 
-    /// As a host: does what a home wants.
-    pub(super) fn obey_peer(
+    /// As a host: applies a home's orders.
+    pub(super) fn handle_peer_orders(
         &mut self,
         time: Time,
         orders: &PeerOrders,
     ) -> Result<(), SimulateError> {
-        let (now, wall) = at(time);
+        let (now, wall) = clocks(time);
         let commands = self.leader.handle_peer_orders(now, wall, &self.state, orders);
         self.apply_all(time, &commands)
     }
 
-    /// GPUs that are free although their node is in use, and GPUs that are granted and idle.
-    pub(super) fn stranded(&self) -> (u64, u64) {
-        let mut stranded = 0;
-        let mut idle = 0;
+    pub(super) fn sample(&self, at: Time) -> Sample {
+        let mut sample = Sample { at, stranded: 0, idle: 0 };
         for node in self.state.nodes.values() {
-            let count = |test: fn(&&federation_core::Gpu) -> bool| {
-                node.gpus.iter().filter(test).count() as u64
-            };
-            let free =
-                count(|gpu| gpu.lease.is_none() && gpu.grant.is_none() && gpu.shares.is_empty());
-            if free < node.gpus.len() as u64 {
-                stranded += free;
+            let free = free_gpus(&node.gpus);
+            if free < node.gpus.len() {
+                sample.stranded += free as u64;
             }
-            idle += count(|gpu| gpu.lease.is_none() && gpu.grant.is_some());
+            let idle = node.gpus.iter().filter(|gpu| gpu.lease.is_none() && gpu.grant.is_some());
+            sample.idle += idle.count() as u64;
         }
-        (stranded, idle)
+        sample
     }
 
-    /// True if loans or grants may still come back by the passing of time.
+    /// True if at least `nodes` nodes have `per_node` free GPUs each. Linear in the nodes.
+    pub(super) fn has_room(&self, nodes: u32, per_node: u32) -> bool {
+        let all = self.state.nodes.values();
+        let with_room = all.filter(|node| free_gpus(&node.gpus) >= per_node as usize);
+        with_room.take(nodes as usize).count() == nodes as usize
+    }
+
+    /// True if the site holds or has made grants, which may be returned as time passes.
     pub(super) fn has_grants(&self) -> bool {
         !self.state.held.is_empty() || !self.state.grants.is_empty()
     }
 }
 
+fn free_gpus(gpus: &[Gpu]) -> usize {
+    let unleased = gpus.iter().filter(|gpu| gpu.lease.is_none());
+    unleased.filter(|gpu| gpu.grant.is_none() && gpu.shares.is_empty()).count()
+}
+
 fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
-    let info = |index| GpuInfo {
+    let gpus = (0..u16::try_from(gpus).unwrap_or(u16::MAX)).map(|index| GpuInfo {
         index: GpuIndex(index),
         class: class.clone(),
         uuid: String::new(),
         memory_mib: 0,
-    };
-    let gpus = u16::try_from(gpus).unwrap_or(u16::MAX);
+    });
     NodeReport {
         node,
         incarnation: Incarnation(1),
@@ -365,7 +373,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         answered: HeartbeatSeq(0),
         inventory: Inventory {
             source: InventorySource::Declared,
-            gpus: (0..gpus).map(info).collect(),
+            gpus: gpus.collect(),
             address: String::new(),
             version: "simulated".to_owned(),
             facts: OrDefault::default(),
@@ -390,25 +398,25 @@ fn end(attempt: &mut AttemptReport, outcome: Outcome, wall: Timestamp) {
     attempt.ended_at = wall;
 }
 
-/// Does at once what the orders say. True if there is news to report.
-fn obey(
+/// Starts and stops attempts instantly, as ordered. Returns true if the report has changed.
+fn execute_orders(
     report: &mut NodeReport,
-    orders: &specs::wire::agent::NodeOrders,
+    orders: &NodeOrders,
     node: usize,
     wall: Timestamp,
-    parts: &mut Vec<Part>,
+    events: &mut Vec<AttemptEvent>,
 ) -> bool {
-    // An end that is no longer named was taken in.
-    report.attempts.retain(|known| orders.leases.iter().any(|it| it.lease == known.lease));
+    // The leader has recorded the end of each attempt that the orders omit.
+    report.attempts.retain(|known| orders.leases.iter().any(|order| order.lease == known.lease));
     let mut has_news = false;
     for order in &orders.leases {
         let lease = order.lease;
         let job = order.job;
-        let known = report.attempts.iter_mut().find(|it| it.lease == lease);
+        let known = report.attempts.iter_mut().find(|attempt| attempt.lease == lease);
         match (known, order.want) {
             (Some(attempt), DesiredState::Stop) if attempt.phase != AttemptPhase::Ended => {
                 end(attempt, Outcome::of(Ending::Stopped, ""), wall);
-                parts.push(Part { node, lease, job, deed: Deed::Stopped });
+                events.push(AttemptEvent { node, lease, job, change: AttemptChange::Stopped });
                 has_news = true;
             }
             (Some(_), DesiredState::Run | DesiredState::Stop) => {}
@@ -421,7 +429,14 @@ fn obey(
                     ended_at: Timestamp(0),
                 };
                 match want {
-                    DesiredState::Run => parts.push(Part { node, lease, job, deed: Deed::Started }),
+                    DesiredState::Run => {
+                        events.push(AttemptEvent {
+                            node,
+                            lease,
+                            job,
+                            change: AttemptChange::Started,
+                        });
+                    }
                     DesiredState::Stop => end(&mut attempt, Outcome::of(Ending::Stopped, ""), wall),
                 }
                 report.attempts.push(attempt);

@@ -1,5 +1,6 @@
-//! One thing varied, all else equal; and the value from which on something holds.
+//! Parameter sweeps: one setting is varied, and each result is checked against a goal.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -10,38 +11,39 @@ use specs::unit::Millis;
 use crate::read::Progress;
 use crate::simulate::error::SimulateError;
 use crate::simulate::report::{Report, SiteReport};
-use crate::simulate::scenario::{Amount, Scenario, SiteSetting};
+use crate::simulate::scenario::{Scenario, SiteSetting};
 use crate::simulate::simulate;
+use crate::simulate::site_setup::Amount;
 
 /// Most values of one sweep.
 pub const VALUES_MAX: usize = 1_000;
 
-/// What is varied.
+/// The setting that is varied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Knob {
     Gpus(SiteId),
     Lend(SiteId),
     Busy(SiteId),
-    /// The site that it is about, or all.
+    /// The load of one site, or of all.
     Load(Option<SiteId>),
     SpillAfter,
 }
 
-/// What it is set to.
+/// A value of a [`Knob`].
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Value {
     Gpus(u32),
     Factor(f64),
-    /// None: jobs never leave.
+    /// `None` disables spilling.
     Span(Option<Millis>),
 }
 
-/// What is tried.
+/// The values that a sweep tries.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Values {
     /// Each, in this order.
     Each(Vec<Value>),
-    /// Both ends, and then what halves the way to the least that will do.
+    /// Both ends, and then a bisection for the smallest value that meets the goal.
     Between(u32, u32),
 }
 
@@ -52,7 +54,7 @@ pub struct Sweep {
     pub values: Values,
 }
 
-/// What of a site is measured against a bound.
+/// The figure of a site that a goal constrains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Measure {
     MeanWait,
@@ -95,7 +97,7 @@ enum Order {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Trial {
     pub value: String,
-    /// What the goal is about; none stands for ever.
+    /// The figure that the goal constrains. `None` without a goal, or for an infinite wait.
     pub measured: Option<f64>,
     /// True if the goal is met.
     pub met: Option<bool>,
@@ -103,16 +105,17 @@ pub struct Trial {
     pub report: Report,
 }
 
-/// All that were tried.
+/// The results of a sweep.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SweepReport {
     pub varied: String,
     pub goal: Option<String>,
-    /// The span of the goal, if it is about a wait.
+    /// The bound of the goal, if that constrains a wait.
     pub bound_s: Option<f64>,
-    /// The first value that meets the goal; with a range, the least one, if more is better.
+    /// The first value that meets the goal. In a range it is the smallest, provided that all larger
+    /// values meet the goal too.
     pub answer: Option<String>,
-    /// It was searched for in a range, by halving.
+    /// True if a range was bisected.
     pub searched: bool,
     pub trials: Vec<Trial>,
 }
@@ -145,8 +148,7 @@ impl FromStr for Knob {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let site = |name: &str| name.parse::<SiteId>().map_err(|error| error.to_string());
-        match called(text) {
+        match split_call(text) {
             Some(("gpus", name)) => site(name).map(Self::Gpus),
             Some(("lend", name)) => site(name).map(Self::Lend),
             Some(("busy", name)) => site(name).map(Self::Busy),
@@ -162,8 +164,12 @@ impl FromStr for Knob {
     }
 }
 
-/// `f(x)` as its two names.
-fn called(text: &str) -> Option<(&str, &str)> {
+fn site(name: &str) -> Result<SiteId, String> {
+    name.parse::<SiteId>().map_err(|error| error.to_string())
+}
+
+/// Splits `f(x)` into `f` and `x`.
+fn split_call(text: &str) -> Option<(&str, &str)> {
     text.strip_suffix(')')?.split_once('(')
 }
 
@@ -175,21 +181,21 @@ impl Knob {
                 Ok(Value::Gpus(gpus))
             }
             Self::Load(_) => {
-                let factor = text.parse().ok().filter(|it: &f64| it.is_finite() && *it >= 0.0);
+                let factor = text.parse().ok().filter(|x: &f64| x.is_finite() && *x >= 0.0);
                 factor.map(Value::Factor).ok_or_else(|| format!("`{text}` is not a factor"))
             }
             Self::SpillAfter if text == "never" => Ok(Value::Span(None)),
-            Self::SpillAfter => seconds(text).map(|it| Value::Span(Some(it))),
+            Self::SpillAfter => parse_span(text).map(|span| Value::Span(Some(span))),
         }
     }
 
-    /// The scenario with the value that is written.
-    pub(super) fn turned(&self, scenario: &Scenario, text: &str) -> Result<Scenario, String> {
+    /// Like [`Self::set`], for a value that is given as text.
+    pub(super) fn set_text(&self, scenario: &Scenario, text: &str) -> Result<Scenario, String> {
         let value = self.value(text)?;
         self.set(scenario, value).map_err(|error| error.to_string())
     }
 
-    /// The scenario with that value.
+    /// A copy of the scenario with this value.
     fn set(&self, scenario: &Scenario, value: Value) -> Result<Scenario, SimulateError> {
         let mut scenario = scenario.clone();
         match (self, value) {
@@ -223,7 +229,7 @@ impl Knob {
         Ok(scenario)
     }
 
-    /// Values between two lie so far apart.
+    /// The distance between the values of a range.
     fn step(&self, scenario: &Scenario) -> Result<u32, SimulateError> {
         match self {
             Self::Gpus(site) | Self::Lend(site) | Self::Busy(site) => {
@@ -265,18 +271,17 @@ impl FromStr for Sweep {
     }
 }
 
-/// `30s`, `10m`, `1h`, `2d`.
-fn seconds(text: &str) -> Result<Millis, String> {
-    let wrong = || format!("`{text}` is not a span: write it as `30s`, `10m`, `1h` or `2d`");
-    let scale = match text.chars().last() {
-        Some('s') => 1_000,
-        Some('m') => 60_000,
-        Some('h') => 3_600_000,
-        Some('d') => 86_400_000,
-        Some(_) | None => return Err(wrong()),
-    };
-    let number: u64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
-    number.checked_mul(scale).map(Millis).ok_or_else(wrong)
+/// Parses `30s`, `10m`, `1h` or `2d`.
+fn parse_span(text: &str) -> Result<Millis, String> {
+    for (unit, millis) in [('s', 1_000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)] {
+        if let Some(digits) = text.strip_suffix(unit)
+            && let Ok(number) = digits.parse::<u64>()
+            && let Some(span) = number.checked_mul(millis)
+        {
+            return Ok(Millis(span));
+        }
+    }
+    Err(format!("`{text}` is not a span: write it as `30s`, `10m`, `1h` or `2d`"))
 }
 
 impl FromStr for Goal {
@@ -293,7 +298,7 @@ impl FromStr for Goal {
             (None, None) if right.starts_with('<') => (Order::Less, &right[1..]),
             (None, None) => (Order::More, &right[1..]),
         };
-        let (measure, site) = called(left).ok_or_else(|| form.to_owned())?;
+        let (measure, site) = split_call(left).ok_or_else(|| form.to_owned())?;
         let measure = match measure {
             "mean_wait" => Measure::MeanWait,
             "p50_wait" => Measure::P50Wait,
@@ -310,9 +315,9 @@ impl FromStr for Goal {
             }
         };
         let bound = if measure.is_wait() {
-            seconds(bound)?.0 as f64 / 1_000.0
+            parse_span(bound)?.0 as f64 / 1_000.0
         } else {
-            let number = bound.parse().ok().filter(|it: &f64| it.is_finite());
+            let number = bound.parse().ok().filter(|number: &f64| number.is_finite());
             number.ok_or_else(|| format!("`{bound}` is not a number"))?
         };
         let site = site.parse().map_err(|error| format!("{error}"))?;
@@ -321,14 +326,12 @@ impl FromStr for Goal {
 }
 
 impl Goal {
-    /// What is measured, and whether it is as it should be.
-    fn judge(&self, report: &Report) -> Result<(Option<f64>, bool), SimulateError> {
+    /// Returns the measured figure, and whether it meets the goal.
+    fn evaluate(&self, report: &Report) -> Result<(Option<f64>, bool), SimulateError> {
         let found = report.sites.iter().find(|site| site.site == self.site.as_str());
         let Some(site) = found else {
             let has: Vec<&str> = report.sites.iter().map(|site| site.site.as_str()).collect();
-            let name = self.site.to_string();
-            let has = has.join(", ");
-            return Err(SimulateError::NoSite { name, has });
+            return Err(SimulateError::NoSite { name: self.site.to_string(), has: has.join(", ") });
         };
         let measured = self.measured(site);
         let value = measured.unwrap_or(f64::INFINITY);
@@ -344,9 +347,9 @@ impl Goal {
     fn measured(&self, site: &SiteReport) -> Option<f64> {
         match self.measure {
             Measure::MeanWait => site.mean_wait_s,
-            Measure::P50Wait => site.p50_wait_s.map(|it| it as f64),
-            Measure::P95Wait => site.p95_wait_s.map(|it| it as f64),
-            Measure::MaxWait => site.max_wait_s.map(|it| it as f64),
+            Measure::P50Wait => site.p50_wait_s.map(|wait| wait as f64),
+            Measure::P95Wait => site.p95_wait_s.map(|wait| wait as f64),
+            Measure::MaxWait => site.max_wait_s.map(|wait| wait as f64),
             Measure::Utilisation => Some(site.utilisation),
             Measure::SpilledGpuHours => Some(site.spilled_gpu_hours_out),
             Measure::NeverStarted => Some(site.never_started as f64),
@@ -355,9 +358,9 @@ impl Goal {
 }
 
 impl SweepReport {
-    /// What came of the goal, in a sentence without its end; none without a goal.
+    /// A sentence without a full stop that states when the goal is met. `None` without a goal.
     #[must_use]
-    pub fn told(&self) -> Option<String> {
+    pub fn conclusion(&self) -> Option<String> {
         let goal = self.goal.as_ref()?;
         let varied = &self.varied;
         let met = self.trials.iter().filter(|trial| trial.met == Some(true));
@@ -373,46 +376,41 @@ impl SweepReport {
 /// Runs the scenario with each value.
 ///
 /// # Errors
-/// As [`simulate`], or a value that a site cannot have.
+/// As for [`simulate`], or a value is invalid for the site.
 pub fn sweep(
     scenario: &Scenario,
     sweep: &Sweep,
     goal: Option<&Goal>,
     progress: &mut dyn Progress,
 ) -> Result<SweepReport, SimulateError> {
-    let mut trials: Vec<(Value, Trial)> = Vec::new();
-    let mut attempt = |value: Value| -> Result<bool, SimulateError> {
-        let report = simulate(&sweep.knob.set(scenario, value)?, progress)?;
-        let judged = goal.map(|goal| goal.judge(&report)).transpose()?;
-        let (measured, met) = judged.map_or((None, None), |(value, met)| (value, Some(met)));
-        trials.push((value, Trial { value: value.to_string(), measured, met, report }));
-        Ok(met == Some(true))
-    };
-    let answer = match &sweep.values {
+    let mut trials: Vec<Trial> = Vec::new();
+    let mut answer = None;
+    match &sweep.values {
         Values::Each(values) => {
-            let mut answer = None;
-            for value in values {
-                if attempt(*value)? {
-                    answer.get_or_insert(*value);
+            for &value in values {
+                let trial = run_trial(scenario, &sweep.knob, value, goal, progress)?;
+                if trial.met == Some(true) {
+                    answer.get_or_insert(value);
                 }
+                trials.push(trial);
             }
-            answer
         }
-        Values::Between(from, to) => {
+        &Values::Between(from, to) => {
             let step = sweep.knob.step(scenario)?;
             if from.div_ceil(step) > to / step {
-                return Err(SimulateError::Range { from: *from, to: *to, per_node: step });
+                return Err(SimulateError::Range { from, to, per_node: step });
             }
-            least(from.div_ceil(step), to / step, |steps| attempt(Value::Gpus(steps * step)))?
-                .map(|steps| Value::Gpus(steps * step))
+            let mut by_steps = BTreeMap::new();
+            let smallest = bisect(from.div_ceil(step), to / step, |steps| {
+                let value = Value::Gpus(steps * step);
+                let trial = run_trial(scenario, &sweep.knob, value, goal, progress)?;
+                let is_met = trial.met == Some(true);
+                by_steps.insert(steps, trial);
+                Ok(is_met)
+            })?;
+            answer = smallest.map(|steps| Value::Gpus(steps * step));
+            trials.extend(by_steps.into_values());
         }
-    };
-    if let Values::Between(..) = sweep.values {
-        let size = |value: &Value| match value {
-            Value::Gpus(gpus) => *gpus,
-            Value::Factor(_) | Value::Span(_) => 0,
-        };
-        trials.sort_by_key(|(value, _)| size(value));
     }
     Ok(SweepReport {
         varied: sweep.knob.to_string(),
@@ -420,25 +418,38 @@ pub fn sweep(
         bound_s: goal.filter(|goal| goal.measure.is_wait()).map(|goal| goal.bound),
         answer: answer.map(|value| value.to_string()),
         searched: matches!(sweep.values, Values::Between(..)),
-        trials: trials.into_iter().map(|(_, trial)| trial).collect(),
+        trials,
     })
 }
 
-/// The least number from `low` to `high` that will do, if all above it do.
-fn least(
+fn run_trial(
+    scenario: &Scenario,
+    knob: &Knob,
+    value: Value,
+    goal: Option<&Goal>,
+    progress: &mut dyn Progress,
+) -> Result<Trial, SimulateError> {
+    let report = simulate(&knob.set(scenario, value)?, progress)?;
+    let result = goal.map(|goal| goal.evaluate(&report)).transpose()?;
+    let (measured, met) = result.map_or((None, None), |(value, met)| (value, Some(met)));
+    Ok(Trial { value: value.to_string(), measured, met, report })
+}
+
+/// The smallest number from `low` to `high` that passes, provided that all larger numbers pass too.
+fn bisect(
     mut low: u32,
     mut high: u32,
-    mut will_do: impl FnMut(u32) -> Result<bool, SimulateError>,
+    mut passes: impl FnMut(u32) -> Result<bool, SimulateError>,
 ) -> Result<Option<u32>, SimulateError> {
-    if will_do(low)? {
+    if passes(low)? {
         return Ok(Some(low));
     }
-    if high <= low || !will_do(high)? {
+    if high <= low || !passes(high)? {
         return Ok(None);
     }
     while high - low > 1 {
         let middle = low + (high - low) / 2;
-        if will_do(middle)? {
+        if passes(middle)? {
             high = middle;
         } else {
             low = middle;
@@ -452,12 +463,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_that_will_do_is_found_in_few_trials() {
+    fn bisection_finds_the_smallest_value_in_few_trials() {
         for wanted in 0..=40 {
             let mut trials = 0;
-            let found = least(0, 32, |it| {
+            let found = bisect(0, 32, |value| {
                 trials += 1;
-                Ok(it >= wanted)
+                Ok(value >= wanted)
             });
             assert_eq!(found.unwrap(), (wanted <= 32).then_some(wanted));
             assert!(trials <= 7, "{trials} for {wanted}");
@@ -476,18 +487,20 @@ mod tests {
         assert!("p99(berlin)<1s".parse::<Goal>().unwrap_err().contains("is not measured"));
     }
 
+    fn values_of(sweep: &str) -> Vec<String> {
+        match sweep.parse::<Sweep>().unwrap().values {
+            Values::Each(values) => values.iter().map(Value::to_string).collect(),
+            Values::Between(..) => Vec::new(),
+        }
+    }
+
     #[test]
-    fn a_sweep_names_what_it_varies() {
+    fn a_sweep_is_parsed_into_a_knob_and_values() {
         let sweep: Sweep = "giga=0..512".parse().unwrap();
         assert_eq!(sweep.knob.to_string(), "gpus(giga)");
         assert_eq!(sweep.values, Values::Between(0, 512));
-        let sweep: Sweep = "spill-after=never,0s,1h".parse().unwrap();
-        let told = |sweep: Sweep| match sweep.values {
-            Values::Each(values) => values.iter().map(Value::to_string).collect(),
-            Values::Between(..) => Vec::new(),
-        };
-        assert_eq!(told(sweep), ["never", "0s", "3600s"]);
-        assert_eq!(told("load(giga)=1,1.25".parse().unwrap()), ["1", "1.25"]);
+        assert_eq!(values_of("spill-after=never,0s,1h"), ["never", "0s", "3600s"]);
+        assert_eq!(values_of("load(giga)=1,1.25"), ["1", "1.25"]);
         for wrong in ["giga", "giga=", "giga=1,x", "giga=9..1", "load=1..2", "size(giga)=1"] {
             assert!(wrong.parse::<Sweep>().is_err(), "{wrong}");
         }

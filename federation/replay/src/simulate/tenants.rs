@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use specs::id::AccountId;
 use specs::quota::Limit;
 
-/// Longest account that is made of a name, before a number is appended.
+/// The longest account name that is derived from a tenant, before a number is appended.
 const ACCOUNT_CHARS_MAX: usize = 56;
 
 #[derive(Debug)]
@@ -89,7 +89,8 @@ impl Tenants {
         &self.notes
     }
 
-    /// The quotas by account. A name that no job has is kept if it is an account: its guarantee still counts.
+    /// The quotas by account. A name without jobs is retained if it is a valid account, because its
+    /// guarantee still counts.
     pub(super) fn quotas(&self, by_name: &[(String, Limit)]) -> Vec<(AccountId, Limit)> {
         let mut quotas = Vec::new();
         for (name, limit) in by_name {

@@ -1,56 +1,63 @@
-//! A home with a queue, and a remote site that its jobs may leave for.
+//! Spilling: a home with a queue, and a remote site to which its jobs may spill.
 //!
-//! All rules share the home: jobs start in the order of their submission, and what fits goes ahead
-//! of what does not. They differ in when a job may leave: at once, after a constant time, after a
-//! time for each GPU, or for each GPU-hour that the job will take, which is told to that rule
-//! alone (Luo et al., *Starburst*, USENIX ATC 2024, artifact commit 39a380a). Ours lets jobs leave
-//! almost at once, and calls back those that turn out to be long (`federation_core::spill`); none
-//! of the published rules moves a job that runs.
+//! The published policies are those of Luo et al., *Starburst*, USENIX ATC 2024 (artifact commit
+//! 39a380a). Jobs start at home in the order of submission, and a job that fits passes one that
+//! does not. The policies differ in when a job may spill: at once, after a constant time, after a
+//! time per GPU, or after a time per GPU-hour of the job. Only the last one knows durations. None
+//! of them moves a running job; `call-back` does (see `call_back`).
 //!
-//! Wait is all time between submission and end in which a job does no work of its own: its waits,
-//! and the restart that each move costs (7, 30 or 60 s, as in the queueing protocol). GPU-hours
-//! elsewhere are counted until the last job has ended and, since homes empty under any rule once
-//! nobody comes, until the last has come as well; so is the home's utilisation. Data takes no time
-//! to move.
+//! The policy `ours` is the planner that leaders run (see [`crate::simulate`]). Its setting is the
+//! home's term `spill_after`. All other policies run on the model in `engine`.
+//!
+//! The wait of a job is all time between submission and end in which it makes no progress,
+//! including the restart after each move (7, 30 or 60 s, as in the queueing protocol). Remote
+//! GPU-hours are counted until the last job has ended, and also until the last submission, since
+//! the home drains afterwards under any policy. The home's utilisation is counted until the last
+//! submission. Data moves in no time.
 
+mod budget;
+mod call_back;
 mod engine;
 mod scenario;
 
-use federation_core::spill::Spill;
+use federation_core::spill::WorkPatience;
 use serde::Serialize;
 
 use crate::node_pool::Pool;
-use crate::queue::percentile;
+use crate::protocol::{JobStatistics, ProtocolJob};
 use crate::read::Progress;
-use crate::spill::engine::{LeavingRule, SpillOutcome, SpillWorld, run};
-use crate::spill::scenario::SpillJob;
-pub(crate) use crate::spill::scenario::copies;
+use crate::simulate::{ProtocolSites, SimulateError, run_planner};
+use crate::spill::budget::SpillTrial;
+use crate::spill::engine::{SpillRule, SpillWorld, whole_seconds};
+use crate::spill::scenario::SiteSizes;
 pub use crate::spill::scenario::{Recipe, ScenarioError};
-use crate::trace::{JobRow, WHOLE};
+use crate::trace::JobRow;
 
-/// How often the knob of a rule is set before the mean wait must be near the budget.
-const SETTINGS_MAX: u32 = 24;
-/// How near, as a part of the budget.
-const NEAR: f64 = 0.01;
-/// Largest setting of a knob that is tried: four years.
-const KNOB_MAX: f64 = 126_230_400.0;
-/// A shorter wait than this in the knob's unit makes no difference.
-const KNOB_MIN: f64 = 1e-6;
+const HOUR: f64 = 3_600.0;
 
-/// A rule of leaving.
+/// A spilling policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpillingPolicy {
+    /// The planner that leaders run.
     Ours,
     NoWait,
     ConstantWait,
     ResourceWait,
-    /// Is told durations.
+    /// Knows durations.
     ComputeWait,
+    /// Moves running jobs back home. No site runs it.
+    CallBack,
 }
 
 impl SpillingPolicy {
-    pub const ALL: [Self; 5] =
-        [Self::Ours, Self::NoWait, Self::ConstantWait, Self::ResourceWait, Self::ComputeWait];
+    pub const ALL: [Self; 6] = [
+        Self::Ours,
+        Self::NoWait,
+        Self::ConstantWait,
+        Self::ResourceWait,
+        Self::ComputeWait,
+        Self::CallBack,
+    ];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -60,36 +67,18 @@ impl SpillingPolicy {
             Self::ConstantWait => "constant-wait",
             Self::ResourceWait => "resource-wait",
             Self::ComputeWait => "compute-wait",
+            Self::CallBack => "call-back",
         }
     }
 
-    /// The published setting, in seconds; ours is our own.
+    /// The setting without a wait budget: the published one, or for `ours` that of a new site.
     fn default_knob(self) -> f64 {
         match self {
-            Self::Ours => Spill::default().rate,
-            Self::NoWait => 0.0,
-            Self::ConstantWait => 3_600.0,
-            Self::ResourceWait => 0.77 * 3_600.0,
-            Self::ComputeWait => 0.076 * 3_600.0,
-        }
-    }
-
-    fn rule(self, knob: f64, question: &SpillQuestion) -> LeavingRule {
-        let least = Spill::default().patience_min;
-        // A tenth of the budget, so that nearly all of it is left for jobs with much work.
-        let tenth = |budget: f64| (0..least).rfind(|&it| 10.0 * it as f64 <= budget);
-        let spill = Spill {
-            rate: knob,
-            patience_min: question.wait_budget.map_or(least, |it| tenth(it).unwrap_or(0)),
-            patience_max: question.patience_max,
-            ..Spill::default()
-        };
-        match self {
-            Self::Ours => LeavingRule::Ours(spill),
-            Self::NoWait => LeavingRule::NoWait,
-            Self::ConstantWait => LeavingRule::Constant(knob),
-            Self::ResourceWait => LeavingRule::Resource(knob),
-            Self::ComputeWait => LeavingRule::Compute(knob),
+            Self::Ours | Self::NoWait => 0.0,
+            Self::ConstantWait => HOUR,
+            Self::ResourceWait => 0.77 * HOUR,
+            Self::ComputeWait => 0.076 * HOUR,
+            Self::CallBack => call_back::DEFAULT_RATE,
         }
     }
 }
@@ -98,54 +87,53 @@ impl SpillingPolicy {
 #[derive(Debug, Clone)]
 pub struct SpillQuestion {
     pub recipe: Recipe,
-    /// Work that comes, as a part of what the home can do.
+    /// The submitted work, as a fraction of the home's capacity.
     pub load: f64,
     pub home_gpus: u32,
     pub remote_gpus: u32,
     pub gpus_per_node: u32,
-    /// The part of the remote site that others have taken for good.
+    /// The fraction of the remote site that other jobs occupy permanently.
     pub remote_load: f64,
-    /// Each rule's knob is set so that this is the mean wait in seconds; `None` for the published
-    /// settings.
+    /// The mean wait in seconds to which each policy is tuned; `None` for the default settings.
     pub wait_budget: Option<f64>,
-    /// A job that left, and could have started at home within so many seconds, left wrongly.
+    /// A spill counts as wrong if the job could have started at home within this many seconds.
     pub transfer: u64,
-    /// The longest that a job of ours waits at once, in seconds.
+    /// The longest time in seconds for which `ours` and `call-back` hold a job at home at once.
     pub patience_max: u64,
     pub seed: u64,
 }
 
-/// What one rule did.
+/// The result of one policy.
 #[derive(Debug, Clone, Serialize)]
 pub struct SpillResult {
     pub policy: &'static str,
     pub mean_wait_s: f64,
     /// Until the last job has ended.
     pub remote_gpu_hours: f64,
-    /// The share, of 1, until the last job has come.
+    /// A fraction of 1, until the last submission.
     pub home_utilisation: f64,
     pub mean_jct_s: f64,
     pub p95_wait_s: u64,
     /// The longest time from submission to the first start.
     pub longest_first_wait_s: u64,
-    /// The longest wait without a break, first or later.
+    /// The longest uninterrupted wait, before the first start or later.
     pub longest_wait_s: u64,
     pub spilled_jobs: u64,
-    /// How often a job was called back to wait, and how often one came back to run.
+    /// How often a running job was stopped to wait at home.
     pub called_back: u64,
+    /// How often a job returned to run at home.
     pub returned: u64,
-    /// How often a job made room at home for one that was starved.
+    /// How often a job at home was evicted for another job.
     pub evicted: u64,
     pub wrong_way_percent: f64,
-    /// Until the last job has come.
+    /// Until the last submission.
     pub remote_gpu_hours_meanwhile: f64,
-    /// Seconds, in the rule's unit; of ours, one divided by the GPU-hours after which a job waits for
-    /// a day.
+    /// The policy's setting: seconds per job, GPU or GPU-hour. For `call-back` it is the work rate.
     pub knob: f64,
     pub knows_durations: bool,
 }
 
-/// What all did.
+/// The results of all policies.
 #[derive(Debug, Clone, Serialize)]
 pub struct SpillReport {
     pub results: Vec<SpillResult>,
@@ -157,10 +145,11 @@ pub struct SpillReport {
     pub remote_gpus: u64,
 }
 
-/// Makes the scenario, and runs it by every rule.
+/// Builds the scenario and runs it under each policy. If a site or a gang exceeds the limits of a
+/// real site, `ours` is left out with a warning, unless it is the only policy.
 ///
 /// # Errors
-/// The scenario cannot be made of these jobs.
+/// The scenario cannot be built from these jobs.
 pub fn replay(
     rows: &[JobRow],
     question: &SpillQuestion,
@@ -169,118 +158,125 @@ pub fn replay(
 ) -> Result<SpillReport, ScenarioError> {
     let home = pool(question.home_gpus, question.gpus_per_node, 0.0);
     let remote = pool(question.remote_gpus, question.gpus_per_node, question.remote_load);
-    let sizes = (home.gpus(), remote.gpus());
-    let (jobs, to) = scenario::make(rows, question.recipe, question.load, sizes, question.seed)?;
-    let world = SpillWorld { jobs: &jobs, home, remote, to, transfer: question.transfer };
+    let sizes = SiteSizes { home: home.gpus(), remote: remote.gpus() };
+    let jobs = scenario::jobs(rows, question.recipe, question.load, sizes, question.seed)?;
+    let last_submit = jobs.last().map_or(0, |job| job.submit).max(1);
+    let world = SpillWorld { jobs: &jobs, home, remote, last_submit, transfer: question.transfer };
+    let experiment = Experiment { world, question };
+    let total = policies.len() as u64;
     let mut results = Vec::new();
-    for &policy in policies {
-        let told = |outcome: &SpillOutcome, knob| told(policy, &world, outcome, knob);
-        let mut steps = 0;
-        let mut step = || {
-            steps += 1;
-            progress.step(policy.name(), results.len() as u64, policies.len() as u64);
-        };
-        let result = match question.wait_budget {
-            Some(budget) if policy != SpillingPolicy::NoWait => {
-                let (knob, outcome) = within_budget(&world, policy, question, budget, &mut step);
-                told(&outcome, knob)
-            }
-            Some(_) | None => {
-                step();
-                let knob = policy.default_knob();
-                told(&run(&world, policy.rule(knob, question)), knob)
-            }
-        };
-        results.push(result);
+    for (done, &policy) in (0..).zip(policies) {
+        progress.step(policy.name(), done, total);
+        match experiment.run_tuned(policy, progress).map_err(ScenarioError::Planner) {
+            Ok(trial) => results.push(experiment.summarize(policy, &trial)),
+            Err(error) if total > 1 => progress.warn(&error.to_string()),
+            Err(error) => return Err(error),
+        }
     }
-    progress.step("", policies.len() as u64, policies.len() as u64);
-    let work = |job: &SpillJob| {
-        f64::from(job.gpus) * f64::from(job.milli) / f64::from(WHOLE) * job.duration as f64
-    };
+    progress.step("", total, total);
     Ok(SpillReport {
         results,
         jobs: jobs.len(),
-        span_s: to,
-        work_gpu_hours: jobs.iter().map(work).sum::<f64>() / 3_600.0,
-        home_gpus: sizes.0,
-        remote_gpus: sizes.1,
+        span_s: last_submit,
+        work_gpu_hours: jobs.iter().map(ProtocolJob::gpu_seconds).sum::<f64>() / HOUR,
+        home_gpus: sizes.home,
+        remote_gpus: sizes.remote,
     })
 }
 
-/// As many whole nodes as are free of others.
-fn pool(gpus: u32, per_node: u32, taken: f64) -> Pool {
+/// The nodes of a site that are left if other jobs occupy the fraction `occupied`.
+fn pool(gpus: u32, per_node: u32, occupied: f64) -> Pool {
     let nodes = gpus.div_ceil(per_node.max(1));
-    let kept = (0..nodes).filter(|&node| f64::from(node + 1) > f64::from(nodes) * taken).count();
-    Pool::new(u32::try_from(kept).unwrap_or(u32::MAX), per_node.max(1))
+    let free = (0..nodes).filter(|&node| f64::from(node + 1) > f64::from(nodes) * occupied).count();
+    Pool::new(u32::try_from(free).unwrap_or(u32::MAX), per_node.max(1))
 }
 
-fn mean_wait(outcome: &SpillOutcome) -> f64 {
-    outcome.waits.iter().sum::<u64>() as f64 / outcome.waits.len().max(1) as f64
+/// One scenario, on which all policies run.
+struct Experiment<'a> {
+    world: SpillWorld<'a>,
+    question: &'a SpillQuestion,
 }
 
-/// The setting whose mean wait is nearest below the budget, halving the interval on the scale of
-/// orders of magnitude.
-fn within_budget(
-    world: &SpillWorld<'_>,
-    policy: SpillingPolicy,
-    question: &SpillQuestion,
-    budget: f64,
-    step: &mut dyn FnMut(),
-) -> (f64, SpillOutcome) {
-    let mut try_knob = |knob: f64| {
-        step();
-        run(world, policy.rule(knob, question))
-    };
-    let mut low = KNOB_MIN;
-    let mut high = KNOB_MAX;
-    let mut best = (0.0, try_knob(0.0));
-    let mut knob = policy.default_knob();
-    for _ in 0..SETTINGS_MAX {
-        let outcome = try_knob(knob);
-        let wait = mean_wait(&outcome);
-        if wait > budget {
-            high = knob;
-        } else {
-            low = knob;
-            best = (knob, outcome);
-            if wait >= budget * (1.0 - NEAR) {
-                break;
+impl Experiment<'_> {
+    /// Runs the policy with the setting that uses up the wait budget, or else with its default.
+    fn run_tuned(
+        &self,
+        policy: SpillingPolicy,
+        progress: &mut dyn Progress,
+    ) -> Result<SpillTrial, SimulateError> {
+        let default = policy.default_knob();
+        match (self.question.wait_budget, policy) {
+            (None, _) | (_, SpillingPolicy::NoWait) => self.run(policy, default, progress),
+            (Some(budget), SpillingPolicy::Ours) => {
+                // The planner behaves much like constant-wait, whose model is cheap to tune.
+                let estimate = self.run_tuned(SpillingPolicy::ConstantWait, progress)?.knob;
+                let max = self.question.patience_max as f64;
+                budget::refine(budget, estimate, max, |knob| self.run(policy, knob, progress))
+            }
+            (Some(budget), _) => {
+                budget::bisect(budget, default, |knob| self.run(policy, knob, progress))
             }
         }
-        // Two patient settings may do the same, if nobody waits that long.
-        if high / low < 1.0 + NEAR / 10.0 {
-            break;
-        }
-        knob = (low * high).sqrt();
     }
-    best
-}
 
-fn told(
-    policy: SpillingPolicy,
-    world: &SpillWorld<'_>,
-    outcome: &SpillOutcome,
-    knob: f64,
-) -> SpillResult {
-    let jobs = outcome.waits.len().max(1) as f64;
-    let mut waits = outcome.waits.clone();
-    waits.sort_unstable();
-    SpillResult {
-        policy: policy.name(),
-        mean_wait_s: mean_wait(outcome),
-        remote_gpu_hours: outcome.remote_work_all / 3_600.0,
-        home_utilisation: outcome.home_work / (world.home.gpus() as f64 * world.to as f64),
-        mean_jct_s: outcome.jct_sum as f64 / jobs,
-        p95_wait_s: percentile(&waits, 95),
-        longest_first_wait_s: outcome.longest_first_wait,
-        longest_wait_s: outcome.longest_wait,
-        spilled_jobs: outcome.spilled,
-        called_back: outcome.parked,
-        returned: outcome.returned,
-        evicted: outcome.evicted,
-        wrong_way_percent: 100.0 * outcome.wrong_way as f64 / outcome.spilled.max(1) as f64,
-        remote_gpu_hours_meanwhile: outcome.remote_work / 3_600.0,
-        knob,
-        knows_durations: policy == SpillingPolicy::ComputeWait,
+    fn run(
+        &self,
+        policy: SpillingPolicy,
+        knob: f64,
+        progress: &mut dyn Progress,
+    ) -> Result<SpillTrial, SimulateError> {
+        let world = &self.world;
+        let outcome = match policy {
+            SpillingPolicy::Ours => run_planner(world.jobs, &self.planner_sites(knob), progress)?,
+            SpillingPolicy::NoWait => world.run(SpillRule::NoWait),
+            SpillingPolicy::ConstantWait => world.run(SpillRule::Constant(knob)),
+            SpillingPolicy::ResourceWait => world.run(SpillRule::Resource(knob)),
+            SpillingPolicy::ComputeWait => world.run(SpillRule::Compute(knob)),
+            SpillingPolicy::CallBack => world.run(SpillRule::CallBack(self.work_patience(knob))),
+        };
+        Ok(SpillTrial { knob, outcome })
+    }
+
+    fn planner_sites(&self, spill_after: f64) -> ProtocolSites {
+        ProtocolSites {
+            home_nodes: self.world.home.nodes(),
+            remote_nodes: self.world.remote.nodes(),
+            gpus_per_node: self.world.home.per_node(),
+            spill_after: whole_seconds(spill_after),
+            transfer: self.world.transfer,
+        }
+    }
+
+    /// A new job waits a tenth of the budget, which leaves nearly all of it for large jobs.
+    fn work_patience(&self, rate: f64) -> WorkPatience {
+        let min = match self.question.wait_budget {
+            Some(budget) => whole_seconds(budget / 10.0).min(call_back::DEFAULT_PATIENCE_MIN - 1),
+            None => call_back::DEFAULT_PATIENCE_MIN,
+        };
+        WorkPatience { rate, min, max: self.question.patience_max }
+    }
+
+    fn summarize(&self, policy: SpillingPolicy, trial: &SpillTrial) -> SpillResult {
+        let outcome = &trial.outcome;
+        let statistics = JobStatistics::of(&outcome.jobs);
+        let home_capacity = self.world.home.gpus() as f64 * self.world.last_submit as f64;
+        SpillResult {
+            policy: policy.name(),
+            mean_wait_s: statistics.mean_wait,
+            remote_gpu_hours: outcome.remote_work_all / HOUR,
+            home_utilisation: outcome.home_work / home_capacity,
+            mean_jct_s: statistics.mean_jct,
+            p95_wait_s: statistics.p95_wait,
+            longest_first_wait_s: outcome.longest_first_wait,
+            longest_wait_s: statistics.longest_wait,
+            spilled_jobs: outcome.spilled,
+            called_back: outcome.called_back,
+            returned: outcome.returned,
+            evicted: outcome.evictions,
+            wrong_way_percent: 100.0 * outcome.wrong_way as f64 / outcome.spilled.max(1) as f64,
+            remote_gpu_hours_meanwhile: outcome.remote_work / HOUR,
+            knob: trial.knob,
+            knows_durations: policy == SpillingPolicy::ComputeWait,
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! From what is written to what is meant.
+//! Validates a raw scenario file and converts it to scenarios.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,58 +21,62 @@ use super::{CASES_MAX, Case, Simulation};
 use crate::read::{Progress, ReadError};
 use crate::simulate::error::LOAD_MAX;
 use crate::simulate::prices::{Prices, read_prices};
-use crate::simulate::scenario::{
-    Lending, Manner, NodeLayout, Pick, PlannerPolicy, SITE_NODES_MAX, Scenario, SiteSetup, Source,
-    class,
-};
+use crate::simulate::scenario::{JobFilter, JobOptions, PlannerPolicy, Scenario, Source};
+use crate::simulate::site_setup::{Lending, NodeLayout, SITE_NODES_MAX, SiteSetup, class};
 use crate::simulate::sweep::Knob;
 use crate::trace::{JobRow, Needs, read_jobs};
 
 pub(super) const KIND: &str = "Simulation";
-/// As `--look` has it.
-const LOOK: Millis = Millis(30_000);
-/// As `--watts-per-gpu` has it.
+/// The default of `--look`.
+const POLL_INTERVAL: Millis = Millis(30_000);
+/// The default of `--watts-per-gpu`.
 const WATTS_PER_GPU: f64 = 1_000.0;
 const WATTS_MAX: f64 = 100_000.0;
 const PUE_MAX: f64 = 10.0;
 
-type Made<T> = Result<T, JobFileError>;
+type Converted<T> = Result<T, JobFileError>;
 
-fn wrong(path: Path, reason: impl Into<String>) -> JobFileError {
+fn invalid(path: Path, reason: impl Into<String>) -> JobFileError {
     JobFileError::new(path, reason)
 }
 
-fn named<T: FromStr>(path: Path, text: &str) -> Made<T>
+/// The path of a field of the object at `path`.
+fn field(path: &Path, name: &str) -> Path {
+    path.clone().key(name)
+}
+
+fn parse<T: FromStr>(path: Path, text: &str) -> Converted<T>
 where
     T::Err: Display,
 {
-    text.parse().map_err(|error: T::Err| wrong(path, error.to_string()))
+    text.parse().map_err(|error: T::Err| invalid(path, error.to_string()))
 }
 
-fn count(path: Path, written: u64, least: u32, most: u32) -> Made<u32> {
-    let number = u32::try_from(written).ok().filter(|it| (least..=most).contains(it));
-    number.ok_or_else(|| wrong(path, format!("{written} is not between {least} and {most}")))
+fn count(path: Path, written: u64, least: u32, most: u32) -> Converted<u32> {
+    let number = u32::try_from(written).ok().filter(|number| (least..=most).contains(number));
+    number.ok_or_else(|| invalid(path, format!("{written} is not between {least} and {most}")))
 }
 
-fn count_or(path: Path, written: Option<u64>, otherwise: u32) -> Made<u32> {
-    written.map_or(Ok(otherwise), |it| count(path, it, 0, u32::MAX))
+fn count_or(path: Path, written: Option<u64>, default: u32) -> Converted<u32> {
+    written.map_or(Ok(default), |written| count(path, written, 0, u32::MAX))
 }
 
-fn span(path: Path, written: &str) -> Made<Millis> {
+fn span(path: Path, written: &str) -> Converted<Millis> {
     span_or_hint(written)
-        .map_err(|hint| wrong(path, format!("`{written}` is not a span of time")).with_hint(hint))
+        .map_err(|hint| invalid(path, format!("`{written}` is not a span of time")).with_hint(hint))
 }
 
-fn decimal(path: Path, written: f64, least: f64, most: f64) -> Made<f64> {
-    if (least..=most).contains(&written) {
-        Ok(written)
-    } else {
-        Err(wrong(path, format!("{written} is not between {least} and {most}")))
+fn decimal(path: Path, written: Option<f64>, least: f64, most: f64) -> Converted<Option<f64>> {
+    match written {
+        Some(number) if !(least..=most).contains(&number) => {
+            Err(invalid(path, format!("{number} is not between {least} and {most}")))
+        }
+        Some(_) | None => Ok(written),
     }
 }
 
 /// The file that `key` names, relative to the scenario's folder.
-fn file_at(key: &Path, folder: &FilePath, name: &str) -> Made<PathBuf> {
+fn file_at(key: &Path, folder: &FilePath, name: &str) -> Converted<PathBuf> {
     let file = folder.join(name);
     if !file.exists() {
         refuse_in_path(key, name)?;
@@ -80,28 +84,28 @@ fn file_at(key: &Path, folder: &FilePath, name: &str) -> Made<PathBuf> {
     Ok(file)
 }
 
-/// A fault of another file, with what lies below it.
-fn of_file(path: Path, fault: &ReadError) -> JobFileError {
-    let mut reason = fault.to_string();
-    let mut below = fault.source();
-    while let Some(cause) = below {
+/// Wraps the error of another file, including its causes.
+fn file_error(path: Path, error: &ReadError) -> JobFileError {
+    let mut reason = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
         reason = format!("{reason}: {cause}");
-        below = cause.source();
+        source = cause.source();
     }
-    wrong(path, reason)
+    invalid(path, reason)
 }
 
 pub(super) fn simulation(
     raw: RawFile,
     folder: &FilePath,
     progress: &mut dyn Progress,
-) -> Made<Simulation> {
-    for (field, written, known) in
+) -> Converted<Simulation> {
+    for (key, written, known) in
         [("apiVersion", &raw.api_version, API_VERSION), ("kind", &raw.kind, KIND)]
     {
         if written != known {
             let reason = format!("`{written}` is not known to this version");
-            return Err(wrong(Path::of(field), reason).with_hint(format!("write `{known}`")));
+            return Err(invalid(Path::of(key), reason).with_hint(format!("write `{known}`")));
         }
     }
     let spec = raw.spec;
@@ -111,7 +115,7 @@ pub(super) fn simulation(
         load: Vec::new(),
         shift: Vec::new(),
         policy: policy(&Path::of("spec.policy"), &spec.policy, PlannerPolicy::default())?,
-        look: look(spec.look.as_deref())?,
+        poll_interval: poll_interval(spec.look.as_deref())?,
         prices: prices(&spec, folder, progress)?,
         seed: spec.seed.unwrap_or(1),
     };
@@ -139,26 +143,26 @@ fn notes(cases: &[Case]) -> Vec<String> {
     notes
 }
 
-fn look(written: Option<&str>) -> Made<Millis> {
+fn poll_interval(written: Option<&str>) -> Converted<Millis> {
     let path = Path::of("spec.look");
-    let look = written.map_or(Ok(LOOK), |text| span(path.clone(), text))?;
-    if look < Millis(1_000) {
-        return Err(wrong(path, "is shorter than a second"));
+    let interval = written.map_or(Ok(POLL_INTERVAL), |text| span(path.clone(), text))?;
+    if interval < Millis(1_000) {
+        return Err(invalid(path, "is shorter than a second"));
     }
-    Ok(look)
+    Ok(interval)
 }
 
-fn sites(written: &[RawSite]) -> Made<Vec<SiteSetup>> {
+fn sites(written: &[RawSite]) -> Converted<Vec<SiteSetup>> {
     let path = Path::of("spec.sites");
     if written.is_empty() {
-        return Err(wrong(path, "there is no site"));
+        return Err(invalid(path, "there is no site"));
     }
-    let one = |(nth, raw): (usize, &RawSite)| site(&path.clone().index(nth), raw);
-    let sites: Vec<SiteSetup> = written.iter().enumerate().map(one).collect::<Made<_>>()?;
+    let sites = written.iter().enumerate().map(|(nth, raw)| site(&path.clone().index(nth), raw));
+    let sites: Vec<SiteSetup> = sites.collect::<Converted<_>>()?;
     for (nth, site) in sites.iter().enumerate() {
         if sites[..nth].iter().any(|other| other.name == site.name) {
             let path = path.clone().index(nth).key("name");
-            return Err(wrong(path, format!("site `{}` is there twice", site.name)));
+            return Err(invalid(path, format!("site `{}` is there twice", site.name)));
         }
     }
     for (nth, raw) in written.iter().enumerate() {
@@ -175,58 +179,60 @@ fn sites(written: &[RawSite]) -> Made<Vec<SiteSetup>> {
 
 fn no_site(path: Path, name: &str, sites: &[SiteSetup]) -> JobFileError {
     let has: Vec<&str> = sites.iter().map(|site| site.name.as_str()).collect();
-    wrong(path, format!("there is no site `{name}`; there are: {}", has.join(", ")))
+    invalid(path, format!("there is no site `{name}`; there are: {}", has.join(", ")))
 }
 
-fn site(path: &Path, raw: &RawSite) -> Made<SiteSetup> {
-    let at = |field: &str| path.clone().key(field);
-    let class = |text| class(text).map_err(|reason| wrong(at("gpuClass"), reason));
-    let class = raw.gpu_class.as_deref().map(class).transpose()?;
+fn site(path: &Path, raw: &RawSite) -> Converted<SiteSetup> {
+    let class = raw.gpu_class.as_deref().map(class).transpose();
+    let class = class.map_err(|reason| invalid(field(path, "gpuClass"), reason))?;
     let mut site = SiteSetup::new(
-        named(at("name"), &raw.name)?,
-        count(at("nodes"), raw.nodes, 0, SITE_NODES_MAX)?,
-        count(at("gpusPerNode"), raw.gpus_per_node, 1, GPUS_PER_NODE_MAX)?,
+        parse(field(path, "name"), &raw.name)?,
+        count(field(path, "nodes"), raw.nodes, 0, SITE_NODES_MAX)?,
+        count(field(path, "gpusPerNode"), raw.gpus_per_node, 1, GPUS_PER_NODE_MAX)?,
         class,
     );
     if let Some(rules) = &raw.lend {
         let rules = rules.iter().enumerate();
-        let made = rules.map(|(nth, raw)| lending(&at("lend").index(nth), raw));
-        site.lend = made.collect::<Made<_>>()?;
+        let rules = rules.map(|(nth, raw)| lending(&field(path, "lend").index(nth), raw));
+        site.lend = rules.collect::<Converted<_>>()?;
     }
     if let Some(busy) = &raw.busy {
-        site.busy = named(at("busy"), &busy.0)?;
+        site.busy = parse(field(path, "busy"), &busy.0)?;
     }
-    site.layout = layout(&at("layout"), &raw.layout)?;
+    site.layout = layout(&field(path, "layout"), &raw.layout)?;
     Ok(site)
 }
 
-fn lending(path: &Path, raw: &RawLending) -> Made<Lending> {
-    let at = |field: &str| path.clone().key(field);
+fn lending(path: &Path, raw: &RawLending) -> Converted<Lending> {
     Ok(Lending {
-        to: raw.to.as_deref().map(|text| named(at("to"), text)).transpose()?,
-        gpus: named(at("gpus"), &raw.gpus.0)?,
-        keep_free: count_or(at("keepFree"), raw.keep_free, 0)?,
+        to: raw.to.as_deref().map(|text| parse(field(path, "to"), text)).transpose()?,
+        gpus: parse(field(path, "gpus"), &raw.gpus.0)?,
+        keep_free: count_or(field(path, "keepFree"), raw.keep_free, 0)?,
     })
 }
 
-fn layout(path: &Path, raw: &RawLayout) -> Made<NodeLayout> {
-    let size = |field: &str, written: Option<u64>| {
-        let path = path.clone().key(field);
-        written.map_or(Ok(0), |it| count(path, it, 1, SITE_NODES_MAX))
-    };
+fn layout(path: &Path, raw: &RawLayout) -> Converted<NodeLayout> {
     Ok(NodeLayout {
-        nodes_per_domain: size("nodesPerDomain", raw.nodes_per_domain)?,
-        nodes_per_rack: size("nodesPerRack", raw.nodes_per_rack)?,
-        nodes_per_hall: size("nodesPerHall", raw.nodes_per_hall)?,
+        nodes_per_domain: unit_size(field(path, "nodesPerDomain"), raw.nodes_per_domain)?,
+        nodes_per_rack: unit_size(field(path, "nodesPerRack"), raw.nodes_per_rack)?,
+        nodes_per_hall: unit_size(field(path, "nodesPerHall"), raw.nodes_per_hall)?,
     })
 }
 
-fn prices(spec: &RawSpec, folder: &FilePath, progress: &mut dyn Progress) -> Made<Option<Prices>> {
+fn unit_size(path: Path, written: Option<u64>) -> Converted<u32> {
+    written.map_or(Ok(0), |nodes| count(path, nodes, 1, SITE_NODES_MAX))
+}
+
+fn prices(
+    spec: &RawSpec,
+    folder: &FilePath,
+    progress: &mut dyn Progress,
+) -> Converted<Option<Prices>> {
     let mut prices = match &spec.prices {
         Some(file) => {
             let read =
                 read_prices(&file_at(&Path::of("spec.prices"), folder, file)?, 1_000, progress);
-            Some(read.map_err(|fault| of_file(Path::of("spec.prices"), &fault))?)
+            Some(read.map_err(|fault| file_error(Path::of("spec.prices"), &fault))?)
         }
         None => None,
     };
@@ -237,22 +243,22 @@ fn prices(spec: &RawSpec, folder: &FilePath, progress: &mut dyn Progress) -> Mad
     Ok(prices)
 }
 
-fn power(path: &Path, site: &RawSite, prices: &mut Option<Prices>) -> Made<()> {
+fn power(path: &Path, site: &RawSite, prices: &mut Option<Prices>) -> Converted<()> {
     let RawPower { watts_per_gpu, pue, eur_per_kwh, kg_co2_per_kwh } = site.power;
-    let at = |field: &str| path.clone().key(field);
-    let name = named(path.clone(), &site.name)?;
-    let either = |written: Option<f64>, field, least, most, otherwise| {
-        written.map_or(Ok(otherwise), |it| decimal(at(field), it, least, most))
-    };
-    let watts = either(watts_per_gpu, "wattsPerGpu", 0.0, WATTS_MAX, WATTS_PER_GPU)?;
-    let watts = watts * either(pue, "pue", 1.0, PUE_MAX, 1.0)?;
-    let carbon = kg_co2_per_kwh.map(|it| decimal(at("kgCo2PerKwh"), it, 0.0, 100.0)).transpose()?;
-    let flat = eur_per_kwh.map(|it| decimal(at("eurPerKwh"), it, -1_000.0, 1_000.0)).transpose()?;
+    let name = parse(path.clone(), &site.name)?;
+    let watts = decimal(field(path, "wattsPerGpu"), watts_per_gpu, 0.0, WATTS_MAX)?
+        .unwrap_or(WATTS_PER_GPU);
+    let watts = watts * decimal(field(path, "pue"), pue, 1.0, PUE_MAX)?.unwrap_or(1.0);
+    let carbon = decimal(field(path, "kgCo2PerKwh"), kg_co2_per_kwh, 0.0, 100.0)?;
+    let flat = decimal(field(path, "eurPerKwh"), eur_per_kwh, -1_000.0, 1_000.0)?;
     if let Some(eur) = flat {
         let prices = prices.get_or_insert_with(|| Prices::new(1_000));
         if prices.has(&name) {
-            return Err(wrong(at("eurPerKwh"), "the file of prices has some for this site")
-                .with_hint("leave one of them out"));
+            return Err(invalid(
+                field(path, "eurPerKwh"),
+                "the file of prices has some for this site",
+            )
+            .with_hint("leave one of them out"));
         }
         prices.set_flat(&name, eur, carbon);
     }
@@ -265,7 +271,7 @@ fn power(path: &Path, site: &RawSite, prices: &mut Option<Prices>) -> Made<()> {
             Ok(())
         }
         Some(_) | None if watts_per_gpu.is_some() || pue.is_some() || carbon.is_some() => {
-            Err(wrong(path.clone(), "there is no price of electricity for this site")
+            Err(invalid(path.clone(), "there is no price of electricity for this site")
                 .with_hint("give `eurPerKwh`, or name a file with `spec.prices`"))
         }
         Some(_) | None => Ok(()),
@@ -277,20 +283,20 @@ fn sources(
     sites: &[SiteSetup],
     folder: &FilePath,
     progress: &mut dyn Progress,
-) -> Made<Vec<Source>> {
+) -> Converted<Vec<Source>> {
     if written.is_empty() {
-        return Err(wrong(Path::of("spec.workload"), "there are no jobs"));
+        return Err(invalid(Path::of("spec.workload"), "there are no jobs"));
     }
     let mut files: BTreeMap<PathBuf, Arc<Vec<JobRow>>> = BTreeMap::new();
     let mut sources = Vec::new();
     for (nth, raw) in written.iter().enumerate() {
         let path = Path::of("spec.workload").index(nth);
-        let file = file_at(&path.clone().key("jobs"), folder, &raw.jobs)?;
+        let file = file_at(&field(&path, "jobs"), folder, &raw.jobs)?;
         let rows = match files.get(&file) {
             Some(rows) => rows.clone(),
             None => {
                 let read = read_jobs(&file, Needs::Times, progress);
-                let rows = read.map_err(|fault| of_file(path.clone().key("jobs"), &fault))?;
+                let rows = read.map_err(|fault| file_error(field(&path, "jobs"), &fault))?;
                 files.entry(file.clone()).or_insert(Arc::new(rows)).clone()
             }
         };
@@ -299,58 +305,64 @@ fn sources(
             None => sites.first(),
         };
         let home = home.ok_or_else(|| {
-            no_site(path.clone().key("home"), raw.home.as_deref().unwrap_or_default(), sites)
+            no_site(field(&path, "home"), raw.home.as_deref().unwrap_or_default(), sites)
         })?;
         sources.push(Source {
             home: home.name.clone(),
             path: file.display().to_string(),
             rows,
-            pick: pick(&path, raw)?,
-            manner: manner(&path, raw)?,
+            filter: filter(&path, raw)?,
+            options: options(&path, raw)?,
         });
     }
     Ok(sources)
 }
 
-fn pick(path: &Path, raw: &RawWorkload) -> Made<Pick> {
-    let at = |field: &str| path.clone().key(field);
-    let all = Pick::default();
-    let picked = Pick {
+fn filter(path: &Path, raw: &RawWorkload) -> Converted<JobFilter> {
+    let all = JobFilter::default();
+    let filter = JobFilter {
         of: raw.only.clone(),
         from: raw.from.unwrap_or(all.from),
         to: raw.to.unwrap_or(all.to),
-        gpus_min: count_or(at("gpusMin"), raw.gpus_min, all.gpus_min)?,
-        gpus_max: count_or(at("gpusMax"), raw.gpus_max, all.gpus_max)?,
-        load: raw.load.map_or(Ok(1.0), |it| decimal(at("load"), it, 0.0, LOAD_MAX))?,
-        shift: raw.shift.as_deref().map_or(Ok(all.shift), |text| span(at("shift"), text))?,
+        gpus_min: count_or(field(path, "gpusMin"), raw.gpus_min, all.gpus_min)?,
+        gpus_max: count_or(field(path, "gpusMax"), raw.gpus_max, all.gpus_max)?,
+        load: decimal(field(path, "load"), raw.load, 0.0, LOAD_MAX)?.unwrap_or(all.load),
+        shift: raw
+            .shift
+            .as_deref()
+            .map_or(Ok(all.shift), |text| span(field(path, "shift"), text))?,
     };
-    if picked.from > picked.to {
-        return Err(wrong(at("to"), format!("comes before `from`, {}", picked.from)));
+    if filter.from > filter.to {
+        return Err(invalid(field(path, "to"), format!("comes before `from`, {}", filter.from)));
     }
-    if picked.gpus_min > picked.gpus_max {
-        return Err(wrong(at("gpusMax"), format!("is less than `gpusMin`, {}", picked.gpus_min)));
+    if filter.gpus_min > filter.gpus_max {
+        return Err(invalid(
+            field(path, "gpusMax"),
+            format!("is less than `gpusMin`, {}", filter.gpus_min),
+        ));
     }
-    Ok(picked)
+    Ok(filter)
 }
 
-fn manner(path: &Path, raw: &RawWorkload) -> Made<Manner> {
-    let most = |it| count(path.clone().key("priority"), it, 0, PRIORITY_MAX);
-    let at = path.clone().key("together");
-    Ok(Manner {
-        priority: raw.priority.map(most).transpose()?,
+fn options(path: &Path, raw: &RawWorkload) -> Converted<JobOptions> {
+    let priority =
+        raw.priority.map(|priority| count(field(path, "priority"), priority, 0, PRIORITY_MAX));
+    let together = raw.together.as_ref().map(|raw| together(&field(path, "together"), raw));
+    Ok(JobOptions {
+        priority: priority.transpose()?,
         preemptible: raw.preemptible,
-        together: raw.together.as_ref().map(|it| together(&at, it)).transpose()?,
+        together: together.transpose()?,
     })
 }
 
-fn together(path: &Path, raw: &RawTogether) -> Made<Colocation> {
+fn together(path: &Path, raw: &RawTogether) -> Converted<Colocation> {
     let level = match raw.same.as_str() {
         "domain" => TopologyLevel::Domain,
         "rack" => TopologyLevel::Rack,
         "hall" => TopologyLevel::Hall,
         other => {
             let reason = format!("`{other}` is not one of domain, rack, hall");
-            return Err(wrong(path.clone().key("same"), reason));
+            return Err(invalid(field(path, "same"), reason));
         }
     };
     let required = match raw.how.as_deref() {
@@ -358,57 +370,54 @@ fn together(path: &Path, raw: &RawTogether) -> Made<Colocation> {
         Some("require") => true,
         Some(other) => {
             let reason = format!("`{other}` is not one of prefer, require");
-            return Err(wrong(path.clone().key("how"), reason));
+            return Err(invalid(field(path, "how"), reason));
         }
     };
     Ok(Colocation { level, required, group_nodes: 0 })
 }
 
-/// The policy with what is written of it.
-fn policy(path: &Path, raw: &RawPolicy, mut policy: PlannerPolicy) -> Made<PlannerPolicy> {
-    let at = |field: &str| path.clone().key(field);
+/// Overrides the fields of `policy` that `raw` sets.
+fn policy(path: &Path, raw: &RawPolicy, mut policy: PlannerPolicy) -> Converted<PlannerPolicy> {
     if raw.spill == Some(false) && raw.spill_after.is_some() {
-        return Err(wrong(at("spillAfter"), "jobs never leave: `spill` is false"));
+        return Err(invalid(field(path, "spillAfter"), "jobs never leave: `spill` is false"));
     }
     match (raw.spill, &raw.spill_after) {
         (Some(false), _) => policy.spill_after = None,
-        (_, Some(text)) => policy.spill_after = Some(span(at("spillAfter"), text)?),
+        (_, Some(text)) => policy.spill_after = Some(span(field(path, "spillAfter"), text)?),
         (Some(true), None) => policy.spill_after = policy.spill_after.or(Some(Millis(0))),
         (None, None) => {}
     }
     if let Some(text) = &raw.patience {
-        policy.patience = Some(span(at("patience"), text)?);
+        policy.patience = Some(span(field(path, "patience"), text)?);
     }
     policy.preempts = raw.preemption.unwrap_or(policy.preempts);
     if let Some(quota) = &raw.quota {
-        let one = |(name, raw): (&String, &RawQuota)| {
-            let path = at("quota").key(name);
-            let limit = limit(&path, raw)?;
-            Ok((name.clone(), limit))
-        };
-        policy.quotas = quota.iter().map(one).collect::<Made<_>>()?;
+        policy.quotas.clear();
+        for (name, raw) in quota {
+            policy.quotas.push((name.clone(), limit(&field(path, "quota").key(name), raw)?));
+        }
     }
     Ok(policy)
 }
 
-fn limit(path: &Path, raw: &RawQuota) -> Made<Limit> {
-    let guaranteed = count_or(path.clone().key("guaranteed"), raw.guaranteed, 0)?;
-    let max = raw.max.map(|it| count(path.clone().key("max"), it, 0, u32::MAX)).transpose()?;
+fn limit(path: &Path, raw: &RawQuota) -> Converted<Limit> {
+    let guaranteed = count_or(field(path, "guaranteed"), raw.guaranteed, 0)?;
+    let max = raw.max.map(|max| count(field(path, "max"), max, 0, u32::MAX)).transpose()?;
     if max.is_none() && guaranteed == 0 {
-        return Err(wrong(path.clone(), "limits nothing").with_hint("give `guaranteed` or `max`"));
+        return Err(invalid(path.clone(), "limits nothing").with_hint("give `guaranteed` or `max`"));
     }
     if max.is_some_and(|max| max < guaranteed) {
         let reason = format!("is less than `guaranteed`, {guaranteed}");
-        return Err(wrong(path.clone().key("max"), reason));
+        return Err(invalid(field(path, "max"), reason));
     }
     Ok(Limit { class: None, guaranteed: GpuCount(guaranteed), max: max.map(GpuCount) })
 }
 
-fn cases(written: &[RawCase], base: &Scenario) -> Made<Vec<Case>> {
+fn cases(written: &[RawCase], base: &Scenario) -> Converted<Vec<Case>> {
     let path = Path::of("spec.compare");
     if written.len() > CASES_MAX {
         let reason = format!("{} cases are more than {CASES_MAX}", written.len());
-        return Err(wrong(path, reason));
+        return Err(invalid(path, reason));
     }
     if written.is_empty() {
         return Ok(vec![Case { name: "as set".to_owned(), scenario: base.clone() }]);
@@ -417,14 +426,15 @@ fn cases(written: &[RawCase], base: &Scenario) -> Made<Vec<Case>> {
     for (nth, raw) in written.iter().enumerate() {
         let path = path.clone().index(nth);
         if raw.name.is_empty() || cases.iter().any(|case| case.name == raw.name) {
-            return Err(wrong(path.key("name"), "is empty, or another case has it"));
+            return Err(invalid(path.key("name"), "is empty, or another case has it"));
         }
         let mut scenario = base.clone();
-        scenario.policy = policy(&path.clone().key("policy"), &raw.policy, scenario.policy)?;
-        for (what, value) in &raw.set {
-            let at = path.clone().key("set").key(what);
-            let knob: Knob = named(at.clone(), what)?;
-            scenario = knob.turned(&scenario, &value.0).map_err(|reason| wrong(at, reason))?;
+        scenario.policy = policy(&field(&path, "policy"), &raw.policy, scenario.policy)?;
+        for (knob, value) in &raw.set {
+            let path = field(&path, "set").key(knob);
+            let knob: Knob = parse(path.clone(), knob)?;
+            scenario =
+                knob.set_text(&scenario, &value.0).map_err(|reason| invalid(path, reason))?;
         }
         cases.push(Case { name: raw.name.clone(), scenario });
     }

@@ -1,7 +1,7 @@
-//! A scenario as a file, in YAML, TOML or JSON, and what it compares.
+//! Scenario files, in YAML, TOML or JSON.
 //!
-//! It is written and read like a job's file: an unknown field, a wrong value or a file of jobs that
-//! cannot be used is an error that names the line. `specs/examples/what-if.yaml` has every field.
+//! They are read like job files: an unknown field, an invalid value or an unusable jobs file is an
+//! error that names the line. `specs/examples/what-if.yaml` shows every field.
 
 mod convert;
 mod raw;
@@ -126,7 +126,7 @@ const RESTRICTIONS: &[Restriction] = &[
     },
 ];
 
-/// Why a file is not a scenario.
+/// Why a scenario file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("cannot read {}", path.display())]
@@ -137,43 +137,44 @@ pub enum FileError {
     Form(#[from] JobFileError),
 }
 
-/// What is simulated, and under which name it is told.
+/// A scenario and its name in reports.
 #[derive(Debug, Clone)]
 pub struct Case {
     pub name: String,
     pub scenario: Scenario,
 }
 
-/// What a file asks for.
+/// The contents of a scenario file.
 #[derive(Debug, Clone)]
 pub struct Simulation {
     pub name: String,
     /// At least one.
     pub cases: Vec<Case>,
-    /// What the file names in vain.
+    /// Warnings about settings that have no effect. See [`Scenario::notes`].
     pub notes: Vec<String>,
-    /// Where the page goes.
+    /// Where the HTML report is written.
     pub html: Option<PathBuf>,
 }
 
-/// Reads the file, and the files of jobs and prices that it names, from where it lies.
+/// Reads a scenario file, and the jobs and prices files that it names relative to its folder.
 ///
 /// # Errors
-/// It cannot be read, or is not a scenario.
+/// A file cannot be read or is invalid.
 pub fn read_file(path: &Path, progress: &mut dyn Progress) -> Result<Simulation, FileError> {
-    let failed = |source| FileError::Io { path: path.to_owned(), source };
     let mut bytes = Vec::new();
-    // In UTF-16 a text has twice as many.
+    // UTF-16 needs twice as many bytes.
     let most = 2 * FILE_BYTES_MAX as u64 + 4;
-    let file = File::open(path).map_err(failed)?;
-    file.take(most).read_to_end(&mut bytes).map_err(failed)?;
+    File::open(path)
+        .and_then(|file| file.take(most).read_to_end(&mut bytes))
+        .map_err(|source| FileError::Io { path: path.to_owned(), source })?;
     let text = decode(bytes).map_err(|fault| FileError::Text { path: path.to_owned(), fault })?;
     let name = path.display().to_string();
     refuse_blank(&text, Format::of(&name), &name, RESTRICTIONS)?;
     let folder = path.parent().unwrap_or(Path::new(""));
-    let meant = |raw| convert::simulation(raw, folder, progress);
-    Ok(read_as(&text, Format::of(&name), &name, convert::KIND, meant)?)
+    Ok(read_as(&text, Format::of(&name), &name, convert::KIND, |raw| {
+        convert::simulation(raw, folder, progress)
+    })?)
 }
 
-/// The JSON Schema of a scenario, for editors. A test holds it to the types.
+/// The JSON Schema of a scenario, for editors. A test checks that it matches the types.
 pub const SCHEMA: &str = include_str!("../../../../../specs/schemas/simulation.json");

@@ -1,5 +1,5 @@
-//! The file as it is written, unchecked. Doc comments here are the descriptions of the JSON Schema;
-//! every field is shown in `specs/examples/what-if.yaml`.
+//! A scenario file as it is parsed, before validation. The doc comments are the descriptions in the
+//! JSON Schema. `specs/examples/what-if.yaml` shows every field.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use specs::jobfile::number_or_text;
 #[cfg(test)]
 use {
     super::CASES_MAX,
-    crate::simulate::{error::LOAD_MAX, scenario::SITE_NODES_MAX},
+    crate::simulate::{error::LOAD_MAX, site_setup::SITE_NODES_MAX},
     schemars::{JsonSchema, Schema, SchemaGenerator, json_schema},
     specs::job::{GPUS_PER_NODE_MAX, PRIORITY_MAX},
     std::borrow::Cow,
@@ -244,7 +244,7 @@ pub(super) struct RawCase {
     pub(super) set: BTreeMap<String, RawValue>,
 }
 
-/// The schema of a field whose absence no value can stand for.
+/// Removes the default from the schema of a field for which no value is equivalent to absence.
 #[cfg(test)]
 fn forget_default(schema: &mut Schema) {
     schema.remove("default");
@@ -305,9 +305,9 @@ mod tests {
     use crate::simulate::file::SCHEMA;
 
     #[test]
-    fn the_schema_is_the_one_checked_in() {
+    fn the_checked_in_schema_matches_the_types() {
         let mut schema = schemars::schema_for!(RawFile).to_value();
-        // Another crate's features decide whether objects keep their order; the text may not.
+        // Features of other crates decide whether objects keep their order, so sort them.
         schema.sort_all_objects();
         let made = format!("{schema:#}\n");
         if env::var_os("UPDATE").is_some() {
@@ -317,7 +317,7 @@ mod tests {
         assert!(
             SCHEMA == made,
             "specs/schemas/simulation.json differs from the types; renew it with \
-             `UPDATE=1 cargo test -p federation-replay --lib the_schema`"
+             `UPDATE=1 cargo test -p federation-replay --lib schema`"
         );
     }
 }

@@ -35,7 +35,7 @@ use specs::wire::agent::Ending;
 use specs::wire::peer::ClassCapacity;
 
 use super::pending_jobs::PendingJob;
-use super::spill::Spill;
+use super::spill::WorkPatience;
 use crate::rules::capacity::could_hold;
 use crate::rules::{fits, peer_proofs, residency};
 use crate::state::{Job, Peer, State};
@@ -428,16 +428,15 @@ fn attained(job: &Job, spec: &JobSpec) -> u64 {
 }
 
 /// Extra patience for the work that a job has already received. The backlog that fills idle periods
-/// at home should consist of few jobs with much work each ([`Spill`]).
+/// at home should consist of few jobs with much work each ([`WorkPatience`]).
 fn work_patience(weights: &Weights, job: &Job, spec: &JobSpec) -> Millis {
     if weights.work_rate_micro == 0 {
         return Millis::ZERO;
     }
-    let spill = Spill {
+    let patience = WorkPatience {
         rate: f64::from(weights.work_rate_micro) / 1e6,
-        patience_min: 0,
-        patience_max: weights.patience_max.0 / 1_000,
-        ..Spill::default()
+        min: 0,
+        max: weights.patience_max.0 / 1_000,
     };
-    Millis(spill.patience(spec.gpus().0, attained(job, spec)).saturating_mul(1_000))
+    Millis(patience.seconds(spec.gpus().0, attained(job, spec)).saturating_mul(1_000))
 }
