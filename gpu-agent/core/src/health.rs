@@ -410,8 +410,8 @@ impl Health {
         }
     }
 
-    /// Adds the measurements of the last burn-in. Returns true if that burn-in has a verdict, so that
-    /// its result should be stored.
+    /// Adds the measurements of the last burn-in. Returns true if that burn-in has a verdict, so
+    /// that its result should be stored.
     pub fn handle_numbers(&mut self, index: GpuIndex, compared: Compared) -> bool {
         let Some(gpu) = self.gpus.get_mut(&index) else { return false };
         // The measurements of an idle check belong to no result.

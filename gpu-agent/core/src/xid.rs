@@ -105,7 +105,8 @@ const RECOVERY_CHANGED: u32 = 154;
 /// Events of NVLink 5. Their class depends on the rest of the line.
 const LINKS: core::ops::RangeInclusive<u32> = 144..=150;
 
-/// The number after `to`: `GPU recovery action changed from 0x0 (None) to 0x1 (GPU Reset Required)`.
+/// The number after `to` in a line such as
+/// `GPU recovery action changed from 0x0 (None) to 0x1 (GPU Reset Required)`.
 fn recovery_of(text: &str) -> Option<u64> {
     let (_, rest) = text.split_once("recovery action changed")?;
     let (_, rest) = rest.split_once(" to 0x")?;
@@ -113,7 +114,8 @@ fn recovery_of(text: &str) -> Option<u64> {
     u64::from_str_radix(&digits, 16).ok()
 }
 
-/// The class by the rest of a line: ` NETIR_LINK_EVT Fatal XC0 i0 Link 08 (0x004505c6 0x00000000 …)`.
+/// The class by the rest of a line:
+/// ` NETIR_LINK_EVT Fatal XC0 i0 Link 08 (0x004505c6 0x00000000 …)`.
 fn class_of_link(code: u32, text: &str) -> Option<Class> {
     let unit = text.split_whitespace().next()?;
     let (_, numbers) = text.split_once('(')?;
@@ -132,8 +134,8 @@ fn class_of_link(code: u32, text: &str) -> Option<Class> {
     Some(if is_of_link && class == Class::Reset { Class::Drain } else { class })
 }
 
-/// The message of a kernel log line, without the header `priority,sequence,time,flags;`. None if the
-/// line has a header but was written by a program, or does not begin with the driver's prefix.
+/// The message of a kernel log line, without the header `priority,sequence,time,flags;`. None if
+/// the line has a header but was written by a program, or does not begin with the driver's prefix.
 fn driver_message(line: &str) -> Option<&str> {
     let head = line.split_once(';').filter(|(head, _)| head.split(',').count() >= 4);
     let Some((head, message)) = head else { return Some(line) };

@@ -90,8 +90,8 @@ struct Machine {
     counters: Vec<CounterHistory>,
     heard: RecentEvents,
     driver: Driver,
-    /// The previous state, which still applies to GPUs below this number: a driver can start to hang
-    /// between two readings.
+    /// The previous state, which still applies to GPUs below this number: a driver can start to
+    /// hang between two readings.
     before: (Driver, GpuIndex),
     /// Readings since the last such change.
     steady: u32,

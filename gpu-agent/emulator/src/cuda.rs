@@ -1,8 +1,8 @@
 //! The part of the driver's C interface that a program needs to launch kernels.
 //!
 //! Handles are numbers: a context is its device's index plus one, and modules and functions are
-//! positions in a list. All calls are synchronous. A kernel's error is returned by the next call that
-//! synchronizes, and by all later calls.
+//! positions in a list. All calls are synchronous. A kernel's error is returned by the next call
+//! that synchronizes, and by all later calls.
 #![expect(
     unsafe_code,
     reason = "the driver's interface is C: symbols and pointers of the caller's"
@@ -87,7 +87,8 @@ fn handle(number: usize) -> *mut c_void {
 }
 
 /// The GPUs that this process sees, by device number. A lost GPU has no number.
-/// `CUDA_VISIBLE_DEVICES` selects among the others by number or UUID, up to its first invalid entry.
+/// `CUDA_VISIBLE_DEVICES` selects among the others by number or UUID, up to its first invalid
+/// entry.
 fn visible_gpus(control: &Control) -> Vec<usize> {
     let present: Vec<usize> =
         (0..control.gpus.len()).filter(|index| !events::has(*index, events::LOST)).collect();

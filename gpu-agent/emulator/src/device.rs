@@ -142,7 +142,8 @@ impl Device {
         self.memory.copy_out(address, into).map_err(|_| code::INVALID_VALUE)
     }
 
-    /// The data as it arrives after a copy. Small copies are not part of a link test, and stay intact.
+    /// The data as it arrives after a copy. Small copies are not part of a link test, and stay
+    /// intact.
     pub(crate) fn sent<'a>(&self, way: CopyDirection, data: &'a [u8]) -> Cow<'a, [u8]> {
         let mut data = Cow::Borrowed(data);
         for fault in &self.gpu.faults {

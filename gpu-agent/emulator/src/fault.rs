@@ -17,8 +17,8 @@ pub enum Fault {
     /// A bit of the word at `address` that decays to `one` after `millis` of idle time without an
     /// access.
     Leak { address: u64, bit: u32, one: bool, millis: u64 },
-    /// A bit of the word at `address` that flips to `one` when the adjacent rows were opened `times`
-    /// times since its own. `row` is the size of a row.
+    /// A bit of the word at `address` that flips to `one` when the adjacent rows were opened
+    /// `times` times since its own. `row` is the size of a row.
     Disturbed { address: u64, bit: u32, one: bool, row: u64, times: u64 },
     /// One SM reads a wrong bit about once in `every` reads. A repeated read is correct.
     TransientRead { sm: u32, every: u64, seed: u64 },
@@ -26,7 +26,8 @@ pub enum Fault {
     WriteDrop { sm: u32, every: u64, seed: u64 },
     /// Results of one SM's unit with one wrong bit, about once in `every` operations of a warp.
     FlakySm { sm: u32, unit: UnitKind, bit: u32, every: u64, seed: u64 },
-    /// The same, only in kernels whose names have this prefix: a fault that depends on the workload.
+    /// The same, only in kernels whose names have this prefix: a fault that depends on the
+    /// workload.
     FlakyUnder { kernel: String, sm: u32, unit: UnitKind, bit: u32, every: u64, seed: u64 },
     /// The same on all SMs alike: they agree, and are all wrong.
     WrongUnder { kernel: String, unit: UnitKind, bit: u32, every: u64, seed: u64 },

@@ -24,8 +24,8 @@
 //! bit = 3             # of the word of 32 bits there
 //! one = true
 //! ```
-//! GPU activity that other processes can observe (a GPU has worked, or fell off the bus) is recorded
-//! in a file with the same name and the suffix `.events`.
+//! GPU activity that other processes can observe (a GPU has worked, or fell off the bus) is
+//! recorded in a file with the same name and the suffix `.events`.
 //!
 //! # Supported PTX
 //! The instructions that the shipped kernels use; `ptx::lower` is the list. Any other is refused,
@@ -37,10 +37,11 @@
 //! * Equal control files and calls give equal results, whatever the machine: no clock, no chance.
 //!   (Events that programs time themselves with do read a clock.)
 //! * Without a planted fault, results follow the PTX specification. Matrix operations and special
-//!   functions are modelled as exact sums that are rounded once, so digests differ from a real GPU's.
+//!   functions are modelled as exact sums that are rounded once, so digests differ from a real
+//!   GPU's.
 //!
-//! Deliberately absent: caches, memory ordering, races (blocks and warps run in order), streams that
-//! overlap, wgmma and tcgen05.
+//! Deliberately absent: caches, memory ordering, races (blocks and warps run in order), streams
+//! that overlap, wgmma and tcgen05.
 
 pub mod control;
 mod cuda;

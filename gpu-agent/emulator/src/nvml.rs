@@ -1,7 +1,7 @@
 //! The part of the management library's C interface that the agent uses.
 //!
-//! It shares no memory with the driver, and learns of GPU activity from the events file. A handle is
-//! the device's index plus one.
+//! It shares no memory with the driver, and learns of GPU activity from the events file. A handle
+//! is the device's index plus one.
 #![expect(
     unsafe_code,
     reason = "the library's interface is C: symbols and pointers of the caller's"

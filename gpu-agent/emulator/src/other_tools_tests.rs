@@ -1,5 +1,5 @@
-//! Runs models of well-known GPU tests, based on their sources and documentation, on planted faults.
-//! They miss faults that the shipped kernels find.
+//! Runs models of well-known GPU tests, based on their sources and documentation, on planted
+//! faults. They miss faults that the shipped kernels find.
 //!
 //! * DCGM 4.6.0, plugin `memory`: five constants are written everywhere and read back.
 //! * DCGM 4.6.0, plugin `memtest` with its defaults: test 7 repeats one random block of 1 MiB,

@@ -1,4 +1,5 @@
-//! Checks the machine code for a real architecture, by running the driver's assembler ahead of time.
+//! Checks the machine code for a real architecture, by running the driver's assembler ahead of
+//! time.
 
 use std::path::Path;
 use std::process::Command;

@@ -76,8 +76,8 @@ const KERNELS: &[Kernel] = &[
     Kernel {
         name: "tensor_fp8",
         target: "compute_89",
-        // For 9.0 and 10.0 the assembler turns each operation into two in fp16. That would test other
-        // units than intended, so the agent does not run it there.
+        // For 9.0 and 10.0 the assembler turns each operation into two in fp16. That would test
+        // other units than intended, so the agent does not run it there.
         on: &["sm_89", "sm_120a"],
         instructions: &["QMMA.16832.F32.E4M3.E4M3"],
         each: &[],

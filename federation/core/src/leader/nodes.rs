@@ -148,7 +148,8 @@ impl Nodes {
         report: &NodeReport,
     ) -> Vec<AttemptReport> {
         let is_late = self.get(&node.id).is_some_and(|it| it.heartbeat.is_late(report.question));
-        // A report that was in flight while the node was cut off omits the attempts that began later.
+        // A report that was in flight while the node was cut off omits the attempts that began
+        // later.
         let is_current = !is_late && node.suspicion.is_none();
         let mut updates = attempt_updates::of(state, report, is_current);
         // Nothing is deferred for a new incarnation: its registration discards unrecorded attempts.

@@ -44,8 +44,8 @@ pub(crate) fn node_orders(
 ) -> Option<NodeOrders> {
     let node =
         state.nodes.get(&report.node).filter(|node| node.incarnation == report.incarnation)?;
-    // A node counts as heard when it acknowledges the last answer. This interval allows two reports,
-    // and one that a controller fails to answer, before the node is suspected.
+    // A node counts as heard when it acknowledges the last answer. This interval allows two
+    // reports, and one that a controller fails to answer, before the node is suspected.
     let report_after = Millis(state.terms().suspect_node_after.0 * 2 / 5);
     let mut orders = NodeOrders {
         node: report.node.clone(),

@@ -7,9 +7,9 @@
 //!                                   └──────────────▶ └─▶ findings
 //! ```
 //!
-//! The last [`RUNS`] burn-ins of each GPU are stored, and its latest value of a metric represents it
-//! in its group. The findings depend only on the runs, not on their order of arrival: when new runs
-//! arrive, all GPUs are evaluated again ([`Comparison::advance`]), a few nodes at a time.
+//! The last [`RUNS`] burn-ins of each GPU are stored, and its latest value of a metric represents
+//! it in its group. The findings depend only on the runs, not on their order of arrival: when new
+//! runs arrive, all GPUs are evaluated again ([`Comparison::advance`]), a few nodes at a time.
 //!
 //! # Invariants
 //! * A group holds the latest value of each GPU whose run with that value was in the group

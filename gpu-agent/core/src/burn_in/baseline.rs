@@ -83,8 +83,8 @@ pub fn of(product: &str) -> Option<&'static Baseline> {
 }
 
 impl Baseline {
-    /// The figures that are below the baseline. Most are only warnings, because a partitioned GPU, a
-    /// slower slot or concurrent copies by other GPUs can explain them.
+    /// The figures that are below the baseline. Most are only warnings, because a partitioned GPU,
+    /// a slower slot or concurrent copies by other GPUs can explain them.
     #[must_use]
     pub fn judge(&self, seen: &ObservedGpu<'_>) -> Vec<Finding> {
         let memory_bytes = percent(self.memory_bytes, MEMORY_SIZE_MIN);

@@ -11,8 +11,8 @@ use super::{FaultLocation, Finding, Severity};
 /// The check's name in findings.
 pub const CHECK: &str = "counters";
 
-/// Reasons for low clocks, as NVML numbers them (nvml.h, `nvmlClocksEventReason*`). A software power
-/// cap (0x4) is normal at full load.
+/// Reasons for low clocks, as NVML numbers them (nvml.h, `nvmlClocksEventReason*`). A software
+/// power cap (0x4) is normal at full load.
 const REASONS: &[(u64, &str)] = &[
     (0x8, "hardware slowdown"),
     (THERMAL, "hardware thermal slowdown"),

@@ -1,6 +1,6 @@
-//! The part of a burn-in that a site compares between GPUs of one product. The metrics depend on the
-//! device, and as little as possible on clocks, limits and chance. The digests are of work that is
-//! the same for every GPU; they find a GPU whose SMs all agree on a wrong result.
+//! The part of a burn-in that a site compares between GPUs of one product. The metrics depend on
+//! the device, and as little as possible on clocks, limits and chance. The digests are of work that
+//! is the same for every GPU; they find a GPU whose SMs all agree on a wrong result.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

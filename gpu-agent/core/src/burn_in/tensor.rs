@@ -1,5 +1,5 @@
-//! The expected results of tensor cores, for sums that are exact in any order. Computing them on the
-//! host also checks the layouts of operands and sums, not only that all SMs agree.
+//! The expected results of tensor cores, for sums that are exact in any order. Computing them on
+//! the host also checks the layouts of operands and sums, not only that all SMs agree.
 
 use alloc::vec;
 use alloc::vec::Vec;

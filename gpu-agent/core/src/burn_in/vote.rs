@@ -12,8 +12,8 @@ use super::{FaultLocation, Finding, Severity, memory};
 
 /// An SM is slow above this many thousandths of the usual cycles.
 const SLOW_PERMILLE: u64 = 1_020;
-/// The quantile that defines the usual cycles. SMs that share an instruction cache may all be slower
-/// by design.
+/// The quantile that defines the usual cycles. SMs that share an instruction cache may all be
+/// slower by design.
 const MOST: (usize, usize) = (19, 20);
 /// The part to blame of an SM that takes longer than others.
 pub const PACE: &str = "pace";

@@ -112,7 +112,8 @@ mod tests {
             assert!(!codes.is_empty() && codes.iter().all(|code| !seen.contains(code)), "{line}");
             seen.extend(codes);
         }
-        // All but those of links, which have a sheet of their own, and the last ones, without an action.
+        // All but those of links, which have a sheet of their own, and the last ones, without an
+        // action.
         let missing: Vec<u32> = (1..=161).filter(|code| !seen.contains(code)).collect();
         assert_eq!(missing, (144..=150).collect::<Vec<u32>>());
     }

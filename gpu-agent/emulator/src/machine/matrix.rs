@@ -1,5 +1,5 @@
-//! The matrix operation of a warp. In this model products are exact and a sum is rounded once. A real
-//! GPU adds in its own order and precision, so its digests differ.
+//! The matrix operation of a warp. In this model products are exact and a sum is rounded once. A
+//! real GPU adds in its own order and precision, so its digests differ.
 #![expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

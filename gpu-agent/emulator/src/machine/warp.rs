@@ -1,5 +1,5 @@
-//! One warp. Lanes at the same instruction execute it together. After divergence, the group with the
-//! lowest position runs first, so that groups reconverge where their paths join.
+//! One warp. Lanes at the same instruction execute it together. After divergence, the group with
+//! the lowest position runs first, so that groups reconverge where their paths join.
 
 use super::memory::{Memory, Pinned};
 use super::registers::Registers;

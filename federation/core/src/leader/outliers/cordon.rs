@@ -1,8 +1,9 @@
 //! Decides which outliers are cordoned.
 //!
 //! The site's limits on quarantines apply as they do to agents' own findings, so a comparison never
-//! empties a class. An operator must enable cordoning, because the comparison has not been validated
-//! on real GPUs. While it is disabled, outliers are only reported, and earlier cordons are lifted.
+//! empties a class. An operator must enable cordoning, because the comparison has not been
+//! validated on real GPUs. While it is disabled, outliers are only reported, and earlier cordons
+//! are lifted.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

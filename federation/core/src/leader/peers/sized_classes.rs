@@ -1,6 +1,6 @@
-//! Sized classes in a host's report. A home below [`SIZED_SINCE`] compares class names for equality,
-//! so the fields that it reads name models (`a100`). [`SizedClasses`] holds the exact classes
-//! (`a100-80gb`) for the other homes.
+//! Sized classes in a host's report. A home below [`SIZED_SINCE`] compares class names for
+//! equality, so the fields that it reads name models (`a100`). [`SizedClasses`] holds the exact
+//! classes (`a100-80gb`) for the other homes.
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,8 @@ use specs::wire::peer::{ClassCapacity, PeerReport, SizedClasses};
 
 use crate::leader::class_capacity;
 
-/// As a host: replaces sized classes by their models, and moves the exact classes to `report.sized`.
+/// As a host: replaces sized classes by their models, and moves the exact classes to
+/// `report.sized`.
 pub(super) fn fold(version: ClusterVersion, report: &mut PeerReport) {
     let slots = report.grants.iter().flat_map(|grant| &grant.slots);
     let slots: Vec<GpuClass> = slots.map(|slot| slot.class.clone()).collect();

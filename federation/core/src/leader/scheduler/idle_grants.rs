@@ -1,6 +1,6 @@
-//! As a host: reclaims granted GPUs that are idle, for jobs that could use them. The site's own jobs
-//! receive them at once (`for_own_jobs`). Another home, or a larger gang of the same home, receives
-//! them after a short delay (`for_homes`).
+//! As a host: reclaims granted GPUs that are idle, for jobs that could use them. The site's own
+//! jobs receive them at once (`for_own_jobs`). Another home, or a larger gang of the same home,
+//! receives them after a short delay (`for_homes`).
 //!
 //! In both cases placement itself decides, on a copy of the state without those grants.
 

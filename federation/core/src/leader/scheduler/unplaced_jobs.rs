@@ -135,7 +135,7 @@ impl UnplacedJobs {
     }
 }
 
-/// Of the peers and classes that could hold the job, the one with the best score in the first turn
+/// Chooses among the peers and classes that could hold the job: the best score in the first turn,
 /// and the next best in each further turn. A home knows neither a host's lend rules nor its nodes.
 fn choose_host(
     state: &State,

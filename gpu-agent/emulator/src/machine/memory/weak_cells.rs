@@ -1,5 +1,5 @@
-//! Cells that lose their contents over time, or when adjacent rows are opened. The model has one bank
-//! of consecutive rows, and an access refreshes the cell.
+//! Cells that lose their contents over time, or when adjacent rows are opened. The model has one
+//! bank of consecutive rows, and an access refreshes the cell.
 
 use crate::fault::Fault;
 

@@ -1,5 +1,5 @@
-//! Reclaims the GPUs that one home has left idle for a while, to meet a demand that free GPUs do not
-//! cover.
+//! Reclaims the GPUs that one home has left idle for a while, to meet a demand that free GPUs do
+//! not cover.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,12 +17,12 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::lend;
 use crate::state::State;
 
-/// How long a home may leave a GPU idle that another could use. The gap between two of its jobs is a
-/// few round trips.
+/// How long a home may leave a GPU idle that another could use. The gap between two of its jobs is
+/// a few round trips.
 const IDLE_TIMEOUT: Millis = Millis(3_000);
 /// A home may need longer, to verify proofs or because of a slow link. So its timeout doubles with
-/// each reclaim, at most this often. Otherwise two jobs could take the GPUs from each other for ever,
-/// and neither would start (the simulator's seed 7130).
+/// each reclaim, at most this often. Otherwise two jobs could take the GPUs from each other for
+/// ever, and neither would start (the simulator's seed 7130).
 const DOUBLINGS_MAX: u32 = 4;
 /// The timeout is reset after this long without a reclaim.
 const BACKOFF_TERM: Millis = Millis(600_000);
