@@ -64,7 +64,7 @@ pub(super) fn refine<E>(
     let mut high = max.min(KNOB_MAX).floor();
     let mut knob = estimate.floor().min(high);
     let mut best = None;
-    for _ in 0..REFINE_TRIALS_MAX {
+    for nth in 0..REFINE_TRIALS_MAX {
         if !(low..=high).contains(&knob) {
             break;
         }
@@ -78,7 +78,10 @@ pub(super) fn refine<E>(
             low = knob + 1.0;
             best = Some(trial);
         }
-        let factor = budget * (1.0 - TOLERANCE / 2.0) / wait;
+        // If a part of the wait does not depend on the delay, proportional corrections approach
+        // the budget from above without reaching it. So repeated misses amplify the correction.
+        let amplification = if best.is_none() { 1 << nth.saturating_sub(1) } else { 1 };
+        let factor = (budget * (1.0 - TOLERANCE / 2.0) / wait).powi(amplification);
         knob = (knob * factor.min(GROWTH_MAX)).floor();
         if !(low..=high).contains(&knob) {
             knob = (low * high).sqrt().floor();
@@ -111,6 +114,13 @@ mod tests {
     fn a_proportional_wait_needs_one_correction() {
         assert_eq!(refined(400.0, 1e6, |delay| delay / 4.0), (400.0, 1));
         assert_eq!(refined(800.0, 1e6, |delay| delay / 4.0), (398.0, 2));
+    }
+
+    #[test]
+    fn a_wait_with_a_constant_part_ends_near_the_budget() {
+        // The budget is reached at a delay of 400 s.
+        let (delay, _) = refined(2_000.0, 1e6, |delay| 60.0 + delay / 10.0);
+        assert!((360.0..410.0).contains(&delay), "{delay}");
     }
 
     #[test]
