@@ -45,7 +45,7 @@ pub enum DecodeError {
     Depth,
 }
 
-/// Reads fields from bytes; keeps how deep it is.
+/// Reads fields from bytes and tracks the nesting depth.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
         Ok(Some((tag, wire)))
     }
 
-    /// Passes over a field that this version does not know.
+    /// Skips a field that this version does not know.
     pub fn skip(&mut self, wire: Wire) -> Result<(), DecodeError> {
         match wire {
             Wire::Varint => self.varint().map(drop),
@@ -212,7 +212,7 @@ pub trait Message: Sized {
     }
 }
 
-/// One value that stands behind a tag.
+/// A value that is encoded after a tag.
 pub trait Value: Sized {
     const WIRE: Wire;
     /// Appends the value, with its length if it is delimited by one.
@@ -234,7 +234,7 @@ pub trait Value: Sized {
 
 /// A field of a message: one value, an optional one, or many.
 pub trait Field: Sized {
-    /// The field's part that is known while its message is read.
+    /// Accumulates the field while its message is decoded.
     type Slot: Default;
     fn put_field(&self, tag: u32, out: &mut Vec<u8>);
     /// # Errors
@@ -408,8 +408,8 @@ pub fn put_encoded(bytes: &[u8], tag: u32, out: &mut Vec<u8>) {
     put_delimited(bytes, out);
 }
 
-/// Writes a message as a delimited value. It is written where it will stand, behind room for a
-/// length of one byte: only a longer one has to move.
+/// Writes a message as a delimited value. The message is encoded in place after a one-byte length,
+/// and is moved only if it needs a longer length.
 pub fn put_message<M: Message>(message: &M, out: &mut Vec<u8>) {
     let at = out.len();
     out.push(0);
@@ -573,8 +573,8 @@ impl<T: Value> Value for Arc<T> {
     }
 }
 
-/// A message whose absence means its default, and whose default is not written: what came to be
-/// said later than the message around it.
+/// A message that decodes to its default when absent and is not encoded when it is the default. It
+/// is used for fields that were added to an existing message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OrDefault<T>(pub T);
 
@@ -725,8 +725,8 @@ pub fn put_present<T: Value>(value: &T, tag: u32, out: &mut Vec<u8>) {
     put_one(value, tag, out);
 }
 
-/// Defines an enumeration without data, encoded as a number. Zero is never used, so that an
-/// absent field is told from a known value.
+/// Defines an enumeration without data, encoded as a number. Zero is never used, so that an absent
+/// field differs from every value.
 #[macro_export]
 macro_rules! enumeration {
     ($(

@@ -1,5 +1,4 @@
-//! Faults as they cross a process boundary: a stable code, one line for people, and whether to try
-//! again.
+//! Errors that cross a process boundary: a stable code, a message for users, and whether to retry.
 
 use alloc::string::String;
 use core::fmt;
@@ -16,13 +15,13 @@ crate::enumeration! {
         6 => Unplaceable = "unplaceable",
         7 => Unreachable = "unreachable",
         8 => OutcomeUnknown = "outcome-unknown",
-        /// The one asked is not the leader and knows no leader; ask again.
+        /// The receiver is not the leader and knows no leader. Retryable.
         9 => NotLeader = "not-leader",
         /// The method is unknown to this version.
         10 => Unimplemented = "unimplemented",
         /// The deadline passed before an answer came.
         11 => Timeout = "timeout",
-        /// A limit of this process is reached; ask again later.
+        /// The receiver has reached a limit. Retryable.
         12 => Busy = "busy",
         /// The site's log cannot be written because its disk is full.
         13 => DiskFull = "disk-full",
@@ -76,13 +75,13 @@ impl FaultCode {
 }
 
 crate::message! {
-    /// A refusal or a failure, as the asker sees it.
+    /// A rejection or a failure, as the caller receives it.
     #[derive(Hash)]
     pub struct Fault {
         1 => code: FaultCode,
         /// The attempted action and why it did not work, in lower case, without a full stop.
         2 => message: String,
-        /// The next step for people; may be empty.
+        /// What the user should do next; may be empty.
         3 => hint: String,
     }
 }

@@ -1,12 +1,12 @@
-//! Which task of a gang ended first, in the words of an outcome's detail. It travels as text, so that
-//! every release shows it.
+//! The task of a gang that ended first, as part of an outcome's detail. It is sent as text, so that
+//! every release displays it.
 
 use alloc::string::String;
 
 const TASK: &str = "task ";
 const ENDED_FIRST: &str = " ended first";
 
-/// Says that the task of this `RANK` was the first to end.
+/// The text that names the task with this `RANK` as the first to end.
 #[must_use]
 pub fn ended_first(rank: u64) -> String {
     alloc::format!("{TASK}{rank}{ENDED_FIRST}")
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_task_that_is_named_is_found_again() {
+    fn rank_round_trips_through_the_text() {
         let text = alloc::format!("exited with 3: {}: not found", ended_first(11));
         assert_eq!(first_in(&text), Some(11));
         assert_eq!(first_in("exited with 3"), None);

@@ -1,4 +1,4 @@
-//! Kinds of GPUs and what a node says of its own.
+//! GPU classes, inventories and health reports.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,7 +17,7 @@ pub use class::{
 };
 
 crate::enumeration! {
-    /// Where a node's knowledge of its GPUs comes from.
+    /// The source of a node's GPU inventory.
     pub enum InventorySource {
         /// The driver, through NVML.
         1 => Nvml = "nvml",
@@ -25,17 +25,17 @@ crate::enumeration! {
         2 => Declared = "declared",
     }
 
-    /// Where a GPU is in its life. There is no way from quarantine to health but a burn-in.
+    /// The health state of a GPU. Only a burn-in leads from quarantine back to `Healthy`.
     pub enum GpuState {
-        /// Nothing has proven it.
+        /// It has no proof yet.
         1 => Discovered = "discovered",
-        /// It is made to work, to see whether it is sound.
+        /// A burn-in is running.
         2 => BurningIn = "burning-in",
         /// It has a proof.
         3 => Healthy = "healthy",
-        /// It runs what it has and takes nothing new.
+        /// Running jobs continue, and no new job is placed on it.
         4 => Suspect = "suspect",
-        /// It is not sound, or an operator said so.
+        /// It is faulty, or an operator has cordoned it.
         5 => Quarantined = "quarantined",
         /// It was reset and must be burnt in.
         6 => Resetting = "resetting",
@@ -59,20 +59,20 @@ crate::enumeration! {
 
     /// How a burn-in that the site permitted ended.
     pub enum BurnInEnd {
-        /// It found nothing.
+        /// It found no fault.
         1 => Passed = "passed",
-        /// It found a fault, or too often no answer: the GPU is quarantined.
+        /// It found a fault or timed out too often. The GPU is quarantined.
         2 => Fault = "fault",
-        /// It could not be judged.
+        /// The result was inconclusive.
         3 => Unknown = "unknown",
-        /// It was ended before its end, or never began.
+        /// It was cancelled, or never started.
         4 => Interrupted = "interrupted",
     }
 
     /// The unit of a bound.
     pub enum BoundUnit {
         1 => Gpus = "gpus",
-        /// A share of the GPUs that are meant, rounded up.
+        /// A percentage of the GPUs in question, rounded up.
         2 => Percent = "percent",
     }
 }
@@ -95,23 +95,23 @@ crate::message! {
         3 => index: GpuIndex,
         /// The driver's id of the device.
         4 => uuid: String,
-        /// The product's name, which is what its numbers are compared within.
+        /// The product name. Measurements are compared within one product.
         5 => product: String,
         6 => tier: BurnInTier,
         /// SHA-256 of the list of the kernels' hashes.
         7 => kernels: Blob,
         /// By the agent's clock.
         8 => passed_at: Timestamp,
-        /// How long it holds, counted by the agent.
+        /// The validity period, measured by the agent.
         9 => valid_for: Millis,
         /// Version of the agent.
         10 => agent: String,
-        /// The product's baseline that it was held to as well, with its edition; empty if none is known
-        /// of the product, and from an agent of an earlier release.
+        /// The product baseline that the GPU was checked against, with its edition. Empty if the
+        /// product has none, and from an agent of an earlier release.
         11 => baseline: String,
     }
 
-    /// A proof as it travels: opaque bytes, so that what was signed is what is checked.
+    /// A proof on the wire. Its body is opaque, so that the verified bytes are the signed bytes.
     pub struct SignedProof {
         /// A [`HealthProof`].
         1 => body: Blob,
@@ -128,7 +128,7 @@ crate::message! {
         3 => why: String,
     }
 
-    /// The burn-in that a proof is of, as its agent tells it beside the proof.
+    /// The burn-in behind a proof, as the agent reports it alongside the proof.
     #[derive(Copy)]
     pub struct ProofSummary {
         /// As signed.
@@ -139,12 +139,12 @@ crate::message! {
         3 => ago: Millis,
     }
 
-    /// A job's demand on the proof of each of its GPUs.
+    /// A job's requirement for the proof of each of its GPUs.
     #[derive(Copy, PartialOrd, Ord)]
     pub struct ProofNeed {
         /// This tier, or a more thorough one.
         1 => tier: BurnInTier,
-        /// How long ago it passed, at most; zero for as long as the proof holds.
+        /// The maximum age of the proof; zero for any valid proof.
         2 => age_max: Millis,
     }
 
@@ -155,19 +155,19 @@ crate::message! {
         2 => proof: Option<SignedProof>,
         /// The burn-in that it needs, where the site permits them; none if it needs none.
         3 => due: Option<BurnInTier>,
-        /// The last permitted burn-in of this life of the agent.
+        /// The last permitted burn-in of this incarnation.
         4 => last: Option<BurnInResult>,
         /// The burn-in behind its proof. Absent without one, and from an agent of an earlier
         /// release.
         20 => passed: Option<ProofSummary>,
-        /// Present if and only if the orders asked for it.
+        /// Present if and only if the orders requested it.
         50 => earlier: Option<EarlierResults>,
     }
 
-    /// Burn-ins of a GPU before the last one, also of earlier lives of its agent.
+    /// The burn-ins of a GPU before the last one, including those of earlier incarnations.
     #[derive(Default)]
     pub struct EarlierResults {
-        /// The last is the latest; at most [`RESULTS_MAX`].
+        /// Oldest first; at most [`RESULTS_MAX`].
         1 => results: Vec<BurnInResult>,
     }
 
@@ -185,17 +185,17 @@ crate::message! {
         6 => took: Millis,
         /// The measurements, by name with the unit last; at most [`NUMBERS_MAX`].
         7 => numbers: BTreeMap<String, u64>,
-        /// The group that it is compared within. Absent where the driver was not asked, and from an
-        /// agent of an earlier release: such a result is compared with none.
+        /// The comparison group. Absent if the driver was not queried, and from an agent of an
+        /// earlier release. A result without a group is not compared.
         50 => make: Option<ComparisonGroup>,
-        /// Software held its clocks down for the sake of power while it worked.
+        /// A software power cap limited the clocks during the burn-in.
         51 => capped: bool,
-        /// Digests that other GPUs of its group should have computed as well. Absent from an agent
-        /// of an earlier release, and compared with none where the make is absent.
+        /// Digests that must equal those of other GPUs in the group. Absent from an agent of an
+        /// earlier release, and not compared if `make` is absent.
         52 => digests: Option<Digests>,
     }
 
-    /// That a GPU may be burnt in. Each permit has a number of its own; it is good for one burn-in.
+    /// Permission for one burn-in of a GPU. Each permit has a unique number.
     pub struct BurnInPermit {
         1 => index: GpuIndex,
         2 => number: Revision,
@@ -210,38 +210,38 @@ crate::message! {
 
     /// How many GPUs of a site are tested or taken out of service at once.
     pub struct HealthLimits {
-        /// Burn-ins at once of GPUs that could run jobs meanwhile; of all GPUs.
+        /// Concurrent burn-ins of GPUs that could otherwise run jobs; a percentage refers to all
+        /// GPUs.
         1 => retests: GpuBound,
-        /// Burn-ins at once of all other GPUs; of all GPUs.
+        /// Concurrent burn-ins of the other GPUs; a percentage refers to all GPUs.
         2 => admissions: GpuBound,
-        /// GPUs of a class that are quarantined on an agent's word; of those of the class, and never
-        /// fewer than [`QUARANTINED_FEW`].
+        /// GPUs of a class that agent reports may quarantine. A percentage refers to the class, and
+        /// the limit is at least [`QUARANTINED_FEW`].
         3 => quarantined: GpuBound,
-        /// GPUs that are quarantined on an agent's word within [`QUARANTINES_SPAN`].
+        /// GPUs that agent reports may quarantine within [`QUARANTINES_SPAN`].
         4 => quarantines: u32,
-        /// GPUs that are far below others like them are taken out of service too. Below
-        /// [`ClusterVersion::ENDINGS`](crate::version::ClusterVersion::ENDINGS) never.
+        /// Also cordons GPUs that are much slower than comparable ones. Always false below
+        /// [`ClusterVersion::ENDINGS`](crate::version::ClusterVersion::ENDINGS).
         5 => withholds_outliers: bool,
     }
 }
 
-/// Burn-ins of a GPU that its agent remembers, the last among them.
+/// The number of burn-ins that an agent stores for each GPU, including the last.
 pub const RESULTS_MAX: usize = 3;
-/// Most numbers of a burn-in that are told.
+/// Most measurements in the report of a burn-in.
 pub const NUMBERS_MAX: usize = 64;
-/// So many GPUs of a class are quarantined on an agent's word, however few there are.
+/// The number of GPUs of a class that agent reports may always quarantine.
 pub const QUARANTINED_FEW: u32 = 2;
-/// Within which quarantines are counted.
+/// The window in which quarantines are counted.
 pub const QUARANTINES_SPAN: Millis = Millis(600_000);
-/// Most quarantines within the span that can be allowed: the site remembers each.
+/// The highest limit for quarantines within the window, since the site stores each of them.
 pub const QUARANTINES_MAX: u32 = 10_000;
 
-/// The context that stands before the bytes of a proof when they are signed, so that no other
-/// signed bytes are taken for one.
+/// The prefix of a proof's signed bytes, which prevents other signed bytes from passing as a proof.
 pub const PROOF_CONTEXT: &[u8] = b"spillway GPU health proof 1\0";
 
-/// Which kernels the agents of a release prove GPUs with: its version, and the SHA-256 of the list of the
-/// kernels' hashes in hexadecimal digits. A release adds its own, and keeps those before it.
+/// The burn-in kernels of each release: its version, and the hexadecimal SHA-256 of the list of the
+/// kernels' hashes. Each release appends its entry.
 pub const KERNELS: &[(&str, &str)] = &[
     ("0.1.0", "942055aa1cc9c8cb03f37306167811341ae7398228254139f199416313e917e5"),
     ("0.1.0", "4b869502fad84c3724ebda6a8694e7e5fb1c95f494e9871cfb84e45b9da3f49b"),
@@ -252,7 +252,7 @@ pub const KERNELS: &[(&str, &str)] = &[
 pub const WHY_BYTES_MAX: usize = 256;
 
 impl BurnInTier {
-    /// How thorough it is: the higher, the more.
+    /// A higher rank is a more thorough tier.
     #[must_use]
     pub fn rank(self) -> u8 {
         match self {
@@ -281,7 +281,7 @@ impl BurnInTier {
         }
     }
 
-    /// True if who passed it is proven.
+    /// True if passing this tier yields a proof.
     #[must_use]
     pub fn proves(self) -> bool {
         match self {
@@ -292,7 +292,7 @@ impl BurnInTier {
 }
 
 impl ProofNeed {
-    /// True if a proof of that tier and age will do.
+    /// True if a proof of that tier and age meets the requirement.
     #[must_use]
     pub fn is_met(&self, tier: BurnInTier, age: Millis) -> bool {
         tier.rank() >= self.tier.rank() && (self.age_max == Millis::ZERO || age <= self.age_max)
@@ -300,17 +300,16 @@ impl ProofNeed {
 }
 
 impl HealthProof {
-    /// True if its kernels are those of its agent's release; of a release that is not known here, they
-    /// may be any.
+    /// True if the kernels are those of the agent's release, or if that release is unknown.
     #[must_use]
     pub fn names_its_kernels(&self) -> bool {
         let mut known = KERNELS.iter().filter(|(agent, _)| *agent == self.agent).peekable();
-        let is_written = |digest: &str| {
-            let bytes = self.kernels.0.iter();
-            let digits = bytes.flat_map(|byte| [byte >> 4, byte & 15]).map(u32::from);
-            digits.map(|it| char::from_digit(it, 16)).eq(digest.chars().map(Some))
-        };
-        known.peek().is_none() || known.any(|(_, digest)| is_written(digest))
+        known.peek().is_none() || known.any(|(_, digest)| self.has_kernels(digest))
+    }
+
+    fn has_kernels(&self, hex_digest: &str) -> bool {
+        let digits = self.kernels.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        digits.map(|digit| char::from_digit(digit.into(), 16)).eq(hex_digest.chars().map(Some))
     }
 
     /// The bytes that are signed.
@@ -339,7 +338,7 @@ pub fn cut_to_limit(mut why: String) -> String {
 }
 
 impl GpuBound {
-    /// The bound for so many GPUs; at least one, unless it says none.
+    /// The bound for this number of GPUs. It is at least one unless its value is zero.
     #[must_use]
     pub fn of(&self, gpus: u32) -> u32 {
         match self.unit {
@@ -355,11 +354,10 @@ impl GpuBound {
 
 impl Default for HealthLimits {
     fn default() -> Self {
-        let percent = |value| GpuBound { unit: BoundUnit::Percent, value };
         Self {
-            retests: percent(2),
-            admissions: percent(25),
-            quarantined: percent(10),
+            retests: GpuBound { unit: BoundUnit::Percent, value: 2 },
+            admissions: GpuBound { unit: BoundUnit::Percent, value: 25 },
+            quarantined: GpuBound { unit: BoundUnit::Percent, value: 10 },
             quarantines: 32,
             withholds_outliers: false,
         }

@@ -19,14 +19,14 @@ pub const ACCOUNT_DEPTH_MAX: usize = 4;
 /// Longest account, in bytes.
 pub const ACCOUNT_LEN_MAX: usize = 127;
 
-/// Text that is not an id of the kind asked for.
+/// Text that is not a valid id of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {article} {kind}{why}")]
 pub struct ParseIdError {
     article: &'static str,
     kind: &'static str,
     text: String,
-    /// Where the rule alone does not show it; begins with `: `.
+    /// An explanation for cases that the rule does not make obvious; begins with `: `.
     why: &'static str,
 }
 
@@ -50,11 +50,9 @@ impl ParseIdError {
 }
 
 fn is_name(text: &str) -> bool {
-    let edge = |c: Option<u8>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    !text.is_empty()
-        && text.len() <= NAME_LEN_MAX
-        && edge(text.bytes().next())
-        && edge(text.bytes().last())
+    text.len() <= NAME_LEN_MAX
+        && text.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
+        && text.ends_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
         && text
             .bytes()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' || c == b'.')
@@ -78,13 +76,13 @@ fn is_request_id(text: &str) -> bool {
         && text.bytes().all(|c| c.is_ascii_graphic())
 }
 
-/// Names up to this long, in bytes, are kept in place: as much room as a `String` takes anyway.
+/// Names up to this length in bytes are stored inline, in the size of a `String`.
 const NAME_ROOM: usize = 22;
-/// Room for a UUID in its usual form.
+/// The inline capacity for a hyphenated UUID.
 const REQUEST_ID_ROOM: usize = 38;
 
-/// Text that is kept in place if it is short. A controller holds millions of ids, and copies them
-/// wherever it notes one.
+/// Text that is stored inline if it is short. A controller holds millions of ids and copies them
+/// often.
 #[derive(Clone)]
 enum Text<const ROOM: usize> {
     Short { len: u8, bytes: [u8; ROOM] },
@@ -206,7 +204,7 @@ names! {
     LegacyJobName[NAME_ROOM], "job name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A kind of GPU: `b200`, `rtx-pro-6000`. Known ones are in [`crate::gpu`].
     GpuClass[NAME_ROOM], "GPU class (1 to 63 of a-z, 0-9, '-', '.')", is_name;
-    /// The account that a job counts for, from the largest down: `acme/vision/ada`.
+    /// The account that a job is charged to, as a path: `acme/vision/ada`.
     AccountId[REQUEST_ID_ROOM], "account (1 to 4 names with '/' between)", is_account;
     /// An operator's name for reserved capacity: `acme-demo`.
     ReservationName[NAME_ROOM], "reservation name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
@@ -241,8 +239,7 @@ impl From<&JobName> for LegacyJobName {
 }
 
 impl AccountId {
-    /// The accounts that this one counts for, the largest first, itself last: `acme`,
-    /// `acme/vision`, `acme/vision/ada`.
+    /// This account and its ancestors, the root first: `acme`, `acme/vision`, `acme/vision/ada`.
     pub fn line(&self) -> impl Iterator<Item = Self> + '_ {
         let text = self.as_str();
         let ends = text.match_indices('/').map(|(at, _)| at).chain([text.len()]);
@@ -307,12 +304,11 @@ macro_rules! wide_ids {
         impl FromStr for $name {
             type Err = ParseIdError;
             fn from_str(text: &str) -> Result<Self, ParseIdError> {
-                let wrong = || ParseIdError::new(concat!($prefix, "… id"), text);
-                let digits = text.strip_prefix($prefix).ok_or_else(wrong)?;
-                if digits.len() != 32 || !digits.bytes().all(|c| c.is_ascii_hexdigit()) {
-                    return Err(wrong());
-                }
-                u128::from_str_radix(digits, 16).map(Self).map_err(|_| wrong())
+                text.strip_prefix($prefix)
+                    .filter(|digits| digits.len() == 32 && digits.bytes().all(|c| c.is_ascii_hexdigit()))
+                    .and_then(|digits| u128::from_str_radix(digits, 16).ok())
+                    .map(Self)
+                    .ok_or_else(|| ParseIdError::new(concat!($prefix, "… id"), text))
             }
         }
 
@@ -387,11 +383,11 @@ numbers! {
     GrantId(u64), "grant-";
     /// The n-th try of a job, from 1; only grows.
     Epoch(u32), "";
-    /// The n-th life of an agent; only grows.
+    /// Counts the starts of an agent; only grows.
     Incarnation(u64), "";
     /// Numbers the states of a site: one more for each applied command.
     Revision(u64), "r";
-    /// Numbers the questions of an agent in one life, or of a host's leader in one reign.
+    /// Numbers the reports of one agent incarnation, or of a host's leader in one term.
     HeartbeatSeq(u64), "q";
     /// A GPU of a node, counted from zero.
     GpuIndex(u16), "";

@@ -18,7 +18,7 @@ use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::version::ClusterVersion;
 use crate::wire::agent::Cause;
 
-/// Silences that are shorter are usual.
+/// The lower limit of `restart_after`. Shorter gaps between reports are normal.
 pub const RESTART_AFTER_MIN: Millis = Millis(1_000);
 /// Most nodes of one gang.
 pub const NODES_MAX: u32 = 16_384;
@@ -74,7 +74,7 @@ pub const PROOF_AGE_MAX: Millis = Millis(365 * 86_400_000);
 pub const GRACE_MAX: Millis = Millis(600_000);
 
 crate::enumeration! {
-    /// The kind of work of a job; a hint to people and to placement, not a promise.
+    /// The kind of work of a job. It is a hint for users and for placement.
     pub enum JobClass {
         1 => Training = "training",
         2 => Simulation = "simulation",
@@ -83,16 +83,16 @@ crate::enumeration! {
         4 => Interactive = "interactive",
     }
 
-    /// The fate of an attempt whose controllers cannot be heard.
+    /// What happens to an attempt whose controllers are unreachable.
     pub enum OnPartition {
-        /// The attempt is stopped when its lease or loan runs out, and the job is placed again
-        /// after that is sure.
+        /// The attempt is stopped when its lease or loan expires. The job is placed again once the
+        /// expiry is certain.
         1 => Restart = "restart",
-        /// The attempt goes on, and its job is never placed again until it is known to have ended.
+        /// The attempt continues, and the job is not placed again until its end is known.
         2 => Wait = "wait",
     }
 
-    /// Among which nodes a gang stands together.
+    /// The topology level at which the nodes of a gang are colocated.
     pub enum TopologyLevel {
         1 => Hall = "hall",
         2 => Rack = "rack",
@@ -112,21 +112,21 @@ crate::message! {
         3 => spill: bool,
     }
 
-    /// That the nodes of a gang stand near each other.
+    /// A request to colocate the nodes of a gang.
     pub struct Colocation {
         1 => level: TopologyLevel,
-        /// If they cannot, the job waits; otherwise it is only better if they do.
+        /// True if the job waits for colocation; otherwise colocation is a preference.
         2 => required: bool,
-        /// Nodes that stand together, one such group after the other by rank; zero for all.
+        /// The number of consecutive ranks that form one colocated group; zero for all nodes.
         3 => group_nodes: u32,
     }
 
     /// A job's requirements for its nodes beyond whole GPUs. Nothing, by default.
     #[derive(Default)]
     pub struct NodeRequirements {
-        /// CPU of each node, for the job alone; zero if it does not say.
+        /// CPU allocated on each node; zero if unspecified.
         1 => cpu_milli: u32,
-        /// Memory of each node, for the job alone; zero if it does not say.
+        /// Memory allocated on each node; zero if unspecified.
         2 => memory_mib: u32,
         /// Thousandths of one GPU, which is shared with others; zero for whole GPUs.
         3 => gpu_milli: u32,
@@ -137,21 +137,21 @@ crate::message! {
         /// The emptiest nodes rather than the fullest.
         6 => spread: bool,
         7 => together: Option<Colocation>,
-        /// The demand on the proof of each of its GPUs. Absent below [`ClusterVersion::DEMANDS`].
+        /// The requirement for the proof of each GPU. Absent below [`ClusterVersion::DEMANDS`].
         20 => proof: Option<ProofNeed>,
     }
 
     /// A data set that a job reads.
     pub struct DataNeed {
         1 => name: DataName,
-        /// Zero if the job does not say.
+        /// Zero if unspecified.
         2 => bytes: u64,
     }
 
     /// When a job should have ended. Invariant: one of the two is zero.
     #[derive(Copy)]
     pub struct JobDeadline {
-        /// So long after it was admitted.
+        /// Relative to the admission of the job.
         1 => within: Millis,
         2 => by: Timestamp,
     }
@@ -170,16 +170,16 @@ crate::message! {
         4 => spawns_ranks: bool,
     }
 
-    /// A signal that comes before an attempt reaches its time limit.
+    /// A signal that is sent before an attempt reaches its time limit.
     #[derive(Copy)]
     pub struct LimitSignal {
-        /// As the system counts them.
+        /// The Linux signal number.
         1 => number: u32,
-        /// So long before.
+        /// The time before the limit.
         2 => before: Millis,
     }
 
-    /// A job as its tenant asked for it.
+    /// A job as its tenant requested it.
     pub struct JobSpec {
         /// Follows from the name. Use [`JobSpec::name`] and [`JobSpec::set_name`].
         1 => legacy_name: LegacyJobName,
@@ -191,9 +191,10 @@ crate::message! {
         5 => tasks_per_node: u32,
         /// GPUs on each node.
         6 => gpus_per_node: GpuCount,
-        /// Classes that will do, the preferred first; empty for any. A gang is of one class.
+        /// The accepted classes, in order of preference; empty for any. All nodes of a gang have
+        /// one class.
         7 => gpu_classes: Vec<GpuClass>,
-        /// How many jobs to make of this; 1 for a plain job.
+        /// The number of array elements; 1 for a plain job.
         8 => array: u32,
         /// Program and arguments of each task.
         9 => command: Vec<String>,
@@ -202,7 +203,7 @@ crate::message! {
         11 => workdir: String,
         /// How long a stopped task may take to end before it is killed.
         12 => grace: Millis,
-        /// Tries that may follow the loss of a node or a site.
+        /// The number of retries after the loss of a node or a site.
         13 => retries: u32,
         14 => on_partition: OnPartition,
         15 => placement: PlacementSpec,
@@ -210,7 +211,7 @@ crate::message! {
         16 => time_limit: Millis,
         17 => labels: BTreeMap<String, String>,
         18 => needs: OrDefault<NodeRequirements>,
-        /// The account that it counts for; its submitter's if absent.
+        /// The account that is charged; the submitter's if absent.
         30 => account: Option<AccountId>,
         /// True if it may be stopped for another job and placed again; by its class if absent.
         31 => preemptible: Option<bool>,
@@ -218,18 +219,18 @@ crate::message! {
         33 => array_running_max: u32,
         /// Data sets that it reads. Absent below [`ClusterVersion::SITES`], as is the next.
         40 => data: Vec<DataNeed>,
-        /// Misses nothing but the time: a job that is late runs on.
+        /// Affects only the urgency: a job that misses its deadline continues.
         41 => deadline: Option<JobDeadline>,
-        /// The causes after which it is tried again, each as the bit of its number; zero for the usual
-        /// ones. Absent below [`ClusterVersion::ENDINGS`].
+        /// The causes after which the job is retried, as a bit set of their numbers; zero for the
+        /// default causes. Absent below [`ClusterVersion::ENDINGS`].
         50 => retry_on: u32,
-        /// The job file names no priority, so the account's default takes the place of this one. Only in
-        /// submissions: a site that admits a job settles it before.
+        /// The job file has no priority, so the account's default applies. Set only in submissions:
+        /// admission resolves it.
         51 => is_priority_default: bool,
         /// Absent below [`ClusterVersion::ENDINGS`].
         52 => signal: Option<LimitSignal>,
-        /// So long may a node be silent before the job begins again elsewhere, if that is shorter than the site's lease for a
-        /// node. Absent below [`ClusterVersion::ENDINGS`].
+        /// The job restarts elsewhere after its node was unresponsive for this long, if that is
+        /// shorter than the site's node lease. Absent below [`ClusterVersion::ENDINGS`].
         53 => restart_after: Option<Millis>,
         60 => launch: OrDefault<LaunchOptions>,
         /// The name, if it differs from `legacy_name`. Absent below [`ClusterVersion::WORKFLOWS`], as are the next three.
@@ -313,16 +314,17 @@ fn within(path: &'static str, value: u32, min: u32, max: u32) -> Result<(), JobS
     Err(JobSpecError { path, reason: alloc::format!("{value} is not between {min} and {max}") })
 }
 
-/// True if that may be the name or the value of an attribute, or the name of a place.
+/// True if the text is valid as an attribute name, an attribute value or a topology name.
 #[must_use]
 pub fn is_attribute(text: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
-    !text.is_empty() && text.len() <= ATTRIBUTE_BYTES_MAX && text.chars().all(is_plain)
+    !text.is_empty()
+        && text.len() <= ATTRIBUTE_BYTES_MAX
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/'))
 }
 
 impl NodeRequirements {
-    /// True if any loan can carry all of it, also one of a host that tells of its nodes only how many
-    /// GPUs of which class were granted on each.
+    /// True if every loan can meet these requirements, even from a host that reports only the
+    /// number and class of the granted GPUs on each node.
     #[must_use]
     pub fn fit_a_loan(&self) -> bool {
         self.cpu_milli == 0
@@ -334,27 +336,27 @@ impl NodeRequirements {
             && self.proof.is_none()
     }
 
-    /// True if a loan can carry all of it if the host tells where its nodes stand and what they say of
-    /// themselves. It does not tell what else they run.
+    /// True if a loan can meet these requirements when the host reports the topology and attributes
+    /// of its nodes. A host does not report what else runs on them.
     #[must_use]
     pub fn fit_a_told_loan(&self) -> bool {
         !self.ask_beside_gpus() && !self.exclusive && self.fit_a_carrying_loan()
     }
 
-    /// True if a loan can carry all of it if granted GPUs carry their part of their node's CPU and
-    /// memory, too, and the host tells how many GPUs a node has.
+    /// True if a loan can meet these requirements when granted GPUs also include their share of the
+    /// node's CPU and memory, and the host reports each node's GPU count.
     #[must_use]
     pub fn fit_a_carrying_loan(&self) -> bool {
         self.proof.is_none() && self.fit_a_proven_loan()
     }
 
-    /// True if a loan can carry all of it if the host also shows the proofs of its GPUs.
+    /// True if a loan can meet these requirements when the host also sends the proofs of its GPUs.
     #[must_use]
     pub fn fit_a_proven_loan(&self) -> bool {
         self.gpu_milli == 0
     }
 
-    /// True if it is CPU or memory, too, that is asked for.
+    /// True if CPU or memory is requested.
     #[must_use]
     pub fn ask_beside_gpus(&self) -> bool {
         self.cpu_milli > 0 || self.memory_mib > 0
@@ -406,7 +408,7 @@ fn check_proof(need: &ProofNeed) -> Result<(), JobSpecError> {
 }
 
 impl JobDeadline {
-    /// The moment, for a job that was admitted then.
+    /// The absolute deadline of a job with that admission time.
     #[must_use]
     pub fn from(self, admitted_at: Timestamp) -> Timestamp {
         let within = Timestamp(admitted_at.0.saturating_add(self.within.0));
@@ -478,7 +480,7 @@ impl JobSpec {
         self.placement.spill && self.needs.fit_a_loan()
     }
 
-    /// True if it may be stopped for a job that needs its GPUs more.
+    /// True if a more important job may preempt this one.
     #[must_use]
     pub fn is_preemptible(&self) -> bool {
         self.preemptible.unwrap_or(match self.class {
@@ -501,7 +503,7 @@ impl JobSpec {
         starts.into_iter().chain(ends).chain(files)
     }
 
-    /// Asks for nodes that support the features of the job.
+    /// Adds the node attributes that the job's features require.
     pub fn require_features(&mut self) {
         let attributes = self.features().map(|it| (it.attribute(), FEATURE_VALUE.to_owned()));
         let attributes: Vec<(String, String)> = attributes.collect();
@@ -520,7 +522,7 @@ impl JobSpec {
         self.launch.ends_with_first || self.launch.starts_on_first
     }
 
-    /// True if another try may follow an end with that cause.
+    /// True if an attempt that ended with this cause may be retried.
     #[must_use]
     pub fn retries_on(&self, cause: Cause) -> bool {
         match cause {
@@ -538,7 +540,7 @@ impl JobSpec {
         }
     }
 
-    /// The version that a site must have to keep all that this says.
+    /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
         if !self.after.all.is_empty() || self.reservation.is_some() {
@@ -568,7 +570,8 @@ impl JobSpec {
         }
     }
 
-    /// Takes out what a site of that version does not keep: all its members must have the same.
+    /// Clears the fields that a site of that version does not store, so that all its controllers
+    /// hold the same spec.
     pub fn cut_to(&mut self, version: ClusterVersion) {
         if version < ClusterVersion::HEALTH {
             self.needs = OrDefault::default();
@@ -607,7 +610,7 @@ impl JobSpec {
         self.deadline.map(|deadline| deadline.from(admitted_at))
     }
 
-    /// Checks what the types cannot say. Code that decodes a spec calls this before using it.
+    /// Checks the rules that the types do not enforce. Call this before using a decoded spec.
     ///
     /// # Errors
     /// The first rule that is broken.
@@ -725,8 +728,7 @@ impl JobSpec {
                 });
             }
         }
-        let is_long = |text: &String| text.len() > LABEL_BYTES_MAX;
-        if self.labels.iter().any(|(name, value)| is_long(name) || is_long(value)) {
+        if self.labels.iter().any(|(name, value)| name.len().max(value.len()) > LABEL_BYTES_MAX) {
             let reason = alloc::format!("a label is longer than {LABEL_BYTES_MAX} bytes");
             return Err(JobSpecError { path: "metadata.labels", reason });
         }

@@ -6,26 +6,27 @@ use alloc::string::String;
 
 use crate::codec::Blob;
 
-/// Names of numbers, each with its unit last. Names for kernels are made by [`cycles_of`].
+/// The names of measurements end with their unit. [`cycles_of`] builds the names for kernels.
 pub const MEMORY: &str = "memoryBytesPerSecond";
 pub const COPY: &str = "copyBytesPerSecond";
 pub const HOST_TO_DEVICE: &str = "hostToDeviceBytesPerSecond";
 pub const DEVICE_TO_HOST: &str = "deviceToHostBytesPerSecond";
-/// Both at once, added.
+/// The sum of both directions, measured concurrently.
 pub const BOTH_WAYS: &str = "bothWaysBytesPerSecond";
 /// The slowest pair's.
 pub const PEERS: &str = "peersBytesPerSecond";
-/// The SMs' clock at full load, the power drawn then, and how much warmer each watt makes it.
+/// The SM clock at full load, the power draw at that load, and the temperature rise per watt.
 pub const CLOCK: &str = "loadClockKilohertz";
 pub const POWER: &str = "loadPowerMilliwatts";
 pub const WARMTH: &str = "warmthMicrokelvinPerMilliwatt";
 
 const CYCLES: &str = "MillicyclesPerStep";
 
-/// Longest name of a number, and longest text of a make; longer ones are not compared.
+/// Longest name of a measurement, and longest text in a comparison group. Longer ones are not
+/// compared.
 pub const NAME_BYTES_MAX: usize = 64;
 pub const MAKE_BYTES_MAX: usize = 128;
-/// Most digests of a burn-in that are told.
+/// Most digests in the report of a burn-in.
 pub const DIGESTS_MAX: usize = 64;
 
 /// The name of a kernel's median cycles, in thousandths for one step of its work on one SM.
@@ -34,7 +35,7 @@ pub fn cycles_of(kernel: &str) -> String {
     format!("{kernel}{CYCLES}")
 }
 
-/// Which way a number is better. None for those that are neither.
+/// True if a higher value is better, false if a lower one is, and none if neither is.
 #[must_use]
 pub fn is_more_better(name: &str) -> Option<bool> {
     match name {
@@ -44,14 +45,14 @@ pub fn is_more_better(name: &str) -> Option<bool> {
     }
 }
 
-/// True if a cap of power, which is no fault, makes the number worse.
+/// True if a power cap, which is not a fault, degrades the measurement.
 #[must_use]
 pub fn follows_clock(name: &str) -> bool {
     matches!(name, CLOCK | MEMORY | COPY)
 }
 
-/// True if others of a machine share what is measured: their traffic makes the number worse for a
-/// while, so that once is no fault.
+/// True if the measured resource is shared within the machine. Other traffic degrades the
+/// measurement temporarily, so one bad value is not a fault.
 #[must_use]
 pub fn is_shared(name: &str) -> bool {
     matches!(name, HOST_TO_DEVICE | DEVICE_TO_HOST | BOTH_WAYS | PEERS)
@@ -73,7 +74,7 @@ crate::message! {
     pub struct ComparisonGroup {
         /// The product's name.
         1 => product: String,
-        /// Empty if the driver does not say; zero likewise.
+        /// Empty, or zero in the numeric fields, if the driver does not report it.
         2 => vbios: String,
         /// The first number of the driver's version.
         3 => driver: u32,
@@ -82,7 +83,7 @@ crate::message! {
         5 => kernels: Blob,
     }
 
-    /// A number that is worse than those of other GPUs of one make.
+    /// A measurement that is worse than those of the other GPUs in the comparison group.
     pub struct SlowMetric {
         /// Its name.
         1 => measure: String,
@@ -94,21 +95,20 @@ crate::message! {
         5 => peers: u32,
         /// By how much it is worse, in thousandths of the median.
         6 => permille: u32,
-        /// Burn-ins in a row of which this is true; no more are looked at than are needed.
+        /// The number of consecutive burn-ins with this result, counted up to the required number.
         7 => runs: u32,
     }
 
     /// Digests that all SMs of a GPU computed in work that is the same for every GPU.
     #[derive(Default)]
     pub struct Digests {
-        /// Numbers what the work is made of beside the kernels: digests of two recipes say nothing of
-        /// each other.
+        /// The version of the test inputs. Digests of different versions are not comparable.
         1 => recipe: u32,
         /// By kernel; at most [`DIGESTS_MAX`].
         2 => by_kernel: BTreeMap<String, u64>,
     }
 
-    /// A digest that is not what other GPUs of one make say.
+    /// A digest that differs from those of the other GPUs in the comparison group.
     pub struct DigestMismatch {
         1 => kernel: String,
         2 => lag: OutlierSeverity,
@@ -132,7 +132,7 @@ impl ComparisonGroup {
         Self { product, driver, kernels, ..Self::default() }
     }
 
-    /// True if it is no longer than it may be.
+    /// True if all fields are within their length limits.
     #[must_use]
     pub fn is_short(&self) -> bool {
         [self.product.len(), self.vbios.len(), self.kernels.0.len()]
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fewer_cycles_and_less_warmth_are_better_and_power_is_neither() {
+    fn lower_cycles_and_temperature_are_better_and_power_is_neutral() {
         assert_eq!(is_more_better(&cycles_of("tensor_bf16")), Some(false));
         assert_eq!(is_more_better(WARMTH), Some(false));
         assert_eq!(is_more_better(COPY), Some(true));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_behind_says_by_how_much_and_of_whom() {
+    fn slow_metric_shows_its_deviation_and_peer_count() {
         let it = SlowMetric {
             measure: MEMORY.into(),
             lag: OutlierSeverity::Fault,
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_says_from_what_and_of_how_many() {
+    fn digest_mismatch_shows_the_common_digest_and_peer_count() {
         let it = DigestMismatch {
             kernel: "golden_bf16".into(),
             lag: OutlierSeverity::Fault,

@@ -35,7 +35,7 @@ enum Piece {
     Numbers(Vec<Numbers>),
 }
 
-/// Numbers from one to another, both among them.
+/// An inclusive range of numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Numbers {
     first: u32,
@@ -45,7 +45,7 @@ struct Numbers {
 }
 
 impl NodeNames {
-    /// How many names match; none if there is no end to them.
+    /// The number of matching names; none if it is unbounded.
     #[must_use]
     pub fn count(&self) -> Option<u32> {
         self.pieces.iter().try_fold(1_u32, |product, piece| match piece {
@@ -58,13 +58,13 @@ impl NodeNames {
         })
     }
 
-    /// True if the name is one of those. Costs no more than the product of both lengths.
+    /// True if the name matches. The cost is at most the product of both lengths.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         if name.len() > NAME_LEN_MAX {
             return false;
         }
-        // To where in the name the pieces so far may reach.
+        // The offsets in the name at which the preceding pieces can end.
         let mut reached = alloc::vec![false; name.len() + 1];
         reached[0] = true;
         for piece in &self.pieces {
@@ -78,8 +78,7 @@ impl NodeNames {
                     Piece::Numbers(all) => {
                         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
                         for to in 1..=digits {
-                            let is_one = |it: &Numbers| it.has(&rest[..to]);
-                            next[from + to] |= all.iter().any(is_one);
+                            next[from + to] |= all.iter().any(|numbers| numbers.has(&rest[..to]));
                         }
                     }
                 }
@@ -111,11 +110,7 @@ impl FromStr for Numbers {
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let number = |digits: &str| {
-            let is_number = !digits.is_empty() && digits.bytes().all(|c| c.is_ascii_digit());
-            digits.parse::<u32>().ok().filter(|_| is_number)
-        };
-        let (Some(low), Some(high)) = (number(first), number(last)) else {
+        let (Some(low), Some(high)) = (parse_digits(first), parse_digits(last)) else {
             return Err("brackets hold numbers, as in [1-16] or [001-128,200]");
         };
         if low > high {
@@ -139,7 +134,6 @@ impl FromStr for NodeNames {
         if text.is_empty() || text.len() > PATTERN_LEN_MAX {
             return Err(wrong("it has 1 to 127 letters"));
         }
-        let is_letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
         let mut pieces = Vec::new();
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
@@ -156,7 +150,7 @@ impl FromStr for NodeNames {
                     after
                 }
                 _ => {
-                    let end = rest.find(|c| !is_letter(c)).unwrap_or(rest.len());
+                    let end = rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
                     if end == 0 {
                         return Err(wrong(
                             "names have small letters, digits, '-' and '.'; '*' stands for any of them, \
@@ -178,6 +172,15 @@ impl fmt::Display for NodeNames {
     }
 }
 
+/// Parses a number without a sign.
+fn parse_digits(digits: &str) -> Option<u32> {
+    digits.parse().ok().filter(|_| digits.bytes().all(|c| c.is_ascii_digit()))
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_has_the_names_that_it_says() {
+    fn pattern_matches_exactly_its_names() {
         for (pattern, yes, no) in [
             ("n1", &["n1"][..], &["n", "n11", "an1"][..]),
             (
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_counted_unless_there_is_no_end() {
+    fn only_bounded_patterns_have_a_count() {
         assert_eq!(names("n1").count(), Some(1));
         assert_eq!(names("r[1-4,7]-[01-16]").count(), Some(80));
         assert_eq!(names("dgx*").count(), None);
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused_with_the_reason() {
+    fn invalid_pattern_is_refused_with_the_reason() {
         for (text, why) in [
             ("", "1 to 127"),
             ("n[1-4", "not closed"),

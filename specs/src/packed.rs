@@ -1,5 +1,5 @@
-//! A job spec as its bytes. Most jobs wait or have ended, and nobody reads what they ask for; an
-//! array of ten thousand jobs has one spec, of which only the tasks read the larger part.
+//! A job spec in encoded form. Most jobs are queued or have ended, and their specs are rarely read.
+//! All elements of an array share one spec, most of which only the tasks need.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -30,9 +30,9 @@ const RESERVATION_TAG: u32 = 64;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
-/// The numbers of the fields that do not matter to where a job may run: besides those for tasks, its
-/// name, priority, tasks, array, retries, what a partition does to it, labels, account and whether it
-/// is preemptible, the signal before its limit, how its tasks are started, its dependencies and its output files.
+/// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
+/// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
+/// launch options, dependencies and output files.
 const FOR_NO_PLACE: [u32; 16] =
     [1, 3, 5, 8, 13, 14, 17, 30, 31, ARRAY_RUNNING_TAG, 52, 53, 60, FULL_NAME_TAG, AFTER_TAG, 63];
 /// The fields that an outline leaves out, because they may be large.
@@ -42,8 +42,8 @@ const NOT_IN_OUTLINE: [u32; 4] = [FOR_TASKS[0], FOR_TASKS[1], FOR_TASKS[2], AFTE
 #[derive(Debug, Clone)]
 pub struct PackedSpec(Arc<Packed>);
 
-/// Bytes, and where in them the fields stand that only tasks read. An environment may have twenty
-/// thousand variables; passing over them one by one, for each job of an array, would take seconds.
+/// The encoded spec and the range of its task fields. An environment may have twenty thousand
+/// variables, and skipping them one by one for each element of an array would take seconds.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Packed {
     bytes: Box<[u8]>,
@@ -66,12 +66,11 @@ impl Packed {
     /// The bytes before the fields for tasks, and those after them.
     fn beside_tasks(&self) -> [&[u8]; 2] {
         let Range { start, end } = self.for_tasks.clone();
-        let part = |range: Range<usize>| self.bytes.get(range).unwrap_or_default();
-        [part(0..start), part(end..self.bytes.len())]
+        [self.bytes.get(..start).unwrap_or_default(), self.bytes.get(end..).unwrap_or_default()]
     }
 }
 
-/// None if the fields for tasks do not stand together, or there are none.
+/// The range of the task fields; none if they are absent or not contiguous.
 fn for_tasks(bytes: &[u8]) -> Option<Range<usize>> {
     let mut reader = Reader::new(bytes);
     let mut found = None;
@@ -92,8 +91,8 @@ fn for_tasks(bytes: &[u8]) -> Option<Range<usize>> {
 }
 
 impl PackedSpec {
-    /// Stands in a list for the spec of the item before. The reader of the list puts that spec in its
-    /// place.
+    /// A placeholder in a list for the spec of the previous item. The decoder of the list replaces
+    /// it.
     #[must_use]
     pub fn as_before() -> Self {
         Self(Arc::default())
@@ -116,7 +115,7 @@ impl PackedSpec {
         self.0.len()
     }
 
-    /// The whole spec, from bytes that nobody has read yet.
+    /// Decodes the whole spec from bytes that have not been validated.
     ///
     /// # Errors
     /// They are not a spec.
@@ -132,7 +131,7 @@ impl PackedSpec {
         JobSpec::decode(&self.without(&NOT_IN_OUTLINE)?)
     }
 
-    /// The bytes of all fields but some, which those for tasks must be among.
+    /// The bytes without the given fields, which must include the task fields.
     fn without(&self, left_out: &[u32]) -> Result<Vec<u8>, DecodeError> {
         let mut kept = Vec::new();
         for part in self.0.beside_tasks() {
@@ -150,17 +149,17 @@ impl PackedSpec {
         Ok(kept)
     }
 
-    /// The part of the spec that decides where and when a job may run, but for its account,
-    /// priority and the limit of its array. Equal bytes mean equal places. Costs less than reading
-    /// the spec.
+    /// The fields that decide where and when a job may run, except for its account, priority and
+    /// array limit. Jobs with equal bytes fit the same nodes. This is cheaper than decoding the
+    /// spec.
     #[must_use]
     pub fn place_bytes(&self) -> Vec<u8> {
         let left_out: Vec<u32> = FOR_TASKS.into_iter().chain(FOR_NO_PLACE).collect();
         self.without(&left_out).unwrap_or_else(|_| self.0.to_vec())
     }
 
-    /// Most jobs of its array that hold GPUs at a time; zero for no limit. Told without reading the
-    /// rest.
+    /// Most elements of the array that hold GPUs at a time; zero for no limit. Decodes only this
+    /// field.
     #[must_use]
     pub fn array_running_max(&self) -> u32 {
         self.field(ARRAY_RUNNING_TAG).unwrap_or_default()
@@ -185,31 +184,31 @@ impl PackedSpec {
         Arc::new(self.read_outline().expect("what was admitted was packed from a spec"))
     }
 
-    /// The spec's priority; told without reading the rest.
+    /// The priority. Decodes only this field.
     #[must_use]
     pub fn priority(&self) -> u32 {
         self.field(PRIORITY_TAG).unwrap_or_default()
     }
 
-    /// The spec's account; told without reading the rest.
+    /// The account. Decodes only this field.
     #[must_use]
     pub fn account(&self) -> Option<AccountId> {
         self.field(ACCOUNT_TAG)
     }
 
-    /// The reservation that the spec names; told without reading the rest.
+    /// The reservation. Decodes only this field.
     #[must_use]
     pub fn reservation(&self) -> Option<ReservationName> {
         self.field(RESERVATION_TAG)
     }
 
-    /// True if the spec has dependencies; told without reading them.
+    /// True if the spec has dependencies. Does not decode them.
     #[must_use]
     pub fn has_dependencies(&self) -> bool {
         self.find(AFTER_TAG, Wire::Bytes).is_some()
     }
 
-    /// How long an attempt may run; told without reading the rest. Zero for no limit.
+    /// The time limit of an attempt; zero for no limit. Decodes only this field.
     #[must_use]
     pub fn time_limit(&self) -> Millis {
         self.field(TIME_LIMIT_TAG).unwrap_or_default()
@@ -228,21 +227,21 @@ impl PackedSpec {
         Self::from(&JobSpec { time_limit, ..spec })
     }
 
-    /// When a job of this spec should have ended; told without reading the rest.
+    /// The absolute deadline. Decodes only this field.
     #[must_use]
     pub fn due(&self, admitted_at: Timestamp) -> Option<Timestamp> {
         let deadline: JobDeadline = self.field(DEADLINE_TAG)?;
         Some(deadline.from(admitted_at))
     }
 
-    /// The last moment at which it can start and end in time, as far as its limit tells.
+    /// The latest start at which the job meets its deadline if it runs for its whole time limit.
     #[must_use]
     pub fn latest_start(&self, admitted_at: Timestamp) -> Option<Timestamp> {
         let limit = self.time_limit();
         self.due(admitted_at).map(|due| Timestamp(due.0.saturating_sub(limit.0)))
     }
 
-    /// One field that is not for tasks; fields stand in the order of their numbers.
+    /// Decodes one field other than a task field. Fields are encoded in the order of their tags.
     fn field<T: Value>(&self, wanted: u32) -> Option<T> {
         T::get(&mut self.find(wanted, T::WIRE)?).ok()
     }
@@ -263,7 +262,7 @@ impl PackedSpec {
         None
     }
 
-    /// True if it bears the name; told without reading the rest.
+    /// True if the job has this name. Decodes only the name.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
         // The legacy name is the first field. Comparing it first rules out most jobs without a search.
@@ -291,7 +290,7 @@ impl From<&JobSpec> for PackedSpec {
 }
 
 impl PartialEq for PackedSpec {
-    /// Another version may have written the same in other bytes.
+    /// Compares the decoded specs, because another release may encode the same spec differently.
     fn eq(&self, other: &Self) -> bool {
         self.is_same(other) || self.read().is_ok_and(|spec| other.read() == Ok(spec))
     }
@@ -344,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_for_tasks_is_told_beside_any_environment() {
+    fn other_fields_are_read_without_decoding_the_environment() {
         let name = |nth: u32| (alloc::format!("A{nth}"), String::new());
         for env in [BTreeMap::new(), (0..9_000).map(name).collect()] {
             let spec = spec(env);

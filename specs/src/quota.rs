@@ -1,5 +1,5 @@
-//! How much of a site's federation an account may hold. Quota is counted where a job is at home,
-//! leases and loans together, so that it holds while sites cannot talk.
+//! The GPU limits of an account. A job's home counts its leases and loans together, so quotas hold
+//! while sites are disconnected.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,8 @@ crate::message! {
     pub struct Limit {
         /// None for all classes together.
         1 => class: Option<GpuClass>,
-        /// Up to this much the account goes before all that have their own guarantee.
+        /// Up to this number of GPUs, the account has precedence over accounts that have reached
+        /// their guarantee.
         2 => guaranteed: GpuCount,
         /// Never more than this, borrowed or not; none for no bound.
         3 => max: Option<GpuCount>,
@@ -28,7 +29,7 @@ crate::message! {
     pub struct Quota {
         /// Invariant: one for each class, in order; that for all classes first.
         1 => limits: Vec<Limit>,
-        /// Its share beside its siblings; zero for the usual weight.
+        /// The fair-share weight among its siblings; zero for the default.
         2 => weight: u32,
         /// Highest priority of its jobs, and of those below it; none for no bound of its own. Absent
         /// below [`ClusterVersion::ENDINGS`](crate::version::ClusterVersion::ENDINGS), as is the next.
@@ -48,7 +49,7 @@ pub struct Priorities {
 }
 
 impl Priorities {
-    /// By the quotas of an account and of those above it, the largest first.
+    /// Combines the quotas of an account and its ancestors, given root first.
     pub fn of<'a>(line: impl IntoIterator<Item = &'a Quota>) -> Self {
         let mut max = PRIORITY_MAX;
         let mut default = PRIORITY_DEFAULT;
@@ -61,7 +62,7 @@ impl Priorities {
 }
 
 impl Quota {
-    /// The weight of who has none of his own.
+    /// The weight of an account that has none configured.
     pub const WEIGHT: u32 = 1;
 
     #[must_use]

@@ -18,7 +18,7 @@ pub const DATA_BYTES_MAX: u64 = 1 << 60;
 pub const PRICE_MAX: MicroEuro = MicroEuro(1_000_000_000);
 /// Power usage effectiveness of a site that loses nothing, in thousandths.
 pub const PUE_MIN: u64 = 1_000;
-/// Likewise, of one that would rather be mended.
+/// The highest accepted power usage effectiveness, in thousandths.
 pub const PUE_MAX: u64 = 10_000;
 /// Most grams of carbon dioxide for a kilowatt-hour.
 pub const CARBON_MAX: u64 = 10_000;
@@ -26,17 +26,17 @@ pub const CARBON_MAX: u64 = 10_000;
 pub const WATER_MAX: u64 = 1_000_000;
 /// Fastest link between sites, in megabits a second.
 pub const LINK_MBIT_MAX: u32 = 100_000_000;
-/// Speed of a link of which nobody said how fast it is, in megabits a second.
+/// The bandwidth of a link that has none configured, in megabits per second.
 pub const LINK_MBIT_DEFAULT: u32 = 1_000;
 
 crate::message! {
-    /// A number that an operator said.
+    /// A figure that an operator has set.
     #[derive(Copy)]
     pub struct CostFigure {
         1 => value: u64,
         /// By the wall clock of the site's own controllers; no other site compares it.
         2 => said_at: Timestamp,
-        /// When this was sent. Zero in the site's own state.
+        /// The age of the figure when the message was sent. Zero in the site's own state.
         3 => age: Millis,
     }
 
@@ -66,15 +66,15 @@ crate::message! {
 
     /// The link to a peer.
     pub struct Link {
-        /// The part of it that data may take.
+        /// The bandwidth that is available for data transfers.
         1 => mbit_per_second: u32,
     }
 
     /// A data set that a site knows of.
     pub struct DataSet {
-        /// Zero if nobody said.
+        /// Zero if unknown.
         1 => bytes: u64,
-        /// It lies here.
+        /// This site stores the data set.
         2 => held: bool,
         /// The only countries in which jobs may use it; empty for any.
         3 => countries: Vec<Country>,
@@ -84,11 +84,11 @@ crate::message! {
 
     /// How a home weighs what another site costs against waiting.
     pub struct Weights {
-        /// The worth of having one GPU an hour sooner.
+        /// The value of getting one GPU an hour sooner.
         1 => wait: MicroEuro,
-        /// Thousandths in which a price counts.
+        /// The weight of prices, in thousandths.
         2 => price_permille: u32,
-        /// Likewise for energy with what the building adds to it.
+        /// The weight of energy, including the overhead of the building, in thousandths.
         3 => energy_permille: u32,
         /// The price of a kilogram of carbon dioxide.
         4 => carbon: MicroEuro,
@@ -96,9 +96,9 @@ crate::message! {
         5 => water: MicroEuro,
         /// The power of a GPU and its share of the node.
         6 => gpu_watts: u32,
-        /// Energy, carbon and water that were said longer ago count as not known. Zero: never.
+        /// Older figures for energy, carbon and water are ignored. Zero for no limit.
         7 => stale_after: Millis,
-        /// How long a job waits at a host that says nothing of it.
+        /// The assumed wait at a host that sends no forecast.
         8 => unknown_wait: Millis,
         /// A job that has had one GPU-hour divided by a millionth of this waits a day at home
         /// before it leaves again, one with twice as much sixteen. Zero: work counts for nothing.
@@ -107,19 +107,19 @@ crate::message! {
         10 => patience_max: Millis,
     }
 
-    /// Nodes with as many GPUs of a class free.
+    /// The number of nodes that have a given number of free GPUs of a class.
     pub struct FreeNodes {
         1 => gpus: GpuCount,
         2 => nodes: u32,
     }
 
-    /// How long jobs that started lately had waited.
+    /// The wait of recently started jobs.
     pub struct WaitForecast {
         /// Gangs of up to this many nodes.
         1 => nodes_max: u32,
-        /// Three of four waited no longer.
+        /// The 75th percentile.
         2 => wait: Millis,
-        /// How many that is concluded from.
+        /// The number of samples.
         3 => starts: u32,
     }
 
@@ -128,7 +128,7 @@ crate::message! {
         1 => class: GpuClass,
         /// Ascending; none without free GPUs.
         2 => free: Vec<FreeNodes>,
-        /// Granted and idle: they come back, if nobody uses them.
+        /// Granted but idle GPUs, which the host can reclaim.
         3 => reclaimable: GpuCount,
         /// Ascending by size.
         4 => waits: Vec<WaitForecast>,

@@ -8,12 +8,13 @@ use alloc::vec::Vec;
 use crate::id::{Country, GpuClass, SiteId};
 use crate::unit::{GpuCount, Millis};
 
-/// Clock rates of any two machines may differ by this many parts in a thousand: the one assumption
-/// that *never two copies* rests on. Commodity oscillators stay within 0.1; ten times fifty is room
-/// for a virtual machine whose clock is being slewed.
+/// The clock rates of any two machines may differ by this many parts per thousand. The promise
+/// *never two copies* rests on this assumption alone. Commodity oscillators stay within 0.1; the
+/// margin is for virtual machines whose clocks are being slewed.
 pub const CLOCK_DRIFT_PERMILLE_MAX: u64 = 5;
 
-/// Shortest and longest terms that a person may set. Agents ask once a second, and an answer or two may be lost.
+/// The shortest and longest configurable terms. Agents report once a second, and one or two
+/// responses may be lost.
 const LEASE_MIN: Millis = Millis(5_000);
 const SILENCE_MIN: Millis = Millis(1_000);
 const SPAN_MAX: Millis = Millis(7 * 86_400_000);
@@ -34,19 +35,23 @@ crate::enumeration! {
 crate::message! {
     /// Spans that agents, controllers and peers count on their own clocks.
     pub struct Terms {
-        /// An agent stops its attempts this long after it asked for the orders it last obeyed.
+        /// An agent stops its attempts this long after it sent the report for which it last applied
+        /// orders.
         1 => node_lease: Millis,
-        /// A host stops a loan's attempt this long after it asked for the orders that last named it.
+        /// A host stops a loan's attempt this long after it sent the last report whose orders named
+        /// the loan.
         2 => loan_term: Millis,
         /// Silence after which a node is suspected.
         3 => suspect_node_after: Millis,
         /// Silence after which a peer is suspected.
         4 => suspect_peer_after: Millis,
-        /// A grant without a loan is given back after this long.
+        /// A grant without a loan is returned after this long.
         5 => grant_idle: Millis,
-        /// A host takes back a grant without guests when its home was silent this long.
+        /// A host reclaims a grant without guests when its home has been unresponsive for this
+        /// long.
         6 => grant_term: Millis,
-        /// Releases wait while fewer than this share of the nodes is heard: the silence may be mine.
+        /// No node is reclaimed while a smaller share of the nodes reports, because the leader
+        /// itself may be cut off.
         7 => heard_percent_min: u32,
         /// A queued job may be offered to a peer after waiting this long.
         8 => spill_after: Millis,
@@ -67,7 +72,7 @@ crate::message! {
 
     /// A rule that lends GPUs to peers.
     pub struct LendRule {
-        /// To whom; none for every peer.
+        /// The peer; none for every peer.
         1 => to: Option<SiteId>,
         /// The class that it is about; none for every class.
         2 => class: Option<GpuClass>,
@@ -77,7 +82,7 @@ crate::message! {
         4 => keep_free: GpuCount,
     }
 
-    /// Changes how the site was set up, and asks how it is. What is left out stays.
+    /// Changes the settings of the site and returns them. Absent fields are unchanged.
     pub struct SiteSetRequest {
         1 => terms: TermsChange,
         /// In place of all rules.
@@ -92,7 +97,8 @@ crate::message! {
     pub struct SiteSettings {
         1 => terms: Terms,
         2 => lend: Vec<LendRule>,
-        /// Longer terms that were given before, and may still run somewhere: they count for releases until then.
+        /// Earlier, longer terms that may still be in effect on some nodes. Reclaims use them until
+        /// they have expired.
         3 => before: Option<Terms>,
     }
 
@@ -125,7 +131,7 @@ impl Default for Terms {
 }
 
 impl TermsChange {
-    /// The terms with what changes.
+    /// Applies the change to the terms.
     #[must_use]
     pub fn onto(&self, before: &Terms) -> Terms {
         Terms {
@@ -147,8 +153,8 @@ pub fn each_address(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|address| !address.is_empty())
 }
 
-/// How long one side waits before it may act as if a term that the other side counts has run out:
-/// the term, stretched by both clocks' drift, and the time it takes to kill.
+/// How long one side waits before it may assume that a term measured by the other side has expired:
+/// the term, extended by the drift of both clocks and by the time to kill processes.
 #[must_use]
 pub fn surely_over(term: Millis) -> Millis {
     let stretch = term.0.saturating_mul(2 * CLOCK_DRIFT_PERMILLE_MAX).div_ceil(1_000);
@@ -156,16 +162,16 @@ pub fn surely_over(term: Millis) -> Millis {
 }
 
 impl Terms {
-    /// The terms of a site that is founded now: controllers may be away for minutes, and no job notices.
+    /// The terms of a new site. Jobs survive a controller outage of several minutes.
     #[must_use]
     pub fn of_new_site() -> Self {
         Self { node_lease: Millis(300_000), loan_term: Millis(900_000), ..Self::default() }
     }
 
-    /// Spans that a person may set.
+    /// Checks terms that an operator has set.
     ///
     /// # Errors
-    /// Says which one makes no sense.
+    /// Names the invalid term.
     pub fn check(&self) -> Result<(), String> {
         let spans = [
             ("node-lease", self.node_lease, LEASE_MIN),

@@ -1,8 +1,8 @@
 //! The text of a file that a person wrote, whatever program saved it.
 //!
-//! Job files, tokens, traces, scenarios and settings are read through here, so that no two commands
-//! differ in what they take. A file that marks its encoding is decoded; a file that could mean two
-//! things is refused with what to do.
+//! Job files, tokens, traces, scenarios and settings are all decoded here, so that every command
+//! accepts the same encodings. A file that marks its encoding is decoded. An ambiguous file is
+//! refused with a hint.
 
 use alloc::borrow::Cow;
 use alloc::string::String;
@@ -28,7 +28,7 @@ pub enum NotText {
 }
 
 impl NotText {
-    /// The way to mend it.
+    /// How to fix the error.
     #[must_use]
     pub fn hint(&self) -> &'static str {
         match self {
@@ -50,7 +50,7 @@ const EXCEL: &str = "an Excel workbook";
 const PDF: &str = "a PDF";
 const PROGRAM: &str = "a compiled program";
 
-/// How files begin that hold a text in another form.
+/// The magic numbers of compressed and other non-text formats.
 const PACKED: &[(&[u8], &str)] = &[
     (b"\x1f\x8b", GZIP),
     (b"\x28\xb5\x2f\xfd", "zstd"),
@@ -72,8 +72,9 @@ pub fn packed(head: &[u8]) -> Option<&'static str> {
     PACKED.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, name)| *name)
 }
 
-/// The encoding that a file's first bytes tell, and how many of them are its mark. Without a mark a
-/// text is UTF-16 if each of its first two characters has a zero byte, and UTF-8 otherwise.
+/// Detects the encoding from the first bytes of a file, and returns it with the length of its
+/// byte-order mark. Without a mark, a text is UTF-16 if each of its first two characters has a zero
+/// byte, and UTF-8 otherwise.
 #[must_use]
 pub fn encoding(head: &[u8]) -> (Encoding, usize) {
     match head {
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_told_by_its_name_or_line() {
+    fn binary_input_is_reported_with_its_format_or_line() {
         let told = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err();
         assert_eq!(told(b"\x28\xb5\x2f\xfd\0").hint(), "unpack it first");
         assert_eq!(told(b"PK\x03\x04...").hint(), "save it as plain text");

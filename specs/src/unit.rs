@@ -65,8 +65,8 @@ quantities! {
     /// An instant on one machine's monotonic clock that counts suspended time, in milliseconds
     /// from an arbitrary start. Never compared between machines, never sent.
     Instant(u64);
-    /// Wall-clock milliseconds since 1970. For people; the expiry of a token and how urgent a job is
-    /// rest on it, and nothing that must be safe.
+    /// Wall-clock milliseconds since 1970. Used for display, token expiry and the urgency of jobs,
+    /// never for safety.
     Timestamp(u64);
 }
 

@@ -1,18 +1,18 @@
-//! The version that all members of a site's group know. It gates what enters the group's log, and
-//! nothing between sites.
+//! The site version, which all controllers of a site support. It gates the commands of the site's
+//! log and has no effect between sites.
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use crate::codec::{DecodeError, Reader, Value, Wire};
 
-/// Numbers what may enter a site's log and stand in its state: each version has all of the one
-/// before, and more. A site only ever rises, by one, once all its controllers know the next.
+/// The version of a site's log and state. Each version includes the previous one. A site's version
+/// only increases, by one, once all its controllers support the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version that a site begins with, and that a member has that says nothing of versions.
+    /// The initial version of a site, and the version of a controller that reports none.
     pub const FIRST: Self = Self(1);
     /// Accounts and quota: `specs/decisions/0017-queueing.md`.
     pub const QUEUEING: Self = Self(2);
@@ -25,8 +25,8 @@ impl ClusterVersion {
     /// Costs of places, and more requirements of jobs:
     /// `specs/decisions/0023-placement-over-sites.md`.
     pub const SITES: Self = Self(6);
-    /// Demands of jobs beyond a count of GPUs, met at home and away: how well and how lately their
-    /// GPUs were proven, CPU and memory on loan, reservations.
+    /// Job requirements beyond a GPU count, at home and at peers: the tier and age of proofs, CPU
+    /// and memory on loans, and reservations.
     pub const DEMANDS: Self = Self(7);
     /// Proofs of GPUs that peers show each other: `specs/decisions/0027-proofs-shown-to-peers.md`.
     pub const PEER_PROOFS: Self = Self(8);
@@ -52,7 +52,7 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// The first version is not written, so that its bytes are those of before there were versions.
+/// The first version is not encoded, so that it matches data from before versions existed.
 impl Value for ClusterVersion {
     const WIRE: Wire = Wire::Varint;
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,4 +1,4 @@
-//! From what is written to what is meant: every limit is checked, every name parsed.
+//! Converts a raw job file into a spec: checks every limit and parses every name.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -28,13 +28,13 @@ use crate::output_files::OutputFiles;
 use crate::unit::{GpuCount, Millis};
 use crate::wire::agent::Cause;
 
-/// The version of the form.
+/// The version of the job file format.
 pub const API_VERSION: &str = "spillway/v1";
 /// The kind of thing that a job file describes.
 pub const KIND: &str = "Job";
 
 /// Variables that the agent sets for each task, besides those that begin with `SPILLWAY_`. A file
-/// that set them would be overruled without a word, so it is refused.
+/// that sets them is refused, because its values would be overwritten silently.
 pub const ENV_RESERVED: &[&str] = &[
     "CUDA_DEVICE_ORDER",
     "CUDA_VISIBLE_DEVICES",
@@ -159,8 +159,9 @@ fn keyword<'a>(
 fn retry_on(written: Option<&[String]>) -> Result<u32, JobFileError> {
     let path = "spec.retry.on";
     let names = RETRY_CAUSES.map(Cause::as_str);
-    let is_cause = |text: &&String| text.parse::<Cause>().is_ok();
-    if let Some(other) = written.unwrap_or_default().iter().find(|text| !is_cause(text)) {
+    if let Some(other) =
+        written.unwrap_or_default().iter().find(|text| text.parse::<Cause>().is_err())
+    {
         return Err(not_one_of(path, other, &names));
     }
     let causes: Vec<Cause> = only(path, written)?;
@@ -234,8 +235,11 @@ where
         let reason = format!("{} entries are more than {max}", written.len());
         return Err(JobFileError::new(path.clone(), reason));
     }
-    let one = |(nth, text): (usize, &String)| named(&path.clone().index(nth), text);
-    written.iter().enumerate().map(one).collect()
+    written
+        .iter()
+        .enumerate()
+        .map(|(index, text)| named(&path.clone().index(index), text))
+        .collect()
 }
 
 fn command(written: OneOrMany) -> Result<Vec<String>, JobFileError> {
@@ -255,14 +259,14 @@ fn command(written: OneOrMany) -> Result<Vec<String>, JobFileError> {
 fn env(run: &RawRun) -> Result<BTreeMap<String, String>, JobFileError> {
     let path = Path::of("spec.run.env");
     for name in run.env.keys() {
-        let wrong = |reason: &str| Err(JobFileError::new(path.clone().key(name), reason));
         if name.is_empty() || name.contains(['=', '\0']) {
-            return wrong(
-                "is not the name of a variable, which cannot be empty or contain `=` or NUL",
-            );
+            let reason =
+                "is not the name of a variable, which cannot be empty or contain `=` or NUL";
+            return Err(JobFileError::new(path.key(name), reason));
         }
         if name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name.as_str()) {
-            return wrong("is set by Spillway and cannot be chosen");
+            let reason = "is set by Spillway and cannot be chosen";
+            return Err(JobFileError::new(path.key(name), reason));
         }
     }
     Ok(run.env.clone())
@@ -289,7 +293,7 @@ fn placement(written: &RawPlacement, has_reservation: bool) -> Result<PlacementS
     })
 }
 
-/// The values that a list allows; empty for anything, which an empty list must not come to mean.
+/// Parses an allow list. An absent list allows anything, so an empty list is refused.
 fn only<T: FromStr>(path: &str, written: Option<&[String]>) -> Result<Vec<T>, JobFileError>
 where
     T::Err: fmt::Display,
@@ -311,9 +315,7 @@ fn checked_labels(
         return Err(JobFileError::new(path, reason));
     }
     for (name, value) in &labels {
-        let is_text =
-            |text: &str| text.len() <= LABEL_BYTES_MAX && !text.chars().any(char::is_control);
-        if name.is_empty() || !is_text(name) || !is_text(value) {
+        if name.is_empty() || !is_label_text(name) || !is_label_text(value) {
             let reason = format!("a label is one line of at most {LABEL_BYTES_MAX} bytes");
             return Err(JobFileError::new(path.key(name), reason));
         }
@@ -378,4 +380,8 @@ fn time_limit(written: Option<&str>) -> Result<Millis, JobFileError> {
         return Err(JobFileError::new(Path::of(path), reason));
     }
     Ok(limit)
+}
+
+fn is_label_text(text: &str) -> bool {
+    text.len() <= LABEL_BYTES_MAX && !text.chars().any(char::is_control)
 }

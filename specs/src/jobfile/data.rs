@@ -1,10 +1,10 @@
-//! Reads a job's data sets, and when it should have ended.
+//! Reads the data sets and the deadline of a job.
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::error::{JobFileError, Path};
-use super::quantity::{parse_mib, size_hint};
+use super::quantity::{parse_mib, size_hint, thousandths};
 use super::raw::{RawData, RawTime};
 use super::value::{named, shown, span};
 use crate::job::{DATA_MAX, DataNeed, JobDeadline};
@@ -19,12 +19,13 @@ pub(super) fn data(written: &[RawData]) -> Result<Vec<DataNeed>, JobFileError> {
         let reason = format!("{} entries are more than {DATA_MAX}", written.len());
         return Err(JobFileError::new(path, reason));
     }
-    let one = |(nth, it): (usize, &RawData)| {
-        let path = path.clone().index(nth);
-        let name = named(&path.clone().key("name"), &it.name)?;
-        Ok(DataNeed { name, bytes: size(path.key("size"), it.size.as_deref())? })
-    };
-    written.iter().enumerate().map(one).collect()
+    let mut needs = Vec::new();
+    for (index, data) in written.iter().enumerate() {
+        let path = path.clone().index(index);
+        let name = named(&path.clone().key("name"), &data.name)?;
+        needs.push(DataNeed { name, bytes: size(path.key("size"), data.size.as_deref())? });
+    }
+    Ok(needs)
 }
 
 fn size(path: Path, written: Option<&str>) -> Result<u64, JobFileError> {
@@ -68,17 +69,12 @@ pub(super) fn deadline(written: &RawTime) -> Result<Option<JobDeadline>, JobFile
 /// A time as RFC 3339 writes it, from 1970 to 9999. PyYAML writes a space in place of the `T`.
 fn parse_time(text: &str) -> Option<Timestamp> {
     let bytes = text.as_bytes();
-    let number = |from: usize, to: usize| {
-        let digits = text.get(from..to)?;
-        let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
-        digits.parse::<u64>().ok().filter(|_| is_number)
-    };
-    let year = number(0, 4)?;
-    let month = number(5, 7)?;
-    let day = number(8, 10)?;
-    let hour = number(11, 13)?;
-    let minute = number(14, 16)?;
-    let second = number(17, 19)?;
+    let year = parse_digits(text.get(0..4)?)?;
+    let month = parse_digits(text.get(5..7)?)?;
+    let day = parse_digits(text.get(8..10)?)?;
+    let hour = parse_digits(text.get(11..13)?)?;
+    let minute = parse_digits(text.get(14..16)?)?;
+    let second = parse_digits(text.get(17..19)?)?;
     let marks = [(4, b'-'), (7, b'-'), (13, b':'), (16, b':')];
     let is_marked = marks.iter().all(|(at, mark)| bytes.get(*at) == Some(mark));
     if !is_marked || !matches!(bytes.get(10), Some(b'T' | b't' | b' ')) {
@@ -94,13 +90,17 @@ fn parse_time(text: &str) -> Option<Timestamp> {
     Some(Timestamp(millis.checked_add_signed(-offset)?)).filter(|at| at.0 > 0)
 }
 
-/// Milliseconds, and what stands behind them.
+/// Parses a number without a sign.
+fn parse_digits(digits: &str) -> Option<u64> {
+    digits.parse().ok().filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()))
+}
+
+/// Parses the fraction of a second. Returns the milliseconds and the remaining text.
 fn fraction(text: &str) -> Option<(u64, &str)> {
     let Some(rest) = text.strip_prefix('.') else { return Some((0, text)) };
     let end = rest.find(|c: char| !c.is_ascii_digit())?;
     let (digits, zone) = rest.split_at(end);
-    let digit = |at: usize| digits.as_bytes().get(at).map_or(0, |digit| u64::from(digit - b'0'));
-    (!digits.is_empty()).then(|| (digit(0) * 100 + digit(1) * 10 + digit(2), zone))
+    (!digits.is_empty()).then(|| (thousandths(digits), zone))
 }
 
 /// Milliseconds by which a zone is ahead.
@@ -122,17 +122,19 @@ fn offset(zone: &str) -> Option<i64> {
 
 /// Days from 1970 to a day of the Gregorian calendar.
 fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    let is_leap =
-        |year: u64| year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
-    let lengths = [31, if is_leap(year) { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+    let is_leap = year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
+    let lengths = [31, if is_leap { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     let before = usize::try_from(month.checked_sub(1)?).ok()?;
     let length = *lengths.get(before)?;
     if year < 1970 || day == 0 || day > length {
         return None;
     }
-    let leaps = |year: u64| year / 4 - year / 100 + year / 400;
-    let whole = (year - 1970) * 365 + leaps(year - 1) - leaps(1969);
+    let whole = (year - 1970) * 365 + leap_years_until(year - 1) - leap_years_until(1969);
     Some(whole + lengths.iter().take(before).sum::<u64>() + day - 1)
+}
+
+fn leap_years_until(year: u64) -> u64 {
+    year / 4 - year / 100 + year / 400
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Why a job file is not a job, and where.
+//! Errors in job files, with their positions.
 
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -26,14 +26,14 @@ impl Path {
         Self(dotted.split('.').map(|name| Step::Key(name.to_owned())).collect())
     }
 
-    /// This path and one name more; the name may hold dots.
+    /// Appends a key, which may contain dots.
     #[must_use]
     pub fn key(mut self, name: &str) -> Self {
         self.0.push(Step::Key(name.to_owned()));
         self
     }
 
-    /// This path and one place in a list more.
+    /// Appends a list index.
     #[must_use]
     pub fn index(mut self, index: usize) -> Self {
         self.0.push(Step::Index(index));
@@ -70,7 +70,7 @@ impl fmt::Display for Path {
     }
 }
 
-/// Where an error is, as people see it.
+/// The user-facing position of an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     pub file_name: String,
@@ -82,8 +82,8 @@ pub struct Place {
     pub source_line: String,
 }
 
-/// Why a job file is not a job. Its text has several lines: what is wrong, the place with a
-/// caret below it if the error came from a text, and what to do.
+/// An error in a job file. Its text has several lines: the problem, the source line with a caret if
+/// there is one, and a hint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobFileError {
     path: Path,
@@ -115,13 +115,13 @@ impl JobFileError {
         &self.reason
     }
 
-    /// The way to mend it; may be empty.
+    /// How to fix the error; may be empty.
     #[must_use]
     pub fn hint(&self) -> &str {
         &self.hint
     }
 
-    /// None for a file that never was text.
+    /// None for a job that was not parsed from text.
     #[must_use]
     pub fn place(&self) -> Option<&Place> {
         self.place.as_deref()

@@ -24,7 +24,7 @@ pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
     })
 }
 
-/// Zero stands for what is not said, so nobody may say it.
+/// Refuses an explicit zero, because zero means unspecified.
 fn stated(path: &str, written: Option<u64>) -> Result<u32, JobFileError> {
     if written == Some(0) {
         return Err(JobFileError::new(Path::of(path), "zero is nothing to ask for")

@@ -1,5 +1,4 @@
-//! Files of other programs, which people bring along: what they are, and how their content is written
-//! here.
+//! Recognises the job files of other schedulers and explains how to convert them.
 
 use alloc::format;
 
@@ -9,7 +8,7 @@ use super::tree::{Kind, Tree};
 use super::value::shown;
 use super::words::Complaint;
 
-/// Where somebody sees how it is done.
+/// Points to an example job file.
 const EXAMPLE: &str =
     "see specs/examples/training-gang.yaml, and `federation job schema` for each field";
 
@@ -64,32 +63,35 @@ pub fn batch_directive(line: &str) -> Option<&'static str> {
 /// Recognises a script that was given in place of a file of values. Only for a text that is no
 /// mapping, or one without `apiVersion`: any job may have a script in it.
 pub(super) fn script(text: &str) -> Option<JobFileError> {
-    let begins = |marks: &[&str]| {
-        let first = text
-            .lines()
-            .map(str::trim_start)
-            .find(|line| !line.is_empty() && !line.starts_with(['#', '/']));
-        first.is_some_and(|line| {
-            marks.iter().any(|mark| line.to_ascii_lowercase().starts_with(mark))
-        })
-    };
-    if begins(&["job \"", "variable \""]) {
+    if begins_with_any(text, &["job \"", "variable \""]) {
         let hint = "write `count` as `spec.array.count`, and `command` and `args` below `spec.run`";
-        return Some(told(Path::default(), "a Nomad job", hint));
+        return Some(foreign_file(Path::default(), "a Nomad job", hint));
     }
-    let is_submit = |line: &str| line.trim().to_ascii_lowercase().starts_with("queue");
-    if begins(&["universe", "executable", "request_"]) && text.lines().any(is_submit) {
+    if begins_with_any(text, &["universe", "executable", "request_"])
+        && text.lines().any(|line| line.trim().to_ascii_lowercase().starts_with("queue"))
+    {
         let hint = "write `executable` and `arguments` below `spec.run`, `request_gpus` as \
                     `spec.resources.gpus.count`, and `queue 100` as `spec.array.count`";
-        return Some(told(Path::default(), "an HTCondor submit file", hint));
+        return Some(foreign_file(Path::default(), "an HTCondor submit file", hint));
     }
-    let directive = |line: &str| BATCH.iter().find(|(mark, ..)| line.starts_with(mark));
-    let (what, hint) = match text.lines().find_map(directive) {
+    let directive =
+        text.lines().find_map(|line| BATCH.iter().find(|(mark, ..)| line.starts_with(mark)));
+    let (what, hint) = match directive {
         Some((_, what, hint)) => (*what, *hint),
         None if text.starts_with("#!") => ("a script", SCRIPT_HINT),
         None => return None,
     };
-    Some(told(Path::default(), what, hint))
+    Some(foreign_file(Path::default(), what, hint))
+}
+
+/// True if the first line that is neither blank nor a comment has one of the lower-case prefixes.
+fn begins_with_any(text: &str, prefixes: &[&str]) -> bool {
+    let mut lines = text.lines().map(str::trim_start);
+    let Some(first) = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '/'])) else {
+        return false;
+    };
+    let first = first.to_ascii_lowercase();
+    prefixes.iter().any(|prefix| first.starts_with(prefix))
 }
 
 /// Recognises source code that was given in place of a job file.
@@ -100,7 +102,7 @@ pub(super) fn program(text: &str, file_name: &str) -> Option<JobFileError> {
     }
     if text.contains("\"nbformat\"") {
         let hint = "run it with `spec.run.command: jupyter nbconvert --execute --to notebook PATH`";
-        return Some(told(Path::default(), "a Jupyter notebook", hint));
+        return Some(foreign_file(Path::default(), "a Jupyter notebook", hint));
     }
     let is_python = text.lines().any(|line| {
         line.starts_with("import ") || (line.starts_with("from ") && line.contains(" import "))
@@ -111,7 +113,7 @@ pub(super) fn program(text: &str, file_name: &str) -> Option<JobFileError> {
         "to submit it as a script, begin it with the line `#!/usr/bin/env {interpreter}`; or write a job file with \
          `spec.run.command: [{interpreter}, PATH]`"
     );
-    Some(told(Path::default(), "a program", &hint))
+    Some(foreign_file(Path::default(), "a program", &hint))
 }
 
 /// Recognises a file of another program that has several YAML documents.
@@ -120,9 +122,9 @@ pub(super) fn several_documents(documents: &[Tree]) -> Option<Complaint> {
         return None;
     }
     let error = if documents.iter().any(|it| it.has("apiVersion") && it.has("kind")) {
-        told(Path::default(), "a Kubernetes file", KUBERNETES_HINT)
+        foreign_file(Path::default(), "a Kubernetes file", KUBERNETES_HINT)
     } else if documents.iter().any(is_skypilot) || is_pipeline(documents) {
-        told(Path::default(), "a SkyPilot pipeline", SKYPILOT_HINT)
+        foreign_file(Path::default(), "a SkyPilot pipeline", SKYPILOT_HINT)
     } else {
         documents.iter().find_map(|it| without_version(it).err())?
     };
@@ -146,13 +148,13 @@ fn is_pipeline(documents: &[Tree]) -> bool {
         .is_some_and(|(first, tasks)| first.has("name") && tasks.iter().all(|it| it.has("run")))
 }
 
-fn told(path: Path, what: &str, hint: &str) -> JobFileError {
+fn foreign_file(path: Path, what: &str, hint: &str) -> JobFileError {
     let reason = format!("this is {what}, not a file of Spillway");
     JobFileError::new(path, reason).with_hint(format!("{hint}; {EXAMPLE}"))
 }
 
-/// Looks at the fixed part of a file before anything else, so that a file of another program, kind or
-/// version is told as such, and not by the first field that is unknown here.
+/// Checks the header of a file first, so that a file of another program, kind or version is
+/// reported as such and not by its first unknown field.
 pub(super) fn check(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
     let version = text_of(tree, "apiVersion");
     let found = text_of(tree, "kind");
@@ -164,7 +166,7 @@ pub(super) fn check(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
     }
     if let Some(found) = found.filter(|_| !is_ours(tree)) {
         let what = format!("a Kubernetes {} (`{}`)", shown(found), shown(version));
-        return Err(told(Path::of("apiVersion"), &what, KUBERNETES_HINT));
+        return Err(foreign_file(Path::of("apiVersion"), &what, KUBERNETES_HINT));
     }
     match found {
         Some("Job" | "JobList") if tree.has("items") || (tree.has("id") && tree.has("state")) => {
@@ -181,22 +183,21 @@ pub(super) fn check(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
 }
 
 fn without_version(tree: &Tree) -> Result<(), JobFileError> {
-    let has = |name| tree.has(name);
     let root = Path::default;
     if is_skypilot(tree) {
-        return Err(told(root(), "a SkyPilot task", SKYPILOT_HINT));
+        return Err(foreign_file(root(), "a SkyPilot task", SKYPILOT_HINT));
     }
-    if has("queue") && has("jobs") {
+    if tree.has("queue") && tree.has("jobs") {
         let hint = "write `queue` as `spec.account`, and a file for each of the `jobs`";
-        return Err(told(root(), "an Armada job file", hint));
+        return Err(foreign_file(root(), "an Armada job file", hint));
     }
-    if has("services") {
-        return Err(told(root(), "a Compose file", "write the command below `spec.run`"));
+    if tree.has("services") {
+        return Err(foreign_file(root(), "a Compose file", "write the command below `spec.run`"));
     }
-    if has("commands") && has("type") {
+    if tree.has("commands") && tree.has("type") {
         let hint =
             "write the `commands` as lines below `spec.run.command: |`, after a line `set -e`";
-        return Err(told(root(), "a dstack configuration", hint));
+        return Err(foreign_file(root(), "a dstack configuration", hint));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Spans of time and sizes, as people write them: what is accepted, and how a slip is put right.
+//! Parses durations and sizes, and suggests corrections for common mistakes.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,7 +20,7 @@ const SIZES: &[(&str, u64)] = &[("Ti", 1 << 20), ("Gi", 1 << 10), ("Mi", 1)];
 /// Most GiB for which a plain number may be meant.
 const PLAIN_GIB_MAX: u64 = 4_096;
 
-/// Numbers with their units, one after the other: `1h30m`. None if it is anything else.
+/// Parses a sequence of numbers with units, such as `1h30m`.
 #[must_use]
 pub fn parse_span(text: &str) -> Option<Millis> {
     let mut rest = text;
@@ -40,7 +40,7 @@ pub fn parse_span(text: &str) -> Option<Millis> {
 /// As [`parse_span`], and zero needs no unit.
 ///
 /// # Errors
-/// A text that would do instead.
+/// A hint with a valid spelling.
 pub fn span_or_hint(text: &str) -> Result<Millis, String> {
     let plain = text.trim();
     if plain == "0" {
@@ -66,20 +66,23 @@ pub(super) fn parse_mib(text: &str) -> Option<u64> {
 /// A suggestion in place of a text that is no size.
 pub(super) fn size_hint(text: &str) -> String {
     let plain = text.trim();
-    let mib = |mib| format!("`{}`", written(mib, SIZES));
     let forms = match plain.parse::<u64>() {
-        // More than any node has is a number of bytes, and less than that was never one.
-        Ok(bytes) if bytes > u64::from(MEMORY_MIB_MAX) => mib(bytes.div_ceil(1 << 20)),
+        // A number above the memory of any node is taken as bytes.
+        Ok(bytes) if bytes > u64::from(MEMORY_MIB_MAX) => quoted_size(bytes.div_ceil(1 << 20)),
         Ok(number) if (1..=PLAIN_GIB_MAX).contains(&number) => {
             format!("`{number}Gi` or `{number}Mi`")
         }
-        Ok(number) if number > 0 => mib(number),
+        Ok(number) if number > 0 => quoted_size(number),
         Ok(_) | Err(_) => match meant_size(plain) {
-            Some(size) if size > 0 => mib(size),
+            Some(size) if size > 0 => quoted_size(size),
             Some(_) | None => "`512Mi`, `64Gi` or `2Ti`".to_string(),
         },
     };
     format!("write it as {forms}")
+}
+
+fn quoted_size(mib: u64) -> String {
+    format!("`{}`", written(mib, SIZES))
 }
 
 /// The shortest sum of numbers with these units.
@@ -96,7 +99,8 @@ fn written(mut amount: u64, units: &[(&str, u64)]) -> String {
     text
 }
 
-/// The span that a text surely means: `1 hour 30 minutes`, `1.5h`, `PT2H`, `2-00:00:00`.
+/// Parses an unambiguous duration in another notation: `1 hour 30 minutes`, `1.5h`, `PT2H`,
+/// `2-00:00:00`.
 fn meant_span(text: &str) -> Option<u64> {
     if let Some(span) = clock(text) {
         return Some(span).filter(|span| *span > 0);
@@ -145,7 +149,7 @@ fn clock(text: &str) -> Option<u64> {
     total.checked_add(minutes?.checked_mul(MINUTE)?)?.checked_add(seconds?.checked_mul(SECOND)?)
 }
 
-/// The size that a text surely means, in MiB: `64 GB`, `64g`, `1.5Ti`.
+/// Parses an unambiguous size in another notation into MiB: `64 GB`, `64g`, `1.5Ti`.
 fn meant_size(text: &str) -> Option<u64> {
     let (number, unit) = decimal(text)?;
     let mib = match unit.trim().to_ascii_lowercase().as_str() {
@@ -157,7 +161,7 @@ fn meant_size(text: &str) -> Option<u64> {
     number.checked_mul(mib)?.checked_div(1_000)
 }
 
-/// Thousandths of the number that a text begins with, and what comes after it and blanks.
+/// Parses the leading number into thousandths. Also returns the remaining text, trimmed.
 fn decimal(text: &str) -> Option<(u64, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, tail) = text.split_at(end);
@@ -165,10 +169,14 @@ fn decimal(text: &str) -> Option<(u64, &str)> {
         Some(tail) => tail.split_at(tail.find(|c: char| !c.is_ascii_digit()).unwrap_or(tail.len())),
         None => ("", tail),
     };
-    let digit = |at: usize| part.as_bytes().get(at).map_or(0, |digit| u64::from(digit - b'0'));
-    let thousandths = digit(0) * 100 + digit(1) * 10 + digit(2);
-    let number = whole.parse::<u64>().ok()?.checked_mul(1_000)?.checked_add(thousandths)?;
+    let number = whole.parse::<u64>().ok()?.checked_mul(1_000)?.checked_add(thousandths(part))?;
     Some((number, tail.trim_start()))
+}
+
+/// Converts the digits after a decimal point to thousandths, rounding down.
+pub(super) fn thousandths(digits: &str) -> u64 {
+    let padded = digits.bytes().chain([b'0'; 3]).take(3);
+    padded.fold(0, |value, digit| value * 10 + u64::from(digit - b'0'))
 }
 
 /// Reads a quantity that may lack its unit, so that the error is about the unit. For serde's
@@ -251,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_span_is_put_right() {
+    fn mistyped_duration_gets_a_correction() {
         let hints = [
             ("90", "`90s` or `90m`"),
             ("1 hour", "`1h`"),
@@ -297,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_a_size_is_put_right() {
+    fn mistyped_size_gets_a_correction() {
         let hints = [
             ("85899345920", "`80Gi`"),
             ("81920", "`80Gi`"),

@@ -36,9 +36,11 @@ pub(super) fn run(script: String) -> Result<Vec<String>, String> {
     let Some((path, arguments)) = words.split_first() else {
         return Ok(vec!["/bin/sh".to_owned(), "-c".to_owned(), script]);
     };
-    let is_program = |word: &&&str| !word.starts_with('-') && !word.contains('=');
     let program = match name(path) {
-        "env" => arguments.iter().find(is_program).map_or("env", |word| name(word)),
+        "env" => arguments
+            .iter()
+            .find(|word| !word.starts_with('-') && !word.contains('='))
+            .map_or("env", |word| name(word)),
         other => other,
     };
     let plain = program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');

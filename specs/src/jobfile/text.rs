@@ -57,11 +57,11 @@ pub fn read(text: &str, format: Format, file_name: &str) -> Result<JobSpec, JobF
     read_as(text, format, file_name, KIND, |raw: RawJobFile| JobSpec::try_from(raw))
 }
 
-/// Reads a file that is written like a job's, of that kind: first as `R`, then what `meant` makes of
-/// it, whose errors name fields. `file_name` only appears in errors.
+/// Reads a file with the header of a job file and the given kind. It is deserialised as `R` and
+/// then converted by `meant`, whose errors name fields. `file_name` only appears in errors.
 ///
 /// # Errors
-/// Text that is too long, breaks the format, or has no such form; or what `meant` says.
+/// The text is too long, has a syntax error or the wrong structure, or `meant` fails.
 pub fn read_as<R: DeserializeOwned, T>(
     text: &str,
     format: Format,
@@ -96,10 +96,10 @@ pub fn read_settings<R: DeserializeOwned>(
     read_settings_as(text, format, file_name, Ok)
 }
 
-/// The same, and what `meant` makes of it, whose errors name fields.
+/// As [`read_settings`], followed by the conversion `meant`, whose errors name fields.
 ///
 /// # Errors
-/// As above; or what `meant` says.
+/// As [`read_settings`], or `meant` fails.
 pub fn read_settings_as<R: DeserializeOwned, T>(
     text: &str,
     format: Format,
@@ -129,11 +129,11 @@ fn read_tree<R: DeserializeOwned, T>(
         return Err(JobFileError::new(Path::default(), reason));
     }
     let tree = parse(text, format).map_err(|((reason, hint), at)| {
-        let broken = || JobFileError::new(Path::default(), reason).with_hint(hint);
-        match other::script(text) {
-            Some(error) => placed(error, Position::START),
-            None => placed(broken(), at.unwrap_or(Position::START)),
+        if let Some(error) = other::script(text) {
+            return placed(error, Position::START);
         }
+        let error = JobFileError::new(Path::default(), reason).with_hint(hint);
+        placed(error, at.unwrap_or(Position::START))
     })?;
     if let Some(at) = tree.curly_command() {
         let error =
@@ -155,17 +155,15 @@ fn read_tree<R: DeserializeOwned, T>(
     })
 }
 
-/// The hint for a line with a mistake that holds something which only looks like a blank or a quote.
+/// The hint for an invalid line with a character that only looks like a space or a quote.
 fn lookalike(line: &str) -> Option<String> {
     if line.contains(CURLY) {
         return Some("write straight quotes: \"…\" or '…'".to_owned());
     }
-    let is_odd = |c: &char| {
-        *c != ' '
-            && *c != '\t'
+    let odd = line.chars().find(|c| {
+        !matches!(c, ' ' | '\t')
             && (c.is_whitespace() || c.is_control() || "\u{200b}\u{feff}".contains(*c))
-    };
-    let odd = line.chars().find(is_odd)?;
+    })?;
     let column = line.chars().position(|c| c == odd)? + 1;
     let code = u32::from(odd);
     Some(format!(
@@ -173,8 +171,8 @@ fn lookalike(line: &str) -> Option<String> {
     ))
 }
 
-/// The values of a text. A text that is no YAML of ours may be TOML all the same, since a file from
-/// stdin has no name, or a script.
+/// Parses a text into a tree. Text that is not valid as YAML may still be a script, or TOML, since
+/// standard input has no file name.
 pub(super) fn parse(text: &str, format: Format) -> Result<Tree, Unreadable> {
     let tree = match format {
         Format::Toml => return toml(text),
@@ -203,7 +201,7 @@ fn yaml(text: &str) -> Result<Tree, Unreadable> {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_depth: DEPTH_MAX, max_nodes: VALUES_MAX },
     };
-    // Documents that are empty are passed over: many files end with `---`.
+    // Empty documents are skipped, because many files end with `---`.
     let documents: Vec<Spanned<YamlNode>> = serde_saphyr::from_multiple_with_options(text, options)
         .map_err(|error| (words::yaml(&error), error.location().map(position)))?;
     let documents: Vec<Tree> = documents.into_iter().map(Tree::from).collect();
@@ -223,8 +221,10 @@ fn yaml(text: &str) -> Result<Tree, Unreadable> {
 }
 
 fn position(location: serde_saphyr::Location) -> Position {
-    let number = |n: u64| usize::try_from(n).unwrap_or(usize::MAX).max(1);
-    Position { line: number(location.line()), column: number(location.column()) }
+    Position {
+        line: usize::try_from(location.line()).unwrap_or(usize::MAX).max(1),
+        column: usize::try_from(location.column()).unwrap_or(usize::MAX).max(1),
+    }
 }
 
 /// The value at one place of a YAML text.
@@ -311,11 +311,11 @@ fn toml(text: &str) -> Result<Tree, Unreadable> {
 }
 
 fn toml_table(lines: &Lines<'_>, table: DeTable<'_>) -> Kind {
-    let entry = |(key, value): (toml::Spanned<Cow<'_, str>>, toml::Spanned<DeValue<'_>>)| {
+    let entries = table.into_iter().map(|(key, value)| {
         let at = lines.position(key.span().start);
         (Key { at, name: key.into_inner().into_owned() }, toml_value(lines, value))
-    };
-    Kind::Map(table.into_iter().map(entry).collect())
+    });
+    Kind::Map(entries.collect())
 }
 
 fn toml_value(lines: &Lines<'_>, value: toml::Spanned<DeValue<'_>>) -> Tree {

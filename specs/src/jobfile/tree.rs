@@ -1,5 +1,5 @@
-//! A file's values with their positions, and serde over them: an error knows its path and its
-//! place, whatever the text's format was.
+//! The values of a file with their positions, and a serde deserialiser for them. An error has a
+//! path and a position in every format.
 
 use alloc::borrow::{Cow, ToOwned};
 use alloc::boxed::Box;
@@ -85,8 +85,8 @@ impl Tree {
         }
     }
 
-    /// A command in the quotes of a word processor, which no shell takes for quotes. Elsewhere they may be
-    /// meant.
+    /// Finds a command in typographic quotes, which no shell accepts. Other fields may contain
+    /// them.
     pub(super) fn curly_command(&self) -> Option<Position> {
         let command = self.get("spec")?.get("run")?.get("command")?;
         let Kind::Text(text) = &command.kind else { return None };
@@ -140,7 +140,7 @@ impl Tree {
     }
 }
 
-/// Why the values do not have the form asked for.
+/// A mismatch between the values and the expected type.
 #[derive(Debug)]
 pub(super) struct TreeError(Box<Details>);
 
@@ -190,11 +190,10 @@ impl de::Error for TreeError {
                 | Unexpected::Float(_)
                 | Unexpected::Bool(_)
         );
-        let is_number = |text: &str| text.parse::<u64>().is_ok();
         let quoted = if let Unexpected::Str(text) = found { text } else { "" };
         let hint = if is_scalar && wanted.contains("text") {
             "put it in quotes"
-        } else if wanted.contains("whole number") && is_number(quoted) {
+        } else if wanted.contains("whole number") && quoted.parse::<u64>().is_ok() {
             "take the quotes away"
         } else {
             ""

@@ -49,7 +49,7 @@ pub(super) fn shown(text: &str) -> String {
     text.chars().take(40).flat_map(char::escape_debug).collect()
 }
 
-/// The candidate that a slip of the keyboard or two turns into `text`.
+/// The candidate within a small edit distance of `text`.
 #[must_use]
 pub fn closest<'a>(text: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let near = candidates.map(|candidate| (distance(text, candidate), candidate));
@@ -57,7 +57,7 @@ pub fn closest<'a>(text: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
     near.filter(|&(slips, _)| slips <= limit).min_by_key(|&(slips, _)| slips).map(|(_, near)| near)
 }
 
-/// How many letters must be put in, taken out or changed.
+/// The Levenshtein distance.
 fn distance(left: &str, right: &str) -> usize {
     let right: Vec<char> = right.chars().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();

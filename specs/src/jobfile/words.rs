@@ -1,4 +1,4 @@
-//! Errors of the readers of YAML and TOML, in the words of a file's author.
+//! Rewrites the errors of the YAML and TOML parsers for the author of a file.
 
 extern crate std;
 
@@ -11,12 +11,12 @@ use serde_saphyr::Error;
 use super::text::VALUES_MAX;
 use super::value::shown;
 
-/// The mistake in a text, and the way to mend it; the second may be empty.
+/// A description of the mistake, and a hint that may be empty.
 pub(super) type Complaint = (String, String);
 
 const TWICE_HINT: &str = "leave one of them out";
 
-/// Pieces of the readers' messages, and what they come to. The first that is found decides.
+/// Fragments of parser messages with their replacements. The first match applies.
 const MEANINGS: &[(&str, &str, &str)] = &[
     ("duplicate", "a name is there twice", TWICE_HINT),
     ("recurs", "values are nested too deeply", ""),
@@ -55,7 +55,7 @@ const MEANINGS: &[(&str, &str, &str)] = &[
     ("eof", "the file ends in the middle of a value", ""),
 ];
 
-/// The words for a message of a reader.
+/// Rewrites a parser message.
 pub(super) fn plain(message: &str, form: &str) -> Complaint {
     let message = message.to_ascii_lowercase();
     let meaning = MEANINGS.iter().find(|(piece, ..)| message.contains(piece));
@@ -65,7 +65,7 @@ pub(super) fn plain(message: &str, form: &str) -> Complaint {
     }
 }
 
-/// The words for an error of the YAML reader.
+/// Rewrites an error of the YAML parser.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is the reader's, and open")]
 pub(super) fn yaml(error: &Error) -> Complaint {
     match error {

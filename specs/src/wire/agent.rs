@@ -1,5 +1,5 @@
-//! Agent and controller. The agent asks with a [`NodeReport`]; the leader answers with
-//! [`NodeOrders`] that it read after the question came.
+//! Messages between agents and controllers. The agent sends a [`NodeReport`]. The leader responds
+//! with [`NodeOrders`], read from a state that is newer than the report's arrival.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,7 +17,7 @@ use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
 use crate::wire::node::{RebootOrder, RebootReport};
 
-/// Longest text that says why a node takes nothing new.
+/// Longest reason for which a node accepts no new jobs.
 pub const TROUBLE_BYTES_MAX: usize = 256;
 
 crate::enumeration! {
@@ -25,18 +25,18 @@ crate::enumeration! {
     pub enum Ending {
         /// Its processes ended by themselves; the exit status is theirs.
         1 => Exited = "exited",
-        /// It was stopped because the orders said so.
+        /// It was stopped on the orders of a controller.
         2 => Stopped = "stopped",
         /// It was killed because its lease or loan ran out.
         3 => Fenced = "fenced",
         /// It never started.
         4 => Refused = "refused",
-        /// Nobody knows: the agent died, or the node was given up.
+        /// The outcome is unknown: the agent died, or the node was reclaimed.
         5 => Lost = "lost",
     }
 
-    /// Why an attempt ended, and so whose fault it was. On the wire a number, so that a cause that a
-    /// later release adds makes no message unreadable.
+    /// Why an attempt ended. It is encoded as a plain number, so that a cause from a later release
+    /// does not make a message undecodable.
     pub enum Cause {
         /// The job's: a task ended by itself, with another exit code than 0 or by a signal.
         1 => Exit = "exit",
@@ -54,9 +54,10 @@ crate::enumeration! {
         7 => Node = "node",
         /// A lease or loan expired, because a node or a site was cut off.
         8 => Lease = "lease",
-        /// The site's: it took back the GPUs that it had granted, before the job was there.
+        /// The site's: it recalled the grant before the job started.
         9 => Recalled = "recalled",
-        /// An operator's: its node was drained, or is reserved for others, and the time to leave was over.
+        /// An operator's: the deadline of a drain passed, or a reservation for another account
+        /// began.
         10 => Evicted = "evicted",
         /// The job never started: a condition of `spec.after` can no longer be met.
         11 => Dependency = "dependency",
@@ -64,7 +65,7 @@ crate::enumeration! {
         12 => Reservation = "reservation",
     }
 
-    /// Where an attempt is in its life on a node.
+    /// The phase of an attempt on a node.
     pub enum AttemptPhase {
         1 => Starting = "starting",
         2 => Running = "running",
@@ -82,11 +83,12 @@ crate::enumeration! {
     pub enum ValidityKind {
         /// As long as the node's lease.
         1 => NodeLease = "node-lease",
-        /// As long as the node's lease, and no longer than `remaining` after the question.
+        /// As long as the node's lease, and at most `remaining` after the report was sent.
         2 => Until = "until",
-        /// As long as the node's lease and what an earlier answer said; never start on this.
+        /// As long as the node's lease and the validity in earlier orders. This kind never starts
+        /// an attempt.
         3 => AsBefore = "as-before",
-        /// Until it ends or is stopped, even if nobody is heard.
+        /// Until it ends or is stopped, even if no controller responds.
         4 => Open = "open",
     }
 }
@@ -101,16 +103,16 @@ crate::message! {
         3 => signal: u32,
         /// For people.
         4 => detail: String,
-        /// The number of a [`Cause`]; zero if none was told. Absent in agreed state below
-        /// [`ClusterVersion::ENDINGS`], as are the next two.
+        /// The number of a [`Cause`]; zero if none was reported. Absent in the replicated state
+        /// below [`ClusterVersion::ENDINGS`], as are the next two.
         5 => cause_number: u32,
         /// The node's disk was full while it ran, or an output file could not be written: some of its output may be missing.
         6 => lacks_output: bool,
-        /// When its work was last saved, as its tasks said; zero if never.
+        /// The time of the last checkpoint that its tasks reported; zero if there was none.
         7 => saved_at: Timestamp,
     }
 
-    /// The parts of a node.
+    /// The hardware of a node.
     pub struct Inventory {
         1 => source: InventorySource,
         2 => gpus: Vec<GpuInfo>,
@@ -121,14 +123,14 @@ crate::message! {
         5 => facts: OrDefault<NodeFacts>,
     }
 
-    /// Facts of a node besides its GPUs. A node that does not say has none of it.
+    /// The resources and topology of a node besides its GPUs. Unreported values are zero or empty.
     #[derive(Default, PartialOrd, Ord)]
     pub struct NodeFacts {
         1 => cpu_milli: u32,
         2 => memory_mib: u32,
-        /// Names of halls are the site's.
+        /// Unique within the site.
         3 => hall: String,
-        /// Names of racks and domains are the hall's; empty for none.
+        /// Racks and domains are unique within a hall; empty for none.
         4 => rack: String,
         /// The domain whose GPUs share one NVLink fabric.
         5 => domain: String,
@@ -147,50 +149,50 @@ crate::message! {
         5 => ended_at: Timestamp,
     }
 
-    /// When an attempt last saved its work, as it said itself.
+    /// The last checkpoint that an attempt reported.
     #[derive(Copy)]
     pub struct Checkpoint {
         1 => lease: LeaseId,
         2 => at: Timestamp,
     }
 
-    /// Why a node takes nothing new.
+    /// Why a node accepts no new jobs.
     pub struct NodeTrouble {
         /// The number of a [`Cause`].
         1 => cause_number: u32,
-        /// For people; at most [`TROUBLE_BYTES_MAX`]. The same as long as the cause is.
+        /// For display; at most [`TROUBLE_BYTES_MAX`]. It does not change while the cause lasts.
         2 => why: String,
-        /// The agent is started again in a moment, and what runs there runs on.
+        /// The agent is about to restart, and its attempts continue.
         3 => restarts: bool,
-        /// The agent ends what runs there, so that gangs have to stop on their other nodes, too.
+        /// The agent stops its attempts, so gangs have to stop on their other nodes, too.
         4 => leaves: bool,
     }
 
-    /// All that an agent knows.
+    /// The complete state of an agent.
     pub struct NodeReport {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
         3 => question: HeartbeatSeq,
-        /// Revision of the orders last obeyed; zero before the first.
+        /// The revision of the orders last applied; zero before the first.
         4 => obeyed: Revision,
-        /// The question whose answer was last obeyed; zero before the first.
+        /// The report whose orders were last applied; zero before the first.
         5 => answered: HeartbeatSeq,
         6 => inventory: Inventory,
-        /// Every attempt that the node knows, also those that ended in an earlier life.
+        /// Every attempt that the node knows, including those that ended in an earlier incarnation.
         7 => attempts: Vec<AttemptReport>,
-        /// By an agent that knows nothing of health: none.
+        /// Empty from an agent without health checks.
         8 => health: Vec<GpuReport>,
-        /// Burns in nothing without a permit where the orders ask for permits. An agent of an
-        /// earlier release does not, and answers none.
+        /// The agent starts no burn-in without a permit if the orders require permits. Agents of
+        /// earlier releases ignore permits.
         9 => heeds_permits: bool,
-        /// Checkpoints of attempts that run here and have said that they saved their work.
+        /// The last checkpoints of the running attempts.
         10 => checkpoints: Vec<Checkpoint>,
-        /// None if new attempts can start, and from an agent that does not look.
+        /// None if new attempts can start, and from an agent that does not check.
         20 => trouble: Option<NodeTrouble>,
         /// It obeys [`LeaseOrder::time_limit`].
         21 => heeds_limits: bool,
-        /// Drawn by each process anew: two that have copies of one directory differ in nothing else. Zero
-        /// from an agent of an earlier release.
+        /// A random number for each agent process, which distinguishes agents that run from copies
+        /// of one directory. Zero from an agent of an earlier release.
         22 => process: u64,
         /// Differs from machine to machine and from start to start, also for copies. Zero if unknown, and from an
         /// agent of an earlier release.
@@ -207,7 +209,7 @@ crate::message! {
     /// How long an attempt may go on.
     pub struct LeaseValidity {
         1 => kind: ValidityKind,
-        /// With [`ValidityKind::Until`], counted from when the question was asked.
+        /// For [`ValidityKind::Until`], measured from when the report was sent.
         2 => remaining: Millis,
     }
 
@@ -258,38 +260,36 @@ crate::message! {
         20 => time_limit: Option<Millis>,
     }
 
-    /// All that is wanted of a node. A lease that is not named must not run.
+    /// The complete desired state of a node. A lease that is not listed must not run.
     pub struct NodeOrders {
         1 => node: NodeId,
         2 => incarnation: Incarnation,
-        /// The question that this answers.
+        /// The report that these orders respond to.
         3 => question: HeartbeatSeq,
         /// Revision of the state that this was read from.
         4 => revision: Revision,
         5 => lease_term: Millis,
         6 => leases: Vec<LeaseOrder>,
-        /// The node is suspected: nothing here but that it was heard; renew and change nothing.
+        /// The node is suspected. The orders only acknowledge the report: they renew and change
+        /// nothing.
         7 => hold: bool,
-        /// The site runs nothing on GPUs without a proof: burn them in.
+        /// The site requires proofs, so the agent burns in GPUs that have none.
         8 => prove: bool,
-        /// GPUs that an operator wants nothing to run on. One that is no longer named needs a new
-        /// proof.
+        /// The cordoned GPUs. A GPU that leaves this list needs a new proof.
         9 => withheld: Vec<GpuIndex>,
         /// Quarantined and suspect GPUs that an operator wants to be burnt in again.
         10 => released: Vec<GpuIndex>,
-        /// Nothing is burnt in without a permit. A site below
-        /// [`ClusterVersion::BURN_INS`] gives none, and
-        /// then an agent goes by what it knows.
+        /// Burn-ins require a permit. A site below [`ClusterVersion::BURN_INS`] issues none, and
+        /// the agent then decides by itself.
         11 => permits_only: bool,
-        /// Burn-ins that may go on, or begin; one that is not named must end.
+        /// The burn-ins that may start or continue. A burn-in that is not listed must stop.
         12 => permits: Vec<BurnInPermit>,
-        /// The next reports are to tell [`GpuReport::earlier`].
+        /// Requests [`GpuReport::earlier`] in the next reports.
         50 => tell_earlier: bool,
-        /// Where the site's controllers are reached, `host:port`. None from a release that does not
-        /// tell.
+        /// The addresses of the site's controllers, `host:port`. Empty from earlier releases.
         60 => controllers: Vec<String>,
-        /// How long the agent may wait with its next report if it has nothing new to tell; zero to leave
-        /// that to the agent.
+        /// How long the agent may delay its next report if nothing has changed; zero for the
+        /// agent's default.
         61 => report_after: Millis,
         62 => reboot: Option<RebootOrder>,
     }
@@ -303,8 +303,8 @@ crate::message! {
         3 => controller: Option<ControllerId>,
     }
 
-    /// A report by way of a controller that does not lead: it passes the report on if the agent does
-    /// not reach the leader, and else names the leader. A release before
+    /// A report sent to a follower. The follower forwards it if the agent cannot reach the leader,
+    /// and otherwise redirects the agent. A release before
     /// [`ClusterVersion::ENDINGS`](crate::version::ClusterVersion::ENDINGS) refuses the method.
     pub struct NodeRelay {
         /// A [`NodeReport`].
@@ -312,11 +312,11 @@ crate::message! {
         2 => unreached: Vec<UnreachedController>,
     }
 
-    /// Asks an agent to ask at once.
+    /// Prompts an agent to report immediately.
     pub struct Wakeup {}
 
-    /// Asks for a piece of a task's output. The agent finds it by the attempt, also long after its
-    /// lease was forgotten; an attempt of another home is not found.
+    /// Requests a piece of a task's output. The agent finds it by attempt, also long after the
+    /// lease has ended. An attempt of another home is not found.
     pub struct NodeLogs {
         1 => home: SiteId,
         2 => job: JobId,
@@ -336,7 +336,8 @@ crate::message! {
 
     /// A piece of a task's output.
     pub struct LogChunk {
-        /// Where it begins. Below what was asked for if the node has lost what lay behind.
+        /// The offset of the piece. It is lower than requested if the node has lost the later
+        /// output.
         1 => offset: u64,
         2 => data: Blob,
         /// The task has ended and this is the last piece.
@@ -361,10 +362,10 @@ impl Launch {
 }
 
 impl NodeFacts {
-    /// Checks what the types cannot say. Call this first on facts from elsewhere.
+    /// Checks the rules that the types do not enforce. Call this before using received facts.
     ///
     /// # Errors
-    /// The mistake, in words.
+    /// A description of the invalid field.
     pub fn check(&self) -> Result<(), String> {
         for (what, name) in [("hall", &self.hall), ("rack", &self.rack), ("domain", &self.domain)] {
             if !name.is_empty() && !is_attribute(name) {
@@ -375,9 +376,8 @@ impl NodeFacts {
             let count = self.attributes.len();
             return Err(alloc::format!("{count} attributes are more than {ATTRIBUTES_MAX}"));
         }
-        let wrong =
-            |(name, value): &(&String, &String)| !is_attribute(name) || !is_attribute(value);
-        match self.attributes.iter().find(wrong) {
+        let mut attributes = self.attributes.iter();
+        match attributes.find(|(name, value)| !is_attribute(name) || !is_attribute(value)) {
             Some((name, value)) => Err(alloc::format!("`{name}={value}` cannot be an attribute")),
             None => Ok(()),
         }
@@ -409,8 +409,8 @@ impl Outcome {
         Self { cause_number: cause.number(), ..self }
     }
 
-    /// The cause as it was told, or as the ending implies it; none for a success, a stop, and a
-    /// refusal without a reason that this release knows.
+    /// The reported cause, or the one that the ending implies. None for a success, a stop, and a
+    /// refusal whose cause this release does not know.
     #[must_use]
     pub fn cause(&self) -> Option<Cause> {
         let implied = match self.ending {
@@ -422,13 +422,15 @@ impl Outcome {
         Cause::from_number(self.cause_number).or(implied)
     }
 
-    /// True if the job itself ended it, by an exit or at its time limit: then that is known for good.
+    /// True if the job ended the attempt itself, by exiting or by reaching its time limit. Such an
+    /// outcome is final.
     #[must_use]
     pub fn is_own(&self) -> bool {
         self.ending == Ending::Exited || self.cause() == Some(Cause::TimeLimit)
     }
 
-    /// Removes what a site of that version does not keep: all its members must have the same.
+    /// Clears the fields that a site of that version does not store, so that all its controllers
+    /// hold the same outcome.
     pub fn cut_to(&mut self, version: ClusterVersion) {
         if version < ClusterVersion::ENDINGS {
             self.cause_number = 0;

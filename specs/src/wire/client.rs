@@ -1,5 +1,5 @@
-//! Clients and controllers. Views are what a person sees; they are made from agreed state and
-//! carry its revision.
+//! Messages between clients and controllers. A view is the user-facing form of an object. It is
+//! built from the replicated state and carries the revision of that state.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -26,7 +26,7 @@ use crate::wire::node::{NodeOutage, RebootView};
 use crate::wire::peer::{ClassCapacity, DialResult};
 
 crate::enumeration! {
-    /// The state of a job as people see it.
+    /// The user-facing state of a job.
     pub enum JobState {
         1 => Queued = "queued",
         /// Placed; not all of it has started.
@@ -55,7 +55,7 @@ impl JobState {
     }
 }
 
-/// Lifts the deadline of a drain, in [`NodeDrain`].
+/// Removes the deadline of a drain when used in [`NodeDrain`].
 pub const NO_DEADLINE: Millis = Millis(u64::MAX);
 
 crate::message! {
@@ -67,9 +67,9 @@ crate::message! {
     pub struct JobSubmitted {
         1 => jobs: Vec<JobId>,
         2 => revision: Revision,
-        /// The same request had been admitted before; nothing new was made.
+        /// The request is a duplicate of an admitted one. No job was created.
         3 => repeated: bool,
-        /// A remark on a likely slip of the submitter; mostly empty.
+        /// A warning about a probable mistake in the submission; usually empty.
         4 => remark: String,
     }
 
@@ -98,7 +98,7 @@ crate::message! {
         1 => jobs: Vec<JobView>,
         /// How many had ended before, and so were not cancelled.
         10 => ended_before: u32,
-        /// All that were meant, by state.
+        /// The number of all selected jobs in each state.
         11 => states: Vec<StateCount>,
     }
 
@@ -112,7 +112,7 @@ crate::message! {
 
     pub struct JobsSet {
         1 => jobs: Vec<JobView>,
-        /// The agents and sites that do not obey the change, and what follows.
+        /// Warnings about agents and sites that cannot apply the change.
         2 => remarks: Vec<String>,
     }
 
@@ -121,11 +121,11 @@ crate::message! {
         1 => active_only: bool,
         /// At most this many, the latest; zero for as many as fit into an answer.
         2 => limit: u32,
-        /// Jobs in the archive instead, as they left the state.
+        /// Lists the jobs in the archive instead, as they were when they left the state.
         3 => archived: bool,
         10 => page: OrDefault<Page>,
         11 => filter: OrDefault<JobFilter>,
-        /// Tell elements of an array that wait one after the other as one; see [`JobView::further`].
+        /// Folds consecutive queued elements of an array into one view; see [`JobView::further`].
         12 => folded: bool,
     }
 
@@ -136,11 +136,11 @@ crate::message! {
         3 => cut: bool,
         /// Where the next page begins; empty at the end.
         10 => next: Blob,
-        /// The filter of the question was heeded; controllers of older releases know none.
+        /// The filter of the request was applied. Controllers of older releases ignore it.
         11 => is_filtered: bool,
         /// Answer to a lookup: the number of all jobs that the text names, by state.
         12 => states: Vec<StateCount>,
-        /// Answer to a lookup that asks for it: the whole spec, which all of them share.
+        /// For a lookup that requests it: the full spec, which all listed jobs share.
         13 => spec: Option<Arc<JobSpec>>,
     }
 
@@ -159,7 +159,7 @@ crate::message! {
         3 => nodes: Vec<NodeId>,
         4 => started_at: Timestamp,
         5 => ended_at: Timestamp,
-        /// In words; empty while it runs.
+        /// A description of the outcome; empty while the attempt runs.
         6 => outcome: String,
         /// The job that it was stopped for, and when that was decided.
         7 => preempted_by: Option<JobId>,
@@ -177,7 +177,7 @@ crate::message! {
         /// The site of the current or last attempt.
         5 => host: Option<SiteId>,
         6 => state: JobState,
-        /// Why it is where it is, in words; may be empty.
+        /// The reason for the current state; may be empty.
         7 => reason: String,
         8 => epoch: Epoch,
         /// Present if and only if the job finished.
@@ -191,26 +191,26 @@ crate::message! {
         15 => nodes: Vec<NodeId>,
         16 => attempts: Vec<AttemptView>,
         17 => cancel_requested: bool,
-        /// Age of what is known, if it comes from a peer that has been silent; else zero.
+        /// The age of this information if it comes from an unresponsive peer; otherwise zero.
         18 => remote_age: Millis,
         /// It is in the site's archive.
         19 => archived: bool,
-        /// How often it was stopped for another job.
+        /// How often the job was preempted.
         20 => preemptions: u32,
-        /// The latest jobs that were stopped for it.
+        /// The most recent jobs that this job preempted.
         21 => preempted: Vec<JobId>,
         /// When it should have ended; absent without a deadline.
         22 => due: Option<Timestamp>,
-        /// When its attempt last said that it had saved its work, if it runs at home and did.
+        /// The time of the last checkpoint that the attempt reported, if the job runs at its home.
         23 => saved_at: Option<Timestamp>,
         /// Why it ended, or why its last attempt did: the number of a
         /// [`Cause`](crate::wire::agent::Cause); zero if none is known.
         50 => cause_number: u32,
-        /// The next step, in words; empty for a job that runs or has ended.
+        /// A description of the next step; empty for a job that runs or has ended.
         51 => next: String,
-        /// So many elements of its array follow, which wait like it and are not told.
+        /// The number of following array elements that wait for the same reason and are not listed.
         52 => further: u32,
-        /// Absent unless it has a place; also from a site that does not tell.
+        /// Absent until the job is placed, and if its host does not report endpoints.
         60 => endpoint: Option<JobEndpoint>,
     }
 
@@ -239,31 +239,31 @@ crate::message! {
         4 => cost: Option<SiteCost>,
     }
 
-    /// The cost of a job at a site, as its home reckons.
+    /// The cost of a job at a site, as estimated by its home.
     pub struct SiteCost {
-        /// Until it would start, but for its data.
+        /// The expected wait for GPUs, without the transfer of data.
         1 => wait: Millis,
-        /// Until its data would be there.
+        /// The expected duration of the data transfer.
         2 => bring: Millis,
         /// The part of its data that is not there.
         3 => missing_bytes: u64,
-        /// How long it is taken to run.
+        /// The expected run time.
         4 => run: Millis,
         /// The rate of a GPU-hour, all costs included.
         5 => rate: MicroEuro,
-        /// For one GPU: the run, and what the delay is worth.
+        /// For one GPU: the cost of the run plus the cost of the delay.
         6 => total: MicroEuro,
-        /// Signals that are too old, and count as not known.
+        /// The figures that are outdated and therefore ignored.
         7 => stale: Vec<String>,
         /// It would end after its deadline.
         8 => late: bool,
-        /// The job goes there, once it may leave and there is room.
+        /// This site is chosen once the job may spill and the site has capacity.
         9 => best: bool,
-        /// How long it is worth waiting at home rather than go there.
+        /// How long waiting at home is cheaper than running at this site.
         10 => patience: Millis,
     }
 
-    /// Says what running at this site costs. Absent figures stay as they are.
+    /// Sets the costs of running at this site. Absent figures are unchanged.
     pub struct SetCostsRequest {
         1 => prices: Vec<SetPriceRequest>,
         /// The price of a kilowatt-hour.
@@ -274,7 +274,7 @@ crate::message! {
         4 => carbon: Option<u64>,
         /// Millilitres for a kilowatt-hour.
         5 => water: Option<u64>,
-        /// Forget all that was said before.
+        /// Clears all figures before the others are set.
         6 => clear: bool,
     }
 
@@ -285,26 +285,26 @@ crate::message! {
         2 => price: MicroEuro,
     }
 
-    /// Says how this site weighs what others cost.
+    /// Sets how this site weighs the costs of sites.
     pub struct SetWeightsRequest {
         1 => weights: Weights,
     }
 
-    /// Says what is known of a data set.
+    /// Creates or updates a data set.
     pub struct SetDataSetRequest {
         1 => name: DataName,
         2 => set: DataSet,
     }
 
-    /// Forgets a data set and what it is bound to.
+    /// Removes a data set and its residency rules.
     pub struct RemoveDataSetRequest {
         1 => name: DataName,
     }
 
-    /// Says how fast the link to a peer is.
+    /// Sets the bandwidth of the link to a peer.
     pub struct SetLinkRequest {
         1 => peer: SiteId,
-        /// None: nobody knows.
+        /// None if the bandwidth is unknown.
         2 => link: Option<Link>,
     }
 
@@ -317,7 +317,7 @@ crate::message! {
     pub struct JobWhy {
         1 => job: JobView,
         2 => sites: Vec<SiteWhy>,
-        /// The reasons that hold it back before any site is looked at, and where it stands.
+        /// The reasons that apply before any site is considered, and the position in the queue.
         3 => queue: Vec<QueueWhy>,
     }
 
@@ -328,10 +328,10 @@ crate::message! {
         2 => change: String,
     }
 
-    /// Sets the limit of one class for an account, and makes the account if need be.
+    /// Sets the limit of one class for an account, and creates the account if necessary.
     pub struct SetQuotaRequest {
         1 => account: AccountId,
-        /// Takes the place of the one of its class; none leaves the limits as they are.
+        /// Replaces the limit of the same class; none leaves the limits unchanged.
         2 => limit: Option<Limit>,
         /// Zero leaves it as it is.
         3 => weight: u32,
@@ -343,13 +343,13 @@ crate::message! {
 
     /// Answers [`SetQuotaRequest`]. Empty from controllers of earlier releases.
     pub struct QuotaChanged {
-        /// Remarks on likely slips of the operator, such as a class that nobody has.
+        /// Warnings about probable mistakes, such as a class that no node has.
         1 => remarks: Vec<String>,
-        /// The controller knows priorities of accounts, and has set what was asked.
+        /// The controller supports account priorities and has applied the requested ones.
         2 => knows_priorities: bool,
     }
 
-    /// Takes all limits of an account away.
+    /// Removes all limits of an account.
     pub struct RemoveQuotaRequest {
         1 => account: AccountId,
     }
@@ -362,11 +362,11 @@ crate::message! {
 
     pub struct QuotaView {
         1 => account: AccountId,
-        /// None for an account that only uses.
+        /// None for an account that has usage but no quota.
         2 => quota: Option<Quota>,
-        /// GPUs that its jobs hold, and those below it, here and at peers.
+        /// GPUs in use by the account and its sub-accounts, here and at peers.
         3 => used: Vec<ClassCount>,
-        /// Recent use, in GPUs: what was held on average, the latest counting most.
+        /// Recent usage in GPUs, as an average that gives recent usage more weight.
         4 => lately: Vec<ClassCount>,
     }
 
@@ -385,22 +385,22 @@ crate::message! {
     pub struct CreateReservationRequest {
         1 => name: ReservationName,
         2 => account: AccountId,
-        /// The class of the GPUs that are meant; none for any.
+        /// The GPU class; none for any.
         3 => class: Option<GpuClass>,
-        /// Nodes that together have so many are chosen; zero if nodes are named.
+        /// The site chooses nodes with this many GPUs in total; zero if nodes are named.
         4 => gpus: GpuCount,
         5 => nodes: Vec<NodeId>,
         6 => start: Timestamp,
         7 => end: Timestamp,
-        /// Jobs that may run into it run on.
+        /// Allows running jobs to continue into the reservation.
         8 => beside_jobs: bool,
-        /// Jobs of others that still run there when it begins are stopped, and start elsewhere.
+        /// Evicts the jobs of other accounts when the reservation begins.
         9 => evicts: bool,
         /// Further times for which the same nodes are reserved, in order.
         10 => later: Vec<Period>,
     }
 
-    /// Ends a reservation, or takes it back before it began.
+    /// Ends a reservation, or cancels one that has not begun.
     pub struct DeleteReservationRequest {
         1 => name: ReservationName,
     }
@@ -409,11 +409,11 @@ crate::message! {
         1 => name: ReservationName,
         2 => account: AccountId,
         3 => class: Option<GpuClass>,
-        /// How many GPUs were asked for; zero if nodes were named.
+        /// The requested number of GPUs; zero if nodes were named.
         4 => asked: GpuCount,
-        /// How many of the class its nodes have.
+        /// The number of GPUs of the class on the reserved nodes.
         5 => gpus: GpuCount,
-        /// How many of those jobs of the account have.
+        /// The number of these GPUs in use by the account.
         6 => used: GpuCount,
         7 => nodes: Vec<NodeId>,
         8 => start: Timestamp,
@@ -425,7 +425,7 @@ crate::message! {
         13 => made_at: Timestamp,
         14 => number: Revision,
         15 => evicts: bool,
-        /// How many times of it are to come after this one, and when the last of them ends.
+        /// The number of occurrences after this one. The next field is the end of the last.
         16 => times_left: u32,
         17 => last_end: Timestamp,
     }
@@ -447,29 +447,29 @@ crate::message! {
         9 => address: String,
         10 => version: String,
         11 => jobs: Vec<JobId>,
-        /// Since the leader last heard it; absent if it never did.
+        /// The time since the leader received the last report; absent if it received none.
         12 => heard: Option<Millis>,
         13 => draining: bool,
         /// Reservations that it is in, begun or to come.
         40 => reservations: Vec<ReservationName>,
-        /// Why it takes nothing new; empty if it is sound. Its state is `draining` then, since earlier
-        /// releases know no other.
+        /// Why the node accepts no new jobs; empty for a healthy node. Its state is then
+        /// `draining`, because earlier releases have no other state for this.
         50 => unsound: String,
-        /// The reason why its agent and this site refuse each other, in words; empty if nothing.
+        /// Why the agent and this site reject each other; usually empty.
         70 => trouble: String,
-        /// The operator who drains it, and why; empty of a node that is in use.
+        /// The operator and the reason of the drain; empty for a node in service.
         71 => drained: String,
-        /// When what still runs there is stopped, to start elsewhere; zero if never.
+        /// When the remaining jobs are evicted; zero for never.
         72 => evicts_at: Timestamp,
-        /// Its agent has said that it is only started again.
+        /// The agent has announced a restart.
         73 => restarts: bool,
         /// Absent for a node in service, and from an earlier release.
         74 => outage: Option<NodeOutage>,
         75 => reboot: Option<RebootView>,
         /// When its last requested reboot was completed; zero if none was.
         76 => rebooted_at: Timestamp,
-        /// CPU that its agent says it has, and the part of it that no job asked for and no grant
-        /// carries. Zero if the agent does not say.
+        /// The CPU that the agent reports, and the part that is neither allocated nor granted. Zero
+        /// if the agent reports none.
         60 => cpu_milli: u32,
         61 => cpu_milli_free: u32,
         62 => memory_mib: u32,
@@ -485,26 +485,26 @@ crate::message! {
 
     pub struct NodeDrain {
         1 => node: NodeId,
-        /// False takes the drain back.
+        /// False ends the drain.
         2 => drain: bool,
-        /// For whoever asks why the node takes nothing new.
+        /// The reason, which `node show` displays.
         3 => why: String,
-        /// After this long, what still runs there is stopped, to start elsewhere; none to leave that as it
-        /// was, [`NO_DEADLINE`] for never.
+        /// The remaining jobs are evicted after this time. None leaves the deadline unchanged, and
+        /// [`NO_DEADLINE`] removes it.
         4 => deadline: Option<Millis>,
     }
 
-    /// Takes a node out of the site.
+    /// Removes a node from the site.
     pub struct NodeRemove {
         1 => node: NodeId,
-        /// Its machine is gone for good, and with it what ran there.
+        /// Asserts that the machine and its jobs are permanently gone.
         2 => force: bool,
     }
 
-    /// Says that a silent node's machine is off: what ran there has ended.
+    /// Asserts that the machine of an unresponsive node is off, so that its attempts have ended.
     pub struct NodeFence {
         1 => node: NodeId,
-        /// The life of its agent that is meant: another one may run there by now.
+        /// The incarnation to fence. A later one may already run on the node.
         2 => incarnation: Incarnation,
     }
 
@@ -515,35 +515,35 @@ crate::message! {
         3 => class: GpuClass,
         4 => uuid: String,
         5 => memory_mib: u64,
-        /// Absent if the site does not ask for proofs.
+        /// Absent if the site does not require proofs.
         6 => state: Option<GpuState>,
         7 => why: String,
         /// True if jobs may run on it.
         8 => fit: bool,
-        /// Why an operator holds it back; absent if none does.
+        /// The reason for which an operator cordoned the GPU; absent if it is not cordoned.
         9 => withheld: Option<String>,
         10 => job: Option<JobId>,
         /// A granted GPU's home.
         11 => granted_to: Option<SiteId>,
-        /// As far as the leader has heard since it leads.
+        /// Known only if it was reported to the current leader.
         12 => proof: Option<ProofView>,
-        /// The burn-in that is wanted of it before anything runs on it again.
+        /// The burn-in that is required before the GPU runs jobs again.
         13 => wanted: Option<BurnInTier>,
         /// The burn-in that the site permits at present.
         14 => permitted: Option<BurnInTier>,
-        /// The last permitted burn-in, as far as the leader has heard since it leads.
+        /// The last permitted burn-in, if it was reported to the current leader.
         15 => last: Option<BurnInResult>,
-        /// It is quarantined, and what runs on it runs on: too many are.
+        /// The GPU is quarantined, but its job continues because too many GPUs are quarantined.
         16 => spared: bool,
         /// Reservations that its node is in, begun or to come.
         40 => reservations: Vec<ReservationName>,
-        /// Its numbers that are worse than those of others, as far as the leader has compared them.
+        /// The measurements in which the leader found this GPU slower than comparable ones.
         50 => behind: Vec<SlowMetric>,
-        /// Its digests that others did not compute, likewise.
+        /// The digests in which the leader found this GPU to differ from comparable ones.
         51 => differs: Vec<DigestMismatch>,
     }
 
-    /// The content of a proof, for people.
+    /// The user-facing content of a proof.
     pub struct ProofView {
         1 => tier: BurnInTier,
         2 => passed_at: Timestamp,
@@ -551,7 +551,7 @@ crate::message! {
         /// SHA-256, in hexadecimal digits.
         4 => kernels: String,
         5 => agent: String,
-        /// The product data that it was held to; empty if none are known.
+        /// The product baseline that the GPU was checked against; empty if there is none.
         6 => baseline: String,
     }
 
@@ -562,7 +562,7 @@ crate::message! {
         10 => next: Blob,
     }
 
-    /// Wants GPUs of a node to be burnt in before anything runs on them again.
+    /// Requires a burn-in of a node's GPUs before they run jobs again.
     pub struct BurnInStart {
         1 => node: NodeId,
         /// None: all of the node's.
@@ -570,7 +570,7 @@ crate::message! {
         3 => tier: BurnInTier,
     }
 
-    /// The site's limits to what is tested and taken out of service at once, and what is.
+    /// The site's limits on concurrent burn-ins and quarantines, and the current counts.
     pub struct HealthLimitsView {
         1 => revision: Revision,
         2 => limits: HealthLimits,
@@ -578,15 +578,15 @@ crate::message! {
         3 => retests: u32,
         4 => admissions: u32,
         5 => gpus: GpuCount,
-        /// GPUs that are quarantined, and whose jobs run on because too many are.
+        /// Quarantined GPUs whose jobs continue because too many GPUs are quarantined.
         6 => spared: u32,
     }
 
-    /// Holds a GPU back, or no longer. Held back no longer, it needs a new proof.
+    /// Cordons or uncordons a GPU. An uncordoned GPU needs a new proof.
     pub struct CordonGpuRequest {
         1 => node: NodeId,
         2 => index: GpuIndex,
-        /// Absent: no longer.
+        /// The reason; absent to uncordon.
         3 => why: Option<String>,
     }
 
@@ -595,9 +595,9 @@ crate::message! {
         2 => ttl: Millis,
     }
 
-    /// Asks for a token that enrols many nodes.
+    /// Requests a token that enrols many nodes.
     pub struct NodesEnroll {
-        /// Which, as [`crate::node_names::NodeNames`] are written.
+        /// A pattern in the syntax of [`crate::node_names::NodeNames`].
         1 => names: String,
         /// How many at most; zero for as many as there are names.
         2 => nodes_max: u32,
@@ -635,7 +635,7 @@ crate::message! {
         3 => own: bool,
         4 => connected: bool,
         5 => suspected: bool,
-        /// Since the leader last heard it; absent if it never did.
+        /// The time since the leader's last contact with the peer; absent if there was none.
         6 => heard: Option<Millis>,
         7 => addresses: Vec<String>,
         8 => capacity: Vec<ClassCapacity>,
@@ -645,17 +645,16 @@ crate::message! {
         10 => guests_in: u32,
         /// As far as they are known, with their ages.
         11 => signals: Option<SiteCosts>,
-        /// Data sets: all that the own site knows of; of a peer those that lie there.
+        /// For the own site, all known data sets. For a peer, the data sets that it stores.
         12 => data: Vec<DataView>,
-        /// To a peer, if anybody said.
+        /// The link to a peer, if an operator has set it.
         13 => link: Option<Link>,
         /// Only for the own site.
         14 => weights: Option<Weights>,
         15 => outlook: Vec<ClassForecast>,
-        /// The reason why one side refuses the other or cannot read it, in words; empty if nothing.
+        /// Why one side rejects the other or cannot decode its messages; usually empty.
         30 => trouble: String,
-        /// Only for a peer: why it was not reached, or does not reach this site, when that was last
-        /// tried.
+        /// Only for a peer: the errors of the last connection attempts in both directions.
         40 => link_errors: Vec<LinkError>,
         /// Present while it recovers from a restore: the expected end, or zero if that is unknown.
         41 => recovers_until: Option<Timestamp>,
@@ -663,7 +662,7 @@ crate::message! {
 
     /// Why one direction of the link to a peer did not work.
     pub struct LinkError {
-        /// True for the way from the peer to this site.
+        /// True for the direction from the peer to this site.
         1 => inbound: bool,
         2 => why: String,
         /// When it was last seen.
@@ -674,19 +673,19 @@ crate::message! {
         5 => controller: ControllerId,
     }
 
-    /// Measures the way to a peer, both ways.
+    /// Measures the link to a peer in both directions.
     pub struct SiteProbe {
         1 => site: SiteId,
     }
 
-    /// Measurements of the way to a peer. A figure that could not be measured is absent.
+    /// Measurements of the link to a peer. A figure that could not be measured is absent.
     pub struct SiteProbed {
         1 => site: SiteId,
         /// New connections from here to there.
         2 => to: Vec<DialResult>,
         /// New connections from there to here.
         3 => from: Vec<DialResult>,
-        /// The peer could be asked, over a connection that either side made.
+        /// The peer answered on a connection that either side opened.
         4 => is_linked: bool,
         5 => round_trip_micros: u64,
         /// The largest packets that get through, in bytes of UDP payload.
@@ -699,9 +698,10 @@ crate::message! {
         /// How far the peer's clock is ahead of this site's, or behind it.
         10 => clock_ahead: Option<Millis>,
         11 => clock_behind: Option<Millis>,
-        /// Why the peer could not be asked; empty if it was.
+        /// Why the request to the peer failed; empty on success.
         12 => error: String,
-        /// Handshakes from the peer's addresses begin and never end: what is sent to it gets lost.
+        /// Handshakes from the peer's addresses start but never complete: packets to the peer are
+        /// lost.
         13 => unfinished: bool,
     }
 
@@ -722,9 +722,9 @@ crate::message! {
 
     pub struct SiteJoined {
         1 => peer: SiteId,
-        /// The peering was there before.
+        /// The sites were already peers.
         2 => repeated: bool,
-        /// A fault that remains although they are joined; empty if none is known.
+        /// A problem that remains after the join; empty if none is known.
         3 => remark: String,
     }
 
@@ -737,8 +737,8 @@ crate::message! {
         6 => gpus_used: GpuCount,
         7 => nodes: Vec<NodeId>,
         8 => state: String,
-        /// The number of its GPUs whose proof the site that answers, as their home, has verified.
-        /// Absent of a grant that it made, and where the host shows no proofs.
+        /// The number of GPUs whose proofs the answering site has verified as their home. Absent
+        /// for a grant that this site made, and if the host sends no proofs.
         20 => gpus_verified: Option<GpuCount>,
     }
 
@@ -774,31 +774,32 @@ crate::message! {
         4 => voter: bool,
         /// Last log index that the leader knows it to hold.
         5 => matched: u64,
-        /// The one that answered.
+        /// True for the controller that answered.
         6 => own: bool,
-        /// Since it last answered the leader; absent if it never did, or if a follower says so.
+        /// The time since its last response to the leader; absent if there was none, and in the
+        /// answer of a follower.
         7 => heard: Option<Millis>,
     }
 
     pub struct ControllerViews {
         1 => term: u64,
         2 => controllers: Vec<ControllerView>,
-        /// Last log index of the one that answered; zero from a version that does not say.
+        /// The last log index of the controller that answered; zero from earlier releases.
         3 => last_log: u64,
         4 => revision: Revision,
     }
 
-    /// One controller about itself. Answered without the others, so it may be old.
+    /// The status of one controller. It answers without a quorum, so the status may be outdated.
     pub struct ControllerStatus {
         1 => id: ControllerId,
         2 => site: SiteId,
-        /// Where it says that others reach it.
+        /// Its advertised address.
         3 => address: String,
         4 => version: String,
         /// Its wall clock, for information only.
         5 => at: Timestamp,
         6 => term: u64,
-        /// The controller that it takes for the leader.
+        /// The leader, as far as this controller knows.
         7 => leader: Option<ControllerId>,
         8 => last_log: u64,
         9 => committed: u64,
@@ -808,9 +809,9 @@ crate::message! {
         12 => purged: u64,
         13 => snapshot_bytes: u64,
         14 => revision: Revision,
-        /// The disk of its log has no room.
+        /// The disk of its log is full.
         15 => is_full: bool,
-        /// Since it knew that it heard, or was, a leader with a majority; absent if it never was.
+        /// The time since it last confirmed a leader with a majority; absent if it never did.
         16 => heard: Option<Millis>,
         /// End of its certificate.
         17 => certificate_until: Timestamp,
@@ -818,7 +819,7 @@ crate::message! {
         18 => members: Vec<ControllerView>,
         /// The controllers that the site has agreed on, as it knows them.
         19 => agreed: Vec<ControllerId>,
-        /// Bytes that it may still write, as its file system says; absent if unknown.
+        /// The free bytes of its file system; absent if unknown.
         20 => disk_free: Option<u64>,
         /// The site was restored from a backup, and nothing is placed yet.
         21 => recovering: bool,
@@ -826,21 +827,21 @@ crate::message! {
         22 => archive_missing: u64,
         /// When a whole backup was last read from it; zero if that is not known.
         23 => backup_at: Timestamp,
-        /// How long its disk lasts if it fills as in the last day; absent if it does not, or if nobody
-        /// knows yet.
+        /// The time until the disk is full at the rate of the last day; absent if usage does not
+        /// grow or the rate is not known yet.
         24 => disk_lasts: Option<Millis>,
-        /// For how long it has led and done nothing; zero if its work goes on.
+        /// How long its leader loop has made no progress; normally zero.
         25 => still_for: Millis,
-        /// The disk of its archive has no room.
+        /// The disk of its archive is full.
         26 => archive_full: bool,
-        /// Where its directory lies: the same for all that lies on one file system of one machine, until
-        /// that restarts. Empty if unknown.
+        /// Identifies the machine and the file system of its directory until the machine reboots.
+        /// Empty if unknown.
         27 => disk: String,
-        /// Likewise where the last backup lies that was read from it.
+        /// The same for the destination of the last backup that was read from it.
         28 => backup_disk: String,
     }
 
-    /// A controller tells where it is reached from now on.
+    /// Announces the new address of a controller.
     pub struct ControllerMove {
         1 => id: ControllerId,
         /// `host:port`; several with commas between them.
@@ -848,17 +849,17 @@ crate::message! {
     }
 
     pub struct ControllerTransfer {
-        /// None for whoever is fit best.
+        /// None selects the most suitable controller.
         1 => to: Option<ControllerId>,
     }
 
     pub struct ControllerTransferred {
         1 => leader: ControllerId,
-        /// It led before.
+        /// The controller was already the leader.
         2 => repeated: bool,
     }
 
-    /// A question that whichever controller is asked answers, without the others.
+    /// A read request that any controller answers from its own copy of the state.
     pub struct StaleRead {
         1 => method: Method,
         2 => body: Blob,
@@ -869,18 +870,18 @@ crate::message! {
         2 => revision: Revision,
         /// The controller that answered.
         3 => controller: ControllerId,
-        /// Since it knew that it heard, or was, a leader with a majority; absent if it never was.
+        /// The time since it last confirmed a leader with a majority; absent if it never did.
         4 => heard: Option<Millis>,
     }
 
-    /// Holds a state still, to be read in pieces.
+    /// Pins a state so that it can be read in pieces.
     pub struct BackupOpen {
-        /// Do not ask the others whether the state is the newest.
+        /// Skips the check that the state is the newest.
         1 => stale: bool,
     }
 
     pub struct BackupOpened {
-        /// Names it towards the controller that answered, and no other.
+        /// A handle that is valid only at the controller that answered.
         1 => backup: u64,
         2 => site: SiteId,
         3 => revision: Revision,
@@ -894,9 +895,9 @@ crate::message! {
 
     pub struct BackupRead {
         1 => backup: u64,
-        /// Counted from zero. The one before may be asked for again.
+        /// Counted from zero. The previous piece may be requested again.
         2 => piece: u64,
-        /// Where the backup will lie ([`ControllerStatus::disk`]).
+        /// The destination of the backup; see [`ControllerStatus::disk`].
         3 => disk: String,
     }
 
@@ -915,7 +916,7 @@ crate::message! {
         3 => request: RequestId,
         /// A controller that is removed as soon as the new one votes.
         4 => replaces: Option<ControllerId>,
-        /// The versions of a site that the release which prepares it knows.
+        /// The range of site versions that the new controller's release supports.
         5 => oldest: ClusterVersion,
         6 => newest: ClusterVersion,
     }
@@ -934,18 +935,18 @@ crate::message! {
         1 => id: ControllerId,
     }
 
-    /// The versions that a controller knows, as it told the leader when that was asked.
+    /// The site versions that a controller supports, as it reported them to the leader.
     pub struct ControllerVersions {
         1 => id: ControllerId,
         2 => address: String,
         3 => leader: bool,
-        /// Empty if it did not say.
+        /// Empty if it was not reported.
         4 => build: String,
         5 => oldest: ClusterVersion,
         6 => newest: ClusterVersion,
-        /// It answered; if not, it is not known what it knows.
+        /// False if the controller did not respond, in which case its versions are unknown.
         7 => heard: bool,
-        /// Why the site's version cannot be raised as it is; empty if it may.
+        /// Why this controller prevents a higher site version; empty if it does not.
         8 => hinders: String,
     }
 
@@ -953,7 +954,7 @@ crate::message! {
         /// The site's.
         1 => version: ClusterVersion,
         2 => controllers: Vec<ControllerVersions>,
-        /// Notes that the rehearsal of a next release has left behind.
+        /// The number of notes that upgrade rehearsals have written.
         3 => notes: u64,
     }
 
@@ -963,11 +964,11 @@ crate::message! {
 
     pub struct UpgradeFinalized {
         1 => version: ClusterVersion,
-        /// The site had the version before.
+        /// The site already had this version.
         2 => repeated: bool,
     }
 
-    /// Agrees on what only the rehearsal of a next release knows.
+    /// Commits a command that only a build with the `next` feature supports.
     pub struct UpgradeRehearse {
         1 => text: String,
     }
@@ -975,7 +976,7 @@ crate::message! {
     pub struct Empty {}
 }
 
-/// True if any controller may answer a method from what it holds, by [`Method::StaleRead`].
+/// True if any controller may answer the method from its own state, through [`Method::StaleRead`].
 #[must_use]
 pub fn may_be_stale(method: Method) -> bool {
     [

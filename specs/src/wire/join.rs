@@ -14,7 +14,7 @@ pub const BUNDLE_VERSION: u32 = 1;
 pub const ADDRESSES_MAX: usize = 16;
 
 crate::message! {
-    /// The facts that one site tells another when they become peers.
+    /// The information that sites exchange when they become peers.
     pub struct SiteBundle {
         1 => site: SiteId,
         /// The certificate of the site's authority, DER.
@@ -65,8 +65,8 @@ crate::message! {
         3 => controllers: Vec<String>,
         /// A MAC over the connection and all of the above, under the token's key.
         4 => proof: Blob,
-        /// The last life of an agent that the site knows for this node; zero if it knows none. The first
-        /// life in a new directory comes after it.
+        /// The last incarnation that the site knows for this node; zero if there is none. An agent
+        /// with a new directory starts above it.
         5 => incarnation: Incarnation,
     }
 

@@ -1,5 +1,5 @@
-//! Listings, page by page, and questions about many jobs at once. An answer holds only so many
-//! bytes, whatever a site has; what did not fit is asked for with the next page.
+//! Paged listings, and requests about many jobs at once. A response has a size limit, and the
+//! client requests the remainder with the next page.
 //!
 //! These messages extend older ones: a request of [`JobSelector`](super::client::JobSelector)'s form
 //! reads as a [`JobLookup`] or a [`JobCancel`], one of [`Empty`](super::client::Empty)'s form as a
@@ -17,11 +17,11 @@ use crate::job::JobSpec;
 use crate::wire::client::{JobState, JobView, QueueWhy, SiteWhy};
 
 crate::message! {
-    /// Which part of a listing is asked for. Without it, an asker gets one answer, which is cut if
-    /// not all fits.
+    /// The requested part of a listing. Without it, the client receives one response, which may be
+    /// truncated.
     #[derive(Default)]
     pub struct Page {
-        /// The asker continues where an answer ends, so the answer may be short.
+        /// The client requests further pages, so a response may be short.
         1 => is_paged: bool,
         /// The `next` of the last answer; empty for the first page.
         2 => after: Blob,
@@ -52,9 +52,9 @@ crate::message! {
         10 => page: OrDefault<Page>,
         /// At most this many; zero for all.
         11 => limit: u32,
-        /// Tell the whole spec, once for all of them, without the values of its environment.
+        /// Requests the full spec, once for all jobs, without the values of its environment.
         12 => spec: bool,
-        /// Tell those values, too.
+        /// Also requests those values.
         13 => values: bool,
     }
 
@@ -112,7 +112,7 @@ crate::message! {
         4 => unfit: bool,
     }
 
-    /// Asks what would become of a job, without submitting it.
+    /// Requests a dry run of a submission.
     pub struct JobCheck {
         1 => spec: Arc<JobSpec>,
     }

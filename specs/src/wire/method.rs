@@ -7,15 +7,15 @@ use crate::unit::Millis;
 pub enum Plane {
     /// A user of the site, or a controller of the site on a user's behalf.
     Client,
-    /// An agent of the site asks a controller.
+    /// An agent of the site calls a controller.
     Agent,
-    /// A controller of the site asks an agent.
+    /// A controller of the site calls an agent.
     Node,
     /// A controller of another site.
     Peer,
     /// A controller of the same site.
     Raft,
-    /// Someone without an identity who holds a one-time token.
+    /// A caller without a certificate that holds a one-time token.
     Token,
 }
 

@@ -14,10 +14,10 @@ crate::enumeration! {
     /// The state of a node as people see it.
     pub enum NodeState {
         1 => Ready = "ready",
-        /// Not heard from; nothing new starts there.
+        /// The agent does not report. No new job starts on the node.
         2 => Suspected = "suspected",
         3 => Draining = "draining",
-        /// Enrolled, and has never been heard.
+        /// The node is enrolled but has never reported.
         4 => Awaited = "awaited",
     }
 

@@ -1,4 +1,5 @@
-//! The last that tasks wrote, on its way from their node to the job's home: it outlives the node.
+//! The tail of a job's output, which is copied from its node to the job's home so that it outlives
+//! the node.
 
 use alloc::vec::Vec;
 
@@ -19,12 +20,12 @@ crate::message! {
         /// Local rank of the task.
         1 => task: u32,
         2 => stream: LogStream,
-        /// Where it begins in all that the task wrote.
+        /// The offset of the piece in the stream.
         3 => offset: u64,
         4 => data: Blob,
     }
 
-    /// What is kept of an attempt's output on one node, or a part of that.
+    /// The retained output of an attempt on one node, or a part of it.
     pub struct OutputTail {
         1 => job: JobId,
         2 => epoch: Epoch,
@@ -32,7 +33,7 @@ crate::message! {
         4 => pieces: Vec<OutputPiece>,
     }
 
-    /// An agent sends its site what is to be kept, for whichever home the job has.
+    /// The output that an agent sends to its site, for a job of any home.
     pub struct NodeOutput {
         1 => home: SiteId,
         2 => tail: OutputTail,

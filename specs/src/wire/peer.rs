@@ -1,6 +1,6 @@
-//! Home and host: the agent's protocol one scale up. The host's leader asks its peer with a
-//! [`PeerReport`]; the home's leader answers with [`PeerOrders`] that it read after the question
-//! came. Between two sites both directions exist, each with its own report and orders.
+//! Messages between a home and a host: the agent protocol, applied to sites. The host's leader
+//! sends a [`PeerReport`]. The home's leader responds with [`PeerOrders`], read from a state that
+//! is newer than the report's arrival. Two peers run the protocol in both directions.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -19,7 +19,7 @@ use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};
 
 crate::enumeration! {
-    /// Where a guest is in its life at the host.
+    /// The phase of a guest at its host.
     pub enum GuestPhase {
         /// A lease exists; not all nodes have started.
         1 => Admitted = "admitted",
@@ -28,13 +28,13 @@ crate::enumeration! {
     }
 }
 
-/// Most proofs that a home asks for at once, and a host shows at once.
+/// Most proofs in one request or response.
 pub const PROOFS_SHOWN_MAX: usize = 128;
 
-/// Most ballast of a question or an answer that measures the way to a peer.
+/// Most padding in a probe or its response.
 pub const PROBE_BYTES_MAX: usize = 1 << 20;
 
-/// Most attributes that a site tells of its nodes of one class.
+/// Most attributes that a site reports for its nodes of one class.
 pub const ATTRIBUTES_TOLD_MAX: usize = 256;
 
 crate::message! {
@@ -46,7 +46,7 @@ crate::message! {
         2 => proof: Revision,
     }
 
-    /// Which proof of which of a host's GPUs.
+    /// Identifies one proof of one GPU of a host.
     #[derive(PartialOrd, Ord)]
     pub struct ProofKey {
         1 => node: NodeId,
@@ -57,7 +57,7 @@ crate::message! {
     /// A proof as a host shows it to a home.
     pub struct ShownProof {
         1 => key: ProofKey,
-        /// How long ago it was passed, counted by the host no earlier than when it was asked.
+        /// The age of the proof, measured by the host after it received the request.
         2 => age: Millis,
         3 => proof: SignedProof,
     }
@@ -69,8 +69,8 @@ crate::message! {
         2 => class: GpuClass,
         /// How many may be used; zero while the node is suspected or drained.
         3 => gpus: GpuCount,
-        /// Where the node stands and what it says of itself, without CPU and memory. Absent from a
-        /// host that lends nothing to who asks for it, and in agreed state below
+        /// The topology and attributes of the node, without CPU and memory. Absent from a host that
+        /// does not lend to jobs with such requirements, and in the replicated state below
         /// `ClusterVersion::SITES`.
         4 => facts: Option<Box<NodeFacts>>,
         /// CPU of their node that comes with those GPUs, for all guests of the home there. Zero
@@ -78,7 +78,7 @@ crate::message! {
         /// next two.
         10 => cpu_milli: u32,
         11 => memory_mib: u32,
-        /// All GPUs of the node, of whatever class and whoever has them. Likewise.
+        /// All GPUs of the node, of any class and allocation.
         12 => node_gpus: GpuCount,
         /// The GPUs that may be used, in order: as many as `gpus`. None from a host below
         /// `ClusterVersion::PEER_PROOFS`, and in agreed state below it.
@@ -91,7 +91,7 @@ crate::message! {
         2 => node: NodeId,
         3 => class: GpuClass,
         4 => gpus: GpuCount,
-        /// The very GPUs, in order. Empty where the host does not tell which there are: then it
+        /// The GPU indexes, in order. Empty if the host does not report indexes, in which case it
         /// chooses.
         10 => which: Vec<GpuIndex>,
     }
@@ -100,7 +100,7 @@ crate::message! {
     pub struct GrantReport {
         1 => grant: GrantId,
         2 => slots: Vec<Slot>,
-        /// The host wants it back: draw no more loans on it.
+        /// The host has recalled the grant. The home draws no more loans on it.
         3 => recalled: bool,
     }
 
@@ -121,7 +121,7 @@ crate::message! {
     /// How much of a class a site has.
     pub struct ClassCapacity {
         1 => class: GpuClass,
-        /// On nodes that are there.
+        /// On available nodes.
         2 => total: GpuCount,
         /// Neither leased nor granted.
         3 => free: GpuCount,
@@ -138,9 +138,9 @@ crate::message! {
         /// How many of `total` have a proof that can be shown. Zero from a host below
         /// `ClusterVersion::PEER_PROOFS`.
         20 => proven: GpuCount,
-        /// CPU and memory of the nodes that have GPUs of the class, and what of it no job asked for. A
-        /// node with several classes counts for each. Zero from a release that does not tell, as are
-        /// the next two.
+        /// The CPU and memory of the nodes that have GPUs of the class, and the unallocated part. A
+        /// node with several classes counts for each. Zero from earlier releases, as are the next
+        /// two.
         30 => cpu_milli: u64,
         31 => cpu_milli_free: u64,
         32 => memory_mib: u64,
@@ -151,7 +151,8 @@ crate::message! {
         /// Attributes of its nodes, each `name=value` once and in order; at most
         /// [`ATTRIBUTES_TOLD_MAX`].
         36 => attributes: Vec<String>,
-        /// There are no others. False from a release that does not tell, and where there are too many.
+        /// The list of attributes is complete. False from earlier releases, and if there are too
+        /// many.
         37 => tells_attributes: bool,
     }
 
@@ -163,35 +164,36 @@ crate::message! {
         3 => slots: Vec<GpuClass>,
     }
 
-    /// All that a host tells a home.
+    /// The complete state that a host reports to a home.
     pub struct PeerReport {
         1 => host: SiteId,
         /// Revision of the host's state that this was read from.
         2 => revision: Revision,
         3 => question: HeartbeatSeq,
-        /// The home's revision of the orders last obeyed, as the host's log has it.
+        /// The home's revision of the orders last applied, as recorded in the host's log.
         4 => obeyed: Revision,
-        /// The question whose answer was last taken in by this leader; zero before the first.
+        /// The report whose orders this leader last received; zero before the first.
         5 => answered: HeartbeatSeq,
         6 => guests: Vec<GuestReport>,
         7 => grants: Vec<GrantReport>,
         8 => capacity: Vec<ClassCapacity>,
         9 => country: Country,
-        /// The costs of running there; absent if nobody said, or from a version that does not tell.
+        /// The costs of running at the host; absent if none are configured, and from earlier
+        /// releases.
         20 => signals: Option<SiteCosts>,
-        /// Data sets that lie there.
+        /// The data sets that the host stores.
         21 => data: Vec<DataName>,
         /// Its forecasts for each class.
         22 => outlook: Vec<ClassForecast>,
-        /// It tells which GPUs its grants have, and shows their proofs to who asks.
+        /// The host reports the GPU indexes of its grants, and sends their proofs on request.
         30 => shows: bool,
-        /// The proofs that the home asked to be shown; at most [`PROOFS_SHOWN_MAX`].
+        /// The proofs that the home requested; at most [`PROOFS_SHOWN_MAX`].
         31 => proofs: Vec<ShownProof>,
         /// It reads [`Loans`] that share their specs.
         40 => reads_shared: bool,
         /// It obeys [`LoanOrder::time_limit`].
         41 => heeds_limits: bool,
-        /// Where the host's controllers are reached, `host:port`. None from a release that does not tell.
+        /// The addresses of the host's controllers, `host:port`. Empty from earlier releases.
         50 => addresses: Vec<String>,
         /// Absent if the host has no sized class, and from a host below `ClusterVersion::WORKFLOWS`.
         70 => sized: Option<SizedClasses>,
@@ -212,8 +214,8 @@ crate::message! {
         1 => job: JobId,
         2 => epoch: Epoch,
         3 => want: DesiredState,
-        /// Left out when the host reported that it knows this attempt, for a loan that is to be
-        /// stopped, and where an answer has no more room: then a later one brings it.
+        /// Omitted if the host has reported this attempt, if the loan is to be stopped, or if the
+        /// response is full. In the last case a later response includes it.
         4 => body: Option<LoanBody>,
         /// How long it may run, counted from its start, if that was changed since it was lent; zero for
         /// no limit.
@@ -231,8 +233,8 @@ crate::message! {
         5 => needs: Option<Box<NodeRequirements>>,
     }
 
-    /// All that a home wants of a host. A loan that is not named must not run, and the host may
-    /// forget an ended one that its question showed as ended.
+    /// The complete desired state of a home's loans at a host. A loan that is not listed must not
+    /// run, and the host may delete it if its report listed it as ended.
     pub struct PeerOrders {
         1 => home: SiteId,
         2 => question: HeartbeatSeq,
@@ -243,7 +245,8 @@ crate::message! {
         /// Grants that the home has no more use for.
         6 => returned: Vec<GrantId>,
         7 => demand: Vec<Demand>,
-        /// The host is suspected: nothing here but that it was heard; renew and change nothing.
+        /// The host is suspected. The orders only acknowledge the report: they renew and change
+        /// nothing.
         8 => hold: bool,
         /// Proofs of granted GPUs that the home has not seen; at most [`PROOFS_SHOWN_MAX`].
         20 => show: Vec<ProofKey>,
@@ -251,24 +254,24 @@ crate::message! {
         50 => addresses: Vec<String>,
     }
 
-    /// Asks a host to ask at once.
+    /// Prompts a host to report immediately.
     pub struct PeerWakeup {
         /// The remaining recovery time of a restored site, which sends this instead of its reports.
         1 => recovers_for: Option<Millis>,
     }
 
-    /// Measures the way between two sites.
+    /// Measures the link between two sites.
     pub struct PeerProbe {
-        /// Ballast of the question.
+        /// Padding of the request.
         1 => load: Blob,
-        /// Ballast that the answer is to have, in bytes; at most [`PROBE_BYTES_MAX`].
+        /// The requested padding of the response, in bytes; at most [`PROBE_BYTES_MAX`].
         2 => answer_bytes: u32,
-        /// Connect to the asker's addresses anew, and tell what came of it.
+        /// Requests new connections to the caller's addresses, and their results.
         3 => dial: bool,
     }
 
     pub struct PeerProbed {
-        /// The wall clock of the one that answers.
+        /// The wall clock of the responder.
         1 => at: Timestamp,
         2 => load: Blob,
         3 => dials: Vec<DialResult>,
@@ -299,12 +302,12 @@ crate::message! {
     }
 }
 
-/// The loans of a message. Neighbours that ask for the same carry one spec, if whoever reads them
-/// knows of it: an array of ten thousand jobs has one.
+/// The loans of a message. Consecutive loans with equal specs share one encoded spec if the
+/// receiver supports it, so that an array of ten thousand jobs sends one.
 #[derive(Debug, Clone, Default)]
 pub struct Loans {
     orders: Vec<LoanOrder>,
-    /// True if a spec may stand for those that follow it. Not told.
+    /// True if equal specs are encoded once. This field is not sent.
     shares: bool,
 }
 
@@ -380,7 +383,7 @@ impl Field for Loans {
             let last = slot.iter().rev().find_map(|order| order.body.as_ref()).map(|it| &it.spec);
             match last {
                 None if body.spec.is_as_before() => return Err(DecodeError::Missing("spec")),
-                // In memory they share it, too, whoever wrote them.
+                // Equal specs share their memory, however they were encoded.
                 Some(last) if body.spec.is_as_before() || last.is_same(&body.spec) => {
                     body.spec = last.clone();
                 }
