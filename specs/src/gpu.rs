@@ -11,6 +11,7 @@ use crate::measure::{ComparisonGroup, Digests};
 use crate::unit::{Millis, Timestamp};
 
 mod class;
+pub mod measure;
 
 pub use class::{
     KNOWN, KnownClass, SIZED_SINCE, UNKNOWN_CLASS, class_of_product, known_names, usual_class,

@@ -1,6 +1,12 @@
 //! The request of a tenant. A [`JobSpec`] comes from [`crate::jobfile`] or off the wire, and in
 //! both cases has passed [`JobSpec::check`].
 
+pub mod dependency;
+pub mod first_exit;
+pub mod host_list;
+pub mod output_files;
+pub mod packed;
+
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};

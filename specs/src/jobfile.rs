@@ -14,32 +14,35 @@
 mod blank;
 mod convert;
 mod data;
+#[cfg(feature = "files")]
+mod document;
 mod error;
 #[cfg(feature = "files")]
-mod hints;
-mod model;
-mod needs;
+mod foreign_formats;
+mod gpu_model;
 #[cfg(feature = "files")]
-mod other;
+mod hints;
+mod node_requirements;
+#[cfg(feature = "files")]
+mod parse;
 #[cfg(feature = "files")]
 mod pitfalls;
 mod quantity;
 mod raw;
 mod script;
+pub mod shell_syntax;
 #[cfg(feature = "files")]
-mod text;
-#[cfg(feature = "files")]
-mod tree;
+mod syntax_errors;
 mod value;
-#[cfg(feature = "files")]
-mod words;
 
 #[cfg(feature = "files")]
 pub use blank::{Blank, Restriction, refuse_blank};
 pub use convert::{API_VERSION, ENV_RESERVED, KIND};
 pub use error::{JobFileError, Path, Place, Step};
 #[cfg(feature = "files")]
-pub use other::batch_directive;
+pub use foreign_formats::batch_directive;
+#[cfg(feature = "files")]
+pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_settings, read_settings_as};
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
 pub use quantity::{number_or_text, parse_span, span_or_hint};
@@ -47,8 +50,6 @@ pub use raw::{
     OneOrMany, RawArray, RawData, RawGpus, RawHealth, RawJobFile, RawMetadata, RawPlacement,
     RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime, RawTopology,
 };
-#[cfg(feature = "files")]
-pub use text::{FILE_BYTES_MAX, Format, read, read_as, read_settings, read_settings_as};
 pub use value::closest;
 
 /// The JSON Schema of a job file, for editors. A test holds it to the types.

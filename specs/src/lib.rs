@@ -45,23 +45,20 @@ extern crate alloc;
 
 pub mod address;
 pub mod codec;
-pub mod dependency;
 pub mod fault;
-pub mod first;
 pub mod gpu;
-pub mod host_list;
 pub mod id;
 pub mod job;
 pub mod jobfile;
-pub mod measure;
 pub mod node_names;
-pub mod output_files;
-pub mod packed;
 pub mod quota;
-pub mod shell_syntax;
 pub mod signals;
 pub mod site;
 pub mod text;
 pub mod unit;
 pub mod version;
 pub mod wire;
+
+pub use gpu::measure;
+pub use job::{dependency, first_exit as first, host_list, output_files, packed};
+pub use jobfile::shell_syntax;

@@ -38,12 +38,12 @@ mod workflows;
 
 /// The sources that define messages; what they define must be among the values.
 const SOURCES: &[&str] = &[
-    "dependency",
+    "job/dependency",
     "fault",
     "gpu",
     "job",
-    "measure",
-    "output_files",
+    "gpu/measure",
+    "job/output_files",
     "quota",
     "signals",
     "site",

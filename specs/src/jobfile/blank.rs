@@ -5,9 +5,9 @@
 
 use alloc::format;
 
+use super::document::{Key, Kind, Tree};
 use super::error::{JobFileError, Path};
-use super::text::{Format, parse, place};
-use super::tree::{Key, Kind, Tree};
+use super::parse::{Format, parse, place};
 use crate::text::plain;
 
 /// A key that restricts something only while it has a value.

@@ -10,8 +10,8 @@ use core::str::FromStr;
 
 use super::data::{data, deadline};
 use super::error::{JobFileError, Path};
-use super::model::gpu_classes;
-use super::needs::needs;
+use super::gpu_model::gpu_classes;
+use super::node_requirements::needs;
 use super::quantity::DAY;
 use super::raw::{OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawRun, RawSpec, RawTime};
 use super::script;

@@ -13,9 +13,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::document::{Kind, Position, Tree};
 use super::error::{JobFileError, Path};
-use super::text::{FILE_BYTES_MAX, Format, parse, place};
-use super::tree::{Kind, Position, Tree};
+use super::parse::{FILE_BYTES_MAX, Format, parse, place};
 use crate::text::plain;
 
 /// The warnings about a job file that was read without an error. Each has a place and a hint.

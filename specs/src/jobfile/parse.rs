@@ -13,11 +13,11 @@ use serde_saphyr::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::convert::KIND;
+use super::document::{CURLY, Key, Kind, Position, Tree};
 use super::error::{JobFileError, Path, Place};
 use super::raw::RawJobFile;
-use super::tree::{CURLY, Key, Kind, Position, Tree};
-use super::words::{self, Complaint};
-use super::{other, pitfalls};
+use super::syntax_errors::{self, Complaint};
+use super::{foreign_formats, pitfalls};
 use crate::job::JobSpec;
 use crate::text::plain;
 
@@ -71,7 +71,7 @@ pub fn read_as<R: DeserializeOwned, T>(
 ) -> Result<T, JobFileError> {
     let text = plain(text);
     if kind == KIND
-        && let Some(error) = other::program(&text, file_name)
+        && let Some(error) = foreign_formats::program(&text, file_name)
     {
         return Err(error.with_place(place(&text, file_name, Position::START)));
     }
@@ -79,7 +79,7 @@ pub fn read_as<R: DeserializeOwned, T>(
 }
 
 fn check_kind(text: &str, tree: &Tree, kind: &str) -> Result<(), JobFileError> {
-    other::check(tree, kind)?;
+    foreign_formats::check(tree, kind)?;
     if kind == KIND { pitfalls::check(text, tree) } else { Ok(()) }
 }
 
@@ -129,7 +129,7 @@ fn read_tree<R: DeserializeOwned, T>(
         return Err(JobFileError::new(Path::default(), reason));
     }
     let tree = parse(text, format).map_err(|((reason, hint), at)| {
-        if let Some(error) = other::script(text) {
+        if let Some(error) = foreign_formats::script(text) {
             return placed(error, Position::START);
         }
         let error = JobFileError::new(Path::default(), reason).with_hint(hint);
@@ -183,7 +183,9 @@ pub(super) fn parse(text: &str, format: Format) -> Result<Tree, Unreadable> {
     }
     match toml(text) {
         Ok(other) if other.has("apiVersion") => Ok(other),
-        Ok(_) | Err(_) if other::script(text).is_some() => Err((words::plain("", "YAML"), None)),
+        Ok(_) | Err(_) if foreign_formats::script(text).is_some() => {
+            Err((syntax_errors::plain("", "YAML"), None))
+        }
         Ok(_) | Err(_) => tree,
     }
 }
@@ -203,9 +205,9 @@ fn yaml(text: &str) -> Result<Tree, Unreadable> {
     };
     // Empty documents are skipped, because many files end with `---`.
     let documents: Vec<Spanned<YamlNode>> = serde_saphyr::from_multiple_with_options(text, options)
-        .map_err(|error| (words::yaml(&error), error.location().map(position)))?;
+        .map_err(|error| (syntax_errors::yaml(&error), error.location().map(position)))?;
     let documents: Vec<Tree> = documents.into_iter().map(Tree::from).collect();
-    if let Some(complaint) = other::several_documents(&documents) {
+    if let Some(complaint) = foreign_formats::several_documents(&documents) {
         return Err((complaint, Some(Position::START)));
     }
     let mut documents = documents.into_iter();
@@ -305,7 +307,7 @@ fn toml(text: &str) -> Result<Tree, Unreadable> {
     let lines = Lines::new(text);
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map(|span| lines.position(span.start));
-        (words::plain(error.message(), "TOML"), at)
+        (syntax_errors::plain(error.message(), "TOML"), at)
     })?;
     Ok(Tree { at: Position::START, kind: toml_table(&lines, table.into_inner()) })
 }

@@ -8,7 +8,7 @@ use alloc::string::String;
 
 use serde_saphyr::Error;
 
-use super::text::VALUES_MAX;
+use super::parse::VALUES_MAX;
 use super::value::shown;
 
 /// A description of the mistake, and a hint that may be empty.

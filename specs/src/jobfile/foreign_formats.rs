@@ -3,10 +3,10 @@
 use alloc::format;
 
 use super::convert::{API_VERSION, KIND};
+use super::document::{Kind, Tree};
 use super::error::{JobFileError, Path};
-use super::tree::{Kind, Tree};
+use super::syntax_errors::Complaint;
 use super::value::shown;
-use super::words::Complaint;
 
 /// Points to an example job file.
 const EXAMPLE: &str =
