@@ -49,6 +49,18 @@ const SOURCES: &[&str] = &[
     "site",
     "wire/agent",
     "wire/client",
+    "wire/client/backup",
+    "wire/client/controller",
+    "wire/client/cost",
+    "wire/client/enrolment",
+    "wire/client/gpu",
+    "wire/client/job",
+    "wire/client/node",
+    "wire/client/quota",
+    "wire/client/reservation",
+    "wire/client/site",
+    "wire/client/stale",
+    "wire/client/upgrade",
     "wire/join",
     "wire/listing",
     "wire/method",
@@ -67,12 +79,17 @@ pub(crate) struct Sample {
 }
 
 pub(crate) fn sample<M: Message>(value: &M) -> Sample {
-    let path: Vec<&str> = std::any::type_name::<M>().rsplit("::").take(2).collect();
+    let (module, name) = std::any::type_name::<M>().rsplit_once("::").unwrap();
     Sample {
-        name: format!("{}.{}", path[1], path[0]),
+        name: format!("{}.{name}", module_of(&module.replace("::", "/"))),
         bytes: value.encode(),
         again: |bytes| M::decode(bytes).map(|value| value.encode()),
     }
+}
+
+/// The name of the `.hex` file for a source path. All client messages share one file.
+fn module_of(source: &str) -> &str {
+    if source.contains("wire/client") { "client" } else { source.rsplit('/').next().unwrap() }
 }
 
 fn here(path: &str) -> PathBuf {
@@ -169,7 +186,7 @@ fn defined() -> (BTreeMap<String, BTreeSet<u64>>, BTreeSet<String>) {
     let mut enumerations = BTreeSet::new();
     for source in SOURCES {
         let text = fs::read_to_string(here("src").join(format!("{source}.rs"))).unwrap();
-        let module = source.rsplit('/').next().unwrap();
+        let module = module_of(source);
         let mut block = "";
         let mut open: Option<String> = None;
         for line in text.lines() {
@@ -251,7 +268,7 @@ fn every_kept_line_is_still_read_and_written_alike() {
         seen.insert(sample.name);
     }
     for source in SOURCES {
-        let module = source.rsplit('/').next().unwrap();
+        let module = module_of(source);
         for (name, _) in kept(&format!("{module}.hex")) {
             let name = format!("{module}.{name}");
             assert!(seen.contains(&name), "{name} is kept and no longer exists");

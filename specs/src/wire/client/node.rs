@@ -1,0 +1,87 @@
+//! Requests and views for nodes.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::codec::Blob;
+use crate::id::{GpuClass, Incarnation, JobId, NodeId, ReservationName, Revision};
+use crate::unit::{GpuCount, Millis, Timestamp};
+use crate::wire::node::{NodeOutage, NodeState, RebootView};
+
+/// Removes the deadline of a drain when used in [`NodeDrain`].
+pub const NO_DEADLINE: Millis = Millis(u64::MAX);
+
+crate::message! {
+    pub struct NodeView {
+        1 => node: NodeId,
+        2 => state: NodeState,
+        3 => incarnation: Incarnation,
+        4 => class: Option<GpuClass>,
+        5 => gpus: GpuCount,
+        6 => gpus_leased: GpuCount,
+        7 => gpus_granted: GpuCount,
+        8 => source: String,
+        9 => address: String,
+        10 => version: String,
+        11 => jobs: Vec<JobId>,
+        /// The time since the leader received the last report; absent if it received none.
+        12 => heard: Option<Millis>,
+        13 => draining: bool,
+        /// Reservations that it is in, begun or to come.
+        40 => reservations: Vec<ReservationName>,
+        /// Why the node accepts no new jobs; empty for a healthy node. Its state is then
+        /// `draining`, because earlier releases have no other state for this.
+        50 => unsound: String,
+        /// Why the agent and this site reject each other; usually empty.
+        70 => trouble: String,
+        /// The operator and the reason of the drain; empty for a node in service.
+        71 => drained: String,
+        /// When the remaining jobs are evicted; zero for never.
+        72 => evicts_at: Timestamp,
+        /// The agent has announced a restart.
+        73 => restarts: bool,
+        /// Absent for a node in service, and from an earlier release.
+        74 => outage: Option<NodeOutage>,
+        75 => reboot: Option<RebootView>,
+        /// When its last requested reboot was completed; zero if none was.
+        76 => rebooted_at: Timestamp,
+        /// The CPU that the agent reports, and the part that is neither allocated nor granted. Zero
+        /// if the agent reports none.
+        60 => cpu_milli: u32,
+        61 => cpu_milli_free: u32,
+        62 => memory_mib: u32,
+        63 => memory_mib_free: u32,
+    }
+
+    pub struct NodeViews {
+        1 => revision: Revision,
+        2 => nodes: Vec<NodeView>,
+        /// Where the next page begins; empty at the end.
+        10 => next: Blob,
+    }
+
+    pub struct NodeDrain {
+        1 => node: NodeId,
+        /// False ends the drain.
+        2 => drain: bool,
+        /// The reason, which `node show` displays.
+        3 => why: String,
+        /// The remaining jobs are evicted after this time. None leaves the deadline unchanged, and
+        /// [`NO_DEADLINE`] removes it.
+        4 => deadline: Option<Millis>,
+    }
+
+    /// Removes a node from the site.
+    pub struct NodeRemove {
+        1 => node: NodeId,
+        /// Asserts that the machine and its jobs are permanently gone.
+        2 => force: bool,
+    }
+
+    /// Asserts that the machine of an unresponsive node is off, so that its attempts have ended.
+    pub struct NodeFence {
+        1 => node: NodeId,
+        /// The incarnation to fence. A later one may already run on the node.
+        2 => incarnation: Incarnation,
+    }
+}

@@ -1,0 +1,57 @@
+//! Requests and views for the quotas of accounts.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::id::{AccountId, GpuClass, Revision};
+use crate::quota::{Limit, Quota};
+use crate::unit::GpuCount;
+
+crate::message! {
+    /// Sets the limit of one class for an account, and creates the account if necessary.
+    pub struct SetQuotaRequest {
+        1 => account: AccountId,
+        /// Replaces the limit of the same class; none leaves the limits unchanged.
+        2 => limit: Option<Limit>,
+        /// Zero leaves it as it is.
+        3 => weight: u32,
+        /// Highest priority of its jobs; none leaves it as it is.
+        10 => priority_max: Option<u32>,
+        /// Priority of its jobs that name none; none leaves it as it is.
+        11 => priority_default: Option<u32>,
+    }
+
+    /// Answers [`SetQuotaRequest`]. Empty from controllers of earlier releases.
+    pub struct QuotaChanged {
+        /// Warnings about probable mistakes, such as a class that no node has.
+        1 => remarks: Vec<String>,
+        /// The controller supports account priorities and has applied the requested ones.
+        2 => knows_priorities: bool,
+    }
+
+    /// Removes all limits of an account.
+    pub struct RemoveQuotaRequest {
+        1 => account: AccountId,
+    }
+
+    /// GPUs of a class.
+    pub struct ClassCount {
+        1 => class: GpuClass,
+        2 => gpus: GpuCount,
+    }
+
+    pub struct QuotaView {
+        1 => account: AccountId,
+        /// None for an account that has usage but no quota.
+        2 => quota: Option<Quota>,
+        /// GPUs in use by the account and its sub-accounts, here and at peers.
+        3 => used: Vec<ClassCount>,
+        /// Recent usage in GPUs, as an average that gives recent usage more weight.
+        4 => lately: Vec<ClassCount>,
+    }
+
+    pub struct QuotaViews {
+        1 => revision: Revision,
+        2 => quotas: Vec<QuotaView>,
+    }
+}

@@ -1,0 +1,152 @@
+//! Requests and views for peers, grants and loans.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::cost::DataView;
+use crate::codec::Blob;
+use crate::id::{ControllerId, Country, Epoch, GpuClass, GrantId, JobId, NodeId, Revision, SiteId};
+use crate::signals::{ClassForecast, Link, SiteCosts, Weights};
+use crate::unit::{GpuCount, Millis, Timestamp};
+use crate::wire::peer::{ClassCapacity, DialResult};
+
+crate::message! {
+    pub struct SiteView {
+        1 => site: SiteId,
+        2 => country: Option<Country>,
+        /// True for the site that answers.
+        3 => own: bool,
+        4 => connected: bool,
+        5 => suspected: bool,
+        /// The time since the leader's last contact with the peer; absent if there was none.
+        6 => heard: Option<Millis>,
+        7 => addresses: Vec<String>,
+        8 => capacity: Vec<ClassCapacity>,
+        /// Loans given to it.
+        9 => loans_out: u32,
+        /// Guests taken from it.
+        10 => guests_in: u32,
+        /// As far as they are known, with their ages.
+        11 => signals: Option<SiteCosts>,
+        /// For the own site, all known data sets. For a peer, the data sets that it stores.
+        12 => data: Vec<DataView>,
+        /// The link to a peer, if an operator has set it.
+        13 => link: Option<Link>,
+        /// Only for the own site.
+        14 => weights: Option<Weights>,
+        15 => outlook: Vec<ClassForecast>,
+        /// Why one side rejects the other or cannot decode its messages; usually empty.
+        30 => trouble: String,
+        /// Only for a peer: the errors of the last connection attempts in both directions.
+        40 => link_errors: Vec<LinkError>,
+        /// Present while it recovers from a restore: the expected end, or zero if that is unknown.
+        41 => recovers_until: Option<Timestamp>,
+    }
+
+    /// Why one direction of the link to a peer did not work.
+    pub struct LinkError {
+        /// True for the direction from the peer to this site.
+        1 => inbound: bool,
+        2 => why: String,
+        /// When it was last seen.
+        3 => at: Timestamp,
+        /// The same direction has worked since.
+        4 => is_over: bool,
+        /// The controller that saw it.
+        5 => controller: ControllerId,
+    }
+
+    /// Measures the link to a peer in both directions.
+    pub struct SiteProbe {
+        1 => site: SiteId,
+    }
+
+    /// Measurements of the link to a peer. A figure that could not be measured is absent.
+    pub struct SiteProbed {
+        1 => site: SiteId,
+        /// New connections from here to there.
+        2 => to: Vec<DialResult>,
+        /// New connections from there to here.
+        3 => from: Vec<DialResult>,
+        /// The peer answered on a connection that either side opened.
+        4 => is_linked: bool,
+        5 => round_trip_micros: u64,
+        /// The largest packets that get through, in bytes of UDP payload.
+        6 => packet_bytes: u32,
+        /// Lost packets of a thousand sent.
+        7 => lost_permille: u32,
+        /// Bytes a second.
+        8 => rate_to: u64,
+        9 => rate_from: u64,
+        /// How far the peer's clock is ahead of this site's, or behind it.
+        10 => clock_ahead: Option<Millis>,
+        11 => clock_behind: Option<Millis>,
+        /// Why the request to the peer failed; empty on success.
+        12 => error: String,
+        /// Handshakes from the peer's addresses start but never complete: packets to the peer are
+        /// lost.
+        13 => unfinished: bool,
+    }
+
+    pub struct SiteViews {
+        1 => revision: Revision,
+        2 => sites: Vec<SiteView>,
+    }
+
+    pub struct SiteInvite {
+        /// The only site that may use the token; none for any.
+        1 => peer: Option<SiteId>,
+        2 => ttl: Millis,
+    }
+
+    pub struct SiteJoin {
+        1 => token: String,
+    }
+
+    pub struct SiteJoined {
+        1 => peer: SiteId,
+        /// The sites were already peers.
+        2 => repeated: bool,
+        /// A problem that remains after the join; empty if none is known.
+        3 => remark: String,
+    }
+
+    pub struct GrantView {
+        1 => grant: GrantId,
+        2 => host: SiteId,
+        3 => home: SiteId,
+        4 => class: Option<GpuClass>,
+        5 => gpus: GpuCount,
+        6 => gpus_used: GpuCount,
+        7 => nodes: Vec<NodeId>,
+        8 => state: String,
+        /// The number of GPUs whose proofs the answering site has verified as their home. Absent
+        /// for a grant that this site made, and if the host sends no proofs.
+        20 => gpus_verified: Option<GpuCount>,
+    }
+
+    pub struct GrantViews {
+        1 => revision: Revision,
+        2 => grants: Vec<GrantView>,
+        /// Where the next page begins; empty at the end.
+        10 => next: Blob,
+    }
+
+    pub struct LoanView {
+        1 => job: JobId,
+        2 => epoch: Epoch,
+        3 => home: SiteId,
+        4 => host: SiteId,
+        5 => grants: Vec<GrantId>,
+        6 => gpus: GpuCount,
+        7 => state: String,
+        8 => name: String,
+    }
+
+    pub struct LoanViews {
+        1 => revision: Revision,
+        2 => loans: Vec<LoanView>,
+        /// Where the next page begins; empty at the end.
+        10 => next: Blob,
+    }
+}
