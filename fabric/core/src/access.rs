@@ -1,5 +1,5 @@
-//! Access rules: a table from a method's plane and two roles, and everything that it does not name
-//! is refused.
+//! Access rules: a table indexed by a method's plane and the roles of both ends. Everything that it
+//! does not list is refused.
 
 use alloc::format;
 
@@ -35,7 +35,7 @@ pub fn allowed(
     if granted { Ok(()) } else { Err(forbidden(method, caller, own)) }
 }
 
-/// Whether `caller` may act for a user: only a controller forwards what a user asked of it.
+/// Checks that `caller` may act on behalf of a user. Only a controller forwards user requests.
 ///
 /// # Errors
 /// `forbidden`.
@@ -49,7 +49,7 @@ pub fn allowed_on_behalf(method: Method, caller: &Identity) -> Result<(), Fault>
     }
 }
 
-/// The role of those who serve a plane.
+/// The role that serves a plane.
 fn serving_role(plane: Plane) -> Role {
     match plane {
         Plane::Node => Role::Agent,

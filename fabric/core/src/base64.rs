@@ -25,8 +25,9 @@ pub fn encode_url(bytes: &[u8]) -> String {
 fn encode(bytes: &[u8], alphabet: &[u8; 64]) -> String {
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
+        let mut group = [0; 4];
+        group[1..=chunk.len()].copy_from_slice(chunk);
+        let group = u32::from_be_bytes(group);
         for digit in 0..=chunk.len() {
             let index = (group >> (18 - 6 * digit)) & 63;
             text.push(char::from(alphabet[index as usize]));

@@ -1,4 +1,4 @@
-//! What travels on a stream: frames of a kind and a length, then the bytes.
+//! The framing of a stream. A frame has a kind, a length and a body.
 //!
 //! ```text
 //!   frame    kind: u8 │ length: u32, big-endian │ bytes
@@ -35,7 +35,7 @@ const FAULT_TEXT_MAX: usize = 2_000;
 pub const DEADLINE_MAX: Millis = Millis(600_000);
 
 specs::message! {
-    /// The first words on a connection, by the one who dialed.
+    /// The first message on a connection, sent by the dialer.
     pub struct Hello {
         /// Oldest protocol that the dialer speaks.
         1 => oldest: u32,
@@ -43,8 +43,8 @@ specs::message! {
         2 => newest: u32,
         /// The dialer's build, for logs.
         3 => build: String,
-        /// What the connection is for, so that the listener can use it likewise. Empty from a release
-        /// that does not tell.
+        /// The traffic class of the connection, so that the listener can use it for the same class.
+        /// Empty from earlier releases.
         4 => class: String,
     }
 
@@ -56,21 +56,21 @@ specs::message! {
         2 => build: String,
     }
 
-    /// What is asked, before what is asked with.
+    /// The header that precedes the body of a request.
     pub struct RequestHeader {
         /// The method's number; may be one that this build does not know.
         1 => method: u32,
         2 => call: CallId,
-        /// The span the caller waits; zero for the method's own deadline.
+        /// How long the caller waits; zero for the method's default deadline.
         3 => deadline: Millis,
-        /// The user whose wish a controller forwards.
+        /// The user on whose behalf a controller forwards the request.
         4 => on_behalf: Option<UserId>,
         /// True to open a lane.
         5 => lane: bool,
     }
 }
 
-/// What a frame holds.
+/// The type of a frame's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameKind {
     Hello,
@@ -109,7 +109,7 @@ impl FrameKind {
     }
 }
 
-/// Bytes that are not the frame that must come here.
+/// An error in the framing of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame of unknown kind {0}")]
@@ -135,7 +135,7 @@ impl FrameHead {
     pub fn parse(bytes: [u8; HEAD_LEN]) -> Result<Self, FrameError> {
         let [kind, len @ ..] = bytes;
         let kind = FrameKind::from_number(kind).ok_or(FrameError::Kind(kind))?;
-        // Where this does not fit, no limit that is checked next can be met.
+        // A length that does not fit fails every later limit check.
         let len = usize::try_from(u32::from_be_bytes(len)).unwrap_or(usize::MAX);
         Ok(Self { kind, len })
     }
@@ -263,14 +263,17 @@ fn check_len(what: &str, method: Method, len: usize, max: usize) -> Result<(), F
 /// A fault that fits into a frame, however long its texts were.
 #[must_use]
 pub fn bounded_fault(fault: Fault) -> Fault {
-    let cut = |text: String| match text.char_indices().nth(FAULT_TEXT_MAX) {
-        Some((end, _)) => text[..end].into(),
-        None => text,
-    };
-    Fault { code: fault.code, message: cut(fault.message), hint: cut(fault.hint) }
+    Fault { code: fault.code, message: truncated(fault.message), hint: truncated(fault.hint) }
 }
 
-/// The fault in an answer; what cannot be read is said to be so.
+fn truncated(mut text: String) -> String {
+    if let Some((end, _)) = text.char_indices().nth(FAULT_TEXT_MAX) {
+        text.truncate(end);
+    }
+    text
+}
+
+/// Decodes the fault in a response. Undecodable bytes yield a fault that reports them.
 #[must_use]
 pub fn decode_fault(bytes: &[u8]) -> Fault {
     Fault::decode(bytes).unwrap_or_else(|error| {

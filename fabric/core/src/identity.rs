@@ -10,10 +10,10 @@ use core::str::FromStr;
 use specs::id::{ControllerId, NodeId, SiteId, UserId};
 
 const SCHEME: &str = "spiffe://";
-/// Longest text that is looked at; SPIFFE's own limit is 2,048.
+/// Longest accepted URI. SPIFFE's own limit is 2,048.
 const URI_LEN_MAX: usize = 256;
 
-/// What kind of process someone is.
+/// The role of a process or user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     Controller,
@@ -48,7 +48,7 @@ pub enum Identity {
         site: SiteId,
         user: UserId,
     },
-    /// Someone who showed no certificate.
+    /// A caller without a certificate.
     Anonymous,
 }
 

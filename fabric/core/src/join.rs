@@ -14,26 +14,26 @@ use specs::unit::Timestamp;
 
 /// Label of the TLS exporter that ties a proof to its connection; the context is empty.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-spillway-join/1";
-/// `token key = HMAC-SHA256(secret, TOKEN_KEY_LABEL)`: what a site keeps of a token's secret and
-/// what both sides prove with.
+/// `token key = HMAC-SHA256(secret, TOKEN_KEY_LABEL)`. A site stores this key instead of the
+/// secret, and both sides compute their proofs with it.
 pub const TOKEN_KEY_LABEL: &[u8] = b"spillway-token-key";
 
 /// 32 bytes that only the two ends of one connection know.
 pub type Exporter = [u8; 32];
 
-/// What a joining site proves.
+/// The bytes that a joining site proves.
 #[must_use]
 pub fn join_request(exporter: &Exporter, joiner: &SiteId, bundle: &[u8]) -> Vec<u8> {
     parts(&[b"join-c", exporter, joiner.as_str().as_bytes(), bundle])
 }
 
-/// What a joining site signs with the key of its authority.
+/// The bytes that a joining site signs with the key of its authority.
 #[must_use]
 pub fn join_signature(exporter: &Exporter, bundle: &[u8]) -> Vec<u8> {
     parts(&[b"join-sig", exporter, bundle])
 }
 
-/// What the inviting site proves in its answer.
+/// The bytes that the inviting site proves in its response.
 #[must_use]
 pub fn join_accept(
     exporter: &Exporter,
@@ -44,13 +44,13 @@ pub fn join_accept(
     parts(&[b"join-s", exporter, joiner.as_str().as_bytes(), bundle, inviter_bundle])
 }
 
-/// What an enrolling node proves.
+/// The bytes that an enrolling node proves.
 #[must_use]
 pub fn enrol_request(exporter: &Exporter, node: &NodeId, csr: &[u8]) -> Vec<u8> {
     parts(&[b"enrol-c", exporter, node.as_str().as_bytes(), csr])
 }
 
-/// What the site proves in its answer to a node.
+/// The bytes that the site proves in its response to a node.
 #[must_use]
 pub fn enrol_accept(
     exporter: &Exporter,
@@ -66,14 +66,14 @@ pub fn enrol_accept(
     parts(&all)
 }
 
-/// What the holder of a certificate signs to get a new one.
+/// The bytes that the holder of a certificate signs to renew it.
 #[must_use]
 pub fn renewal(exporter: &Exporter, certificate: &[u8]) -> Vec<u8> {
     parts(&[b"renew", exporter, certificate])
 }
 
-/// Whether a token may be redeemed by `name` at `now`. Asked only after the proof was found good,
-/// so that one without the secret learns nothing of the token.
+/// Checks that `name` may redeem a token at `now`. Call this only after the proof is verified, so
+/// that a caller without the secret learns nothing about the token.
 ///
 /// # Errors
 /// `token-expired`, or `token-invalid` for another name than the bound one.

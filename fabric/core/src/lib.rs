@@ -1,5 +1,5 @@
-//! The fabric's rules, without IO: who is who, who may ask what, how a request looks on the wire,
-//! what a token says and what exactly is proved with it.
+//! The fabric's rules, without IO: identities, access control, the framing of requests, and the
+//! format and proofs of tokens.
 //!
 //! ```text
 //!   certificate facts ──trust──▶ Identity ──access(method)──▶ served, or a Fault

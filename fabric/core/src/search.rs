@@ -1,6 +1,6 @@
-//! The search for the server that leads, for one question. The server that led last is asked first. After
-//! a short silence all others are asked at the same time. If the leader cannot be reached, one of them
-//! passes the question on.
+//! Leader discovery for one request. The request goes to the last known leader first, and to all
+//! other servers after a short timeout. If the leader is unreachable, another server forwards the
+//! request.
 //!
 //! ```text
 //!   favourite ──silence──▶ all others ──"B leads"───────────────▶ B
@@ -8,23 +8,23 @@
 //!                                     ──"no server leads"───────▶ the same server, to wait for a leader
 //! ```
 //!
-//! The same question may reach a leader more than once: questions are idempotent, and the first
-//! answer counts.
+//! A request may reach a leader more than once. Requests are idempotent, and the first response
+//! counts.
 
 use alloc::vec::Vec;
 
 use specs::unit::{Instant, Millis};
 
-/// The shortest and the longest silence after which others are asked too.
+/// The shortest and the longest timeout before the other servers are tried.
 const PATIENCE: (Millis, Millis) = (Millis(250), Millis(1_000));
-/// An answer may take so many times longer than usual before others are asked.
+/// The timeout as a multiple of the usual response time.
 const PATIENCE_FACTOR: u64 = 4;
-/// The wait before a server is asked again that gave no help; it doubles up to the longest.
+/// The initial and the longest back-off before a server that refused is tried again.
 const PAUSE: (Millis, Millis) = (Millis(50), Millis(400));
-/// The silence of a server that is known to be out of reach.
+/// The duration of silence that is reported for an unreachable server.
 const LOST: Millis = Millis(60_000);
 
-/// How long answers usually take.
+/// The usual response time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Pace {
     /// Eight times the moving average, so that small spans are not rounded away.
@@ -32,33 +32,39 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// An answer came after a span.
+    /// Records a response time.
     pub fn hear(&mut self, span: Millis) {
         let span = span.0.min(PATIENCE.1.0);
         self.eightfold = self.eightfold - self.eightfold / 8 + span;
     }
 
-    /// The silence after which others are asked too.
+    /// The timeout before the other servers are tried.
     #[must_use]
     pub fn patience(self) -> Millis {
         Millis(self.eightfold / 8 * PATIENCE_FACTOR).clamp(PATIENCE.0, PATIENCE.1)
     }
 }
 
-/// What a server is asked to do with the question.
+/// How a server is to handle the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// To answer it if it leads, and else to name the leader at once.
+    /// Respond if it is the leader, and otherwise redirect immediately.
     Direct,
-    /// To pass it on to a leader that this side does not reach. While nobody leads, to wait.
+    /// Forward it to a leader that the caller cannot reach, waiting for an election if necessary.
     Through,
 }
 
-/// A server that must be asked now.
+/// A request to send now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
     pub server: usize,
     pub way: Way,
+}
+
+impl Ask {
+    fn direct(server: usize) -> Self {
+        Self { server, way: Way::Direct }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +86,7 @@ enum Place {
 struct Server {
     place: Place,
     refusals: u32,
-    /// False if it is of a release that passes nothing on.
+    /// False if its release cannot forward requests.
     passes_on: bool,
 }
 
@@ -93,13 +99,13 @@ impl Server {
     }
 }
 
-/// The search for one question's answer. Servers are numbered from zero.
+/// The leader discovery of one request. Servers are numbered from zero.
 #[derive(Debug, Clone)]
 pub struct Search {
     patience: Millis,
     favourite: usize,
     servers: Vec<Server>,
-    /// All servers are asked from here on.
+    /// The request goes to all servers from now on.
     is_wide: bool,
 }
 
@@ -124,7 +130,7 @@ impl Search {
         }
     }
 
-    /// A server does not know how to pass a question on.
+    /// Records that a server cannot forward requests.
     pub fn handle_unable(&mut self, now: Instant, server: usize) {
         if let Some(it) = self.servers.get_mut(server) {
             it.passes_on = false;
@@ -147,7 +153,7 @@ impl Search {
         Some(ask)
     }
 
-    /// When [`Search::poll_ask`] may have more to say, if nothing is heard until then.
+    /// The next time at which [`Search::poll_ask`] may return a request if no response arrives.
     #[must_use]
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let due = self.servers.iter().filter_map(|it| match it.place {
@@ -158,17 +164,20 @@ impl Search {
         due.filter(|at| *at > now).min()
     }
 
-    /// Servers that are out of reach, or that were asked in vain, and for how long.
+    /// The servers that are unreachable or have not responded in time, with the duration of their
+    /// silence.
     pub fn unreached(&self, now: Instant) -> impl Iterator<Item = (usize, Millis)> + '_ {
-        let span = move |it: &Server| match it.place {
-            Place::Lost => Some(LOST),
+        self.servers.iter().enumerate().filter_map(move |(index, server)| match server.place {
+            Place::Lost => Some((index, LOST)),
             Place::Asked { at, way: Way::Direct } => {
-                Some(now.since(at)).filter(|span| *span >= self.patience)
+                (now.since(at) >= self.patience).then(|| (index, now.since(at)))
             }
             Place::New | Place::Asked { way: Way::Through, .. } | Place::Refused { .. } => None,
-        };
-        let servers = self.servers.iter().enumerate();
-        servers.filter_map(move |(index, it)| Some((index, span(it)?)))
+        })
+    }
+
+    fn place(&self, server: usize) -> Option<Place> {
+        self.servers.get(server).map(|server| server.place)
     }
 
     fn may_answer(&self, now: Instant, place: Place) -> bool {
@@ -180,44 +189,45 @@ impl Search {
 
     /// True if none of the servers that were asked is likely to help.
     fn needs_others(&self, now: Instant) -> bool {
-        let has_begun = self.servers.iter().any(|it| it.place != Place::New);
-        let knows_none = |it: &Server| matches!(it.place, Place::Refused { leader: None, .. });
-        let is_hopeful = |it: &Server| match it.place {
-            Place::Refused { leader: Some(leader), .. } => {
-                self.servers.get(leader).is_some_and(|it| it.place == Place::New)
-            }
-            place @ (Place::New | Place::Asked { .. } | Place::Refused { .. } | Place::Lost) => {
+        let mut places = self.servers.iter().map(|server| server.place);
+        if places.clone().all(|place| place == Place::New) {
+            return false;
+        }
+        if places.clone().any(|place| matches!(place, Place::Refused { leader: None, .. })) {
+            return true;
+        }
+        !places.any(|place| match place {
+            Place::Refused { leader: Some(leader), .. } => self.place(leader) == Some(Place::New),
+            Place::New | Place::Asked { .. } | Place::Refused { .. } | Place::Lost => {
                 self.may_answer(now, place)
             }
-        };
-        has_begun && (self.servers.iter().any(knows_none) || !self.servers.iter().any(is_hopeful))
+        })
     }
 
     fn choose(&self, now: Instant) -> Option<Ask> {
-        let place = |index: usize| self.servers.get(index).map(|it| it.place);
-        let direct = |server| Some(Ask { server, way: Way::Direct });
-        let is_new = |index: &usize| place(*index) == Some(Place::New);
         if self.servers.iter().all(|it| it.place == Place::New) {
-            return (0..self.servers.len()).min_by_key(|it| *it != self.favourite).and_then(direct);
+            return (0..self.servers.len()).min_by_key(|it| *it != self.favourite).map(Ask::direct);
         }
         // A server that another one named as the leader.
         for it in &self.servers {
             let Place::Refused { at, leader: Some(leader) } = it.place else { continue };
-            match place(leader) {
-                Some(Place::New) => return direct(leader),
+            match self.place(leader) {
+                Some(Place::New) => return Some(Ask::direct(leader)),
                 // It refused before it was named.
-                Some(Place::Refused { at: before, .. }) if before < at => return direct(leader),
+                Some(Place::Refused { at: before, .. }) if before < at => {
+                    return Some(Ask::direct(leader));
+                }
                 Some(Place::Asked { .. } | Place::Refused { .. } | Place::Lost) | None => {}
             }
         }
         if self.is_wide
-            && let Some(server) = (0..self.servers.len()).find(is_new)
+            && let Some(server) = self.servers.iter().position(|it| it.place == Place::New)
         {
-            return direct(server);
+            return Some(Ask::direct(server));
         }
         self.servers.iter().enumerate().find_map(|(server, it)| {
             let Place::Refused { at, leader } = it.place else { return None };
-            let way = match leader.and_then(place) {
+            let way = match leader.and_then(|leader| self.place(leader)) {
                 Some(Place::Asked { way: Way::Through, .. }) => return None,
                 Some(found) if self.may_answer(now, found) => return None,
                 Some(Place::Refused { .. } | Place::New) => Way::Direct,
@@ -330,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_keeps_refusing_is_asked_ever_more_seldom() {
+    fn refusing_server_is_retried_with_back_off() {
         let mut search = Search::new(1, 0, PATIENCE);
         let mut now = 0;
         let mut count = 0;

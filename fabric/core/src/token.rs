@@ -1,8 +1,8 @@
 //! One-time tokens, as an operator carries them from one site to another or to a node:
 //! `spw1.…` invites a site, `spe1.…` enrols a node.
 //!
-//! A token pins the key of the inviter's authority, so that the one who redeems it talks to that
-//! site and no other, and it holds a secret that is proved and never sent.
+//! A token pins the key of the inviter's authority, so that it can be redeemed only at that site.
+//! It holds a secret that is proved and never sent.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use crate::base64;
 /// Longest text of a token that is looked at, in bytes.
 pub const TOKEN_LEN_MAX: usize = 8 * 1024;
 
-/// What a token is for.
+/// The purpose of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenKind {
     /// Makes a site a peer.
@@ -29,7 +29,7 @@ pub enum TokenKind {
 }
 
 impl TokenKind {
-    /// What the text of such a token begins with.
+    /// The prefix of the token's text.
     #[must_use]
     pub fn prefix(self) -> &'static str {
         match self {
@@ -84,7 +84,7 @@ pub enum TokenError {
 }
 
 mod content {
-    //! What stands behind the prefix, before the checksum.
+    //! The content between the prefix and the checksum.
 
     use alloc::string::String;
     use alloc::vec::Vec;
@@ -112,7 +112,7 @@ impl Token {
     /// letters.
     ///
     /// # Errors
-    /// What is wrong with the text, in words for the one who typed it.
+    /// A user-facing description of the error in the text.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         if text.len() > 4 * TOKEN_LEN_MAX {
             return Err(TokenError::NotAToken);
@@ -179,22 +179,24 @@ impl FromStr for Token {
     }
 }
 
-/// The text without what no token has in it: blanks, line breaks and the marks that mail programs put
-/// at them, byte-order marks, and quotes around all of it.
+/// Removes the characters that no token contains: whitespace, the line break marks of mail
+/// programs, byte-order marks, and enclosing quotes.
 fn bare(text: &str) -> String {
     let lines = text.lines().map(|line| {
         let line = line.trim_start_matches(|c: char| c == '>' || c.is_whitespace());
         line.trim_end().trim_end_matches('=')
     });
-    let is_unseen = |c: char| {
-        c.is_whitespace()
-            || c.is_control()
-            || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
-    };
-    let text: String = lines.flat_map(str::chars).filter(|c| !is_unseen(*c)).collect();
-    let is_quote =
-        |c: char| matches!(c, '"' | '\'' | '`' | '<' | '>' | '\u{2018}'..='\u{201f}' | '«' | '»');
-    text.trim_matches(is_quote).to_string()
+    let text: String = lines.flat_map(str::chars).filter(|c| !is_invisible(*c)).collect();
+    text.trim_matches(|c| {
+        matches!(c, '"' | '\'' | '`' | '<' | '>' | '\u{2018}'..='\u{201f}' | '«' | '»')
+    })
+    .to_string()
+}
+
+fn is_invisible(c: char) -> bool {
+    c.is_whitespace()
+        || c.is_control()
+        || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
 fn from_content(kind: TokenKind, content: Content) -> Option<Token> {
@@ -221,7 +223,7 @@ fn is_later(prefix: &str) -> bool {
     })
 }
 
-/// CRC-32 over prefix and content: finds typing errors, protects against nobody.
+/// CRC-32 over prefix and content. It detects typing errors and provides no security.
 fn checksum(kind: TokenKind, content: &[u8]) -> u32 {
     let mut sum = u32::MAX;
     for byte in kind.prefix().bytes().chain(content.iter().copied()) {

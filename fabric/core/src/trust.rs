@@ -10,7 +10,7 @@ use specs::unit::Timestamp;
 
 use crate::identity::{Identity, ParseIdentityError, authority_site};
 
-/// What the key of a certificate may be used for.
+/// The permitted uses of a certificate's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyUsage {
     pub digital_signature: bool,
@@ -18,7 +18,7 @@ pub struct KeyUsage {
     pub crl_sign: bool,
 }
 
-/// What a certificate says, of all that matters here.
+/// The fields of a certificate that the fabric checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFacts {
     /// The URI names, in order.
@@ -32,7 +32,7 @@ pub struct CertificateFacts {
     pub not_after: Timestamp,
 }
 
-/// Why a certificate is not taken.
+/// Why a certificate is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("the certificate cannot be read")]
@@ -65,7 +65,7 @@ pub enum Refusal {
     Signature,
 }
 
-/// The identity that a process's certificate names. Says nothing of who signed it.
+/// The identity in a process's certificate. This does not check the issuer.
 ///
 /// # Errors
 /// A certificate whose content is not that of exactly one process.
@@ -103,7 +103,7 @@ fn only_uri(facts: &CertificateFacts) -> Result<&str, Refusal> {
     }
 }
 
-/// Certificates that are not taken although their path verifies, by trust domain and serial.
+/// Certificates that are rejected although their path verifies, by trust domain and serial.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DenyList {
     denied: BTreeSet<(SiteId, Vec<u8>)>,

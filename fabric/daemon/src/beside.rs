@@ -1,21 +1,21 @@
-//! Work that waits for a disk, beside the threads that carry all else.
+//! Runs blocking disk IO outside the async runtime.
 
 use std::io;
 use std::thread;
 
 use tokio::sync::oneshot;
 
-/// Does something on a thread of its own.
+/// Runs a closure on a dedicated thread.
 ///
 /// # Errors
-/// The system grants no thread, or the work did not end.
+/// The thread cannot be spawned, or the closure did not complete.
 pub async fn run<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let (sender, done) = oneshot::channel();
     let thread = thread::Builder::new().name(name.into());
-    // Whoever asked may have gone meanwhile.
+    // The caller may have been cancelled.
     thread.spawn(move || drop(sender.send(work())))?;
     done.await.map_err(|_| io::Error::other("the work was broken off"))
 }

@@ -1,5 +1,5 @@
-//! A TOML file that says what flags would say, for daemons that no person starts: a key for each flag, with `_`
-//! for `-`, and a list for a flag that may be repeated.
+//! Reads a daemon's flags from a TOML file. Each flag has a key, with `_` for `-`, and a repeatable
+//! flag takes a list.
 
 mod value;
 
@@ -15,8 +15,8 @@ use toml::Table;
 /// The id of the flag that names the file, in each subcommand that has one.
 pub const ID: &str = "flag_file";
 
-/// Reads the command line, and the file that it names with the flag [`ID`]. Ends the process with a word if
-/// either is wrong.
+/// Parses the command line and the file that the flag [`ID`] names. Exits with a message if either
+/// is invalid.
 #[must_use]
 pub fn parse<C: Parser>() -> C {
     parse_from(std::env::args_os().collect()).unwrap_or_else(|error| error.exit())
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_a_flag_and_the_line_goes_before_the_file() {
+    fn keys_are_flags_and_the_command_line_takes_precedence() {
         let text =
             "dir = '/a b'\nburn_in_seconds = 5\nattribute = ['os=x', 'image=y']\ncheck = true";
         let args = run(text, &[]).unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_file_and_key() {
+    fn errors_name_the_file_and_key() {
         for (text, told) in [
             ("dir = '/a'\nburn_in = 5", "did you mean `burn_in_seconds`?"),
             ("dir = '/a'\nburn_in_seconds = 'long'", "agent.toml:2:19"),

@@ -1,12 +1,12 @@
-//! What the daemons of a federation, controllers and agents, share beside the fabric itself.
+//! Facilities that controllers and agents share, apart from the fabric itself.
 //!
 //! ```text
 //!   flag_file ──▶ main ──▶ the daemon ──▶ log, systemd, metrics_port, beside
 //! ```
 //!
 //! # Invariants
-//! * A log that is read slowly, or a disk that is full, holds up nothing.
-//! * What the command line says goes before what a file says.
+//! * A slow log reader or a full disk never blocks the daemon.
+//! * The command line takes precedence over the file.
 
 pub mod beside;
 pub mod flag_file;

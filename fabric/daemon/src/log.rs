@@ -1,6 +1,6 @@
-//! A process's log. A thread of its own writes the lines, so that whoever reads them slowly, or a disk that
-//! is full, holds up nothing and ends nothing. Lines that cannot be written are dropped, and how many is
-//! said as soon as there is room again.
+//! The log of a process. A dedicated thread writes the lines, so that a slow reader or a full disk
+//! neither blocks nor ends the process. Lines that cannot be written are dropped, and their number
+//! is logged once writing succeeds again.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -29,14 +29,14 @@ enum Order {
     End,
 }
 
-/// What is written is written when this is dropped, if it can be.
+/// A guard that flushes the log when it is dropped.
 pub struct Log {
     /// Closed when the thread that writes has ended.
     done: Receiver<()>,
     lines: Lines,
 }
 
-/// Opens the log's file again. Of a log on standard error it does nothing.
+/// Reopens the log file. It has no effect on a log on standard error.
 #[derive(Clone)]
 pub struct Reopen(SyncSender<Order>);
 
@@ -83,7 +83,7 @@ impl Reopen {
 
 impl Drop for Log {
     fn drop(&mut self) {
-        // The subscriber keeps its sender for good, so that the end is asked for.
+        // The subscriber never drops its sender, so the end needs an explicit order.
         let _ = self.lines.orders.try_send(Order::End);
         match self.done.recv_timeout(FLUSH_SPAN) {
             Ok(()) | Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}

@@ -5,18 +5,18 @@ use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
 
-/// Where a controller is looked for.
+/// The default metrics port of a controller.
 pub const CONTROLLER: u16 = 7180;
-/// Where an agent is looked for.
+/// The default metrics port of an agent.
 pub const AGENT: u16 = 7190;
-/// How many ports belong to each kind of daemon: so many may run on a machine before the system chooses.
+/// The size of each daemon's port range. Further daemons on a machine get a port from the kernel.
 const PORTS: u16 = 10;
 
-/// Binds the address. Port 0 stands for the first free port from `first` on: a scraper is told of one port for
-/// all machines, and a second daemon on a machine still starts.
+/// Binds the address. Port 0 selects the first free port from `first` on, so that one scrape
+/// configuration fits all machines and a second daemon on a machine still starts.
 ///
 /// # Errors
-/// What the system says of the address, if it names a port or is none of this machine.
+/// The address cannot be bound: its explicit port is in use, or it is not local.
 pub async fn bind(address: SocketAddr, first: u16) -> io::Result<TcpListener> {
     if address.port() == 0 {
         for port in first..first.saturating_add(PORTS) {

@@ -1,12 +1,12 @@
-//! Directories that are their owner's alone.
+//! Directories that only their owner can access.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Makes a directory that nobody else may enter. What has to be made above it others may pass, whatever the
-/// umask: another account may keep something beside it.
+/// Creates a directory that only its owner can enter. Missing parents are created traversable for
+/// all, whatever the umask, because other accounts may have files in them.
 ///
 /// # Errors
 /// It cannot be made, or is a file.
@@ -15,7 +15,7 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     for parent in above.into_iter().rev().filter(|it| !it.as_os_str().is_empty()) {
         match fs::create_dir(parent) {
             Ok(()) => fs::set_permissions(parent, Permissions::from_mode(0o755))?,
-            // It may be there and hide that from who may not write above it.
+            // The parent may exist although the error reports a missing permission.
             Err(_) if parent.is_dir() => {}
             Err(error) => return Err(error),
         }
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_may_pass_what_lies_above_and_no_more() {
+    fn parents_are_traversable_and_the_directory_is_private() {
         let root = tempfile::tempdir().unwrap();
         let own = root.path().join("lib/spillway/agent");
         let parent = root.path().join("lib/spillway");

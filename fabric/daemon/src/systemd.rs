@@ -1,11 +1,11 @@
-//! What a daemon tells systemd, if that started it with `Type=notify`. To others it tells nothing.
+//! Notifications to systemd for services with `Type=notify`. They have no effect otherwise.
 
 use fabric_quic::env::Env;
 use sd_notify::NotifyState;
 use specs::unit::Millis;
 
-/// Says that the daemon is up, and what it does, in words for `systemctl status`. From here on a task tells the
-/// watchdog, twice in its span, that tasks still run.
+/// Reports readiness and a status text for `systemctl status`. Starts a task that pings the
+/// watchdog twice per interval.
 pub fn ready(env: &Env, status: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
     let Some(span) = sd_notify::watchdog_enabled() else { return };
@@ -31,7 +31,7 @@ pub fn is_service() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Says that the daemon ends because it was asked to.
+/// Reports that the daemon is shutting down on request.
 pub fn stopping() {
     tell(&[NotifyState::Stopping]);
 }

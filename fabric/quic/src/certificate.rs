@@ -10,7 +10,7 @@ use x509_parser::time::ASN1Time;
 
 use crate::crypto::Crypto;
 
-/// What a certificate says.
+/// Parses the fields of a certificate that the fabric checks.
 ///
 /// # Errors
 /// Bytes that are not exactly one certificate.

@@ -41,7 +41,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// The fault to tell the one who asked for this.
+    /// The fault to return to the original caller.
     #[must_use]
     pub fn into_fault(self) -> Fault {
         let code = match &self {
@@ -60,7 +60,7 @@ pub struct CallOptions {
     pub deadline: Option<Millis>,
     /// A fresh id if none; name one to repeat a call.
     pub call: Option<CallId>,
-    /// The user whose wish is forwarded; only controllers may name one.
+    /// The user on whose behalf the call is made. Only controllers may set it.
     pub on_behalf: Option<UserId>,
 }
 
@@ -82,7 +82,7 @@ struct ConnectionInner {
     exporter: Exporter,
 }
 
-/// What the path of a connection is like.
+/// Measurements of a connection's network path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathFacts {
     pub round_trip_micros: u64,
@@ -93,7 +93,7 @@ pub struct PathFacts {
     pub lost: u64,
 }
 
-/// What is known of a connection when it comes up.
+/// The properties that are fixed when a connection is established.
 pub(crate) struct Facts {
     pub(crate) id: u64,
     pub(crate) peer: Identity,
@@ -151,7 +151,7 @@ impl Connection {
         self.call_with(method, body, CallOptions { deadline, ..CallOptions::default() }).await
     }
 
-    /// As [`Connection::call`], with all that can be said of a call.
+    /// As [`Connection::call`], with options.
     ///
     /// # Errors
     /// As [`Connection::call`].
@@ -176,7 +176,7 @@ impl Connection {
         }
     }
 
-    /// Opens a lane. It is open once the other side has said so.
+    /// Opens a lane and waits until the other side has accepted it.
     ///
     /// # Errors
     /// As [`Connection::call`].
@@ -209,19 +209,19 @@ impl Connection {
         &self.inner.peer
     }
 
-    /// The build at the other end, as it says itself; for logs.
+    /// The build that the other end reports; for logs.
     #[must_use]
     pub fn peer_build(&self) -> &str {
         &self.inner.build
     }
 
-    /// What the one who dialed it made it for; empty if it did not say.
+    /// The traffic class that the dialer named; empty if it named none.
     #[must_use]
     pub fn class(&self) -> &str {
         &self.inner.class
     }
 
-    /// What the path is like, as the transport measured it.
+    /// The transport's measurements of the path.
     #[must_use]
     pub fn path(&self) -> PathFacts {
         let path = self.inner.quinn.stats().path;
@@ -252,14 +252,14 @@ impl Connection {
         self.inner.dialed
     }
 
-    /// Tells the connections of one endpoint apart.
+    /// Unique among the connections of one endpoint.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.id
     }
 
-    /// Closes the connection at once. What was sent and not yet read may be lost: only the one who
-    /// has read the last answer closes.
+    /// Closes the connection immediately. Unread data may be lost, so only the side that has read
+    /// the last response should close.
     pub fn close(&self, reason: &str) {
         close(&self.inner.quinn, reason);
     }
@@ -323,15 +323,16 @@ impl Connection {
         let (mut writer, mut reader) = self.open(method).await?;
         // The other side acts on a whole body only, so that an error before its last byte is
         // written is certain.
-        let lost = |error| CallError::Unreachable(self.why(&error));
-        writer.raw(encode_frame(FrameKind::Request, &header)).await.map_err(lost)?;
+        writer
+            .raw(encode_frame(FrameKind::Request, &header))
+            .await
+            .map_err(|error| CallError::Unreachable(self.why(&error)))?;
         let written = writer.frames(FrameKind::Body, [body]).await;
-        let lost = |error| CallError::Unreachable(self.why(&error));
         if let Err(error) = written {
             // A refusal stops the stream before it has been read to its end.
             return match reader.answer(FrameKind::Answer, RESPONSE_MAX).await {
                 Ok(Err(fault)) => Err(fault.into()),
-                Ok(Ok(_)) | Err(_) => Err(lost(error)),
+                Ok(Ok(_)) | Err(_) => Err(CallError::Unreachable(self.why(&error))),
             };
         }
         sent.store(true, Ordering::Relaxed);
@@ -343,7 +344,7 @@ impl Connection {
         }
     }
 
-    /// The reason of the connection says more than the error of a stream.
+    /// Prefers the close reason of the connection, which is more specific than a stream error.
     fn why(&self, error: &dyn fmt::Display) -> String {
         self.close_reason().unwrap_or_else(|| error.to_string())
     }
@@ -357,7 +358,7 @@ fn without_answer(sent: &AtomicBool, message: String) -> CallError {
     }
 }
 
-/// What holds up a site's agreement goes first, and output last: there is much of it.
+/// The stream priority: Raft traffic is highest, and bulky job output lowest.
 pub(crate) fn priority(method: Method) -> i32 {
     let large = [
         Method::PeerLogs,

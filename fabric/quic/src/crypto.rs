@@ -18,7 +18,7 @@ use subtle::ConstantTimeEq;
 pub(crate) const SCHEMES: [SignatureScheme; 2] =
     [SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519];
 
-/// What cryptography cannot do.
+/// A failed cryptographic operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CryptoError {
     #[error("the provider lacks TLS_AES_128_GCM_SHA256, which QUIC needs")]
@@ -104,14 +104,16 @@ impl Crypto {
 
     /// A private key from its DER form.
     pub(crate) fn load_key(&self, der: PrivateKeyDer<'static>) -> Result<PrivateKey, CryptoError> {
-        let unusable = |error: &dyn fmt::Display| CryptoError::Key(error.to_string());
         let signing = self
             .provider
             .key_provider
             .load_private_key(der.clone_key())
-            .map_err(|error| unusable(&error))?;
-        let spki = signing.public_key().ok_or_else(|| unusable(&"it has no public half"))?;
-        let public = SubjectPublicKeyInfo::from_der(&spki).map_err(|error| unusable(&error))?;
+            .map_err(|error| CryptoError::Key(error.to_string()))?;
+        let spki = signing
+            .public_key()
+            .ok_or_else(|| CryptoError::Key("it has no public half".to_owned()))?;
+        let public = SubjectPublicKeyInfo::from_der(&spki)
+            .map_err(|error| CryptoError::Key(error.to_string()))?;
         Ok(PrivateKey { der: Arc::new(der), signing, public })
     }
 
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_exchange_that_outlasts_quantum_computers_comes_first() {
+    fn post_quantum_key_exchange_is_preferred() {
         let crypto = Env::system().crypto;
         let groups = &crypto.provider().kx_groups;
         assert_eq!(groups.first().map(|group| group.name()), Some(NamedGroup::X25519MLKEM768));

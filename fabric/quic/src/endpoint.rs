@@ -28,13 +28,13 @@ use crate::tls::{self, OwnCredentials};
 use crate::trust::TrustStore;
 use crate::verify::{Expect, Usage, Verifier, unwrap_told};
 
-/// TLS wants a name to dial; nothing reads it.
+/// TLS requires a server name. The verifier ignores it.
 const SERVER_NAME: &str = "spillway";
 /// Codes of a connection that TLS has closed.
 const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
-/// How the reason of a close begins if the other side's certificate is trusted no longer.
+/// The prefix of the close reason for a certificate that is no longer trusted.
 pub(crate) const REVOKED: &str = "revoked: ";
-/// A handshake that the other side gave up after so long had no answer.
+/// A handshake that the other side abandons after this long has received no response.
 const UNFINISHED_SPAN: Millis = Millis(HANDSHAKE_SPAN.0 / 2);
 /// How long a stop waits for the other ends to learn of it.
 const STOP_SPAN: Millis = Millis(1_000);
@@ -78,10 +78,10 @@ pub enum ConnectError {
     /// The other side does not trust this one.
     #[error("refused by the other side: {0}")]
     Rejected(String),
-    /// The other side takes no connections for the moment: it stops, starts or has too many.
+    /// The other side accepts no connections: it is stopping, starting or at its limit.
     #[error("the other side accepts no connections at the moment")]
     Closed,
-    /// The other side said why, for example that there is no common version.
+    /// The other side sent a fault, for example because there is no common version.
     #[error(transparent)]
     Fault(Fault),
     #[error("the connection broke: {0}")]
@@ -96,12 +96,16 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    pub(crate) fn broken(error: impl fmt::Display) -> Self {
+        Self::Broken(error.to_string())
+    }
+
     pub(crate) fn from_connection(error: &ConnectionError, refusal: Option<&Refusal>) -> Self {
         if let Some(refusal) = refusal {
             return Self::Untrusted(refusal.clone());
         }
         match error {
-            // Only TLS judges who dials.
+            // Only TLS authenticates the dialer.
             ConnectionError::ConnectionClosed(close)
                 if TLS_ALERTS.contains(&u64::from(close.error_code)) =>
             {
@@ -116,7 +120,7 @@ impl ConnectError {
                 Self::Closed
             }
             ConnectionError::TimedOut => Self::Timeout,
-            // A process that was started again resets the connections of its former life.
+            // A restarted process resets the connections of its predecessor.
             ConnectionError::Reset
             | ConnectionError::VersionMismatch
             | ConnectionError::TransportError(_)
@@ -125,10 +129,10 @@ impl ConnectError {
         }
     }
 
-    /// What it is to the one who asked for the connection.
+    /// The fault code for the caller that requested the connection.
     ///
     /// # Errors
-    /// The fault that the other side told.
+    /// The fault that the other side sent.
     pub fn code(&self) -> Result<FaultCode, Fault> {
         match self {
             Self::Timeout
@@ -195,17 +199,8 @@ impl Endpoint {
         service: Arc<dyn Service>,
     ) -> Result<Self, BindError> {
         let address = config.listen;
-        let failed = |source: io::Error| {
-            if source.kind() == io::ErrorKind::AddrInUse {
-                BindError::InUse { address }
-            } else if source.kind() == io::ErrorKind::AddrNotAvailable {
-                BindError::NotHere { address }
-            } else {
-                BindError::Io { address, source }
-            }
-        };
-        let socket = env.sockets.bind(address).map_err(failed)?;
-        let local_address = socket.local_addr().map_err(failed)?;
+        let socket = env.sockets.bind(address).map_err(|error| bind_error(address, error))?;
+        let local_address = socket.local_addr().map_err(|error| bind_error(address, error))?;
         let secret = config.credentials.as_ref().and_then(|it| it.lasting_secret(env));
         let quinn = quinn::Endpoint::new_with_abstract_socket(
             endpoint_config(env, secret),
@@ -213,7 +208,7 @@ impl Endpoint {
             socket,
             env.runtime.clone(),
         )
-        .map_err(failed)?;
+        .map_err(|error| bind_error(address, error))?;
         let shared = Arc::new(Shared {
             env: env.clone(),
             own: Arc::new(OwnCredentials::default()),
@@ -234,7 +229,7 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Becomes someone, or renews the certificate. Connections that are up keep the old one.
+    /// Sets or renews the credentials. Established connections continue with the old certificate.
     ///
     /// # Errors
     /// TLS refuses.
@@ -258,11 +253,11 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Connects to whom is expected at an address. The connection is up when this returns: both
-    /// sides trust each other and speak a common version.
+    /// Connects to the expected identity at an address. When this returns, both sides trust each
+    /// other and have agreed on a version.
     ///
     /// # Errors
-    /// Nobody answers, or one side does not trust the other.
+    /// The address does not respond, or one side does not trust the other.
     pub async fn connect(
         &self,
         address: SocketAddr,
@@ -285,7 +280,8 @@ impl Endpoint {
         }
     }
 
-    /// Links between sites and users' connections cross gateways, which forget, and are missed soon.
+    /// The keep-alive interval. It is shorter for peers and users, whose connections cross gateways
+    /// that expire idle mappings.
     fn keep_alive(&self, expect: &Expect) -> Millis {
         let own = self.identity();
         let is_far = match expect {
@@ -317,14 +313,13 @@ impl Endpoint {
         &self.inner.shared.trust
     }
 
-    /// Remembers in a file under which addresses names were reached, and knows them again after a
-    /// restart.
+    /// Persists the resolved addresses of names in a file, and loads those of an earlier process.
     pub fn keep_names_in(&self, file: &Path) {
         self.inner.names.keep_in(file);
     }
 
-    /// When a handshake that began at an address was last given up because no answer to ours came: what
-    /// is sent from there arrives here, and what is sent from here does not arrive there.
+    /// The last time that an incoming handshake from this address timed out on our response. This
+    /// indicates a path that works only towards this endpoint.
     #[must_use]
     pub fn unfinished_from(&self, name: &str) -> Option<Instant> {
         let address = name.parse().ok().or_else(|| self.names().get(name))?;
@@ -381,8 +376,9 @@ impl Endpoint {
                 None
             }
         });
-        let none = || ConnectError::Broken("this machine has no address of that family".into());
-        other.as_ref().ok_or_else(none)
+        other.as_ref().ok_or_else(|| {
+            ConnectError::Broken("this machine has no address of that family".into())
+        })
     }
 
     async fn dial(
@@ -403,15 +399,14 @@ impl Endpoint {
         let crypto = shared.env.crypto.clone();
         let verifier = Verifier::of_server(crypto, shared.trust.clone(), expect);
         let refusal = verifier.refusal();
-        let broken = |error: &dyn fmt::Display| ConnectError::Broken(error.to_string());
-        let tls = tls::client(&shared.env, own, verifier).map_err(|error| broken(&error))?;
-        let config = client_config(tls, keep_alive).map_err(|error| broken(&error))?;
+        let tls = tls::client(&shared.env, own, verifier).map_err(ConnectError::broken)?;
+        let config = client_config(tls, keep_alive).map_err(ConnectError::broken)?;
         let connecting =
             self.dialer(address)?.connect_with(config, address, SERVER_NAME).map_err(|error| {
                 if error == quinn::ConnectError::EndpointStopping {
                     ConnectError::Stopped
                 } else {
-                    broken(&error)
+                    ConnectError::broken(error)
                 }
             })?;
         let quinn = connecting.await.map_err(|error| explain(&error, &refusal))?;
@@ -423,7 +418,17 @@ impl Endpoint {
     }
 }
 
-/// A socket that only dials, for addresses of the family of one.
+fn bind_error(address: SocketAddr, source: io::Error) -> BindError {
+    if source.kind() == io::ErrorKind::AddrInUse {
+        return BindError::InUse { address };
+    }
+    if source.kind() == io::ErrorKind::AddrNotAvailable {
+        return BindError::NotHere { address };
+    }
+    BindError::Io { address, source }
+}
+
+/// Binds an outgoing-only socket for the address family of `address`.
 fn bind_other(env: &Env, address: SocketAddr) -> io::Result<quinn::Endpoint> {
     let any = match address {
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -458,7 +463,7 @@ impl Drop for CloseUnlessUp {
 async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(incoming) = quinn.accept().await {
-        // Under load, forged addresses must not take the turns of others.
+        // Under load, spoofed addresses must not use up the handshake permits.
         if permits.available_permits() < RETRY_BELOW
             && !incoming.remote_address_validated()
             && incoming.may_retry()
@@ -506,7 +511,7 @@ async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
     }
 }
 
-/// True for the connections of agents, and of those without a name: there may be thousands.
+/// True for the connections of agents and anonymous callers, of which there may be thousands.
 fn is_of_many(connection: &Connection) -> bool {
     match connection.peer().role() {
         Role::Agent | Role::Anonymous => true,
@@ -519,8 +524,11 @@ async fn open(
     incoming: Incoming,
     berth: &Berth,
 ) -> Result<Connection, ConnectError> {
-    let failed = |error: ConnectionError| ConnectError::from_connection(&error, None);
-    let quinn = berth.take(|| incoming.accept()).map_err(failed)?.await.map_err(failed)?;
+    let accepted = match berth.take(|| incoming.accept()) {
+        Ok(connecting) => connecting.await,
+        Err(error) => Err(error),
+    };
+    let quinn = accepted.map_err(|error| ConnectError::from_connection(&error, None))?;
     let guard = CloseUnlessUp(Some(quinn.clone()));
     let connection = serve::welcome(shared, quinn).await?;
     guard.up();

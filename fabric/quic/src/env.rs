@@ -1,5 +1,5 @@
-//! What the fabric takes from the world around it, handed in at construction: a runtime, sockets,
-//! clocks, chance, cryptography and a way to start tasks. A simulator hands in its own.
+//! The fabric's injected dependencies: a runtime, sockets, clocks, randomness, cryptography and a
+//! task spawner. A simulator provides its own.
 
 use std::fmt::Debug;
 use std::future::{Future, poll_fn};
@@ -32,14 +32,14 @@ pub trait Sockets: Debug + Send + Sync {
     /// Binds a UDP socket.
     ///
     /// # Errors
-    /// Whatever the system says, `AddrInUse` for a port in use.
+    /// The error of the system, such as `AddrInUse`.
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
     /// The addresses behind `host:port`.
     fn resolve<'a>(&'a self, host: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 }
 
-/// Tells the time.
+/// A source of time.
 pub trait Clock: Debug + Send + Sync {
     /// Monotonic, counting the time that the machine was suspended.
     fn now(&self) -> Instant;
@@ -54,7 +54,7 @@ pub trait Random: Debug + Send + Sync {
 
 /// Starts tasks.
 pub trait Spawn: Debug + Send + Sync {
-    /// On the threads of the task that asks.
+    /// Spawns on the runtime of the calling task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
     /// Behind the [`Bulkhead`], if there is one.
@@ -98,12 +98,12 @@ impl Env {
         self.spawn.spawn(Box::pin(task));
     }
 
-    /// Starts a task that may wait for those of the process itself.
+    /// Spawns a task behind the bulkhead, where the process's own tasks may delay it.
     pub(crate) fn spawn_apart(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn_apart(Box::pin(task));
     }
 
-    /// Starts a task that nobody who connects may delay.
+    /// Spawns a task on the main runtime, where incoming connections cannot delay it.
     pub(crate) fn spawn_home(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn_home(Box::pin(task));
     }

@@ -60,8 +60,8 @@ pub(crate) enum End {
 }
 
 impl Lane {
-    /// The one who opens a lane sends frames of at most [`Method::request_max`], the one who
-    /// serves it of at most [`RESPONSE_MAX`] bytes.
+    /// The opener of a lane sends frames of at most [`Method::request_max`] bytes, and the server
+    /// frames of at most [`RESPONSE_MAX`].
     pub(crate) fn new(
         env: &Env,
         method: Method,
@@ -112,8 +112,7 @@ impl Lane {
 }
 
 impl LaneSender {
-    /// Queues a frame; waits while the queue is full. That it was queued does not say that it
-    /// arrived.
+    /// Queues a frame, and waits while the queue is full. Success does not imply delivery.
     ///
     /// # Errors
     /// The lane is finished or lost, or the frame is larger than the lane carries.
@@ -135,15 +134,15 @@ impl LaneSender {
         }
     }
 
-    /// Says that nothing follows; what is queued is still sent.
+    /// Ends this direction after the queued frames have been sent.
     pub fn finish(&mut self) {
         self.queue = None;
     }
 }
 
 impl LaneReceiver {
-    /// The next frame; none when the other side has finished, or is lost: only a message of the
-    /// lane's own can tell the two apart.
+    /// The next frame; none when the other side has finished or the connection is lost. Only a
+    /// message of the lane's protocol can distinguish the two.
     pub async fn recv(&mut self) -> Option<Bytes> {
         loop {
             if self.ended {
@@ -162,8 +161,8 @@ impl LaneReceiver {
         }
     }
 
-    /// Waits for a frame and takes with it what else has arrived whole, up to `max` frames. Returns
-    /// how many there are: none as [`LaneReceiver::recv`].
+    /// Waits for a frame and also takes the complete frames after it, up to `max`. Returns their
+    /// number, which is zero where [`LaneReceiver::recv`] returns none.
     pub async fn recv_many(&mut self, frames: &mut Vec<Bytes>, max: usize) -> usize {
         let Some(first) = self.recv().await else { return 0 };
         frames.push(first);

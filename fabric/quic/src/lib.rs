@@ -8,13 +8,14 @@
 //! ```
 //!
 //! # Invariants
-//! * Who calls is known from the certificate alone, and the access table is asked before anything
-//!   of the request but its header is read.
-//! * A connection is up only after an answer came on it: by then both sides have judged each other.
-//! * An answer to a call is one of three: what the other side said, certainly not delivered, or
-//!   unknown. Never a guess.
-//! * Either end may call; who dialed does not matter afterwards.
-//! * A stream that is given up is reset, so that a part is never taken for the whole.
+//! * The caller's identity comes from its certificate alone. The access table is checked before the
+//!   body of a request is read.
+//! * A connection is established only after a response has arrived on it. By then each side has
+//!   verified the other.
+//! * A call has one of three results: the other side's response, certainly not delivered, or
+//!   unknown.
+//! * Either end may call, whichever of them dialed.
+//! * An abandoned stream is reset, so that a partial message is never taken for a complete one.
 //! * Everything from outside comes through [`env::Env`]. Only `env/system.rs` names the real ones.
 //!
 //! * A name is looked up only for a new connection, beside the attempts to make one.
@@ -42,5 +43,5 @@ mod tls;
 pub mod trust;
 pub mod verify;
 
-// Shells name the fabric's shell alone; these words of its core are part of its face.
+// Shells depend only on this crate, so it re-exports the parts of the core that they need.
 pub use fabric_core::{backoff, identity, search, token};

@@ -1,5 +1,5 @@
-//! Addresses that worked, by the names under which they were found. A process that cannot ask a name
-//! server connects to them all the same, also after it was started again.
+//! A cache of the addresses at which names were last reached. It lets a process connect while DNS
+//! is down, also after a restart.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +28,7 @@ impl Names {
         self.with(|state| state.worked.get(name).copied())
     }
 
-    /// A connection to an address came up.
+    /// Records that a connection to the address was established.
     pub(crate) fn note(&self, name: &str, address: SocketAddr) {
         if name.parse::<SocketAddr>().is_ok() {
             return;
@@ -45,7 +45,7 @@ impl Names {
         });
     }
 
-    /// Takes in what an earlier life of the process left in a file, and keeps the file from here on.
+    /// Loads the file of an earlier process, and saves to it from now on.
     pub(crate) fn keep_in(&self, file: &Path) {
         let is_small = fs::metadata(file).is_ok_and(|it| it.len() <= FILE_BYTES_MAX);
         let text =
@@ -68,11 +68,11 @@ impl Names {
 }
 
 impl NamesState {
-    /// A file that is lost or cut costs a look-up, so that nothing waits for the disk.
+    /// Does not sync the file: a lost or truncated file only costs a lookup.
     fn save(&self) {
         let Some(file) = &self.file else { return };
-        let line = |(name, address): (&String, &SocketAddr)| format!("{name} {address}\n");
-        let text: String = self.worked.iter().map(line).collect();
+        let text: String =
+            self.worked.iter().map(|(name, address)| format!("{name} {address}\n")).collect();
         if let Err(error) = replace(file, &text) {
             tracing::debug!(file = %file.display(), %error, "addresses that worked are not kept");
         }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_life_of_a_process_knows_the_addresses_that_worked() {
+    fn cached_addresses_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("addresses");
         let old = "10.0.0.1:7000".parse().unwrap();

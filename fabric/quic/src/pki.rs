@@ -33,13 +33,13 @@ const DAY: Millis = Millis(24 * 3_600_000);
 pub const LEAF_LIFETIME: Millis = Millis(90 * DAY.0);
 /// How long an authority is valid.
 pub const AUTHORITY_LIFETIME: Millis = Millis(3_650 * DAY.0);
-/// How far a certificate reaches back, for clocks that are behind.
+/// How far a certificate is backdated, for clocks that are behind.
 pub const BACKDATE: Millis = Millis(5 * 60_000);
 
 /// File name of an authority, without its ending.
 const AUTHORITY_NAME: &str = "ca";
 
-/// What goes wrong with certificates and keys.
+/// An error with a certificate or a key.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     #[error("cannot {action} {}", path.display())]
@@ -160,8 +160,8 @@ impl Authority {
         Credentials::assemble(leaf, self.certificate.clone(), key)
     }
 
-    /// A new leaf, DER, for whom `leaf` names, and for its key. Whether that one may have it is for the
-    /// caller to have checked.
+    /// Issues a new leaf, DER, with the identity and key of `leaf`. The caller checks that the
+    /// holder may have it.
     ///
     /// # Errors
     /// Bytes that are no certificate of this site.
@@ -265,7 +265,7 @@ impl Credentials {
     /// The same with another leaf for the same name and key.
     ///
     /// # Errors
-    /// A certificate for somebody else, or for another key.
+    /// The certificate is for another identity or another key.
     pub fn with_certificate(&self, leaf: &[u8]) -> Result<Self, PkiError> {
         self.with_identity(leaf, &self.identity)
     }
@@ -406,8 +406,8 @@ impl KeyRequest {
         &self.csr
     }
 
-    /// Adds the certificates that came back, DER. Who issued them is for the caller to have
-    /// checked: the proof of the answer to the token, or a pin.
+    /// Adds the issued certificates, DER. The caller authenticates their issuer, by the proof in
+    /// the response to the token or by a pin.
     ///
     /// # Errors
     /// A certificate for another key, or of another site than the authority's.
@@ -433,10 +433,9 @@ fn params(
 ) -> Result<CertificateParams, PkiError> {
     let now = Millis(env.clock.wall().0);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    let at = |time: Millis| epoch + Duration::from_secs(time.0 / 1_000);
     let mut params = CertificateParams::default();
-    params.not_before = at(now.minus(BACKDATE));
-    params.not_after = at(now.plus(lifetime));
+    params.not_before = epoch + Duration::from_secs(now.minus(BACKDATE).0 / 1_000);
+    params.not_after = epoch + Duration::from_secs(now.plus(lifetime).0 / 1_000);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.subject_alt_names =
@@ -530,7 +529,7 @@ fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
     fs::read(path).map_err(io_error("read", path))
 }
 
-/// Replaces a file at once and durably, so that a crash leaves the old one or the new one.
+/// Replaces a file atomically and durably.
 fn write(path: &Path, mode: u32, bytes: &[u8]) -> Result<(), PkiError> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".tmp");

@@ -1,4 +1,5 @@
-//! Connections to keep: at most one for each address, expectation and class, dialed when needed.
+//! A pool with at most one connection for each address, expected identity and class, dialed on
+//! demand.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,17 +19,17 @@ use crate::verify::Expect;
 
 /// Class of connections for everything that has no class of its own.
 pub const CONTROL: &str = "control";
-/// Class of connections for a site's own agreement, which must not wait behind anything.
+/// The class for Raft traffic, which must not queue behind other traffic.
 pub const RAFT: &str = "raft";
-/// Class of connections for what is large.
+/// The class for bulk transfers.
 pub const BULK: &str = "bulk";
-/// Class of connections for calls that wait for news. However many wait, nothing else does.
+/// The class for long polls, so that they cannot block other calls.
 pub const WAITS: &str = "waits";
 
-/// Class of connections that are made to see whether they come up.
+/// The class for connectivity probes.
 pub const PROBE: &str = "probe";
 
-/// The class of connections for a call between controllers that carries a request on.
+/// The class for a request that one controller forwards to another.
 #[must_use]
 pub fn class_of(method: Method) -> &'static str {
     let waits = [Method::JobWait, Method::JobLogs, Method::NodeLogs, Method::PeerLogs];
@@ -57,7 +58,7 @@ pub struct Pool {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Held while dialing, so that one dial serves all who wait.
+    /// Held while dialing, so that concurrent callers share one dial.
     state: tokio::sync::Mutex<PoolState>,
     live: Mutex<Option<Connection>>,
 }
@@ -93,8 +94,9 @@ impl Pool {
         &self.endpoint
     }
 
-    /// The connection to whom is expected at an address, as [`Endpoint::reach`] takes it; dials if there is none. The dial goes on when
-    /// the one who waits gives up: the next call needs it.
+    /// The connection to the expected identity at an address in the form of [`Endpoint::reach`];
+    /// dials if there is none. The dial continues if the caller is cancelled, because the next call
+    /// needs it.
     ///
     /// # Errors
     /// As [`Endpoint::reach`], without dialing again if a dial failed a moment ago.
@@ -113,7 +115,7 @@ impl Pool {
         let name = address.to_owned();
         let expect = expect.clone();
         self.endpoint.env().spawn(async move {
-            // Nobody may wait any more.
+            // The caller may have been cancelled.
             let _ = done.send(pool.dial(&peer, &name, &expect, class).await);
         });
         dialed.await.unwrap_or_else(|_| {
@@ -135,17 +137,16 @@ impl Pool {
         class: &'static str,
         avoid: &[u64],
     ) -> Result<(String, Connection), Vec<Unreached>> {
-        let dial = |(nth, address): (u64, &String)| {
-            let address = address.clone();
-            async move {
+        let mut dials = FuturesUnordered::new();
+        for (nth, address) in (0..).zip(addresses) {
+            dials.push(async move {
                 if nth > 0 {
                     self.endpoint.env().sleep(ATTEMPT_GAP.times(nth)).await;
                 }
-                let dialed = self.get(&address, expect, class).await;
-                dialed.map(|connection| (address, connection))
-            }
-        };
-        let mut dials: FuturesUnordered<_> = (0..).zip(addresses).map(dial).collect();
+                let dialed = self.get(address, expect, class).await;
+                dialed.map(|connection| (address.clone(), connection))
+            });
+        }
         let mut failed = Vec::new();
         while let Some(outcome) = dials.next().await {
             match outcome {
@@ -189,7 +190,7 @@ impl Pool {
         }
     }
 
-    /// Calls whom is expected at `host:port`.
+    /// Calls the expected identity at `host:port`.
     ///
     /// # Errors
     /// As [`Connection::call_with`]; a peer that cannot be dialed is unreachable.

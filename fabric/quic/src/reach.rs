@@ -1,4 +1,4 @@
-//! The way to a process that is known by `host:port`.
+//! Resolves `host:port` and connects to the first address that responds.
 //!
 //! ```text
 //!   the address that worked last ─┐
@@ -29,10 +29,10 @@ const LOOKUP_SPAN: Millis = Millis(20_000);
 /// Addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
 
-/// Nobody who was expected was reached.
+/// The expected identity could not be reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unreached {
-    /// What was to be reached, `host:port`.
+    /// The target, `host:port`.
     pub name: String,
     /// The address that `error` is about; none if the name has none.
     pub address: Option<SocketAddr>,
@@ -54,7 +54,7 @@ impl std::fmt::Display for Unreached {
 impl std::error::Error for Unreached {}
 
 impl Unreached {
-    /// The fault to tell the one who asked for this.
+    /// The fault to return to the original caller.
     #[must_use]
     pub fn into_fault(self) -> Fault {
         match self.error.code() {
@@ -70,7 +70,7 @@ impl Unreached {
     }
 }
 
-/// What came of the attempts so far.
+/// The results of the attempts so far.
 struct Attempts {
     name: String,
     tried: Vec<SocketAddr>,
@@ -94,7 +94,7 @@ impl Attempts {
         Some(address)
     }
 
-    /// What one who answered says explains more than silence.
+    /// Records a failure. An explicit error takes precedence over a timeout.
     fn fail(&mut self, address: Option<SocketAddr>, error: ConnectError) {
         let failed = Unreached { name: self.name.clone(), address, error };
         let is_better = self.failed.as_ref().is_none_or(|known| {
@@ -112,8 +112,8 @@ impl Attempts {
 }
 
 impl Endpoint {
-    /// Connects to whom is expected at `host:port`, or at one of several with commas between them. The
-    /// other side is told the class, so that it can use the connection for the same.
+    /// Connects to the expected identity at `host:port`, or at one of a comma-separated list. The
+    /// class is sent to the other side, so that it can use the connection for the same traffic.
     ///
     /// # Errors
     /// No address answers, or one side does not trust the other.
@@ -123,13 +123,15 @@ impl Endpoint {
         expect: &Expect,
         class: &'static str,
     ) -> Result<Connection, Unreached> {
-        let dial = |(nth, name)| async move {
-            if nth > 0 {
-                self.env().sleep(ATTEMPT_GAP.times(nth)).await;
-            }
-            self.reach_one(name, expect, class).await
-        };
-        let mut dials: FuturesUnordered<_> = (0..).zip(each_address(names)).map(dial).collect();
+        let mut dials = FuturesUnordered::new();
+        for (nth, name) in (0..).zip(each_address(names)) {
+            dials.push(async move {
+                if nth > 0 {
+                    self.env().sleep(ATTEMPT_GAP.times(nth)).await;
+                }
+                self.reach_one(name, expect, class).await
+            });
+        }
         let mut failed: Option<Unreached> = None;
         while let Some(outcome) = dials.next().await {
             match outcome {
@@ -212,7 +214,7 @@ impl Endpoint {
     }
 }
 
-/// Addresses of both families by turns, so that a family that does not work costs one attempt.
+/// Interleaves the address families, so that a broken family costs one attempt.
 fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_first_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) =
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_reached_is_named_with_its_address_and_reason() {
+    fn unreachable_error_names_the_address_and_reason() {
         let text = |name: &str, address: Option<&str>, error| {
             let address = address.map(|it| it.parse().unwrap());
             Unreached { name: name.into(), address, error }.to_string()

@@ -7,8 +7,8 @@
 //!   check_accepted ◀──────bundle, proof─────── join_accept
 //! ```
 //!
-//! A wrong proof tells nothing of the token and does not use it up. That a token is used once is
-//! for the inviter's records: they are agreed by its site, and this module keeps nothing.
+//! A wrong proof reveals nothing about the token and does not consume it. This module is stateless:
+//! the inviter's replicated state ensures that a token is used once.
 
 use fabric_core::join::{self, Exporter, TOKEN_KEY_LABEL};
 use fabric_core::token::{Secret, Token, TokenKind};
@@ -26,10 +26,10 @@ use crate::crypto::Crypto;
 use crate::env::Env;
 use crate::pki::{Authority, PkiError};
 
-/// What an inviter keeps of a token's secret.
+/// The key that an inviter stores instead of a token's secret.
 pub type TokenKey = [u8; 32];
 
-/// Why an answer to a redeemed token is not taken. Nothing was agreed by this side then.
+/// Why the response to a redeemed token is rejected. This side has committed nothing at that point.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RedeemError {
     #[error("the other side does not hold the token, or its answer was changed on the way")]
@@ -72,7 +72,7 @@ pub fn token_key(crypto: &Crypto, secret: &Secret) -> TokenKey {
     crypto.hmac(&secret.0, TOKEN_KEY_LABEL)
 }
 
-/// What a joining site asks with.
+/// Builds the request of a joining site.
 ///
 /// # Errors
 /// The authority cannot sign.
@@ -139,7 +139,7 @@ pub fn join_accept(
 /// The bundle of the site that the token pins.
 ///
 /// # Errors
-/// Anyone else's answer.
+/// The response is from another site.
 pub fn check_accepted(
     crypto: &Crypto,
     token: &Token,
@@ -159,7 +159,7 @@ pub fn check_accepted(
     Ok(bundle)
 }
 
-/// What an enrolling node asks with.
+/// Builds the request of an enrolling node.
 #[must_use]
 pub fn enrol_request(
     crypto: &Crypto,
@@ -178,8 +178,8 @@ pub fn enrol_request(
     }
 }
 
-/// Whether the one who asks holds the token. Then come [`join::check_terms`] and the site's
-/// records.
+/// Checks that the caller holds the token. [`join::check_terms`] and the site's records are checked
+/// next.
 ///
 /// # Errors
 /// `token-invalid`.
@@ -218,7 +218,7 @@ pub fn enrol_accept(
 /// Whether an answer comes from the site that the token pins.
 ///
 /// # Errors
-/// Anyone else's answer.
+/// The response is from another site.
 pub fn check_enrolled(
     crypto: &Crypto,
     token: &Token,
@@ -271,7 +271,7 @@ fn check_pinned(
     Ok(())
 }
 
-/// One text for all that is wrong with a proof: whoever guesses learns nothing.
+/// The one fault for every invalid proof, so that guessing reveals nothing.
 fn wrong_token() -> Fault {
     Fault::new(FaultCode::TokenInvalid, "the token is not valid")
 }

@@ -1,4 +1,4 @@
-//! Certificates that are made new before they end, and for a while after.
+//! Renews certificates before they expire, and for a limited time afterwards.
 //!
 //! ```text
 //!   holder                                            any controller of its site
@@ -6,9 +6,9 @@
 //!   accept  ◀───────────────────────────────────── Authority::reissue
 //! ```
 //!
-//! The key stays: what it signed holds on, copies of the credentials elsewhere do too, and one file is
-//! replaced at once. Who comes back with a certificate that has ended shows none: TLS would refuse it
-//! before anything is heard.
+//! The key is unchanged. Its signatures and other copies of the credentials stay valid, and only
+//! one file is replaced. A holder of an expired certificate connects anonymously, because TLS would
+//! reject the certificate.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use specs::wire::method::Method;
 use crate::connection::{CallError, Connection};
 use crate::endpoint::{Endpoint, EndpointConfig};
 use crate::env::Env;
-use crate::pki::{Credentials, LEAF_LIFETIME, PkiError, pin_of};
+use crate::pki::{Credentials, LEAF_LIFETIME, pin_of};
 use crate::pool::CONTROL;
 use crate::reach::ATTEMPT_GAP;
 use crate::service::NoService;
@@ -43,11 +43,11 @@ pub fn is_due(not_after: Timestamp, now: Timestamp) -> bool {
     not_after.0.saturating_sub(now.0) < LEAF_LIFETIME.0 / 2
 }
 
-/// The identity that asks for a new certificate, if it may have one: its own may have ended, but for
-/// no longer than `late`.
+/// Returns the identity that requests a renewal, if it is entitled to one. Its certificate may have
+/// expired at most `late` ago.
 ///
 /// # Errors
-/// Why he may not.
+/// Why the renewal is refused.
 pub fn check(
     env: &Env,
     trust: &TrustStore,
@@ -64,9 +64,8 @@ pub fn check(
 /// Asks a controller for a new certificate over a connection that is up.
 ///
 /// # Errors
-/// The controller refuses or is silent, or what came is not for these credentials.
+/// The controller refuses or does not respond, or the certificate does not match these credentials.
 pub async fn ask(connection: &Connection, own: &Credentials) -> Result<Credentials, Fault> {
-    let internal = |error: PkiError| Fault::new(FaultCode::Internal, error.to_string());
     let certificate = own.certificate().to_vec();
     let signature = own.sign(&renewal(&connection.exporter(), &certificate)).map_err(internal)?;
     let request = RenewRequest { certificate: Blob(certificate), signature: Blob(signature) };
@@ -83,47 +82,48 @@ pub async fn ask(connection: &Connection, own: &Credentials) -> Result<Credentia
     Err(Fault::new(FaultCode::Internal, message).with_hint("compare the clocks of both machines"))
 }
 
-/// As [`ask`], for credentials that nobody accepts any more: dials without them.
+/// As [`ask`], for expired credentials: dials anonymously.
 ///
 /// # Errors
-/// No controller answers at these addresses, or what one said.
+/// No controller responds at these addresses, or one returns a fault.
 pub async fn ask_late(
     env: &Env,
     own: &Credentials,
     addresses: &[String],
 ) -> Result<Credentials, Fault> {
-    let internal = |error: String| Fault::new(FaultCode::Internal, error);
-    let pin = pin_of(env, own.ca()).map_err(|error| internal(error.to_string()))?;
-    let bind = |listen: SocketAddr| {
-        let config =
-            EndpointConfig { listen, credentials: None, trust: Arc::new(TrustStore::new()) };
-        Endpoint::bind(env, config, Arc::new(NoService))
-    };
-    let endpoint = bind((Ipv4Addr::UNSPECIFIED, 0).into())
-        .or_else(|_| bind((Ipv6Addr::UNSPECIFIED, 0).into()))
-        .map_err(|error| internal(error.to_string()))?;
+    let pin = pin_of(env, own.ca()).map_err(internal)?;
+    let endpoint = bind_anonymous(env, (Ipv4Addr::UNSPECIFIED, 0).into())
+        .or_else(|_| bind_anonymous(env, (Ipv6Addr::UNSPECIFIED, 0).into()))?;
     let endpoint = &endpoint;
     let expect = &Expect::Pin(pin);
-    let ask_at = |(nth, address): (u64, &String)| {
-        let address = address.clone();
-        async move {
+    let mut asked = FuturesUnordered::new();
+    for (nth, address) in (0..).zip(addresses) {
+        asked.push(async move {
             env.sleep(ATTEMPT_GAP.times(nth)).await;
-            let reached = endpoint.reach(&address, expect, CONTROL).await;
+            let reached = endpoint.reach(address, expect, CONTROL).await;
             let connection = reached.map_err(crate::reach::Unreached::into_fault)?;
             let renewed = ask(&connection, own).await;
             connection.close("renewed");
             renewed
-        }
-    };
-    let mut asked: FuturesUnordered<_> = (0..).zip(addresses).map(ask_at).collect();
+        });
+    }
     let mut last = Fault::new(FaultCode::Unreachable, "no controller is known");
     while let Some(renewed) = asked.next().await {
         match renewed {
             Ok(renewed) => return Ok(renewed),
-            // What one who answered says explains more than silence.
+            // An explicit fault takes precedence over a timeout.
             Err(fault) if last.code == FaultCode::Unreachable => last = fault,
             Err(_) => {}
         }
     }
     Err(last)
+}
+
+fn bind_anonymous(env: &Env, listen: SocketAddr) -> Result<Endpoint, Fault> {
+    let config = EndpointConfig { listen, credentials: None, trust: Arc::new(TrustStore::new()) };
+    Endpoint::bind(env, config, Arc::new(NoService)).map_err(internal)
+}
+
+fn internal(error: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultCode::Internal, error.to_string())
 }

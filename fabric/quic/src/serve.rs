@@ -1,4 +1,5 @@
-//! One connection while it is up: opening it, answering on it, watching who is at its other end.
+//! The lifetime of one connection: the hello exchange, serving requests, and revalidating the other
+//! end's certificate.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,13 +42,13 @@ pub(crate) struct Shared {
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) service: Arc<dyn Service>,
     pub(crate) next_id: AtomicU64,
-    /// When a handshake from an address was last given up unanswered.
+    /// The last time that a handshake from each address timed out.
     pub(crate) unfinished: Mutex<BTreeMap<IpAddr, Instant>>,
 }
 
 /// A closed direction is logged again after this long.
 const LOG_GAP: Millis = Millis(300_000);
-/// Addresses whose handshakes did not end that are remembered.
+/// Most addresses with unfinished handshakes that are recorded.
 const UNFINISHED_MAX: usize = 1_024;
 
 impl Shared {
@@ -74,7 +75,7 @@ impl Shared {
     }
 }
 
-/// How the other end's certificate is judged while the connection is up.
+/// How the other end's certificate is revalidated while the connection is up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Watch {
     /// By the trust store, on each change and from time to time.
@@ -87,8 +88,8 @@ fn build() -> &'static str {
     concat!("spillway ", env!("CARGO_PKG_VERSION"))
 }
 
-/// Says hello on a connection that this side dialed. Only the answer proves that the other side
-/// took our certificate.
+/// Sends the hello on an outgoing connection. Only the response proves that the other side accepted
+/// our certificate.
 pub(crate) async fn greet(
     shared: &Shared,
     quinn: quinn::Connection,
@@ -125,12 +126,11 @@ pub(crate) async fn welcome(
     shared: &Shared,
     quinn: quinn::Connection,
 ) -> Result<Connection, ConnectError> {
-    let broken = |error: StreamError| ConnectError::Broken(error.to_string());
     let stream = quinn.accept_bi().await;
     let (send, recv) = stream.map_err(|error| ConnectError::from_connection(&error, None))?;
     let mut writer = Writer::new(send);
     let mut reader = Reader::new(recv);
-    let bytes = reader.frame(FrameKind::Hello, HEADER_MAX).await.map_err(broken)?;
+    let bytes = reader.frame(FrameKind::Hello, HEADER_MAX).await.map_err(ConnectError::broken)?;
     let theirs = Hello::decode(&bytes)
         .map_err(|error| ConnectError::Broken(format!("the hello is unreadable: {error}")))?;
     let protocol = match Hello::of(build(), "").agree(theirs.oldest, theirs.newest) {
@@ -192,7 +192,7 @@ pub(crate) async fn run(
     watch: Watch,
     changes: Changes,
 ) {
-    // On a connection that was pinned the other side does not know who this is.
+    // On a pinned connection this side is anonymous.
     let is_shared = watch != Watch::Pinned;
     if is_shared {
         shared.service.connected(&connection);
@@ -252,7 +252,8 @@ fn recheck(
         (Watch::Pinned, _) | (_, None) => Ok(()),
         (Watch::Trust(usage), Some(chain)) => {
             let leaf = chain.first().ok_or(Refusal::Missing)?;
-            // Who is there has a new certificate long since, and shows it when it dials again.
+            // A live holder has renewed its certificate by now, and presents the new one when it
+            // redials.
             let at = good_at(leaf, shared.env.clock.wall(), OUTLIVED_SPAN)?;
             verify_chain(&shared.env.crypto, trust, chain, usage, None, unix_time(at)).map(drop)
         }
@@ -267,9 +268,9 @@ struct Admitted {
 
 /// Why a request is not served.
 enum Rejected {
-    /// The caller is told.
+    /// The fault is sent to the caller.
     Fault(Fault),
-    /// The stream broke, or its bytes make no sense: nobody listens.
+    /// The stream broke or is malformed, so no response is sent.
     Broken(StreamError),
 }
 
@@ -322,7 +323,7 @@ async fn answer(shared: Arc<Shared>, connection: Connection, send: SendStream, r
     }
 }
 
-/// Reads a request as far as it is allowed: who may not ask has no body read.
+/// Reads a request. The body of an unauthorised request is not read.
 async fn admit(
     shared: &Shared,
     connection: &Connection,

@@ -1,4 +1,4 @@
-//! What a process answers.
+//! The interface through which a process serves requests.
 
 use bytes::Bytes;
 use fabric_core::identity::Identity;
@@ -11,11 +11,11 @@ use crate::connection::Connection;
 use crate::env::BoxFuture;
 use crate::lane::Lane;
 
-/// A request that the access table allows. Who asks comes from the certificate.
+/// A request that the access table allows. The caller's identity comes from its certificate.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub caller: Identity,
-    /// The user whose wish the caller, a controller, forwards.
+    /// The user on whose behalf the caller, a controller, forwards the request.
     pub on_behalf: Option<UserId>,
     pub method: Method,
     /// Equal for every repetition of one call.
@@ -46,8 +46,8 @@ pub trait Service: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
-    /// A connection is up that either end may use; must not block. Those that redeem a token are not
-    /// told.
+    /// Called when a connection that either end may use is established; must not block. Connections
+    /// that redeem a token are not reported.
     fn connected(&self, connection: &Connection) {
         let _ = connection;
     }
@@ -58,7 +58,7 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// Answers nothing: for processes that only ask.
+/// A service without methods, for processes that only make calls.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoService;
 

@@ -13,8 +13,7 @@ use crate::crypto::{AddressKey, ResetKey};
 use crate::env::{Clock, Env};
 use crate::pki::LEAF_LIFETIME;
 
-/// How long a dial may take, from the first packet to the first answer; also how long one who
-/// dials in may take.
+/// The timeout of a handshake, from the first packet to the first response, in both directions.
 pub const HANDSHAKE_SPAN: Millis = Millis(3_000);
 /// Requests that one side of a connection may have open at the other; a slot costs memory even
 /// when it is not used.
@@ -22,14 +21,13 @@ pub const REQUESTS_MAX: u32 = 64;
 /// Requests that a controller may have open at another process of its site, or at a peer: it carries
 /// those of many.
 pub const CONTROLLER_REQUESTS_MAX: u32 = 1_024;
-/// Silence after which a connection is given up. A garbage collector, not a failure detector:
-/// leases decide who is dead.
+/// The idle timeout of a connection. It frees resources and is not a failure detector: leases
+/// detect failures.
 pub const IDLE_SPAN: Millis = Millis(10_000);
-/// How often an idle connection is kept alive, by the one who dialed it; below a third of
-/// [`IDLE_SPAN`].
+/// The dialer's keep-alive interval; below a third of [`IDLE_SPAN`].
 pub const KEEP_ALIVE_SPAN: Millis = Millis(3_000);
-/// The same for connections that cross gateways: one that has forgotten the connection learns of it
-/// again by the next packet from inside.
+/// The keep-alive interval for connections that cross gateways. The next outgoing packet restores
+/// an expired mapping.
 pub const FAR_KEEP_ALIVE_SPAN: Millis = Millis(1_000);
 /// How long a request may take to arrive after its stream was opened.
 pub(crate) const REQUEST_SPAN: Millis = Millis(60_000);
@@ -39,9 +37,9 @@ pub(crate) const ANSWER_SPAN: Millis = Millis(60_000);
 pub(crate) const OUTLIVED_SPAN: Millis = Millis(LEAF_LIFETIME.0 / 2);
 /// How often a connection's certificate is looked at again.
 pub(crate) const RECHECK_SPAN: Millis = Millis(60_000);
-/// Handshakes that are worked on at a time; further ones wait their turn, they are not refused.
+/// Most concurrent handshakes. Further ones are queued, not refused.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
-/// With fewer turns left than this, one who dials must first show that it is where it says it is.
+/// With fewer free handshake permits than this, a dialer must validate its address first.
 pub(crate) const RETRY_BELOW: usize = 128;
 /// Frames of a lane that wait to be sent.
 pub(crate) const LANE_QUEUE: usize = 256;
@@ -49,10 +47,9 @@ pub(crate) const LANE_QUEUE: usize = 256;
 /// A stream that receives out of order may not have more gaps than quinn counts: at most
 /// 2 × 1,024 × MTU, 2.97 MB.
 const STREAM_WINDOW: u32 = 2_560 * 1024;
-/// What any peer may make us hold. Bounds the memory of 12,500 agents.
+/// The receive window for any connection. It bounds the memory for 12,500 agents.
 const WINDOW: u32 = 1 << 20;
-/// What a controller may make us hold.
-/// It covers 1 Gbit/s at a round trip of 250 ms.
+/// The receive window for a controller. It covers 1 Gbit/s at a round trip of 250 ms.
 const CONTROLLER_WINDOW: u32 = 32 << 20;
 const SEND_WINDOW: u64 = 32 << 20;
 /// The default of 333 ms would put the first retransmission of a handshake a second away.
@@ -65,7 +62,7 @@ const INCOMING_BUFFER_TOTAL: u64 = 32 << 20;
 /// 50 resets a second would not reach the connections of a restarted controller in time.
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
-/// Only the one who dialed keeps a connection alive.
+/// Only the dialer sends keep-alives.
 fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     let mut congestion = CubicConfig::default();
@@ -75,7 +72,7 @@ fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
     });
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(REQUESTS_MAX))
-        // Nothing here is said in one direction only.
+        // The protocol uses no unidirectional streams.
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .receive_window(VarInt::from_u32(WINDOW))
@@ -83,7 +80,8 @@ fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(keep_alive.map(|span| Duration::from_millis(span.0)))
         .initial_rtt(INITIAL_RTT)
-        // Of answers of one kind the first asked for is sent first: whoever reads ahead can go on.
+        // Responses of equal priority are sent in request order, which lets pipelined readers
+        // progress.
         .send_fairness(false)
         .congestion_controller_factory(Arc::new(congestion))
         .allow_spin(false)
@@ -92,7 +90,7 @@ fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
-/// Lets a controller ask and send more at a time than others may.
+/// Raises the stream and flow control limits for a controller.
 pub(crate) fn widen(connection: &quinn::Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(CONTROLLER_REQUESTS_MAX));
     connection.set_receive_window(VarInt::from_u32(CONTROLLER_WINDOW));
@@ -123,7 +121,7 @@ pub(crate) fn server_config(
     let mut config = ServerConfig::new(tls, Arc::new(address_key));
     config
         .transport_config(transport(None))
-        // A gateway that forgets a connection gives it another port.
+        // A gateway assigns another port when its mapping has expired.
         .migration(true)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER)

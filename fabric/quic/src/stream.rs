@@ -8,7 +8,7 @@ use fabric_core::frame::{
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use specs::fault::Fault;
 
-/// What is allocated at once for a frame, however long it says it is.
+/// The initial allocation for a frame, whatever length its head claims.
 const READ_AHEAD: usize = 64 * 1024;
 /// Contents up to this size are copied next to each other: a chunk costs more than the copy.
 const COPIED_MAX: usize = 8 * 1024;
@@ -158,7 +158,7 @@ impl Writer {
         self.raw(encode_frame(FrameKind::Fault, &bounded_fault(fault))).await
     }
 
-    /// Says that nothing follows. The connection must stay up until the other side has read.
+    /// Finishes the stream. The connection must stay up until the other side has read it.
     pub(crate) fn finish(&mut self) {
         self.finished = true;
         // A stream that is closed already needs no end.

@@ -70,7 +70,7 @@ impl ResolvesClientCert for OwnCredentials {
     }
 }
 
-/// For those who dial in.
+/// The configuration for incoming connections.
 pub(crate) fn server(
     env: &Env,
     own: Arc<OwnCredentials>,

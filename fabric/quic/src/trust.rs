@@ -18,10 +18,10 @@ pub struct TrustStore {
     state: watch::Sender<Arc<Trust>>,
 }
 
-/// Tells of each change.
+/// Notifies of each change.
 pub(crate) type Changes = watch::Receiver<Arc<Trust>>;
 
-/// What is trusted at one moment.
+/// A snapshot of the trust store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trust {
     authorities: BTreeMap<SiteId, Anchor>,
@@ -57,7 +57,7 @@ impl Default for TrustStore {
 }
 
 impl TrustStore {
-    /// Trusts nobody.
+    /// An empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -85,12 +85,12 @@ impl TrustStore {
         Ok(())
     }
 
-    /// Trusts nobody any more to speak for `site`; its connections are closed.
+    /// Removes the authority of `site` and closes its connections.
     pub fn distrust(&self, site: &SiteId) {
         self.change(|trust| trust.authorities.remove(site).is_some());
     }
 
-    /// Takes a certificate of `site` no more; its connections are closed.
+    /// Revokes a certificate of `site` and closes its connections.
     pub fn deny(&self, site: &SiteId, serial: &[u8]) {
         self.change(|trust| {
             let known = trust.denied.is_denied(site, serial);

@@ -1,9 +1,8 @@
 //! Verifies the other end: one verifier for both sides of a handshake.
 //!
-//! In this order: the leaf is read and must name exactly one process; its site must be trusted
-//! and its serial not denied; its path must end at *that* site's authority and no other, for the
-//! right usage and at this time; and the one who dials must find whom it expects. Names of hosts
-//! play no part.
+//! The checks, in order: the leaf names exactly one process; its site is trusted and its serial is
+//! not denied; its path ends at the authority of that site, with the right usage and at the current
+//! time; and for a dialer, it is the expected identity. Host names are ignored.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -77,14 +76,14 @@ impl Expect {
     }
 }
 
-/// Which side of the handshake the one who is verified stands on.
+/// The side of the handshake that is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Usage {
     Server,
     Client,
 }
 
-/// The identity of the one who showed `chain`, leaf first.
+/// Verifies `chain`, leaf first, and returns its identity.
 pub(crate) fn verify_chain(
     crypto: &Crypto,
     trust: &Trust,
@@ -113,8 +112,8 @@ pub(crate) fn verify_chain(
     Ok(identity)
 }
 
-/// The signer of a statement, going by a certificate that came with it. The certificate must be one
-/// that would be let in at this time.
+/// Verifies a statement against the certificate that came with it, and returns the signer. The
+/// certificate must be valid for a connection at this time.
 ///
 /// # Errors
 /// The certificate is not trusted, or its key did not sign this.
@@ -152,8 +151,8 @@ pub(crate) fn late_signer(
     signer(crypto, trust, at, certificate, statement, signature)
 }
 
-/// When to judge a certificate that may have ended, but for no longer than `late`: a moment in which it was
-/// still good.
+/// The time at which to verify a certificate that may have expired at most `late` ago: a moment
+/// within its validity.
 pub(crate) fn good_at(
     certificate: &[u8],
     now: Timestamp,
@@ -227,10 +226,10 @@ impl fmt::Display for PlainRefusal {
 
 impl std::error::Error for PlainRefusal {}
 
-/// What rustls wraps around a refusal.
+/// The text that rustls puts around a refusal.
 const TOLD: (&str, &str) = ("invalid peer certificate: Other(OtherError(", "))");
 
-/// The refusal in the words of the other side's verifier, without what is wrapped around it.
+/// Extracts the refusal from the close reason that the other side's verifier sent.
 pub(crate) fn unwrap_told(reason: &str) -> &str {
     let inner = reason.strip_prefix(TOLD.0).and_then(|rest| rest.strip_suffix(TOLD.1));
     inner.unwrap_or(reason)
@@ -242,17 +241,17 @@ pub(crate) struct Verifier {
     crypto: Arc<Crypto>,
     trust: Arc<TrustStore>,
     expect: Option<Expect>,
-    /// Why a server was refused, for the one who dialed it.
+    /// Why a server was refused, for the dialer.
     refusal: Arc<OnceLock<Refusal>>,
 }
 
 impl Verifier {
-    /// Judges those who dial in.
+    /// A verifier for incoming connections.
     pub(crate) fn of_clients(crypto: Arc<Crypto>, trust: Arc<TrustStore>) -> Self {
         Self { crypto, trust, expect: None, refusal: Arc::default() }
     }
 
-    /// Judges the one who is dialed.
+    /// A verifier for an outgoing connection.
     pub(crate) fn of_server(crypto: Arc<Crypto>, trust: Arc<TrustStore>, expect: Expect) -> Self {
         Self { crypto, trust, expect: Some(expect), refusal: Arc::default() }
     }
@@ -415,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_certificate_nobody_is_recognised() {
+    fn missing_certificate_has_no_identity() {
         let env = Env::system();
         let now = unix_time(env.clock.wall());
         let verdict = verify_chain(&env.crypto, &Trust::default(), &[], Usage::Client, None, now);

@@ -1,12 +1,12 @@
-//! Threads of their own for those who connect. A hall of nodes that is switched on at once brings thousands
-//! of handshakes; on the threads that keep a process in its group each of them would delay a heartbeat.
+//! Separate threads for incoming connections. Powering on a hall of nodes causes thousands of
+//! handshakes, which would delay Raft heartbeats on the main runtime.
 //!
 //! ```text
 //!   socket ─▶ endpoint ─▶ newcomers and agents        (the bulkhead's threads)
 //!                    └──▶ controllers, users, the group's own work    (the process's threads)
 //! ```
 //!
-//! A connection begins behind the bulkhead, and leaves it once the other end has proven who it is.
+//! A connection starts behind the bulkhead, and may leave it once the other end is authenticated.
 
 #![expect(clippy::disallowed_methods, reason = "this is what the bans point to")]
 
@@ -26,7 +26,7 @@ use tokio::runtime::{Builder, Handle, Runtime as Threads};
 
 use super::{BoxFuture, Env, Spawn};
 
-/// The threads behind the bulkhead. What runs there ends when this is dropped.
+/// The threads behind the bulkhead. Dropping this cancels their tasks.
 #[derive(Debug)]
 pub struct Bulkhead(Option<Threads>);
 
@@ -75,7 +75,8 @@ impl Spawn for Split {
     }
 }
 
-/// Where the task of a connection runs. quinn starts that task while it accepts, and gives no hold of it.
+/// Controls on which runtime the task of a connection runs. quinn spawns that task during `accept`
+/// and returns no handle.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Berth(Arc<BerthState>);
 
@@ -95,7 +96,7 @@ impl Berth {
     pub(crate) fn take<T>(&self, accept: impl FnOnce() -> T) -> T {
         NEXT.set(Some(self.clone()));
         let accepted = accept();
-        // Without a bulkhead nobody asked for it.
+        // Without a bulkhead the value was not consumed.
         NEXT.take();
         accepted
     }
@@ -107,7 +108,7 @@ impl Berth {
     }
 }
 
-/// quinn's tasks and timers are at home, but for those that have a berth.
+/// Runs quinn's tasks and timers on the main runtime, except for tasks that have a berth.
 #[derive(Debug)]
 struct SplitRuntime {
     home: Handle,
@@ -115,7 +116,7 @@ struct SplitRuntime {
 
 impl Runtime for SplitRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        // The bulkhead's threads may have no time to look at a clock.
+        // The bulkhead's threads may be too busy to drive timers.
         let _at_home = self.home.enter();
         TokioRuntime.new_timer(at)
     }
@@ -151,7 +152,7 @@ impl Future for Berthed {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // Before the look: whoever has it leave after that wakes it.
+        // Register before the check, so that a concurrent `leave` wakes the task.
         self.berth.0.task.register(cx.waker());
         if self.berth.0.has_left.load(Ordering::Acquire) {
             if let Some(task) = self.task.take() {
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn what_has_no_berth_runs_at_home_whoever_starts_it() {
+    async fn task_without_a_berth_runs_on_the_main_runtime() {
         let (env, _bulkhead) = Bulkhead::add(Env::system(), 1).unwrap();
         let (done, ran) = oneshot::channel();
         let runtime = env.runtime.clone();

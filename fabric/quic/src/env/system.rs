@@ -24,7 +24,7 @@ use crate::crypto::{Crypto, CryptoError, KeyFactory};
 pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        // To standard error at once: a log may be written later than this process lives.
+        // Print to standard error directly, because the log may not be flushed before the abort.
         print(panic);
         tracing::error!(%panic, "a part of this process has panicked: it ends");
         std::thread::sleep(LAST_WORDS_SPAN);
@@ -32,20 +32,20 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// For the thread that writes the log.
+/// The time that the log thread gets to flush before an abort.
 const LAST_WORDS_SPAN: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Ends this process at once, and says why: to standard error, too, since a log may be written later than
-/// this process lives.
+/// Aborts the process with a reason. The reason also goes to standard error, because the log may
+/// not be flushed in time.
 pub fn abort_because(why: &str) -> ! {
-    // Nobody may read it any more.
+    // Standard error may be closed.
     let _ = writeln!(io::stderr(), "this process cannot go on: {why}");
     tracing::error!(why, "this process cannot go on");
     std::thread::sleep(LAST_WORDS_SPAN);
     std::process::abort();
 }
 
-/// What is asked of the kernel for each socket; it may grant less.
+/// The requested buffer size of each socket. The kernel may grant less.
 const SOCKET_BUFFER: usize = 8 << 20;
 
 pub(super) fn env() -> Env {

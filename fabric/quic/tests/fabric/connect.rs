@@ -228,7 +228,7 @@ async fn a_site_that_is_distrusted_while_running_is_cut_off() {
 }
 
 #[tokio::test]
-async fn the_one_who_dialed_cuts_off_as_well() {
+async fn dialer_closes_a_distrusted_connection() {
     let berlin = Site::new("berlin");
     let giga = Site::new("giga");
     berlin.peer_with(&giga);
@@ -264,7 +264,7 @@ async fn a_connection_outlives_its_certificate_for_a_while() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_one_is_nobody_and_may_only_get_one() {
+async fn anonymous_caller_may_only_request_a_certificate() {
     let berlin = Site::new("berlin");
     let (server, mut events) = berlin.serve(&controller("berlin", 1));
     let nobody = Site::new("elsewhere").bind(None, Arc::new(NoService));
@@ -377,7 +377,7 @@ async fn a_dropped_endpoint_closes_its_connections() {
 }
 
 #[tokio::test]
-async fn many_who_dial_and_say_nothing_do_not_keep_others_out() {
+async fn silent_dialers_do_not_block_other_connections() {
     let berlin = Site::new("berlin");
     let (server, _events) = berlin.serve(&controller("berlin", 1));
     let mut silent = Vec::new();

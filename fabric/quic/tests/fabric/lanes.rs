@@ -120,7 +120,7 @@ async fn a_lost_connection_ends_a_lane_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_sender_learns_that_nobody_reads_any_more() {
+async fn sender_learns_that_the_receiver_is_closed() {
     let (_server, _client, _events, connection) = member().await;
     let (sender, receiver) = connection.open_lane(Method::RaftAppend).await.unwrap().split();
     // The echo cannot be sent, so the service ends and stops our direction too.

@@ -9,7 +9,7 @@ use fabric_quic::pki::{Authority, Credentials, KeyRequest, PkiError, pin_of};
 use crate::support::{Site, agent, controller, site, user};
 
 #[test]
-fn what_is_saved_is_loaded_and_keys_are_private() {
+fn saved_credentials_load_and_keys_are_private() {
     let berlin = Site::new("berlin");
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("pki");

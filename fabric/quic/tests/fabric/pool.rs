@@ -13,7 +13,7 @@ use specs::wire::method::Method;
 use crate::support::{Site, controller, env_with_clock, expect_controller, site, user};
 
 #[tokio::test]
-async fn many_who_ask_at_once_share_one_dial() {
+async fn concurrent_callers_share_one_dial() {
     let berlin = Site::new("berlin");
     let (server, mut events) = berlin.serve(&controller("berlin", 1));
     let address = server.local_address().to_string();

@@ -218,7 +218,7 @@ async fn a_good_token_joins_once_and_then_the_sites_trust_each_other() {
 }
 
 #[tokio::test]
-async fn someone_in_the_middle_with_another_authority_is_found() {
+async fn man_in_the_middle_is_detected() {
     let world = world();
     let token = world.invite(TokenKind::Invite, None);
     let middle = Site::new("berlin");

@@ -82,7 +82,7 @@ async fn a_certificate_is_renewed_before_its_end_and_for_a_while_after() {
 }
 
 #[test]
-fn only_who_has_the_key_gets_a_new_certificate() {
+fn renewal_requires_the_private_key() {
     let berlin = Site::new("berlin");
     let [one, other] = ["n01", "n02"].map(|name| berlin.credentials(&agent("berlin", name)));
     let exporter = [3; 32];

@@ -125,7 +125,7 @@ async fn a_large_request_that_is_forbidden_is_answered_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_controller_may_speak_for_a_user_and_a_user_for_nobody() {
+async fn only_a_controller_may_call_on_behalf_of_a_user() {
     let options =
         || CallOptions { on_behalf: Some(UserId::new("ada").unwrap()), ..CallOptions::default() };
     let of_controller = pair(&controller("berlin", 2)).await;
@@ -205,7 +205,7 @@ async fn a_call_that_waits_for_a_stream_until_its_deadline_was_not_delivered() {
 }
 
 #[tokio::test]
-async fn one_who_serves_nothing_says_so() {
+async fn endpoint_without_a_service_returns_a_fault() {
     let berlin = Site::new("berlin");
     let server =
         berlin.bind(Some(berlin.credentials(&controller("berlin", 1))), Arc::new(NoService));
@@ -276,7 +276,7 @@ async fn a_request_that_was_cut_never_reaches_the_service() {
 }
 
 #[tokio::test]
-async fn nonsense_on_a_stream_harms_nobody_else() {
+async fn malformed_stream_does_not_affect_other_calls() {
     let (_server, _events, stranger) = by_hand().await;
     for nonsense in [&b""[..], b"\0", b"\xff\xff\xff\xff\xff\xff", b"\x03\0\0\0\x02\xff\xff"] {
         let _ = stranger.exchange(nonsense).await;

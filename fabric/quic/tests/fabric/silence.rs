@@ -131,7 +131,7 @@ async fn an_idle_connection_is_kept_alive() {
 }
 
 #[tokio::test]
-async fn the_next_life_of_a_process_ends_the_connections_of_the_one_before() {
+async fn restarted_process_resets_its_old_connections() {
     let (env, cut) = env_with_cable();
     let berlin = Site::with_env(env, "berlin");
     let credentials = berlin.credentials(&controller("berlin", 1));
