@@ -1,5 +1,8 @@
 //! A connection between two processes. Either end may call the other.
 
+pub(crate) mod serve;
+pub(crate) mod stream;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,9 +20,9 @@ use specs::id::{CallId, UserId};
 use specs::unit::Millis;
 use specs::wire::method::{Method, Plane, RESPONSE_MAX};
 
+use crate::connection::stream::{Reader, Writer};
 use crate::env::Env;
 use crate::lane::{End, Lane};
-use crate::stream::{Reader, Writer};
 
 /// Code of a connection that was closed on purpose.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);

@@ -1,5 +1,8 @@
 //! The one endpoint of a process: dials and accepts on one UDP port.
 
+pub(crate) mod address_cache;
+pub(crate) mod tls;
+
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,17 +17,17 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
 use tokio::sync::Semaphore;
 
+use crate::connection::serve::{self, Shared, Watch};
 use crate::connection::{CLOSED, Connection, close, describe};
+use crate::endpoint::address_cache::Names;
+use crate::endpoint::tls::OwnCredentials;
 use crate::env::{Berth, Env};
-use crate::names::Names;
 use crate::pki::Credentials;
-use crate::serve::{self, Shared, Watch};
 use crate::service::Service;
 use crate::settings::{
     FAR_KEEP_ALIVE_SPAN, HANDSHAKE_SPAN, HANDSHAKES_MAX, KEEP_ALIVE_SPAN, RETRY_BELOW,
     client_config, endpoint_config, server_config,
 };
-use crate::tls::{self, OwnCredentials};
 use crate::trust::TrustStore;
 use crate::verify::{Expect, Usage, Verifier, unwrap_told};
 

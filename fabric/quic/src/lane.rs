@@ -13,9 +13,9 @@ use quinn::RecvStream;
 use specs::wire::method::{Method, RESPONSE_MAX};
 use tokio::sync::mpsc;
 
+use crate::connection::stream::Writer;
 use crate::env::Env;
 use crate::settings::LANE_QUEUE;
-use crate::stream::Writer;
 
 /// Bytes that are asked of the stream at a time.
 const READ_SIZE: usize = 64 * 1024;

@@ -23,23 +23,18 @@
 //! Deliberately absent: retries (the caller knows what may be repeated), resumption and early
 //! data, what a request means, and the record of used tokens.
 
-mod certificate;
 pub mod connection;
 pub mod crypto;
 pub mod endpoint;
 pub mod env;
 pub mod lane;
-mod names;
 pub mod pki;
 pub mod pool;
 pub mod reach;
 pub mod redeem;
 pub mod renew;
-mod serve;
 pub mod service;
 pub mod settings;
-mod stream;
-mod tls;
 pub mod trust;
 pub mod verify;
 

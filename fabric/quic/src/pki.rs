@@ -4,6 +4,8 @@
 //! signs a leaf for each controller, agent and user. A chain is always the leaf and the authority,
 //! so that the holder of a token can pin the latter.
 
+pub(crate) mod certificate;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -24,7 +26,6 @@ use rustls::sign::CertifiedKey;
 use specs::id::SiteId;
 use specs::unit::{Millis, Timestamp};
 
-use crate::certificate;
 use crate::crypto::{CryptoError, PrivateKey};
 use crate::env::Env;
 

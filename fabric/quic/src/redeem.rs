@@ -21,9 +21,9 @@ use specs::wire::join::{
     ADDRESSES_MAX, EnrolAccept, EnrolRequest, JoinAccept, JoinRequest, SiteBundle,
 };
 
-use crate::certificate;
 use crate::crypto::Crypto;
 use crate::env::Env;
+use crate::pki::certificate;
 use crate::pki::{Authority, PkiError};
 
 /// The key that an inviter stores instead of a token's secret.

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, TrustAnchor};
 use specs::id::SiteId;
 use tokio::sync::watch;
 
-use crate::certificate;
+use crate::pki::certificate;
 
 /// Shared by all connections of a process.
 #[derive(Debug)]

@@ -21,8 +21,8 @@ use specs::id::{ControllerId, NodeId, SiteId};
 use specs::unit::{Millis, Timestamp};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::certificate;
 use crate::crypto::{Crypto, SCHEMES, unix_time};
+use crate::pki::certificate;
 use crate::trust::{Anchor, Trust, TrustStore};
 
 /// The other end that a dialer expects to find.

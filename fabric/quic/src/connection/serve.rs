@@ -22,16 +22,16 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 
-use crate::certificate;
+use crate::connection::stream::{Reader, StreamError, Writer};
 use crate::connection::{Connection, Facts, describe, priority};
 use crate::crypto::unix_time;
+use crate::endpoint::tls::OwnCredentials;
 use crate::endpoint::{ConnectError, REVOKED};
 use crate::env::Env;
 use crate::lane::{End, Lane};
+use crate::pki::certificate;
 use crate::service::{Request, Service};
 use crate::settings::{ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, widen};
-use crate::stream::{Reader, StreamError, Writer};
-use crate::tls::OwnCredentials;
 use crate::trust::{Changes, Trust, TrustStore};
 use crate::verify::{Usage, good_at, verify_chain};
 
