@@ -87,7 +87,7 @@ fn a_cause_that_a_later_release_adds_is_read_as_none() {
 }
 
 #[test]
-fn what_an_earlier_release_says_has_the_cause_that_its_ending_implies() {
+fn outcome_of_an_earlier_release_has_the_implied_cause() {
     let said = |ending| EarlierOutcome { ending, exit_code: 0, signal: 0, detail: String::new() };
     let read = |ending| Outcome::decode(&said(ending).encode()).unwrap().cause();
     let all = [Ending::Exited, Ending::Stopped, Ending::Fenced, Ending::Refused, Ending::Lost];

@@ -260,7 +260,7 @@ proptest! {
     }
 
     #[test]
-    fn we_read_what_prost_writes(ours in outer()) {
+    fn prost_output_decodes(ours in outer()) {
         let theirs = their_outer(&ours).encode_to_vec();
         if ours.inners_by_number.values().all(|inner| *inner != Inner::default()) {
             prop_assert_eq!(Outer::decode(&theirs).unwrap(), ours.clone());
@@ -374,7 +374,7 @@ fn a_choice_of_a_newer_version_is_an_unknown_variant() {
 }
 
 #[test]
-fn what_the_format_forbids_is_refused() {
+fn malformed_bytes_are_refused() {
     let eleven = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
     let too_large = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2];
     let largest = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1];

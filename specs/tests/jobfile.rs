@@ -83,7 +83,7 @@ fn a_toml_file_says_the_same_as_its_yaml_twin() {
 }
 
 #[test]
-fn what_a_file_leaves_out_has_a_default() {
+fn omitted_fields_have_defaults() {
     let job = yaml(MINIMAL).unwrap();
     assert_eq!(job.class, JobClass::Training);
     assert_eq!((job.priority, job.nodes, job.tasks_per_node, job.array), (50, 1, 1, 1));
@@ -96,7 +96,7 @@ fn what_a_file_leaves_out_has_a_default() {
 }
 
 #[test]
-fn what_a_job_asks_of_its_nodes_is_read() {
+fn node_requirements_are_parsed() {
     let job = with(
         "  replicas: {nodes: 4}
   resources: {cpus: 12, memory: 64Gi, gpus: {count: 8}}
@@ -153,7 +153,7 @@ fn a_job_may_begin_again_sooner_than_its_site_would_let_it() {
 }
 
 #[test]
-fn what_a_job_demands_of_proofs_is_read() {
+fn proof_requirements_are_parsed() {
     let of = |health: &str| with(health).unwrap().needs.proof;
     let need = |tier, age_max| Some(ProofNeed { tier, age_max: Millis(age_max) });
     assert_eq!(of("  health: {maxAge: 24h, tier: t3}"), need(BurnInTier::T3, 86_400_000));
@@ -163,7 +163,7 @@ fn what_a_job_demands_of_proofs_is_read() {
 }
 
 #[test]
-fn what_a_job_cannot_ask_of_its_nodes_is_told() {
+fn invalid_node_requirements_are_refused() {
     let cases = [
         ("  health: {}", "spec.health", "health", "demands nothing"),
         ("  health: {tier: t1}", "spec.health.tier", "t1", "proves nothing"),
@@ -230,7 +230,7 @@ fn json_is_accepted_as_yaml() {
 }
 
 #[test]
-fn an_error_shows_the_line_a_caret_and_what_to_do() {
+fn error_shows_the_line_a_caret_and_a_hint() {
     let error = with("  replicas:\n    node: 2").unwrap_err();
     let text = "\
 `spec.replicas.node`: is not a known field
@@ -275,7 +275,7 @@ fn a_mistake_is_told_with_its_path_and_place() {
 }
 
 #[test]
-fn who_knows_arrays_and_retries_of_other_systems_is_told_what_to_write() {
+fn foreign_array_and_retry_syntax_gets_a_hint() {
     let cases = [
         ("array: 0-9%2", "write `{count: 10, maxRunning: 2}`"),
         ("time: {limit: 1h, signal: 'B:USR1@300'}", "write `{name: USR1, before: 300s}`"),
@@ -309,7 +309,7 @@ fn a_mistake_in_the_fixed_part_is_told_with_its_path_and_place() {
 }
 
 #[test]
-fn a_mistake_in_what_is_run_is_told_with_its_path_and_place() {
+fn error_in_the_run_section_has_its_path_and_position() {
     let cases = [
         ("[sleep, 1]", "spec.run.command[1]", "1]", "expected a text"),
         ("[]", "spec.run.command", "command", "names no program"),
@@ -346,7 +346,7 @@ fn a_mistake_in_toml_is_told_with_its_path_and_place() {
 }
 
 #[test]
-fn what_a_job_reads_and_when_it_should_have_ended_is_read() {
+fn data_sets_and_deadline_are_parsed() {
     let job = with(
         "  data: [{name: acme/corpus, size: 2Ti}, {name: tokens}]
   time: {finishWithin: 6h}",
@@ -362,7 +362,7 @@ fn what_a_job_reads_and_when_it_should_have_ended_is_read() {
 }
 
 #[test]
-fn what_cannot_be_read_or_ended_in_time_is_told() {
+fn invalid_data_sets_and_deadlines_are_refused() {
     let wrong = [
         ("data: [{name: No}]", "spec.data[0].name", "No", "not a data set"),
         ("data: [{name: a, size: 2T}]", "spec.data[0].size", "2T", "is not a size"),
@@ -609,7 +609,7 @@ proptest! {
 }
 
 #[test]
-fn what_other_programs_and_editors_write_is_understood_or_told() {
+fn output_of_other_programs_is_parsed_or_refused() {
     // Programs write whole numbers as `2.0`.
     assert_eq!(with("  replicas: {nodes: 2.0}").unwrap().nodes, 2);
     let hints = [

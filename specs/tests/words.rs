@@ -91,7 +91,7 @@ fn a_type_is_named_once_in_its_crate() {
 }
 
 #[test]
-fn a_comment_begins_with_what_it_is_about() {
+fn comment_begins_with_its_subject() {
     let mut faults = Vec::new();
     for folder in crates() {
         let mut files = Vec::new();

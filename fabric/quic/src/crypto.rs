@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_and_mac_are_those_of_the_standards() {
+    fn hash_and_mac_match_the_standard_vectors() {
         let crypto = Env::system().crypto;
         assert_eq!(
             hex(&crypto.sha256(b"abc")),
