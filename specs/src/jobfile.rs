@@ -1,7 +1,7 @@
 //! Job files: what a tenant writes, parsed once into a [`JobSpec`](crate::job::JobSpec).
 //!
 //! ```text
-//!   text ──tree──▶ values with positions ──serde──▶ RawJobFile ──TryFrom──▶ JobSpec
+//!   text ─parse──▶ values with positions ──serde──▶ RawJobFile ──TryFrom──▶ JobSpec
 //!        (YAML, TOML: feature `files`)                 no_std, total
 //! ```
 //!

@@ -4,8 +4,8 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{Finding, Scalar, Severity, Source, escapes, script, shell};
+use crate::jobfile::document::{Kind, Tree};
 use crate::jobfile::error::Path;
-use crate::jobfile::tree::{Kind, Tree};
 use crate::jobfile::value::shown;
 
 /// Items beyond this number are not examined.

@@ -1,6 +1,5 @@
 //! Reads that one controller answers without a quorum.
 
-use super::job::JobList;
 use crate::codec::Blob;
 use crate::id::{ControllerId, Revision};
 use crate::unit::Millis;
