@@ -32,7 +32,7 @@ use crate::pool::CONTROL;
 use crate::reach::ATTEMPT_GAP;
 use crate::service::NoService;
 use crate::trust::TrustStore;
-use crate::verify::{Expect, late_signer};
+use crate::verify::{Expect, good_at, signer};
 
 /// How long one controller may take to answer.
 const ASK_SPAN: Millis = Millis(5_000);
@@ -57,8 +57,8 @@ pub fn check(
 ) -> Result<Identity, Refusal> {
     let RenewRequest { certificate, signature } = request;
     let statement = renewal(exporter, &certificate.0);
-    let at = (env.clock.wall(), late);
-    late_signer(&env.crypto, trust, at, &certificate.0, &statement, &signature.0)
+    let at = good_at(&certificate.0, env.clock.wall(), late)?;
+    signer(&env.crypto, trust, at, &certificate.0, &statement, &signature.0)
 }
 
 /// Asks a controller for a new certificate over a connection that is up.

@@ -135,22 +135,6 @@ pub fn signer(
     Ok(identity)
 }
 
-/// As [`signer`], of a certificate that may have ended, but for no longer than `late`.
-///
-/// # Errors
-/// As [`signer`].
-pub(crate) fn late_signer(
-    crypto: &Crypto,
-    trust: &TrustStore,
-    (now, late): (Timestamp, Millis),
-    certificate: &[u8],
-    statement: &[u8],
-    signature: &[u8],
-) -> Result<Identity, Refusal> {
-    let at = good_at(certificate, now, late)?;
-    signer(crypto, trust, at, certificate, statement, signature)
-}
-
 /// The time at which to verify a certificate that may have expired at most `late` ago: a moment
 /// within its validity.
 pub(crate) fn good_at(

@@ -111,7 +111,7 @@ pub(crate) async fn greet(
     let bytes = answer.map_err(ConnectError::Fault)?;
     let welcome = Welcome::decode(&bytes)
         .map_err(|error| ConnectError::Broken(format!("the welcome is unreadable: {error}")))?;
-    up(shared, quinn, (welcome.build, class.into()), true)
+    up(shared, quinn, welcome.build, class.into(), true)
 }
 
 fn refused(quinn: &quinn::Connection, error: &StreamError) -> ConnectError {
@@ -143,7 +143,7 @@ pub(crate) async fn welcome(
             return Err(ConnectError::Fault(fault));
         }
     };
-    let connection = up(shared, quinn, (theirs.build, theirs.class), false)?;
+    let connection = up(shared, quinn, theirs.build, theirs.class, false)?;
     let welcome = Welcome { protocol, build: build().into() };
     let written = writer.raw(encode_frame(FrameKind::Welcome, &welcome)).await;
     written.map_err(|error| ConnectError::Broken(error.to_string()))?;
@@ -154,7 +154,8 @@ pub(crate) async fn welcome(
 fn up(
     shared: &Shared,
     quinn: quinn::Connection,
-    (build, class): (String, String),
+    build: String,
+    class: String,
     dialed: bool,
 ) -> Result<Connection, ConnectError> {
     let peer = match chain(&quinn) {
