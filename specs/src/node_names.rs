@@ -130,9 +130,17 @@ impl FromStr for NodeNames {
     type Err = PatternError;
 
     fn from_str(text: &str) -> Result<Self, PatternError> {
-        let wrong = |why| PatternError { text: text.chars().take(80).collect(), why };
+        match Self::parse_pieces(text) {
+            Ok(pieces) => Ok(Self { text: text.to_string(), pieces }),
+            Err(why) => Err(PatternError { text: text.chars().take(80).collect(), why }),
+        }
+    }
+}
+
+impl NodeNames {
+    fn parse_pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
         if text.is_empty() || text.len() > PATTERN_LEN_MAX {
-            return Err(wrong("it has 1 to 127 letters"));
+            return Err("it has 1 to 127 letters");
         }
         let mut pieces = Vec::new();
         let mut rest = text;
@@ -144,25 +152,26 @@ impl FromStr for NodeNames {
                 }
                 '[' => {
                     let inner = rest[1..].split_once(']');
-                    let (inner, after) = inner.ok_or_else(|| wrong("a bracket is not closed"))?;
-                    let numbers: Result<_, _> = inner.split(',').map(str::parse).collect();
-                    pieces.push(Piece::Numbers(numbers.map_err(wrong)?));
+                    let (inner, after) = inner.ok_or("a bracket is not closed")?;
+                    let numbers: Result<_, &'static str> =
+                        inner.split(',').map(str::parse).collect();
+                    pieces.push(Piece::Numbers(numbers?));
                     after
                 }
                 _ => {
                     let end = rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
                     if end == 0 {
-                        return Err(wrong(
+                        return Err(
                             "names have small letters, digits, '-' and '.'; '*' stands for any of them, \
                              [1-16] for numbers",
-                        ));
+                        );
                     }
                     pieces.push(Piece::Text(rest[..end].to_string()));
                     &rest[end..]
                 }
             };
         }
-        Ok(Self { text: text.to_string(), pieces })
+        Ok(pieces)
     }
 }
 
