@@ -8,29 +8,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use sources::sources;
+use sources::{crates, sources};
 
 /// A comment that begins so does not say what it is about.
 const VAGUE: [&str; 5] = ["Who", "Whoever", "Whom", "Those", "Of"];
 const KEYWORDS: [&str; 5] = ["struct", "enum", "union", "trait", "type"];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
-}
-
-/// The folder of each crate: those with a manifest and sources.
-fn crates() -> Vec<PathBuf> {
-    let folders = |path: &Path| -> Vec<PathBuf> {
-        let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
-        entries.filter(|path| path.is_dir()).collect()
-    };
-    let areas = folders(&root());
-    let inner = areas.iter().flat_map(|area| folders(area)).collect();
-    let mut found: Vec<PathBuf> = [areas, inner].concat();
-    found.retain(|path| path.join("Cargo.toml").exists() && path.join("src").is_dir());
-    found.sort();
-    found
-}
 
 /// The text of a file without its tests.
 fn without_tests(path: &Path) -> String {

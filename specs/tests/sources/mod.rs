@@ -1,4 +1,5 @@
 //! The Rust files of the workspace, for tests that read them.
+#![allow(dead_code, reason = "each test target uses a part of this module")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,4 +16,24 @@ pub(crate) fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
             found.push(path);
         }
     }
+}
+
+pub(crate) fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+}
+
+/// The folder of each crate, in order.
+pub(crate) fn crates() -> Vec<PathBuf> {
+    let mut found = subfolders(&root());
+    for area in found.clone() {
+        found.extend(subfolders(&area));
+    }
+    found.retain(|path| path.join("Cargo.toml").exists() && path.join("src").is_dir());
+    found.sort();
+    found
+}
+
+fn subfolders(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    entries.filter(|path| path.is_dir()).collect()
 }
