@@ -5,9 +5,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
+use crate::gpu::measure::{ComparisonGroup, Digests};
 pub use crate::id::GpuClass;
 use crate::id::{GpuIndex, NodeId, Revision, SiteId};
-use crate::measure::{ComparisonGroup, Digests};
 use crate::unit::{Millis, Timestamp};
 
 mod class;

@@ -13,12 +13,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use crate::codec::OrDefault;
-use crate::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::gpu::ProofNeed;
 use crate::id::{
     AccountId, Country, DataName, GpuClass, JobName, LegacyJobName, ReservationName, SiteId,
 };
-use crate::output_files::{OutputFiles, check_pattern};
+use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
+use crate::job::output_files::{OutputFiles, check_pattern};
 use crate::signals::DATA_BYTES_MAX;
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::version::ClusterVersion;

@@ -58,7 +58,3 @@ pub mod text;
 pub mod unit;
 pub mod version;
 pub mod wire;
-
-pub use gpu::measure;
-pub use job::{dependency, first_exit as first, host_list, output_files, packed};
-pub use jobfile::shell_syntax;

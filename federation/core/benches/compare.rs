@@ -13,11 +13,11 @@ use federation_core::{
     AcceptNode, Command, FoundSite, IssueToken, Leader, RegisterNode, State, TokenKind, apply,
 };
 use specs::codec::{Blob, OrDefault};
+use specs::gpu::measure::{ComparisonGroup, Digests, MEMORY, cycles_of};
 use specs::gpu::{
     BurnInEnd, BurnInResult, BurnInTier, GpuHealth, GpuInfo, GpuReport, GpuState, InventorySource,
 };
 use specs::id::{GpuIndex, HeartbeatSeq, Incarnation, NodeId, Revision, TokenId};
-use specs::measure::{ComparisonGroup, Digests, MEMORY, cycles_of};
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Inventory, NodeReport};

@@ -6,14 +6,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
-use specs::dependency::Condition;
 use specs::fault::Fault;
 use specs::gpu::{BurnInTier, GpuHealth, HealthLimits, ProofSummary};
 use specs::id::{
     AccountId, ControllerId, Country, DataName, Epoch, GpuClass, GpuIndex, GrantId, Incarnation,
     JobId, NodeId, RequestId, ReservationName, Revision, SiteId, TokenId,
 };
-use specs::packed::PackedSpec;
+use specs::job::dependency::Condition;
+use specs::job::packed::PackedSpec;
 use specs::quota::Limit;
 use specs::signals::{DataSet, Link, Weights};
 use specs::site::{LendRules, SiteSpec, TermsChange, Trust};

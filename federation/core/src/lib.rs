@@ -73,7 +73,7 @@ pub use leader::{Alarm, ComparedCounts, Leader, Standby};
 pub use rules::health::asks_for_proofs;
 pub use rules::quota::with_priority;
 pub use rules::reservation::{Window, check_named as check_named_reservation};
-pub use specs::packed::PackedSpec;
+pub use specs::job::packed::PackedSpec;
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
 pub use state::few::Few;

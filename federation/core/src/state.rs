@@ -28,7 +28,7 @@ use specs::id::{
     AccountId, ControllerId, DataName, Epoch, GpuIndex, GrantId, JobId, LeaseId, NodeId, RequestId,
     ReservationName, Revision, SiteId, TokenId,
 };
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
 use specs::site::{SiteSpec, Terms};

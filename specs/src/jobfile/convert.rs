@@ -17,14 +17,14 @@ use super::raw::{OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawRun, RawSp
 use super::script;
 use super::value::{named, not_one_of, number, shown, span};
 use crate::codec::OrDefault;
-use crate::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::id::{AccountId, ReservationName};
+use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
+use crate::job::output_files::OutputFiles;
 use crate::job::{
     JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, OnPartition,
     PRIORITY_DEFAULT, PlacementSpec, RETRY_CAUSES, SIGNALS, SITES_MAX, TIME_LIMIT_MAX,
     WORKDIR_BYTES_MAX, bit_of,
 };
-use crate::output_files::OutputFiles;
 use crate::unit::{GpuCount, Millis};
 use crate::wire::agent::Cause;
 

@@ -229,7 +229,7 @@ crate::message! {
         /// How many ports, from `master_port` on, no other job on the gang's nodes has. Zero below
         /// [`ClusterVersion::FEATURES`].
         21 => ports: u32,
-        /// The addresses of a gang's nodes by rank, as [`host_list::fold`](crate::host_list::fold) writes them. Empty for a job on
+        /// The addresses of a gang's nodes by rank, as [`host_list::fold`](crate::job::host_list::fold) writes them. Empty for a job on
         /// one node without `startsOn: first`, and below [`ClusterVersion::FEATURES`].
         22 => hosts: Vec<String>,
         /// A secret that only the nodes of this attempt have. Empty where `hosts` is.

@@ -13,7 +13,7 @@ use crate::id::{
     SiteId,
 };
 use crate::job::NodeRequirements;
-use crate::packed::PackedSpec;
+use crate::job::packed::PackedSpec;
 use crate::signals::{ClassForecast, SiteCosts};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};

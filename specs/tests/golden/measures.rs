@@ -1,7 +1,7 @@
 //! One value of every message about what is compared.
 
 use specs::codec::Blob;
-use specs::measure::{ComparisonGroup, DigestMismatch, Digests, OutlierSeverity, SlowMetric};
+use specs::gpu::measure::{ComparisonGroup, DigestMismatch, Digests, OutlierSeverity, SlowMetric};
 
 use super::{Sample, sample};
 

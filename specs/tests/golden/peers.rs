@@ -2,7 +2,7 @@
 
 use specs::codec::Blob;
 use specs::id::{Epoch, GpuIndex, GrantId, HeartbeatSeq, Revision};
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::{DesiredState, LogStream};
 use specs::wire::client;

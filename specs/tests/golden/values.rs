@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use specs::codec::{Blob, OrDefault};
-use specs::dependency::Condition;
 use specs::fault::{Fault, FaultCode};
+use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{
     BoundUnit, BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, EarlierResults, GpuBound,
     GpuClass, GpuHealth, GpuInfo, GpuReport, GpuState, HealthLimits, HealthProof, InventorySource,
@@ -15,11 +15,11 @@ use specs::id::{
     AccountId, ControllerId, Country, Epoch, GpuIndex, GrantId, HeartbeatSeq, Incarnation, JobId,
     LeaseId, LegacyJobName, NodeId, RequestId, ReservationName, Revision, SiteId,
 };
+use specs::job::dependency::Condition;
 use specs::job::{
     Colocation, JobClass, JobDeadline, JobFeature, JobSpec, LaunchOptions, LimitSignal,
     NodeRequirements, OnPartition, PlacementSpec, TopologyLevel,
 };
-use specs::measure::OutlierSeverity;
 use specs::quota::{Limit, Quota};
 use specs::site::{LendRule, SiteSpec, Terms, Trust};
 use specs::unit::{GpuCount, Millis, Timestamp};

@@ -1,7 +1,7 @@
 //! Values of the job fields for workflows.
 
-use specs::dependency::{Dependencies, Dependency};
-use specs::output_files::OutputFiles;
+use specs::job::dependency::{Dependencies, Dependency};
+use specs::job::output_files::OutputFiles;
 use specs::wire::listing::VersionList;
 
 use crate::{Sample, sample};

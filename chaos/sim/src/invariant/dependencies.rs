@@ -3,8 +3,8 @@
 //! `apply` keeps. Source: decision 0049.
 
 use federation_core::{Job, JobPhase, State};
-use specs::dependency::{Condition, Dependency};
 use specs::id::JobId;
+use specs::job::dependency::{Condition, Dependency};
 use specs::wire::agent::Cause;
 
 use super::BrokenProperties;

@@ -7,9 +7,9 @@ use federation_core::{Command, CordonGpu, RequestBurnIns};
 use gpu_agent_core::burn_in::measured::Compared;
 use gpu_agent_core::health::{BurnIn, Evidence, Health, PROOF_SPAN};
 use specs::codec::{Blob, Message};
+use specs::gpu::measure::{ComparisonGroup, Digests, MEMORY};
 use specs::gpu::{BurnInTier, GpuReport, GpuState, HealthProof, SignedProof};
 use specs::id::GpuIndex;
-use specs::measure::{ComparisonGroup, Digests, MEMORY};
 use specs::unit::Millis;
 use specs::wire::agent::NodeReport;
 

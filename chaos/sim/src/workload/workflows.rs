@@ -1,10 +1,10 @@
 //! Jobs that depend on earlier jobs or name a reservation, in the runs that enable them.
 
 use federation_core::{AdmitDependentJobs, AdmitJobs, Command, ResolvedDependency, State};
-use specs::dependency::{Condition, Dependency};
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::job::JobSpec;
+use specs::job::dependency::{Condition, Dependency};
 
 use crate::world::World;
 

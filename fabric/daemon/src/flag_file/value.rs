@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command};
 use specs::address;
+use specs::jobfile::shell_syntax::{refuse_in_path, refuse_variable};
 use specs::jobfile::{JobFileError, Path};
-use specs::shell_syntax::{refuse_in_path, refuse_variable};
 use toml::Value;
 
 /// The flags that stand for `value` at `key`.

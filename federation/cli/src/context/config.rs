@@ -10,8 +10,8 @@ use federation_controller::ADMIN;
 use serde::{Deserialize, Serialize};
 use specs::address;
 use specs::fault::FaultCode;
+use specs::jobfile::shell_syntax::refuse_in_path;
 use specs::jobfile::{self, Format as FileFormat, JobFileError, closest, read_settings_as};
-use specs::shell_syntax::refuse_in_path;
 use specs::site::each_address;
 
 use crate::error::{Failure, Outcome};

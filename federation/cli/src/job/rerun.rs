@@ -3,7 +3,7 @@
 use clap::Args;
 use specs::id::{JobName, NAME_LEN_MAX};
 use specs::job::JobSpec;
-use specs::output_files::placeholders;
+use specs::job::output_files::placeholders;
 use specs::wire::client::JobView;
 
 use super::export::{EnvValues, editable_file};

@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
+use specs::gpu::measure::{ComparisonGroup, DigestMismatch, Digests, OutlierSeverity, SlowMetric};
 use specs::gpu::{BurnInEnd, BurnInResult, BurnInTier};
 use specs::id::{GpuIndex, NodeId};
-use specs::measure::{ComparisonGroup, DigestMismatch, Digests, OutlierSeverity, SlowMetric};
 use specs::unit::Timestamp;
 use specs::wire::client::{BurnInStart, Empty, GpuView};
 use specs::wire::listing::GpuList;

@@ -1,9 +1,9 @@
 //! Resolves the references in `spec.after` to job ids, in the state and in the archive.
 
 use federation_core::{ResolvedDependency, State};
-use specs::dependency::Dependency;
 use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
+use specs::job::dependency::Dependency;
 
 use crate::service::lookup;
 use crate::shared::Shared;

@@ -12,9 +12,9 @@ use federation_core::{
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Message, OrDefault};
-use specs::dependency::Condition;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, RequestId};
+use specs::job::dependency::Condition;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};

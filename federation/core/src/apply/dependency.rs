@@ -7,9 +7,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::dependency::Condition;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, Revision};
+use specs::job::dependency::Condition;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};

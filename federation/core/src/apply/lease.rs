@@ -3,8 +3,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::host_list;
 use specs::id::{Incarnation, LeaseId, NodeId};
+use specs::job::host_list;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Outcome};

@@ -6,7 +6,7 @@
 //! ```
 
 use specs::id::LeaseId;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 

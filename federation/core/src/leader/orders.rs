@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::id::LeaseId;
+use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, OnPartition};
-use specs::packed::PackedSpec;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{

@@ -28,12 +28,12 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::gpu::{BurnInEnd, BurnInResult, NUMBERS_MAX};
-use specs::id::{GpuIndex, NodeId, Revision};
-use specs::measure::{
+use specs::gpu::measure::{
     ComparisonGroup, DigestMismatch, NAME_BYTES_MAX, OutlierSeverity, SlowMetric, follows_clock,
     is_more_better, is_shared,
 };
+use specs::gpu::{BurnInEnd, BurnInResult, NUMBERS_MAX};
+use specs::id::{GpuIndex, NodeId, Revision};
 
 use digests::{DigestReport, Digests};
 use grading::{Grade, RUNS, Spread, lag, saturate};

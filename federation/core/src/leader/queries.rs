@@ -3,10 +3,10 @@
 
 use alloc::vec::Vec;
 
+use specs::gpu::measure::{DigestMismatch, SlowMetric};
 use specs::gpu::{BurnInResult, SignedProof};
 use specs::id::{GpuIndex, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
-use specs::measure::{DigestMismatch, SlowMetric};
 use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};

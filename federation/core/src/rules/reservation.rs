@@ -5,7 +5,7 @@ use core::fmt;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, GpuClass, JobId, NodeId, ReservationName};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::Period;

@@ -8,8 +8,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{Country, DataName, SiteId};
+use specs::job::packed::PackedSpec;
 use specs::job::{DataNeed, JobSpec};
-use specs::packed::PackedSpec;
 use specs::signals::{DataSet, LINK_MBIT_DEFAULT, Link};
 use specs::unit::Millis;
 

@@ -4,8 +4,8 @@
 //! The elements of an array are admitted together and wait together, so the records are per
 //! admission. An array that depends on another array costs the sum of their sizes, not the product.
 
-use specs::dependency::Condition;
 use specs::id::{JobId, Revision};
+use specs::job::dependency::Condition;
 
 use super::few::Few;
 use super::job::Job;

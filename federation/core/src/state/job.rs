@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;

@@ -31,7 +31,7 @@ specs::message! {
         /// The first of the ports that no other lease on its nodes has. Zero below
         /// [`ClusterVersion::FEATURES`].
         10 => first_port: u32,
-        /// The addresses of its nodes by rank, as [`specs::host_list::fold`] writes them. Empty for
+        /// The addresses of its nodes by rank, as [`specs::job::host_list::fold`] writes them. Empty for
         /// one node without `startsOn: first`, and below [`ClusterVersion::FEATURES`].
         11 => hosts: Vec<String>,
     }

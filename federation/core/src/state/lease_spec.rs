@@ -6,7 +6,7 @@ use core::ops::Deref;
 
 use specs::codec::{DecodeError, Reader, Value, Wire};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 
 /// The spec of a lease's job: the packed bytes, which the leases of an array share, and the decoded
 /// fields that scheduling reads.

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use core::iter;
 
 use specs::codec::{DecodeError, Message, Reader, Value, get_pair, put_pair};
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::version::ClusterVersion;
 
 use super::lease_spec::LeaseSpec;

@@ -5,9 +5,9 @@ use federation_core::{
     CreateReservation, DeleteReservation, JobPhase, LeasePlan, PackedSpec, PartPlan, Reply,
     ResolvedDependency, RestorePlan, SetTimeLimit, State, apply, job_view, queue_why, restore,
 };
-use specs::dependency::{Condition, Dependency};
 use specs::fault::FaultCode;
 use specs::id::{Epoch, GpuIndex, JobId};
+use specs::job::dependency::{Condition, Dependency};
 use specs::job::{JobSpec, OnPartition};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;

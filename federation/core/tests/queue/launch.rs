@@ -194,5 +194,5 @@ fn a_gang_knows_the_addresses_of_its_nodes() {
     site.add_node("n2", "b200", 1);
     site.submit(1, job("ada", 2, 1));
     site.poll();
-    assert_eq!(specs::host_list::expand(&lease_of(&site, 1).hosts).len(), 2);
+    assert_eq!(specs::job::host_list::expand(&lease_of(&site, 1).hosts).len(), 2);
 }

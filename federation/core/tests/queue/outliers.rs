@@ -2,12 +2,12 @@
 
 use federation_core::{Alarm, Command, CordonGpu, Leader, Reply, SetHealthLimits};
 use specs::codec::Blob;
+use specs::gpu::measure::{ComparisonGroup, Digests, MEMORY, OutlierSeverity};
 use specs::gpu::{
     BurnInEnd, BurnInResult, BurnInTier, EarlierResults, GpuHealth, GpuReport, GpuState,
     HealthLimits, SignedProof,
 };
 use specs::id::{GpuIndex, Revision};
-use specs::measure::{ComparisonGroup, Digests, MEMORY, OutlierSeverity};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeOrders;

@@ -6,10 +6,10 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
-pub use specs::measure::{
+pub use specs::gpu::measure::{
     BOTH_WAYS, CLOCK, COPY, DEVICE_TO_HOST, HOST_TO_DEVICE, MEMORY, PEERS, POWER, WARMTH, cycles_of,
 };
-use specs::measure::{ComparisonGroup, DIGESTS_MAX, Digests};
+use specs::gpu::measure::{ComparisonGroup, DIGESTS_MAX, Digests};
 
 use super::vote::{self, Round};
 

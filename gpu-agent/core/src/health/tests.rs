@@ -3,7 +3,7 @@
 use alloc::vec;
 
 use specs::codec::Blob;
-use specs::measure::Digests;
+use specs::gpu::measure::Digests;
 
 use super::*;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use fabric_quic::env::Env;
 use specs::codec::Blob;
-use specs::host_list;
+use specs::job::host_list;
 
 use super::PATH_VARIABLE;
 use super::channel::{

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
-use specs::host_list;
+use specs::job::host_list;
 use specs::unit::Millis;
 
 use super::channel::{Channel, CommandExit, GangAccess, Heartbeat, Packet, PacketSender};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
-use specs::host_list;
+use specs::job::host_list;
 use specs::wire::agent::Launch;
 
 use super::PROGRAM;

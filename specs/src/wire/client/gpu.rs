@@ -4,9 +4,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
+use crate::gpu::measure::{DigestMismatch, SlowMetric};
 use crate::gpu::{BurnInResult, BurnInTier, GpuState, HealthLimits};
 use crate::id::{GpuClass, GpuIndex, JobId, NodeId, ReservationName, Revision, SiteId};
-use crate::measure::{DigestMismatch, SlowMetric};
 use crate::unit::{GpuCount, Millis, Timestamp};
 
 crate::message! {

@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{GpuIndex, GrantId, LeaseId, NodeId, Revision, SiteId};
+use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, NodeRequirements, OnPartition};
-use specs::packed::PackedSpec;
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{DesiredState, Ending, Outcome};

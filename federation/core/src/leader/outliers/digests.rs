@@ -12,7 +12,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::gpu::BurnInResult;
-use specs::measure::{
+use specs::gpu::measure::{
     ComparisonGroup, DIGESTS_MAX, DigestMismatch, NAME_BYTES_MAX, OutlierSeverity,
 };
 

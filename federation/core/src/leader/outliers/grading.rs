@@ -3,7 +3,7 @@
 //! It uses robust statistics, which a few outliers do not move: the median, and the median absolute
 //! deviation (MAD). For a normal distribution, 1.4826 MADs are one standard deviation.
 
-use specs::measure::OutlierSeverity;
+use specs::gpu::measure::OutlierSeverity;
 
 /// The least number of other GPUs for a comparison.
 pub(crate) const PEERS_MIN: usize = 8;

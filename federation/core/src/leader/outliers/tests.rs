@@ -4,7 +4,7 @@ use alloc::vec;
 use proptest::prelude::*;
 use specs::codec::Blob;
 use specs::gpu::BurnInTier;
-use specs::measure::{CLOCK, DIGESTS_MAX, MEMORY, cycles_of};
+use specs::gpu::measure::{CLOCK, DIGESTS_MAX, MEMORY, cycles_of};
 use specs::unit::{Millis, Timestamp};
 
 use super::*;
@@ -60,7 +60,7 @@ fn behind(it: &Comparison, nth: usize) -> &[SlowMetric] {
 /// A burn-in with these digests, at the usual speed.
 fn giving(number: u64, digests: &[(&str, u64)]) -> BurnInResult {
     let by_kernel = digests.iter().map(|(kernel, digest)| (kernel.to_string(), *digest)).collect();
-    let digests = Some(specs::measure::Digests { recipe: 1, by_kernel });
+    let digests = Some(specs::gpu::measure::Digests { recipe: 1, by_kernel });
     BurnInResult { digests, ..result(number, &[(MEMORY, 4_000_000)]) }
 }
 

@@ -7,9 +7,9 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{BurnInResult, QUARANTINES_SPAN, RESULTS_MAX};
 use specs::id::{GpuIndex, Incarnation, NodeId, Revision};
-use specs::measure::OutlierSeverity;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::NodeReport;
 

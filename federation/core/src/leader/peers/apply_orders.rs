@@ -4,8 +4,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId, Revision, SiteId};
+use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, TIME_LIMIT_MAX};
-use specs::packed::PackedSpec;
 use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::DesiredState;

@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, HeartbeatSeq, JobId, SiteId};
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{DesiredState, NodeFacts};

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use specs::codec::put_present;
 use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::Instant;
 
 use super::capacity::plan_view::AskKey;

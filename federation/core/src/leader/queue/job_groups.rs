@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
 use specs::id::{JobId, Revision};
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::Millis;
 
 use crate::state::charge::is_own;

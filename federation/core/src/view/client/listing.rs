@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, GrantId, JobId, Revision, SiteId};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::Timestamp;
 use specs::wire::agent::Cause;
 use specs::wire::client::{GrantView, JobState, LoanView};

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use specs::gpu::BurnInTier;
 use specs::id::{GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
 use super::messages::{self, Reason, list, span};

@@ -8,9 +8,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use specs::job::{Colocation, GPUS_PER_NODE_MAX, PRIORITY_MAX, TopologyLevel};
+use specs::jobfile::shell_syntax::refuse_in_path;
 use specs::jobfile::{API_VERSION, JobFileError, Path, span_or_hint};
 use specs::quota::Limit;
-use specs::shell_syntax::refuse_in_path;
 use specs::unit::{GpuCount, Millis};
 
 use super::raw::{

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use specs::host_list;
+use specs::job::host_list;
 use specs::wire::agent::Launch;
 
 use crate::attempt::process_table;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use rustix::fs::OFlags;
 use specs::id::Epoch;
 use specs::job::JobSpec;
-use specs::output_files::{Placeholders, placeholders};
+use specs::job::output_files::{Placeholders, placeholders};
 use specs::wire::agent::{Cause, LogStream};
 
 use super::task::Refusal;

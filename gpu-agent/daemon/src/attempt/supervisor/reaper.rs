@@ -13,7 +13,7 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, kill_process_group, pidfd_open,
     test_kill_process_group, wait, waitpid,
 };
-use specs::first::ended_first;
+use specs::job::first_exit::ended_first;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Outcome};
 

@@ -14,7 +14,7 @@ use gpu_agent_core::burn_in::wave::{self, Wave};
 use gpu_agent_core::burn_in::{Finding, Severity, Tier, Verdict};
 use serde::Serialize;
 use specs::codec::Blob;
-use specs::measure::{ComparisonGroup, Digests};
+use specs::gpu::measure::{ComparisonGroup, Digests};
 use specs::unit::{Millis, Timestamp};
 
 use super::cuda::DeviceInfo;

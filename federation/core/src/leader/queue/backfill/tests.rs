@@ -16,7 +16,7 @@ use crate::state::retry::RetryState;
 use crate::state::{Gpu, Lease, Node, RecordedProof};
 use specs::id::NodeId;
 use specs::job::JobSpec;
-use specs::packed::PackedSpec;
+use specs::job::packed::PackedSpec;
 
 const AT: Timestamp = Timestamp(1_000_000);
 const GPUS: u16 = 2;
