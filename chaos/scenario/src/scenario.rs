@@ -69,7 +69,7 @@ fn heal_span() -> Span {
 pub struct SiteShape {
     /// 1 to 5.
     pub controllers: u32,
-    /// Up to 16; none if absent.
+    /// Up to 24; none if absent.
     #[serde(default)]
     pub nodes: u32,
     /// On each node.
