@@ -88,7 +88,7 @@ async fn set_limits(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Byt
         let message = format!(
             "a site of version {has} takes no GPU out of service by comparison: {needs} does"
         );
-        let hint = "upgrade all controllers, then `federation controller finalize`";
+        let hint = "upgrade all controllers, then `federation upgrade finalize`";
         return Err(Fault::new(FaultCode::VersionMismatch, message).with_hint(hint));
     }
     drop(state);
