@@ -63,23 +63,20 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Queries the driver, with a timeout.
 fn from_driver() -> Result<Vec<GpuInfo>, String> {
-    let answer =
-        spawn_query(query_driver).map_err(|error| format!("cannot ask the driver: {error}"))?;
+    let answer = spawn_query(|sender| drop(sender.send(query_driver())))
+        .map_err(|error| format!("cannot ask the driver: {error}"))?;
     answer.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         let seconds = PATIENCE.as_secs();
         Err(format!("the NVIDIA driver did not answer within {seconds} s"))
     })
 }
 
-/// Runs a query on a separate thread, which may hang.
+/// Runs a query on a separate thread, which may hang. Sending fails if the caller has timed out.
 fn spawn_query<T: Send + 'static>(
-    query: impl FnOnce() -> T + Send + 'static,
+    query: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
 ) -> io::Result<mpsc::Receiver<T>> {
     let (sender, receiver) = mpsc::channel();
-    thread::Builder::new().name("ask-driver".into()).spawn(move || {
-        // The caller may have timed out.
-        let _ = sender.send(query());
-    })?;
+    thread::Builder::new().name("ask-driver".into()).spawn(move || query(sender))?;
     Ok(receiver)
 }
 
@@ -154,19 +151,22 @@ fn explain(error: &NvmlError) -> String {
 pub(crate) fn places(gpus: &[GpuInfo]) -> Vec<(String, GpuIndex)> {
     let known: Vec<(String, GpuIndex)> =
         gpus.iter().map(|gpu| (gpu.uuid.clone(), gpu.index)).collect();
-    let Ok(answer) = spawn_query(move || query_places(known)) else { return Vec::new() };
+    let Ok(answer) = spawn_query(move |sender| send_places(known, &sender)) else {
+        return Vec::new();
+    };
     answer.recv_timeout(PATIENCE).unwrap_or_default()
 }
 
-fn query_places(uuids: Vec<(String, GpuIndex)>) -> Vec<(String, GpuIndex)> {
-    let Ok(nvml) = Nvml::init() else { return Vec::new() };
+/// Sends the addresses before NVML is shut down, because a failing driver may block the shutdown.
+fn send_places(uuids: Vec<(String, GpuIndex)>, sender: &mpsc::Sender<Vec<(String, GpuIndex)>>) {
+    let Ok(nvml) = Nvml::init() else { return };
     let mut places = Vec::new();
     for (uuid, index) in uuids {
         if let Ok(pci) = nvml.device_by_uuid(uuid).and_then(|device| device.pci_info()) {
             places.push((xid::place_of(&pci.bus_id), index));
         }
     }
-    places
+    let _ = sender.send(places);
 }
 
 #[derive(Serialize)]
