@@ -142,8 +142,8 @@ async fn nothing_outlives_an_agent_and_a_supervisor_that_are_killed_at_once() {
     let seen = output(&directory, "lease-7", 0, LogStream::Stdout);
     assert_eq!(seen.matches("/proc/").count(), 3, "its supervisor, its shell and `ls`: {seen}");
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
-    let family = agent.family();
-    for pid in supervisors.into_iter().filter(|pid| family.contains(pid)) {
+    let processes = agent.processes();
+    for pid in supervisors.into_iter().filter(|pid| processes.contains(pid)) {
         kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     }
     agent.signal(Signal::KILL);
@@ -326,7 +326,7 @@ async fn a_node_without_an_agent_can_still_leave() {
     let said = Command::new(AGENT).args(["leave", "--dir"]).arg(&directory).output().unwrap();
     let text = String::from_utf8(said.stderr).unwrap();
     assert!(said.status.code() == Some(3) && text.contains("1 of its jobs did"), "{text}");
-    assert_eq!(agent.family(), Vec::<i32>::new());
+    assert_eq!(agent.processes(), Vec::<i32>::new());
     agent.wait_for_output("saved");
 }
 
@@ -346,8 +346,8 @@ async fn tasks_without_their_supervisor_are_not_adopted() {
         controller.wait_for_phase(lease, AttemptPhase::Running);
     }
     let tasks = alive_with("SPILLWAY_LEASE=lease-7");
-    let family = agent.family();
-    let mut parents = tasks.iter().filter(|pid| family.contains(pid)).map(|pid| parent(*pid));
+    let processes = agent.processes();
+    let mut parents = tasks.iter().filter(|pid| processes.contains(pid)).map(|pid| parent(*pid));
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
     let supervisor = parents.find(|it| supervisors.contains(it)).unwrap();
     controller.state().last = None;

@@ -133,9 +133,9 @@ async fn a_supervisor_that_is_stopped_does_not_outlive_its_agent_for_long() {
 }
 
 fn stop_supervisors(agent: &Agent) {
-    let family = agent.family();
+    let processes = agent.processes();
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
-    for pid in supervisors.into_iter().filter(|pid| family.contains(pid)) {
+    for pid in supervisors.into_iter().filter(|pid| processes.contains(pid)) {
         kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP).unwrap();
     }
 }

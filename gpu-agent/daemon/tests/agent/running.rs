@@ -75,7 +75,7 @@ impl Agent {
     }
 
     /// The live processes that it started.
-    pub(crate) fn family(&self) -> Vec<i32> {
+    pub(crate) fn processes(&self) -> Vec<i32> {
         alive_with(&format!("SPILLWAY_AGENT_DIR={}", self.directory.display()))
     }
 
@@ -147,9 +147,9 @@ async fn attempt_missing_from_the_orders_is_stopped() {
     controller.wait("no attempts", |report| report.attempts.is_empty().then_some(()));
     // Its supervisor waits for another attempt, and ends when none comes.
     let tasks = alive_with("SPILLWAY_LEASE=lease-7");
-    let family = agent.family();
-    assert!(tasks.iter().all(|pid| !family.contains(pid)), "{tasks:?} {family:?}");
-    eventually("the end of its supervisor", || agent.family().is_empty().then_some(()));
+    let processes = agent.processes();
+    assert!(tasks.iter().all(|pid| !processes.contains(pid)), "{tasks:?} {processes:?}");
+    eventually("the end of its supervisor", || agent.processes().is_empty().then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -278,7 +278,7 @@ async fn leaving_agent_ends_its_attempts_and_reports_them() {
     agent.wait_for_output("ready");
     agent.signal(Signal::INT);
     assert_eq!(agent.wait().code(), Some(0));
-    assert_eq!(agent.family(), Vec::<i32>::new());
+    assert_eq!(agent.processes(), Vec::<i32>::new());
     let report = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     assert_eq!(report.outcome.unwrap().ending, Ending::Lost);
     agent.wait_for_output("asked");
@@ -298,8 +298,8 @@ async fn killed_supervisor_ends_its_attempt() {
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     agent.wait_for_output("ready");
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
-    let family = agent.family();
-    let supervisor = supervisors.into_iter().find(|pid| family.contains(pid)).unwrap();
+    let processes = agent.processes();
+    let supervisor = supervisors.into_iter().find(|pid| processes.contains(pid)).unwrap();
     kill_process(Pid::from_raw(supervisor).unwrap(), Signal::KILL).unwrap();
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     assert_eq!(ended.outcome.unwrap().ending, Ending::Lost);
@@ -386,7 +386,7 @@ async fn agent_exits_for_a_later_incarnation() {
     controller.state().behaviour = Behaviour::Refuses(fault);
     assert_eq!(agent.wait().code(), Some(5));
     assert!(agent.log().contains("error[conflict]: a later life"), "{}", agent.log());
-    assert_eq!(agent.family(), Vec::<i32>::new());
+    assert_eq!(agent.processes(), Vec::<i32>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
