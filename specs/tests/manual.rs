@@ -65,6 +65,35 @@ fn every_variable_of_a_task_is_described() {
     assert!(missing.is_empty(), "the manual does not name {missing:?}");
 }
 
+/// Pages that tests write from help texts and schemas.
+const GENERATED: [&str; 4] = ["federation.md", "gpu-agent.md", "job-file.md", "scenario.md"];
+const PAGE_WIDTH: usize = 100;
+
+#[test]
+fn pages_are_wrapped_at_one_width() {
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("manual")];
+    let mut too_long = Vec::new();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        if path.extension().is_none_or(|end| end != "md")
+            || GENERATED.iter().any(|name| path.ends_with(name))
+        {
+            continue;
+        }
+        let page = fs::read_to_string(&path).unwrap();
+        // Code blocks and table rows cannot be wrapped.
+        for line in page.split("```").step_by(2).flat_map(str::lines) {
+            if !line.trim_start().starts_with('|') && line.chars().count() > PAGE_WIDTH {
+                too_long.push(format!("{}: {line}", path.display()));
+            }
+        }
+    }
+    assert!(too_long.is_empty(), "wrap at {PAGE_WIDTH} columns:\n{}", too_long.join("\n"));
+}
+
 /// The schema behind a reference, and behind `anyOf` with null.
 fn followed<'a>(schema: &'a Value, all: &'a Value) -> &'a Value {
     let options = schema["anyOf"].as_array().into_iter().flatten();
