@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_lie_between_registered_ports_and_those_of_pytorch() {
+    fn blocks_avoid_registered_ports_and_pytorch_defaults() {
         for lease in (0..u64::from(BLOCKS) * 2).map(LeaseId) {
             let first = usual(lease);
             assert!(first >= FIRST && first + BLOCK <= END);
