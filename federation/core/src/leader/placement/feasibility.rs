@@ -177,7 +177,9 @@ pub(crate) fn feasible_in_class<'a>(
     let needs = &spec.needs;
     let counted =
         nodes.iter().map(|node| NodeGpus { node, gpus: view.count_gpus(spec, node, class) });
-    let mut left = RemainingNodes { wanted: spec.nodes, nodes: counted.collect() };
+    // Filtered before it is collected: most nodes of a site may lack the class.
+    let nodes = counted.filter(|it| it.gpus > 0).collect();
+    let mut left = RemainingNodes { wanted: spec.nodes, nodes };
     left.require(|it| it.gpus > 0).map_err(|nodes| UnmetRule::Class { nodes })?;
     for (name, value) in &needs.attributes {
         left.require(|it| it.node.facts.attributes.get(name) == Some(value)).map_err(|nodes| {
