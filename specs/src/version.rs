@@ -39,6 +39,8 @@ impl ClusterVersion {
     /// Jobs that start after other jobs, write their output to files or name a reservation; job names with capitals; reboots
     /// and new names of nodes.
     pub const WORKFLOWS: Self = Self(11);
+    /// Users, roles, recorded keys and the audit log: `specs/decisions/0055-users-and-keys.md`.
+    pub const USERS: Self = Self(12);
 
     #[must_use]
     pub fn next(self) -> Self {
