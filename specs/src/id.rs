@@ -239,6 +239,13 @@ impl From<&JobName> for LegacyJobName {
 }
 
 impl AccountId {
+    /// True if this account is `other` or one of its sub-accounts.
+    #[must_use]
+    pub fn is_within(&self, other: &Self) -> bool {
+        let rest = self.as_str().strip_prefix(other.as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+
     /// This account and its ancestors, the root first: `acme`, `acme/vision`, `acme/vision/ada`.
     pub fn line(&self) -> impl Iterator<Item = Self> + '_ {
         let text = self.as_str();
@@ -331,6 +338,8 @@ wide_ids! {
     TokenId, "tok_";
     /// One call between two processes, repeated when the call is repeated.
     CallId, "req_";
+    /// A public key: the first half of the SHA-256 of its `SubjectPublicKeyInfo`.
+    KeyId, "key_";
 }
 
 macro_rules! numbers {

@@ -83,7 +83,7 @@ const CRATES: &[Rule] = &[
     },
 ];
 
-const PURE_MAY_USE: &[&str] = &["serde", "thiserror"];
+const PURE_MAY_USE: &[&str] = &["blake3", "serde", "thiserror"];
 const PURE_TESTS_MAY_USE: &[&str] = &["proptest", "prost", "rpds", "schemars", "serde_json"];
 const SIMULATOR_MAY_USE: &[&str] = &["anyhow", "clap", "serde", "serde_json", "thiserror"];
 

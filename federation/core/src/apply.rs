@@ -1,6 +1,7 @@
 //! The only function that changes agreed state: one `match`, one line per arm, total and without a
 //! clock.
 
+pub(crate) mod access;
 pub(crate) mod address;
 pub(crate) mod archive;
 pub(crate) mod breaker;
@@ -41,15 +42,39 @@ use specs::id::Revision;
 
 use crate::command::{Command, Reply};
 use crate::state::State;
+use access::audit::AuditRecord;
 use effect::{Effect, Effects};
 
 /// Applies one command. The same state and command produce the same result on every member.
-#[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
 pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
-    state.agreed.revision = Revision(state.agreed.revision.0 + 1);
+    apply_with_audit(state, command, &mut Vec::new())
+}
+
+/// As [`apply()`], and appends the resulting entries of the audit log to `audit`.
+pub fn apply_with_audit(
+    state: &mut State,
+    command: &Command,
+    audit: &mut Vec<AuditRecord>,
+) -> (Reply, Vec<Effect>) {
+    next_revision(state);
     let mut effects = Effects::default();
-    let fx = &mut effects;
-    let reply = match command {
+    let reply = if let Command::Audited(it) = command {
+        access::audit::apply_audited(state, &mut effects, it, audit)
+    } else if let Command::RecordRefusals(it) = command {
+        access::audit::record_refusals(state, it, audit)
+    } else {
+        dispatch(state, &mut effects, command)
+    };
+    (reply, effects.into_sorted())
+}
+
+fn next_revision(state: &mut State) {
+    state.agreed.revision = Revision(state.agreed.revision.0 + 1);
+}
+
+#[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
+fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
+    match command {
         Command::FoundSite(it) => site::found(state, fx, it),
         Command::AdmitJobs(it) => job::admit(state, fx, it),
         Command::AdmitDependentJobs(it) => dependency::admit(state, fx, it),
@@ -121,8 +146,20 @@ pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
         Command::SetLink(it) => costs::set_link(state, fx, it),
         Command::CreateReservation(it) => reservation::create(state, fx, it),
         Command::DeleteReservation(it) => reservation::end(state, fx, it),
+        Command::Audited(_) | Command::RecordRefusals(_) => Reply::NoOp("it cannot be nested"),
+        Command::AddUser(it) => access::users::add(state, fx, it),
+        Command::UpdateUser(it) => access::users::update(state, fx, it),
+        Command::RemoveUser(it) => access::users::remove(state, fx, it),
+        Command::AddUserToken(it) => access::keys::add_token(state, it),
+        Command::RevokeUserKey(it) => access::keys::revoke_user_key(state, fx, it),
+        Command::RedeemLogin(it) => access::keys::redeem_login(state, it),
+        Command::RecordKey(it) => access::keys::record(state, it),
+        Command::RetireNodeKeys(it) => access::machines::retire_node_keys(state, fx, it),
+        Command::RevokeNode(it) => access::machines::revoke_node(state, fx, it),
+        Command::RevokeController(it) => access::machines::revoke_controller(state, fx, it),
+        Command::MergeRevocations(it) => access::merge::merge(state, fx, it),
+        Command::RecordPeerRevocations(it) => access::revocations::record_of_peer(state, fx, it),
         #[cfg(feature = "next")]
         Command::Note(_) => next_release::note(state),
-    };
-    (reply, effects.into_sorted())
+    }
 }

@@ -1,6 +1,8 @@
 //! Commands: the entries of the log. Variants are added, never altered. A member that reads an
 //! unknown variant stops.
 
+mod access;
+
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -25,6 +27,8 @@ use specs::wire::node::{NodeReboot, RebootOrder};
 use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
+
+pub use access::*;
 
 specs::message! {
     /// Founds the site. Only the first one counts.
@@ -751,6 +755,20 @@ specs::choice! {
         114 => EndReboot(EndReboot),
         115 => RenameNode(RenameNode),
         116 => RemoveAccount(RemoveAccount),
+        130 => Audited(Audited),
+        131 => RecordRefusals(RecordRefusals),
+        132 => AddUser(AddUser),
+        133 => UpdateUser(UpdateUser),
+        134 => RemoveUser(RemoveUser),
+        135 => AddUserToken(AddUserToken),
+        136 => RevokeUserKey(RevokeUserKey),
+        137 => RedeemLogin(RedeemLogin),
+        138 => RecordKey(RecordKey),
+        139 => RetireNodeKeys(RetireNodeKeys),
+        140 => RevokeNode(RevokeNode),
+        141 => RevokeController(RevokeController),
+        142 => MergeRevocations(MergeRevocations),
+        143 => RecordPeerRevocations(RecordPeerRevocations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }
@@ -771,6 +789,16 @@ pub enum Reply {
     Placed { taken: u32, dropped: u32 },
     /// It was refused, and why.
     Refused(Fault),
+    /// The replies to the commands of an [`Audited`] request, in order.
+    Each(Vec<Committed>),
+}
+
+/// The result of an applied command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committed {
+    pub reply: Reply,
+    /// The state's revision right after the command.
+    pub revision: Revision,
 }
 
 specs::message! {

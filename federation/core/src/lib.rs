@@ -17,7 +17,7 @@
 //!   ended, or after its lease or loan has certainly expired.
 //! * `apply` rechecks everything that a plan proposes.
 //!
-//! Deliberately absent: authorisation (`fabric-core`), and replication and storage of the log
+//! Deliberately absent: certificates and signatures (`fabric-quic`), and replication and storage of the log
 //! (`federation-controller`, `federation-wal`).
 #![no_std]
 
@@ -30,8 +30,11 @@ mod rules;
 mod state;
 mod view;
 
+pub use apply::access::audit::AuditRecord;
+pub use apply::access::machines::older_node_keys;
+pub use apply::access::revocations::{ListStatus, list_status, list_update};
+pub use apply::access::users::{active_jobs, no_user, unknown_accounts};
 pub use apply::address::own_addresses;
-pub use apply::apply;
 pub use apply::archive::{ArchivedJob, leaving};
 pub use apply::breaker::limits;
 pub use apply::burn_in::permitted;
@@ -41,6 +44,7 @@ pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
 pub use apply::remove_node::{in_use, waits_there};
 pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
 pub use apply::version::{KNOWN, raised_by};
+pub use apply::{apply, apply_with_audit};
 #[cfg(feature = "next")]
 pub use command::Note;
 pub use command::{
@@ -57,6 +61,11 @@ pub use command::{
     WithdrawLoans,
 };
 pub use command::{
+    AddUser, AddUserToken, Audited, Committed, CountedRefusal, MergeRevocations, NewToken,
+    RecordKey, RecordPeerRevocations, RecordRefusals, RedeemLogin, RefusedRequest, RemoveUser,
+    RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
+};
+pub use command::{
     AdvanceReboots, EndReboot, OrderReboot, RemoveAccount, RenameNode, RequestReboots,
 };
 pub use leader::archive::Retention;
@@ -70,10 +79,15 @@ pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::{score, spill};
 pub use leader::reservation::{ReserveAsk, choose};
 pub use leader::{Alarm, ComparedCounts, Leader, Standby};
+pub use rules::access::{
+    KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
+    invalid_key, principal_of,
+};
 pub use rules::health::asks_for_proofs;
 pub use rules::quota::with_priority;
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use specs::job::packed::PackedSpec;
+pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
 pub use state::few::Few;
@@ -87,13 +101,16 @@ pub use state::{
     PermitKind, Reservation, State, StopReason, Token, TokenKind, VerifiedProof,
 };
 pub use view::client::{
-    ArrayElements, GrantPlace, JobQuery, LoanPlace, Outlines, check_filter, count_states,
+    ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
     gpu_views, gpu_views_of, grant_views, ids_from, if_submitted, job_state, job_status, job_view,
-    job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs, site_views,
+    job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
+    resolve_jobs_for, site_views,
 };
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::quota::{no_quota, quota_views};
+pub use view::redaction::Redaction;
 pub use view::reservation::reservation_views;
+pub use view::user::{principal_view, user_view};
 pub use view::warnings::{account_remark, check_data, keep_old_limits, quota_remarks};
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

@@ -1,5 +1,6 @@
 //! Rules that are checked twice: by the leader before it proposes a command, and by `apply`.
 
+pub(crate) mod access;
 pub(crate) mod capacity;
 pub(crate) mod fits;
 pub(crate) mod health;

@@ -1,6 +1,7 @@
 //! The agreed state of a site: plain records in ordered tables. Nothing here reads a clock, and
 //! only [`crate::apply()`] changes the state.
 
+pub(crate) mod access;
 pub(crate) mod charge;
 pub(crate) mod cpu_memory;
 pub(crate) mod dependencies;
@@ -22,11 +23,11 @@ pub(crate) mod usage;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::codec::{DecodeError, Message};
+use specs::codec::{DecodeError, Message, OrDefault};
 use specs::gpu::HealthLimits;
 use specs::id::{
-    AccountId, ControllerId, DataName, Epoch, GpuIndex, GrantId, JobId, LeaseId, NodeId, RequestId,
-    ReservationName, Revision, SiteId, TokenId,
+    AccountId, ControllerId, DataName, Epoch, GpuIndex, GrantId, JobId, KeyId, LeaseId, NodeId,
+    RequestId, ReservationName, Revision, SiteId, TokenId, UserId,
 };
 use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
@@ -34,7 +35,9 @@ use specs::signals::{DataSet, Link, SiteCosts, Weights};
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
+use specs::wire::revocation::{HeldList, RevocationEntry};
 
+use access::{AccessHead, KeyHolder, KeyRecord, User};
 use charge::{GpuUse, UseKey};
 use cpu_memory::CpuMemory;
 use dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
@@ -119,6 +122,18 @@ specs::message! {
         /// for each, and for no other.
         70 => blocked: Table<Revision, BlockedJobs>,
         71 => awaited: Table<AwaitedKey, Awaited>,
+        /// Absent below [`ClusterVersion::USERS`], like the next six fields.
+        90 => access: OrDefault<AccessHead>,
+        91 => users: Table<UserId, User>,
+        92 => keys: Table<KeyId, KeyRecord>,
+        /// The site's revocation list, numbered from zero. Invariant: only grows.
+        93 => revocations: Table<u64, RevocationEntry>,
+        /// The digests of all lists that this list includes. The value is the number of leading
+        /// entries that such a list is known to have.
+        94 => included_lists: Index<u128, u64>,
+        95 => peer_revocations: Table<SiteId, HeldList>,
+        /// Nodes whose keys were revoked while they had jobs, and that are removed afterwards.
+        96 => revoked_nodes: Index<NodeId, Timestamp>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -156,6 +171,10 @@ pub struct State {
     pub(crate) reserved: Index<(NodeId, ReservationName), ()>,
     /// The dependencies that name each job.
     pub(crate) dependents: Index<DependentKey, ()>,
+    /// The keys of each user, node and controller.
+    pub(crate) holder_keys: Index<(KeyHolder, KeyId), ()>,
+    /// The keys in the revocation list.
+    pub(crate) revoked_keys: Index<KeyId, ()>,
     /// The total number of GPUs of all nodes.
     pub(crate) gpus: u32,
 }
@@ -203,6 +222,13 @@ impl Default for State {
             renames: Table::default(),
             blocked: Table::default(),
             awaited: Table::default(),
+            access: OrDefault::default(),
+            users: Table::default(),
+            keys: Table::default(),
+            revocations: Table::default(),
+            included_lists: Index::default(),
+            peer_revocations: Table::default(),
+            revoked_nodes: Index::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })
@@ -255,6 +281,8 @@ impl State {
         let queue = queue.into_iter().collect();
         let ended = ended.into_iter().collect();
         Self {
+            holder_keys: access::index_holders(&agreed),
+            revoked_keys: access::index_revoked(&agreed),
             agreed,
             queue,
             ended,

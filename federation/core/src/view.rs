@@ -7,6 +7,8 @@ mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod quota;
+pub(crate) mod redaction;
 pub(crate) mod reservation;
+pub(crate) mod user;
 pub(crate) mod warnings;
 pub(crate) mod why;

@@ -1,6 +1,7 @@
 //! Messages between clients and controllers. A view is the user-facing form of an object. It is
 //! built from the replicated state and carries the revision of that state.
 
+mod audit;
 mod backup;
 mod controller;
 mod cost;
@@ -13,7 +14,9 @@ mod reservation;
 mod site;
 mod stale;
 mod upgrade;
+mod user;
 
+pub use self::audit::*;
 pub use self::backup::*;
 pub use self::controller::*;
 pub use self::cost::*;
@@ -26,6 +29,7 @@ pub use self::reservation::*;
 pub use self::site::*;
 pub use self::stale::*;
 pub use self::upgrade::*;
+pub use self::user::*;
 pub use crate::wire::node::NodeState;
 
 crate::message! {

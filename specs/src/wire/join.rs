@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
-use crate::id::{Incarnation, NodeId, SiteId, TokenId};
+use crate::id::{Incarnation, KeyId, NodeId, SiteId, TokenId};
 
 /// Version of [`SiteBundle`] that this build writes.
 pub const BUNDLE_VERSION: u32 = 1;
@@ -76,9 +76,35 @@ crate::message! {
         1 => certificate: Blob,
         /// The signature of its key, over the connection's exporter and the certificate.
         2 => signature: Blob,
+        /// The client can use a short-lived user certificate. Earlier releases would renew one with
+        /// every command.
+        3 => accepts_short: bool,
     }
 
     pub struct RenewAccept {
         1 => certificate: Blob,
+    }
+
+    /// Proves possession of a user's token without revealing it.
+    pub struct TokenProof {
+        /// The key pair that the token is the seed of.
+        1 => key: KeyId,
+        /// Its signature over the connection's exporter and the request.
+        2 => signature: Blob,
+    }
+
+    /// Requests a user certificate with a token.
+    pub struct LoginRequest {
+        1 => proof: TokenProof,
+        /// A certificate signing request, DER. With a reusable token it is for the token's own key.
+        2 => csr: Blob,
+    }
+
+    pub struct LoginAccept {
+        /// DER.
+        1 => certificate: Blob,
+        /// The certificate of the site's authority, DER.
+        2 => ca: Blob,
+        3 => controllers: Vec<String>,
     }
 }

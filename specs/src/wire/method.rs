@@ -110,13 +110,28 @@ methods! {
     183 => NodeReboot, "node.reboot", Client, 0x10_0000, 10_000;
     184 => NodeRename, "node.rename", Client, 4_096, 10_000;
     185 => AccountRemove, "account.remove", Client, 4_096, 10_000;
+    186 => SiteShow, "site.show", Client, 4_096, 10_000;
     198 => JobStatus, "job.status", Client, 0x10_0000, 10_000;
     199 => JobCount, "job.count", Client, 0x1_0000, 10_000;
+    600 => UserAdd, "user.add", Client, 0x1_0000, 10_000;
+    601 => UserList, "user.list", Client, 4_096, 10_000;
+    602 => UserSet, "user.set", Client, 0x1_0000, 10_000;
+    603 => UserRemove, "user.remove", Client, 4_096, 10_000;
+    604 => UserToken, "user.token", Client, 4_096, 10_000;
+    605 => UserWhoami, "user.whoami", Client, 4_096, 10_000;
+    610 => AuditList, "audit.list", Client, 4_096, 10_000;
+    611 => AuditVerify, "audit.verify", Client, 4_096, 10_000;
+    620 => RevocationStatus, "revocation.status", Client, 4_096, 10_000;
+    630 => GatewayCall, "gateway.call", Client, 0x10_2000, 35_000;
+    640 => ControllerKey, "controller.key", Client, 4_096, 10_000;
+    641 => AuthorityFetch, "authority.fetch", Client, 4_096, 10_000;
+    642 => AuditRecord, "audit.record", Client, 0x40_0000, 10_000;
     // Agents. `wire::agent`.
     200 => NodeReport, "node.report", Agent, 0x10_0000, 5_000;
     201 => NodeRelay, "node.relay", Agent, 0x10_4000, 5_000;
     202 => NodeOutput, "node.output", Agent, 0x30_0000, 10_000;
     203 => NodeName, "node.name", Agent, 16_384, 5_000;
+    204 => NodeRevocations, "node.revocations", Agent, 0xf0_0000, 10_000;
     210 => NodeNudge, "node.nudge", Node, 64, 2_000;
     211 => NodeLogs, "node.logs", Node, 4_096, 35_000;
     // Peers. `wire::peer`.
@@ -125,6 +140,7 @@ methods! {
     302 => PeerLogs, "peer.logs", Peer, 4_096, 35_000;
     303 => PeerProbe, "peer.probe", Peer, 0x11_0000, 15_000;
     304 => PeerOutput, "peer.output", Peer, 0x30_0000, 10_000;
+    305 => PeerRevocations, "peer.revocations", Peer, 0xf0_0000, 10_000;
     // The site's own Raft group; the bodies belong to the controller.
     400 => RaftAppend, "raft.append", Raft, 0x200_0000, 5_000;
     401 => RaftVote, "raft.vote", Raft, 0x1_0000, 2_000;
@@ -139,8 +155,11 @@ methods! {
     412 => Reach, "raft.reach", Raft, 4_096, 5_000;
     413 => OutputKeep, "output.keep", Raft, 0x30_0000, 5_000;
     414 => OutputRead, "output.read", Raft, 4_096, 5_000;
+    415 => AuditFetch, "audit.fetch", Raft, 4_096, 10_000;
+    416 => MemberCheck, "member.check", Raft, 4_096, 2_000;
     // Holders of a token. `wire::join`.
     500 => JoinRedeem, "join.redeem", Token, 0x1_0000, 15_000;
     501 => EnrolRedeem, "enrol.redeem", Token, 0x1_0000, 15_000;
     502 => CertificateRenew, "certificate.renew", Token, 0x1_0000, 5_000;
+    503 => UserLogin, "user.login", Token, 0x1_0000, 10_000;
 }

@@ -8,3 +8,5 @@ pub mod method;
 pub mod node;
 pub mod output;
 pub mod peer;
+pub mod permission;
+pub mod revocation;

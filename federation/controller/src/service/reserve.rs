@@ -93,6 +93,7 @@ async fn end(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         | Reply::Jobs { .. }
         | Reply::Controller(_)
         | Reply::Placed { .. }
+        | Reply::Each(_)
         | Reply::Refused(_) => Ok(encode(&Empty {})),
     }
 }

@@ -59,6 +59,7 @@ async fn remove_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
         | Reply::Jobs { .. }
         | Reply::Controller(_)
         | Reply::Placed { .. }
+        | Reply::Each(_)
         | Reply::Refused(_) => Ok(encode(&Empty {})),
     }
 }

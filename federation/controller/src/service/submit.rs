@@ -189,7 +189,11 @@ fn submitted(committed: Committed) -> SubmitOutcome {
             Ok(JobSubmitted { jobs, revision, repeated, remark: String::new() })
         }
         Reply::Refused(fault) => Err(fault),
-        Reply::Done | Reply::NoOp(_) | Reply::Controller(_) | Reply::Placed { .. } => {
+        Reply::Done
+        | Reply::NoOp(_)
+        | Reply::Controller(_)
+        | Reply::Placed { .. }
+        | Reply::Each(_) => {
             Err(Fault::new(FaultCode::Internal, "the admission was answered strangely"))
         }
     }

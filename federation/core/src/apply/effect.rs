@@ -16,7 +16,7 @@ pub enum Effect {
     SyncPeer(SiteId),
     /// Capacity or the queue changed: plan.
     Plan,
-    /// The sites that may connect changed.
+    /// The sites or the keys that may connect changed.
     SyncTrust,
     /// The site's controllers changed.
     SyncMembers,

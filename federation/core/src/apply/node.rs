@@ -177,6 +177,9 @@ fn lose_parts(
 }
 
 pub(crate) fn drain(state: &mut State, fx: &mut Effects, command: &DrainNode) -> Reply {
+    if let Err(fault) = super::access::machines::check_not_revoked(state, &command.node) {
+        return Reply::Refused(fault);
+    }
     let note =
         command.note.clone().filter(|_| command.drain && state.version >= ClusterVersion::ENDINGS);
     reboot::follow_drain(state, command);

@@ -149,7 +149,7 @@ pub(crate) fn remove_account(
     let recorded: Vec<AccountId> = state
         .recent
         .keys()
-        .filter(|account| is_within(account, &command.account))
+        .filter(|account| account.is_within(&command.account))
         .cloned()
         .collect();
     let had_quota = state.agreed.quotas.remove(&command.account);
@@ -164,30 +164,24 @@ pub(crate) fn remove_account(
 }
 
 fn check_unused(state: &State, account: &AccountId) -> Result<(), Fault> {
-    let below = state.quotas.keys().find(|it| *it != account && is_within(it, account));
+    let below = state.quotas.keys().find(|it| *it != account && it.is_within(account));
     if let Some(below) = below {
         let message = alloc::format!("the subaccount {below} has a quota");
         let hint = alloc::format!("remove it first: `federation quota rm {below} --purge`");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
-    let reserved = state.reservations.iter().find(|(_, it)| is_within(&it.account, account));
+    let reserved = state.reservations.iter().find(|(_, it)| it.account.is_within(account));
     if let Some((name, _)) = reserved {
         let message = alloc::format!("{account} has the reservation {name}");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("delete it first"));
     }
     let mut open = state.jobs.values().filter(|job| !job.has_ended());
-    if let Some(job) = open.find(|job| is_within(&job.account(), account)) {
+    if let Some(job) = open.find(|job| job.account().is_within(account)) {
         let message = alloc::format!("{account} has jobs that have not ended, such as {}", job.id);
         let hint = "cancel them, or wait until they have ended";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     Ok(())
-}
-
-/// True if `account` is `top` or one of its subaccounts.
-fn is_within(account: &AccountId, top: &AccountId) -> bool {
-    let rest = account.as_str().strip_prefix(top.as_str());
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Recharges all running local jobs with the current class of their GPUs.

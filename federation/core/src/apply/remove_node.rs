@@ -10,6 +10,7 @@ use specs::id::{LeaseId, NodeId};
 use specs::job::OnPartition;
 use specs::version::ClusterVersion;
 
+use super::access::machines;
 use super::effect::{Effect, Effects, sync_homes};
 use super::{burn_in, eviction, lease, peering, rename_node};
 use crate::command::{RemoveNode, Reply};
@@ -53,6 +54,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveNode) 
     state.agreed.nodes.remove(&command.node);
     state.agreed.reboots.remove(&command.node);
     rename_node::forget_old_name(state, &command.node);
+    machines::handle_node_removed(state, fx, &command.node);
     fx.insert(Effect::Plan);
     Reply::Done
 }

@@ -20,6 +20,7 @@ use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeTrouble;
 
+use super::access::machines;
 use super::effect::{Effect, Effects, sync_homes};
 use super::remove_node;
 use crate::command::{RenameNode, Reply};
@@ -57,6 +58,7 @@ pub(crate) fn rename(state: &mut State, fx: &mut Effects, command: &RenameNode) 
     state.agreed.nodes.remove(&command.node);
     state.agreed.nodes.insert(command.name.clone(), node);
     state.agreed.renames.insert(command.node.clone(), command.name.clone());
+    machines::handle_node_renamed(state, &command.node, &command.name);
     state.agreed.tokens.insert(command.enrolment, enrolment_record(command));
     fx.insert(Effect::SyncNode(command.node.clone()));
     fx.insert(Effect::Plan);
@@ -72,6 +74,7 @@ fn check_idle(state: &State, id: &NodeId) -> Result<(), Fault> {
         let fault = Fault::new(FaultCode::NotFound, format!("there is no node {id}"));
         return Err(fault.with_hint("see `federation node ls`"));
     };
+    machines::check_not_revoked(state, id)?;
     if state.recovering.is_some() {
         let message = "the site recovers from a restore, and does not know yet what runs".into();
         return conflict(message, "`federation site ls` shows when the recovery ends");
@@ -111,8 +114,9 @@ fn check_free(state: &State, name: &NodeId) -> Result<(), Fault> {
     check_released(state, name)
 }
 
-/// Refuses a name that the agent of a renamed node still uses.
+/// Refuses a name that the agent of a renamed node still uses, or whose removal is pending.
 pub(super) fn check_released(state: &State, name: &NodeId) -> Result<(), Fault> {
+    machines::check_not_revoked(state, name)?;
     let Some(new) = state.renames.get(name) else { return Ok(()) };
     let message = format!("{name} was renamed to {new}, and its agent still uses the old name");
     conflict(message, format!("start or upgrade that agent, or run `federation node rm {new}`"))

@@ -25,7 +25,8 @@
 //! | loans on this site's grants | drops the grants; reports the loans as lost after the hold |
 //! | such loans of `wait` jobs | leaves them open until their home cancels them |
 //! | reboots that were completed | cancels all reboots |
-//! | tokens that were used | drops all tokens |
+//! | tokens that were used | drops all one-time tokens |
+//! | removed users, nodes and keys | admits no old user during the hold, and merges their lists |
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -150,6 +151,7 @@ pub(crate) fn restore_with(
     agreed.controllers.insert(id, Controller { id, address, request, replaces: None });
     agreed.recovering = rules.placement_is_held.then_some(done.revision);
     let mut state = State::index(state.agreed);
+    super::access::machines::handle_restore(&mut state);
     let fx = &mut Effects::default();
     for id in ended {
         super::dependency::handle_end(&mut state, fx, id, plan.at);

@@ -6,6 +6,7 @@ use specs::id::{ControllerId, Incarnation, NodeId, Revision};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 
+use super::access::machines;
 use super::effect::{Effect, Effects};
 use super::node::recorded_time;
 use super::rename_node;
@@ -284,6 +285,7 @@ pub(crate) fn remove_controller(
         return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
     state.agreed.controllers.remove(&command.id);
+    machines::handle_controller_removed(state, command.id);
     fx.insert(Effect::SyncMembers);
     Reply::Done
 }

@@ -14,7 +14,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::gpu::SIZED_SINCE;
 use specs::version::{ClusterVersion, Versions};
 
-use super::{quota, sized_classes};
+use super::{access, quota, sized_classes};
 use crate::command::{Command, Reply, SetVersion};
 use crate::state::State;
 
@@ -103,6 +103,22 @@ impl Command {
             | Self::RemoveAccount(_) => ClusterVersion::WORKFLOWS,
             Self::RecordFeatures(_) => ClusterVersion::FEATURES,
             Self::AdmitDependentJobs(_) => ClusterVersion::WORKFLOWS,
+            Self::Audited(it) => {
+                it.commands.iter().map(Self::since).fold(ClusterVersion::USERS, Ord::max)
+            }
+            Self::RecordRefusals(_)
+            | Self::AddUser(_)
+            | Self::UpdateUser(_)
+            | Self::RemoveUser(_)
+            | Self::AddUserToken(_)
+            | Self::RevokeUserKey(_)
+            | Self::RedeemLogin(_)
+            | Self::RecordKey(_)
+            | Self::RetireNodeKeys(_)
+            | Self::RevokeNode(_)
+            | Self::RevokeController(_)
+            | Self::MergeRevocations(_)
+            | Self::RecordPeerRevocations(_) => ClusterVersion::USERS,
             #[cfg(feature = "next")]
             Self::Note(_) => crate::apply::next_release::SINCE,
         }
@@ -112,6 +128,10 @@ impl Command {
 /// The version to which a command raises the state, if it does.
 #[must_use]
 pub fn raised_by(state: &State, command: &Command) -> Option<ClusterVersion> {
+    if let Command::Audited(audited) = command {
+        let raised = audited.commands.iter().find_map(|inner| raised_by(state, inner))?;
+        return access::authorize(state, audited).is_ok().then_some(raised);
+    }
     if let Command::SetVersion(it) = command
         && it.version == state.version.next()
     {
@@ -138,6 +158,9 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == SIZED_SINCE {
         sized_classes::reclassify(state);
+    }
+    if command.version == ClusterVersion::USERS {
+        access::users::begin(state);
     }
     Reply::Done
 }

@@ -170,8 +170,7 @@ pub(crate) fn is_reserved(state: &State, node: &NodeId) -> bool {
 impl Reservation {
     /// True if jobs of the account may use it.
     pub(crate) fn serves(&self, account: &AccountId) -> bool {
-        let rest = account.as_str().strip_prefix(self.account.as_str());
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        account.is_within(&self.account)
     }
 
     /// True if it has begun and has not ended.
@@ -235,10 +234,7 @@ pub(crate) fn ends_before(spec: &JobSpec, at: Timestamp, before: Timestamp) -> b
 pub fn check_named(state: &State, spec: &PackedSpec, submitter: &str) -> Result<(), Fault> {
     let Some(name) = spec.reservation() else { return Ok(()) };
     let hint = "see `federation reservation ls`";
-    let Some(reservation) = state.reservations.get(&name) else {
-        let message = alloc::format!("spec.reservation: there is no reservation {name}");
-        return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
-    };
+    let reservation = state.reservations.get(&name).ok_or_else(|| unknown(&name))?;
     let account = spec.account().unwrap_or_else(|| account_of(submitter));
     if !reservation.serves(&account) {
         let owner = &reservation.account;
@@ -259,6 +255,12 @@ pub fn check_named(state: &State, spec: &PackedSpec, submitter: &str) -> Result<
         return Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint));
     }
     Ok(())
+}
+
+/// The fault for a job that names an unknown reservation.
+pub(crate) fn unknown(name: &ReservationName) -> Fault {
+    let message = alloc::format!("spec.reservation: there is no reservation {name}");
+    Fault::new(FaultCode::NotFound, message).with_hint("see `federation reservation ls`")
 }
 
 /// True if the node could run its part of the job when it is empty.

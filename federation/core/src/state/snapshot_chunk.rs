@@ -189,6 +189,12 @@ tables! {
     62 => renames: Plain,
     70 => blocked: Plain,
     71 => awaited: Plain,
+    91 => users: Plain,
+    92 => keys: Plain,
+    93 => revocations: Plain,
+    94 => included_lists: Plain,
+    95 => peer_revocations: Plain,
+    96 => revoked_nodes: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -40,7 +40,7 @@ use crate::state::{
     Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Node, State,
 };
 
-pub use job_query::{ArrayElements, JobQuery, ids_from, resolve_jobs};
+pub use job_query::{ArrayElements, JobQuery, JobScope, ids_from, resolve_jobs, resolve_jobs_for};
 pub use listing::{
     GrantPlace, LoanPlace, Outlines, check_filter, count_states, if_submitted, matches,
 };

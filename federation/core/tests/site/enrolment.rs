@@ -27,7 +27,10 @@ fn enrol(site: &mut Site, node: u8, key: u8, at: Timestamp) -> Result<(), FaultC
     match site.apply(Command::EnrolNode(command)) {
         Reply::Refused(fault) => Err(fault.code),
         Reply::Done | Reply::NoOp(_) => Ok(()),
-        other @ (Reply::Jobs { .. } | Reply::Controller(_) | Reply::Placed { .. }) => {
+        other @ (Reply::Jobs { .. }
+        | Reply::Controller(_)
+        | Reply::Placed { .. }
+        | Reply::Each(_)) => {
             panic!("{other:?}")
         }
     }

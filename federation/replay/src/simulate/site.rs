@@ -203,7 +203,8 @@ impl Site {
             | Reply::NoOp(_)
             | Reply::Jobs { .. }
             | Reply::Controller(_)
-            | Reply::Placed { .. } => Ok(()),
+            | Reply::Placed { .. }
+            | Reply::Each(_) => Ok(()),
         }
     }
 

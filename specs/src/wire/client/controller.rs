@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::codec::Blob;
+use crate::codec::{Blob, OrDefault};
 use crate::id::{ControllerId, RequestId, Revision, SiteId};
 use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
@@ -81,6 +81,27 @@ crate::message! {
         27 => disk: String,
         /// The same for the destination of the last backup that was read from it.
         28 => backup_disk: String,
+        /// Problems with access control and the audit log. Empty from earlier releases.
+        30 => access: OrDefault<AccessStatus>,
+    }
+
+    /// The state of access control and of the audit log at one controller.
+    #[derive(Default)]
+    pub struct AccessStatus {
+        /// Why its audit log or the copy of it cannot be written; empty if both can.
+        1 => audit_error: String,
+        /// Entries of the audit log that it lacks.
+        2 => audit_missing: u64,
+        /// The user `admin` is accepted with any key that the site's authority has certified.
+        3 => accepts_unknown_keys: bool,
+        /// Removed controllers. Each may still hold the site's signing key.
+        4 => removed_controllers: Vec<ControllerId>,
+    }
+
+    /// The site's signing key, for a new controller.
+    pub struct AuthorityKey {
+        /// PKCS#8; a secret.
+        1 => key: Blob,
     }
 
     /// Announces the new address of a controller.
@@ -119,7 +140,8 @@ crate::message! {
         1 => id: ControllerId,
         2 => certificate: Blob,
         3 => ca: Blob,
-        /// The site's signing key, PKCS#8; a secret.
+        /// The site's signing key, PKCS#8; a secret. Empty since [`ClusterVersion::USERS`]: the new
+        /// controller fetches it from another controller.
         4 => ca_key: Blob,
         5 => site: SiteId,
         6 => controllers: Vec<String>,

@@ -74,8 +74,14 @@ crate::message! {
     /// Removes a node from the site.
     pub struct NodeRemove {
         1 => node: NodeId,
-        /// Asserts that the machine and its jobs are permanently gone.
+        /// Revokes the node's key at once. Its jobs are placed again when their leases have expired.
         2 => force: bool,
+    }
+
+    /// Empty from controllers of earlier releases.
+    pub struct NodeRemoved {
+        /// What the removal still waits for; empty if it is complete.
+        1 => pending: String,
     }
 
     /// Asserts that the machine of an unresponsive node is off, so that its attempts have ended.

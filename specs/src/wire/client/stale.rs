@@ -38,6 +38,8 @@ pub fn may_be_stale(method: Method) -> bool {
         Method::ControllerList,
         Method::QuotaList,
         Method::ReservationList,
+        Method::UserList,
+        Method::UserWhoami,
     ]
     .contains(&method)
 }

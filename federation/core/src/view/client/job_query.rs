@@ -10,6 +10,7 @@ use specs::id::{JobId, Revision};
 use specs::unit::{Millis, Timestamp};
 
 use super::job_state;
+use crate::rules::access::Principal;
 use crate::state::{Job, State};
 use crate::view::why::messages::span;
 
@@ -22,6 +23,36 @@ pub struct JobQuery<'a> {
     text: &'a str,
     name: &'a str,
     elements: ArrayElements,
+    scope: JobScope<'a>,
+}
+
+/// The jobs that a query considers.
+#[derive(Debug, Clone, Copy)]
+pub enum JobScope<'a> {
+    All,
+    /// The jobs that the principal may see.
+    Visible(&'a Principal),
+    /// Its own jobs among these.
+    Own(&'a Principal),
+}
+
+impl JobScope<'_> {
+    #[must_use]
+    pub fn includes(self, job: &Job) -> bool {
+        match self {
+            Self::All => true,
+            Self::Visible(principal) => principal.sees(job),
+            Self::Own(principal) => principal.owns(job) && principal.sees(job),
+        }
+    }
+
+    fn includes_guests(self) -> bool {
+        match self {
+            Self::All => true,
+            Self::Visible(principal) => principal.sees_all_accounts,
+            Self::Own(_) => false,
+        }
+    }
 }
 
 /// The text in brackets after a name or an id.
@@ -73,10 +104,14 @@ impl ArrayElements {
 impl<'a> JobQuery<'a> {
     #[must_use]
     pub fn parse(text: &'a str) -> Self {
-        match split(text) {
-            Some((name, elements)) => Self { text, name, elements },
-            None => Self { text, name: text, elements: ArrayElements::Unspecified },
-        }
+        let (name, elements) = split(text).unwrap_or((text, ArrayElements::Unspecified));
+        Self { text, name, elements, scope: JobScope::All }
+    }
+
+    /// The same query, as if the state had only the jobs in `scope`.
+    #[must_use]
+    pub fn within(self, scope: JobScope<'a>) -> Self {
+        Self { scope, ..self }
     }
 
     /// The text before the brackets.
@@ -114,8 +149,12 @@ impl<'a> JobQuery<'a> {
     /// # Errors
     /// No id or several ids begin with the text.
     pub fn by_id(self, state: &State) -> Result<Vec<JobId>, Fault> {
-        let Some(job) = by_id(state, self.name)? else {
-            return Err(unknown(state, self.text, self.name));
+        let Some(job) = by_id(state, self)? else {
+            return Err(if self.scope.includes_guests() {
+                unknown(state, self.text, self.name)
+            } else {
+                none(self.text)
+            });
         };
         if !self.has_elements() {
             return Ok(alloc::vec![job.id]);
@@ -167,6 +206,28 @@ pub fn resolve_jobs(state: &State, text: &str, at: Timestamp) -> Result<Vec<JobI
     query.by_id(state)
 }
 
+/// As [`resolve_jobs`], among the jobs that the principal may see. Its own jobs take precedence.
+///
+/// # Errors
+/// As [`resolve_jobs`].
+pub fn resolve_jobs_for(
+    state: &State,
+    principal: &Principal,
+    text: &str,
+    at: Timestamp,
+) -> Result<Vec<JobId>, Fault> {
+    let query = JobQuery::parse(text).within(JobScope::Visible(principal));
+    if query.complete_id().is_some() {
+        return query.by_id(state);
+    }
+    for scope in [JobScope::Own(principal), JobScope::Visible(principal)] {
+        if let Some(found) = query.within(scope).by_name(state, at)? {
+            return Ok(found);
+        }
+    }
+    query.by_id(state)
+}
+
 /// The error for an unknown job. For a guest, the hint points to its home.
 fn unknown(state: &State, text: &str, name: &str) -> Fault {
     let guest =
@@ -188,10 +249,12 @@ fn none(text: &str) -> Fault {
     Fault::new(FaultCode::NotFound, message).with_hint("see `federation job ls --all`")
 }
 
-fn by_id<'a>(state: &'a State, text: &str) -> Result<Option<&'a Job>, Fault> {
+fn by_id<'a>(state: &'a State, query: JobQuery<'_>) -> Result<Option<&'a Job>, Fault> {
+    let text = query.name;
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let count = state.jobs.range(from..=to).count();
-    let mut found = state.jobs.range(from..=to).map(|(_, job)| job);
+    let count = state.jobs.range(from..=to).filter(|(_, job)| query.scope.includes(job)).count();
+    let found = state.jobs.range(from..=to).map(|(_, job)| job);
+    let mut found = found.filter(|job| query.scope.includes(job));
     if count < 2 {
         return Ok(found.next());
     }
@@ -213,7 +276,9 @@ fn by_name(state: &State, query: JobQuery<'_>, at: Timestamp) -> Result<Option<V
     let name = query.name;
     let mut admitted: BTreeMap<Revision, Admitted<'_>> = BTreeMap::new();
     let mut elements = 0;
-    for job in state.jobs.values().filter(|job| job.spec.is_named(name)) {
+    for job in
+        state.jobs.values().filter(|job| job.spec.is_named(name) && query.scope.includes(job))
+    {
         if !query.elements.include(job) {
             elements = elements.max(job.array_index + 1);
             continue;

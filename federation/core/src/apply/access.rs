@@ -1,0 +1,96 @@
+//! Access control in the log: users, keys, the revocation list and the audit log.
+
+pub(crate) mod audit;
+mod audit_values;
+pub(crate) mod keys;
+pub(crate) mod machines;
+pub(crate) mod merge;
+pub(crate) mod revocations;
+pub(crate) mod users;
+
+use alloc::format;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::JobId;
+use specs::unit::Timestamp;
+use specs::wire::client::Actor;
+use specs::wire::method::Method;
+use specs::wire::permission::Permission;
+
+use crate::command::{AdmitJobs, Audited, Command};
+use crate::rules::access::{Principal, authenticate};
+use crate::state::State;
+
+/// Checks that the sender of a request may still call its method. A removal or a change of role may
+/// have entered the log after the leader's own check. Returns none for a process of the site.
+pub(crate) fn authorize(state: &State, request: &Audited) -> Result<Option<Principal>, Fault> {
+    if request.method.permission() == Permission::Internal {
+        return Ok(None);
+    }
+    if let Some(gateway) = &request.gateway {
+        authenticate_actor(state, gateway, request.at)?.authorize(Method::GatewayCall)?;
+    }
+    let principal = authenticate_actor(state, &request.actor, request.at)?;
+    principal.authorize(request.method)?;
+    if request.method == Method::JobShow {
+        // It enters the log only to record a read of secrets.
+        principal.authorize_secrets()?;
+    }
+    Ok(Some(principal))
+}
+
+fn authenticate_actor(state: &State, actor: &Actor, at: Timestamp) -> Result<Principal, Fault> {
+    let Some(key) = actor.key else {
+        return Err(Fault::new(FaultCode::TokenInvalid, "the request names no key"));
+    };
+    authenticate(state, key, at)
+}
+
+/// Checks that a command names only accounts, jobs and reservations that the principal may see.
+fn check_scope(state: &State, principal: &Principal, command: &Command) -> Result<(), Fault> {
+    if let Command::AdmitJobs(admit) = command {
+        return check_admission(state, principal, admit);
+    }
+    if let Command::AdmitDependentJobs(it) = command {
+        check_admission(state, principal, &it.admit)?;
+        return it.after.iter().try_for_each(|after| check_jobs(state, principal, &after.jobs));
+    }
+    check_jobs(state, principal, changed_jobs(command))
+}
+
+/// The existing jobs that a user's command changes.
+fn changed_jobs(command: &Command) -> &[JobId] {
+    if let Command::CancelJobs(it) = command {
+        &it.jobs
+    } else if let Command::SetTimeLimit(it) = command {
+        &it.jobs
+    } else if let Command::CancelJob(it) = command {
+        core::slice::from_ref(&it.job)
+    } else {
+        &[]
+    }
+}
+
+fn check_admission(state: &State, principal: &Principal, admit: &AdmitJobs) -> Result<(), Fault> {
+    let named = admit.spec.account();
+    let account = principal.account_for(state, named.as_ref())?;
+    if account != named {
+        let message = "the user's accounts have changed during the submission";
+        return Err(Fault::new(FaultCode::Busy, message));
+    }
+    if principal.sees_all_accounts {
+        return Ok(());
+    }
+    admit.spec.reservation().map_or(Ok(()), |name| principal.check_reservation(state, &name))
+}
+
+fn check_jobs(state: &State, principal: &Principal, ids: &[JobId]) -> Result<(), Fault> {
+    if principal.sees_all_accounts {
+        return Ok(());
+    }
+    let mut jobs = ids.iter().filter_map(|id| state.jobs.get(id));
+    match jobs.find(|job| !principal.sees(job)) {
+        Some(job) => Err(Fault::new(FaultCode::NotFound, format!("there is no job {}", job.id))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,177 @@
+//! The audit log's entries and their hash chain.
+//!
+//! The state holds only the number and the hash of the newest entry. Every member derives the same
+//! entries from the site's log, and stores them outside the state.
+//!
+//! # Invariants
+//! * A change and its audit entry result from one command.
+//! * The bytes of an entry are part of the agreed state through their hash. An entry therefore
+//!   contains codes, names and numbers, and no message: a later release must produce the same bytes.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use specs::codec::Message;
+use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
+use specs::wire::client::{Actor, AuditEntry, AuditObject, OUTCOME_DONE, OUTCOME_UNCHANGED};
+use specs::wire::method::Method;
+
+use super::audit_values::Capture;
+use crate::apply::effect::Effects;
+use crate::apply::{dispatch, next_revision};
+use crate::command::{Audited, Command, Committed, RecordRefusals, Reply};
+use crate::rules::access::Principal;
+use crate::state::State;
+use crate::state::access::ChainHash;
+
+/// An entry of the audit log, ready to be stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditRecord {
+    pub number: u64,
+    /// An encoded [`AuditEntry`].
+    pub bytes: Vec<u8>,
+    pub hash: [u8; 32],
+}
+
+/// The content of an entry, without its place in the chain.
+struct Event<'a> {
+    at: Timestamp,
+    actor: &'a Actor,
+    gateway: Option<&'a Actor>,
+    method: Method,
+    outcome: &'a str,
+    objects: Vec<AuditObject>,
+    repeats: u32,
+}
+
+pub(crate) fn apply_audited(
+    state: &mut State,
+    fx: &mut Effects,
+    request: &Audited,
+    audit: &mut Vec<AuditRecord>,
+) -> Reply {
+    if state.version < ClusterVersion::USERS {
+        return Reply::NoOp("the site's version has no users");
+    }
+    let mut event = Event {
+        at: request.at,
+        actor: &request.actor,
+        gateway: request.gateway.as_ref(),
+        method: request.method,
+        outcome: OUTCOME_DONE,
+        objects: request.objects.iter().cloned().map(named).collect(),
+        repeats: 0,
+    };
+    let principal = match super::authorize(state, request) {
+        Ok(principal) => principal,
+        Err(fault) => {
+            for command in &request.commands {
+                event.objects.extend(Capture::before(state, command).into_names().map(named));
+            }
+            audit.push(append(state, Event { outcome: fault.code.as_str(), ..event }));
+            return Reply::Refused(fault);
+        }
+    };
+    let mut replies = Vec::with_capacity(request.commands.len());
+    for command in &request.commands {
+        if !replies.is_empty() {
+            next_revision(state);
+        }
+        let reply = apply_one(state, fx, principal.as_ref(), command, &mut event.objects);
+        replies.push(Committed { reply, revision: state.revision });
+    }
+    audit.push(append(state, Event { outcome: outcome(&replies), ..event }));
+    Reply::Each(replies)
+}
+
+fn apply_one(
+    state: &mut State,
+    fx: &mut Effects,
+    principal: Option<&Principal>,
+    command: &Command,
+    objects: &mut Vec<AuditObject>,
+) -> Reply {
+    let capture = Capture::before(state, command);
+    let scope = principal.map_or(Ok(()), |it| super::check_scope(state, it, command));
+    let reply = match scope {
+        Ok(()) => dispatch(state, fx, command),
+        Err(fault) => Reply::Refused(fault),
+    };
+    if let Reply::Refused(fault) = &reply {
+        let refusal = fault.code.as_str();
+        let refused = capture.into_names().map(named);
+        objects.extend(refused.map(|object| AuditObject { refusal: refusal.into(), ..object }));
+    } else {
+        capture.finish(state, &reply, objects);
+    }
+    reply
+}
+
+/// Done if any command took effect; otherwise the first refusal, if there is one.
+fn outcome(replies: &[Committed]) -> &'static str {
+    let mut outcome = if replies.is_empty() { OUTCOME_DONE } else { OUTCOME_UNCHANGED };
+    for committed in replies {
+        match &committed.reply {
+            Reply::Refused(fault) if outcome == OUTCOME_UNCHANGED => outcome = fault.code.as_str(),
+            Reply::Refused(_) | Reply::NoOp(_) | Reply::Jobs { repeated: true, .. } => {}
+            Reply::Done
+            | Reply::Jobs { repeated: false, .. }
+            | Reply::Controller(_)
+            | Reply::Placed { .. }
+            | Reply::Each(_) => return OUTCOME_DONE,
+        }
+    }
+    outcome
+}
+
+pub(crate) fn record_refusals(
+    state: &mut State,
+    command: &RecordRefusals,
+    audit: &mut Vec<AuditRecord>,
+) -> Reply {
+    if state.version < ClusterVersion::USERS {
+        return Reply::NoOp("the site's version has no audit log");
+    }
+    for refusal in &command.refusals {
+        let request = &refusal.request;
+        let object = Some(request.object.clone()).filter(|object| !object.is_empty());
+        let event = Event {
+            at: refusal.at,
+            actor: &request.actor,
+            gateway: request.gateway.as_ref(),
+            method: request.method,
+            outcome: request.code.as_str(),
+            objects: object.into_iter().map(named).collect(),
+            repeats: refusal.count.saturating_sub(1),
+        };
+        audit.push(append(state, event));
+    }
+    Reply::Done
+}
+
+fn named(name: String) -> AuditObject {
+    AuditObject { name, values: Vec::new(), refusal: String::new() }
+}
+
+fn append(state: &mut State, event: Event<'_>) -> AuditRecord {
+    let revision = state.revision;
+    let head = &mut state.agreed.access.0;
+    head.audit_entries += 1;
+    let entry = AuditEntry {
+        number: head.audit_entries,
+        previous: head.audit_hash.map(ChainHash::to_blob).unwrap_or_default(),
+        at: event.at,
+        revision,
+        actor: event.actor.clone(),
+        gateway: event.gateway.cloned(),
+        verb: event.method.as_str().to_string(),
+        outcome: event.outcome.to_string(),
+        objects: event.objects,
+        repeats: event.repeats,
+    };
+    let bytes = entry.encode();
+    let hash = *blake3::hash(&bytes).as_bytes();
+    head.audit_hash = Some(ChainHash::from_bytes(hash));
+    AuditRecord { number: entry.number, bytes, hash }
+}

@@ -1,0 +1,412 @@
+//! The objects that a command changes, and their attributes before and after it.
+//!
+//! The output is hashed into the state. A change of a name or a format here needs a new site
+//! version.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use specs::id::{
+    AccountId, ControllerId, DataName, GpuIndex, JobId, KeyId, NodeId, ReservationName, SiteId,
+    TokenId, UserId,
+};
+use specs::wire::client::{AuditObject, AuditValue};
+
+use crate::command::{AdmitJobs, Command, Reply};
+use crate::state::State;
+use crate::state::access::KeyHolder;
+
+/// Most jobs that an entry lists for one command.
+const JOBS_MAX: usize = 10_000;
+
+/// An object of the state.
+enum Subject<'a> {
+    /// Jobs that the command admits.
+    Admission(&'a AdmitJobs),
+    Job(JobId),
+    /// Jobs beyond [`JOBS_MAX`].
+    FurtherJobs(usize),
+    Node(&'a NodeId),
+    Gpu(&'a NodeId, GpuIndex),
+    Token(TokenId),
+    Peer(&'a SiteId),
+    Controller(ControllerId),
+    Account(&'a AccountId),
+    Reservation(&'a ReservationName),
+    DataSet(&'a DataName),
+    User(&'a UserId),
+    Key(KeyId),
+    Site,
+}
+
+/// The attributes of an object, by name. Empty if it does not exist.
+#[derive(Default)]
+struct Attributes(BTreeMap<String, String>);
+
+/// The objects of one command, with their attributes before it.
+pub(super) struct Capture<'a>(Vec<(Subject<'a>, Attributes)>);
+
+impl<'a> Capture<'a> {
+    pub(super) fn before(state: &State, command: &'a Command) -> Self {
+        let subjects = subjects(state, command).into_iter();
+        Self(subjects.map(|subject| with_attributes(state, subject)).collect())
+    }
+
+    pub(super) fn into_names(self) -> impl Iterator<Item = String> {
+        self.0.into_iter().map(|(subject, _)| subject.to_string())
+    }
+
+    /// Appends each object with the attributes that the command has changed.
+    pub(super) fn finish(self, state: &State, reply: &Reply, objects: &mut Vec<AuditObject>) {
+        for (subject, before) in self.0 {
+            if let Subject::Admission(admit) = subject {
+                objects.push(admission(admit, reply));
+                continue;
+            }
+            let values = difference(&before, &attributes(state, &subject));
+            objects.push(AuditObject { name: subject.to_string(), values, refusal: String::new() });
+        }
+    }
+}
+
+fn with_attributes<'a>(state: &State, subject: Subject<'a>) -> (Subject<'a>, Attributes) {
+    let found = attributes(state, &subject);
+    (subject, found)
+}
+
+/// Submissions are most of the log, so this reads no table and allocates little.
+fn admission(admit: &AdmitJobs, reply: &Reply) -> AuditObject {
+    let mut values = Vec::new();
+    let mut first = admit.jobs.first();
+    if let Reply::Jobs { jobs, repeated } = reply {
+        first = jobs.first();
+        if !repeated && let Some(account) = admit.spec.account() {
+            values.push(created("account", account.as_str().into()));
+        }
+        if !repeated && jobs.len() > 1 {
+            values.push(created("elements", jobs.len().to_string()));
+        }
+    }
+    let name = first.map(|id| format!("job/{id}")).unwrap_or_default();
+    AuditObject { name, values, refusal: String::new() }
+}
+
+fn created(name: &str, value: String) -> AuditValue {
+    AuditValue { name: name.into(), before: None, after: Some(value) }
+}
+
+fn difference(before: &Attributes, after: &Attributes) -> Vec<AuditValue> {
+    let names: BTreeSet<&String> = before.0.keys().chain(after.0.keys()).collect();
+    let values = names.into_iter().map(|name| AuditValue {
+        name: name.clone(),
+        before: before.0.get(name).cloned(),
+        after: after.0.get(name).cloned(),
+    });
+    values.filter(|value| value.before != value.after).collect()
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "only leaders propose the other commands")]
+fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
+    let one = match command {
+        Command::AdmitJobs(it) => Subject::Admission(it),
+        Command::AdmitDependentJobs(it) => Subject::Admission(&it.admit),
+        Command::CancelJob(_) | Command::CancelJobs(_) | Command::SetTimeLimit(_) => {
+            return jobs(super::changed_jobs(command));
+        }
+        Command::DrainNode(it) => Subject::Node(&it.node),
+        Command::RemoveNode(it) => Subject::Node(&it.node),
+        Command::FenceNode(it) => Subject::Node(&it.node),
+        Command::AcceptNode(it) => Subject::Node(&it.node),
+        Command::EnrolNode(it) => Subject::Node(&it.node),
+        Command::RevokeNode(it) => Subject::Node(&it.node),
+        Command::RetireNodeKeys(it) => Subject::Node(&it.node),
+        Command::RenameNode(it) => return [&it.node, &it.name].map(Subject::Node).into(),
+        Command::RequestReboots(it) => return it.request.nodes.iter().map(Subject::Node).collect(),
+        Command::CordonGpu(it) => Subject::Gpu(&it.node, it.index),
+        Command::RequestBurnIns(it) => {
+            return it.gpus.iter().map(|index| Subject::Gpu(&it.node, *index)).collect();
+        }
+        Command::IssueToken(it) => Subject::Token(it.token),
+        Command::IssueNodesToken(it) => Subject::Token(it.token),
+        Command::RemoveToken(it) => Subject::Token(it.token),
+        Command::AcceptPeer(it) => Subject::Peer(&it.peer.site),
+        Command::AddPeer(it) => Subject::Peer(&it.peer.site),
+        Command::SetLink(it) => Subject::Peer(&it.peer),
+        Command::AddController(it) => {
+            let known = state.controllers.values().find(|known| known.request == it.request);
+            let next = ControllerId(state.last_controller.0 + 1);
+            Subject::Controller(known.map_or(next, |known| known.id))
+        }
+        Command::RemoveController(it) => Subject::Controller(it.id),
+        Command::MoveController(it) => Subject::Controller(it.id),
+        Command::RevokeController(it) => Subject::Controller(it.id),
+        Command::SetQuota(it) => Subject::Account(&it.account),
+        Command::RemoveQuota(it) => Subject::Account(&it.account),
+        Command::SetPriorities(it) => Subject::Account(&it.account),
+        Command::RemoveAccount(it) => Subject::Account(&it.account),
+        Command::CreateReservation(it) => Subject::Reservation(&it.name),
+        Command::DeleteReservation(it) => Subject::Reservation(&it.name),
+        Command::SetDataSet(it) => Subject::DataSet(&it.name),
+        Command::RemoveDataSet(it) => Subject::DataSet(&it.name),
+        Command::AddUser(it) => {
+            return [Subject::User(&it.user), Subject::Key(it.token.key)].into();
+        }
+        Command::UpdateUser(it) => Subject::User(&it.change.user),
+        Command::RemoveUser(it) => {
+            let active = super::users::active_jobs(state, &it.user);
+            let mut subjects = jobs(if it.cancel_jobs { &active } else { &[] });
+            subjects.insert(0, Subject::User(&it.user));
+            return subjects;
+        }
+        Command::AddUserToken(it) => Subject::Key(it.token.key),
+        Command::RevokeUserKey(it) => Subject::Key(it.key),
+        Command::RedeemLogin(it) => Subject::Key(it.key),
+        Command::RecordKey(it) => Subject::Key(it.key),
+        _ => Subject::Site,
+    };
+    [one].into()
+}
+
+fn jobs<'a>(ids: &[JobId]) -> Vec<Subject<'a>> {
+    let further = ids.len().checked_sub(JOBS_MAX).filter(|further| *further > 0);
+    let listed = ids.iter().take(JOBS_MAX).copied().map(Subject::Job);
+    listed.chain(further.map(Subject::FurtherJobs)).collect()
+}
+
+impl fmt::Display for Subject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Admission(admit) => match admit.spec.account() {
+                Some(account) => write!(f, "account/{account}"),
+                None => write!(f, "account/{}", admit.submitter),
+            },
+            Self::Job(id) => write!(f, "job/{id}"),
+            Self::FurtherJobs(count) => write!(f, "job/+{count}"),
+            Self::Node(id) => write!(f, "node/{id}"),
+            Self::Gpu(node, index) => write!(f, "gpu/{node}/{index}"),
+            Self::Token(id) => write!(f, "token/{id}"),
+            Self::Peer(id) => write!(f, "peer/{id}"),
+            Self::Controller(id) => write!(f, "controller/{id}"),
+            Self::Account(id) => write!(f, "account/{id}"),
+            Self::Reservation(name) => write!(f, "reservation/{name}"),
+            Self::DataSet(name) => write!(f, "data/{name}"),
+            Self::User(name) => write!(f, "user/{name}"),
+            Self::Key(id) => write!(f, "key/{id}"),
+            Self::Site => f.write_str("site"),
+        }
+    }
+}
+
+fn attributes(state: &State, subject: &Subject<'_>) -> Attributes {
+    let mut found = Attributes::default();
+    // An object that does not exist has no attributes.
+    let _ = match subject {
+        Subject::Admission(_) | Subject::FurtherJobs(_) => None,
+        Subject::Job(id) => found.of_job(state, *id),
+        Subject::Node(id) => found.of_node(state, id),
+        Subject::Gpu(node, index) => found.of_gpu(state, node, *index),
+        Subject::Token(id) => found.of_token(state, *id),
+        Subject::Peer(id) => found.of_peer(state, id),
+        Subject::Controller(id) => found.of_controller(state, *id),
+        Subject::Account(id) => found.of_account(state, id),
+        Subject::Reservation(name) => found.of_reservation(state, name),
+        Subject::DataSet(name) => found.of_data_set(state, name),
+        Subject::User(name) => found.of_user(state, name),
+        Subject::Key(id) => found.of_key(state, *id),
+        Subject::Site => found.of_site(state),
+    };
+    found
+}
+
+impl Attributes {
+    fn set(&mut self, name: &str, value: impl fmt::Display) {
+        self.0.insert(name.into(), value.to_string());
+    }
+
+    fn set_some(&mut self, name: &str, value: Option<impl fmt::Display>) {
+        if let Some(value) = value {
+            self.set(name, value);
+        }
+    }
+
+    fn set_list(&mut self, name: &str, values: impl IntoIterator<Item = impl fmt::Display>) {
+        let values: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
+        if !values.is_empty() {
+            self.set(name, values.join(","));
+        }
+    }
+
+    fn set_keys(&mut self, state: &State, holder: &KeyHolder) {
+        self.set_list("keys", state.keys_of(holder).map(|(id, _)| id));
+    }
+
+    fn of_job(&mut self, state: &State, id: JobId) -> Option<()> {
+        let job = state.jobs.get(&id)?;
+        self.set("cancelled", job.cancel);
+        self.set("time_limit_ms", job.spec.time_limit());
+        Some(())
+    }
+
+    fn of_node(&mut self, state: &State, id: &NodeId) -> Option<()> {
+        let node = state.nodes.get(id)?;
+        self.set("drained", node.draining);
+        self.set_some("reason", node.drained.as_ref().map(|note| &note.why));
+        self.set_some("deadline_ms", node.drained.as_ref().map(|note| note.evicts_at));
+        self.set("reboot", state.reboots.contains(id));
+        self.set("leases", state.leases_of(id).count());
+        self.set_keys(state, &KeyHolder::Node(id.clone()));
+        Some(())
+    }
+
+    fn of_gpu(&mut self, state: &State, node: &NodeId, index: GpuIndex) -> Option<()> {
+        let gpu = state.nodes.get(node)?.gpus.iter().find(|gpu| gpu.info.index == index)?;
+        self.set_some("withheld", gpu.withheld.as_ref());
+        self.set_some("burn_in", gpu.burn_in_request.as_ref().map(|request| request.tier));
+        Some(())
+    }
+
+    fn of_token(&mut self, state: &State, id: TokenId) -> Option<()> {
+        let token = state.tokens.get(&id)?;
+        self.set("kind", token.kind);
+        self.set("for", &token.bound);
+        self.set("expires_ms", token.expires_at);
+        Some(())
+    }
+
+    fn of_peer(&mut self, state: &State, id: &SiteId) -> Option<()> {
+        let peer = state.peers.get(id)?;
+        self.set("country", peer.country);
+        self.set_list("addresses", &peer.addresses);
+        self.set_some("link_mbit_per_second", state.links.get(id).map(|it| it.mbit_per_second));
+        Some(())
+    }
+
+    fn of_controller(&mut self, state: &State, id: ControllerId) -> Option<()> {
+        self.set_keys(state, &KeyHolder::Controller(id));
+        self.set("address", &state.controllers.get(&id)?.address);
+        Some(())
+    }
+
+    fn of_account(&mut self, state: &State, id: &AccountId) -> Option<()> {
+        let quota = state.quotas.get(id)?;
+        self.set("weight", quota.weight);
+        self.set_some("priority_max", quota.priority_max);
+        self.set_some("priority_default", quota.priority_default);
+        for limit in &quota.limits {
+            let class = limit.class.as_ref().map_or("all", |class| class.as_str());
+            self.set(&format!("guaranteed.{class}"), limit.guaranteed);
+            self.set_some(&format!("max.{class}"), limit.max);
+        }
+        Some(())
+    }
+
+    fn of_reservation(&mut self, state: &State, name: &ReservationName) -> Option<()> {
+        let reservation = state.reservations.get(name)?;
+        self.set("account", &reservation.account);
+        self.set_list("nodes", &reservation.nodes);
+        self.set("start_ms", reservation.start);
+        self.set("end_ms", reservation.end);
+        self.set("repetitions", reservation.later.len());
+        self.set("evicts", reservation.evicts);
+        Some(())
+    }
+
+    fn of_data_set(&mut self, state: &State, name: &DataName) -> Option<()> {
+        let set = state.data_sets.get(name)?;
+        self.set("bytes", set.bytes);
+        self.set("held", set.held);
+        self.set_list("countries", &set.countries);
+        self.set_list("sites", &set.sites);
+        Some(())
+    }
+
+    fn of_user(&mut self, state: &State, name: &UserId) -> Option<()> {
+        let user = state.users.get(name)?;
+        self.set("role", user.rights.role);
+        self.set_list("accounts", &user.rights.accounts);
+        self.set_some("expires_ms", user.rights.expires_at);
+        self.set("known_keys_only", !user.rights.accepts_unknown_keys);
+        self.set_some("oidc_issuer", user.open_id.as_ref().map(|it| &it.issuer));
+        self.set_some("oidc_subject", user.open_id.as_ref().map(|it| &it.subject));
+        self.set_keys(state, &KeyHolder::User(name.clone()));
+        Some(())
+    }
+
+    fn of_key(&mut self, state: &State, id: KeyId) -> Option<()> {
+        let record = state.keys.get(&id)?;
+        match &record.holder {
+            KeyHolder::User(name) => self.set("user", name),
+            KeyHolder::Node(name) => self.set("node", name),
+            KeyHolder::Controller(id) => self.set("controller", id),
+        }
+        self.set("kind", record.kind);
+        self.set_some("role", record.role);
+        self.set_some("expires_ms", record.expires_at);
+        Some(())
+    }
+
+    fn of_site(&mut self, state: &State) -> Option<()> {
+        let site = state.site.as_ref()?;
+        self.set("version", state.version.0);
+        self.set("revocations", state.revocations.len());
+        self.set("node_lease_ms", site.terms.node_lease);
+        self.set("loan_term_ms", site.terms.loan_term);
+        self.set("suspect_node_after_ms", site.terms.suspect_node_after);
+        self.set("suspect_peer_after_ms", site.terms.suspect_peer_after);
+        self.set("grant_idle_ms", site.terms.grant_idle);
+        self.set("grant_term_ms", site.terms.grant_term);
+        self.set("heard_percent_min", site.terms.heard_percent_min);
+        self.set("spill_after_ms", site.terms.spill_after);
+        for rule in &site.lend {
+            let peer = rule.to.as_ref().map_or("all", SiteId::as_str);
+            let class = rule.class.as_ref().map_or("all", |class| class.as_str());
+            self.set_list(&format!("lend.{peer}.{class}"), [rule.gpus_max, rule.keep_free]);
+        }
+        self.of_health_limits(state);
+        self.of_costs(state);
+        self.of_weights(state);
+        Some(())
+    }
+
+    fn of_health_limits(&mut self, state: &State) {
+        let Some(limits) = &state.health_limits else { return };
+        for (name, bound) in [
+            ("retests", &limits.retests),
+            ("admissions", &limits.admissions),
+            ("quarantined", &limits.quarantined),
+        ] {
+            self.set(name, format_args!("{} {}", bound.value, bound.unit));
+        }
+        self.set("quarantines", limits.quarantines);
+        self.set("withholds_outliers", limits.withholds_outliers);
+    }
+
+    fn of_costs(&mut self, state: &State) {
+        let Some(costs) = &state.signals else { return };
+        for price in &costs.prices {
+            let class = price.class.as_ref().map_or("all", |class| class.as_str());
+            self.set(&format!("price_micro_euro.{class}"), price.signal.value);
+        }
+        self.set_some("energy", costs.energy.as_ref().map(|figure| figure.value));
+        self.set_some("pue", costs.pue.as_ref().map(|figure| figure.value));
+        self.set_some("carbon", costs.carbon.as_ref().map(|figure| figure.value));
+        self.set_some("water", costs.water.as_ref().map(|figure| figure.value));
+    }
+
+    fn of_weights(&mut self, state: &State) {
+        let Some(weights) = &state.weights else { return };
+        self.set("weight.wait_micro_euro", weights.wait);
+        self.set("weight.price_permille", weights.price_permille);
+        self.set("weight.energy_permille", weights.energy_permille);
+        self.set("weight.carbon_micro_euro", weights.carbon);
+        self.set("weight.water_micro_euro", weights.water);
+        self.set("weight.gpu_watts", weights.gpu_watts);
+        self.set("weight.stale_after_ms", weights.stale_after);
+        self.set("weight.unknown_wait_ms", weights.unknown_wait);
+        self.set("weight.work_rate_micro", weights.work_rate_micro);
+        self.set("weight.patience_max_ms", weights.patience_max);
+    }
+}

@@ -1,0 +1,131 @@
+//! Merges a revocation list that is newer than a restored state.
+//!
+//! A merge only takes rights away. A removed controller can still sign a list, and must gain
+//! nothing by it.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use specs::codec::Message;
+use specs::id::{AccountId, KeyId, NodeId, Revision, UserId};
+use specs::unit::Timestamp;
+use specs::wire::client::{KeyKind, UserRights, UserRole};
+use specs::wire::revocation::{LoweredUser, RevocationEntry, Revoked, RevokedKey};
+
+use super::{machines, revocations, users};
+use crate::apply::effect::Effects;
+use crate::command::{MergeRevocations, Reply, RevokeNode};
+use crate::rules::access::sees_all;
+use crate::state::State;
+use crate::state::access::KeyHolder;
+
+pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocations) -> Reply {
+    if state.included_lists.contains(&command.digest) {
+        return Reply::NoOp("the list is included");
+    }
+    let mut listed: BTreeSet<Vec<u8>> = state.revocations.values().map(Message::encode).collect();
+    let new = command.entries.iter().filter(|entry| !names_member(state, entry));
+    let new: Vec<RevocationEntry> = new.filter(|it| listed.insert(it.encode())).cloned().collect();
+    let head = &mut state.agreed.access.0;
+    head.list_number = head.list_number.max(command.number);
+    // Its entries are in another order, so its holder receives the whole list.
+    state.agreed.included_lists.insert(command.digest, 0);
+    revocations::append(state, fx, new.clone());
+    for RevocationEntry { revision, subject, .. } in &new {
+        match subject {
+            Revoked::Key(_) | Revoked::Controller(_) => {}
+            Revoked::User(user) => remove_user(state, fx, user, *revision),
+            Revoked::Rights(lowered) => lower(state, lowered, *revision),
+            Revoked::Node(node) => remove_node(state, fx, node, command.at),
+        }
+    }
+    Reply::Done
+}
+
+/// True for an entry that would stop a current controller. Only the Raft group removes its members.
+fn names_member(state: &State, entry: &RevocationEntry) -> bool {
+    match &entry.subject {
+        Revoked::Controller(id) => state.controllers.contains(id),
+        Revoked::Key(revoked) => {
+            let holder = state.keys.get(&revoked.key).map(|record| &record.holder);
+            matches!(holder, Some(KeyHolder::Controller(id)) if state.controllers.contains(id))
+        }
+        Revoked::User(_) | Revoked::Rights(_) | Revoked::Node(_) => false,
+    }
+}
+
+/// Removes a user that was added before `removed`. An administrator that a data directory has
+/// created since then stays.
+fn remove_user(state: &mut State, fx: &mut Effects, name: &UserId, removed: Revision) {
+    if state.users.get(name).is_none_or(|user| user.created > removed) {
+        return;
+    }
+    let holder = KeyHolder::User(name.clone());
+    let old = state
+        .keys_of(&holder)
+        .filter(|(_, record)| record.kind != KeyKind::Directory || record.added < removed);
+    let old: Vec<KeyId> = old.map(|(key, _)| key).collect();
+    let subjects = old.into_iter().map(|key| Revoked::Key(RevokedKey { key })).collect();
+    revocations::revoke(state, fx, subjects, None);
+    if state.keys_of(&holder).next().is_none() {
+        state.agreed.users.remove(name);
+    } else if let Some(user) = state.agreed.users.get_mut(name) {
+        user.rights.accepts_unknown_keys = false;
+    }
+}
+
+/// Limits a user whose rights were last set before `lowered_in`.
+fn lower(state: &mut State, lowered: &LoweredUser, lowered_in: Revision) {
+    let user = state.agreed.users.get_mut(&lowered.user);
+    let Some(user) = user.filter(|user| user.changed < lowered_in) else { return };
+    user.rights = intersection(&user.rights, &lowered.rights);
+    if user.rights.role != UserRole::Admin || user.rights.expires_at.is_some() {
+        users::demote_directory_keys(state, &lowered.user, lowered_in);
+    }
+}
+
+/// The rights that both `own` and `limit` have.
+fn intersection(own: &UserRights, limit: &UserRights) -> UserRights {
+    let own_sees_all = sees_all(own.role, &own.accounts);
+    let limit_sees_all = sees_all(limit.role, &limit.accounts);
+    let mut role = if own.role.includes(limit.role) { limit.role } else { own.role };
+    let mut accounts = match (own_sees_all, limit_sees_all) {
+        (true, false) => limit.accounts.clone(),
+        (false, false) => common_accounts(&own.accounts, &limit.accounts),
+        (_, true) if role == limit.role && own_sees_all => limit.accounts.clone(),
+        (_, true) => own.accounts.clone(),
+    };
+    let is_comparable = own.role.includes(limit.role) || limit.role.includes(own.role);
+    if !is_comparable || (sees_all(role, &accounts) && !(own_sees_all && limit_sees_all)) {
+        // A submitter without accounts sees no job.
+        role = UserRole::Submitter;
+        accounts.clear();
+    }
+    UserRights {
+        role,
+        accounts,
+        expires_at: own.expires_at.into_iter().chain(limit.expires_at).min(),
+        accepts_unknown_keys: own.accepts_unknown_keys && limit.accepts_unknown_keys,
+    }
+}
+
+fn common_accounts(own: &[AccountId], limit: &[AccountId]) -> Vec<AccountId> {
+    let mut common = Vec::new();
+    for allowed in limit {
+        for account in own {
+            let narrower = if allowed.is_within(account) { allowed } else { account };
+            if narrower.is_within(allowed) && !common.contains(narrower) {
+                common.push(narrower.clone());
+            }
+        }
+    }
+    common
+}
+
+/// Revokes a node whose key was not known at its removal, unless it has been enrolled again.
+fn remove_node(state: &mut State, fx: &mut Effects, node: &NodeId, at: Timestamp) {
+    let holder = KeyHolder::Node(node.clone());
+    if state.keys_of(&holder).all(|(_, record)| record.kind != KeyKind::Issued) {
+        machines::revoke_node(state, fx, &RevokeNode { node: node.clone(), at });
+    }
+}

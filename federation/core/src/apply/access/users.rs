@@ -1,0 +1,252 @@
+//! Adds, changes and removes users.
+//!
+//! # Invariants
+//! * A command of a user leaves at least one administrator that does not expire.
+//! * Every loss of rights is an entry of the revocation list.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, JobId, KeyId, Revision, UserId};
+use specs::unit::Timestamp;
+use specs::wire::client::{KeyKind, OpenIdIdentity, UserRights, UserRole, UserSet};
+use specs::wire::revocation::{LoweredUser, Revoked, RevokedKey};
+
+use super::{keys, revocations};
+use crate::apply::effect::Effects;
+use crate::apply::{job, quota};
+use crate::command::{AddUser, RemoveUser, Reply, SetQuota, UpdateUser};
+use crate::rules::access::is_lowered;
+use crate::state::State;
+use crate::state::access::{FIRST_ADMIN, KeyHolder, User};
+
+/// Most users of a site.
+const USERS_MAX: usize = 100_000;
+/// Most accounts of one user.
+const ACCOUNTS_MAX: usize = 256;
+/// Longest issuer or subject of an OpenID identity, in bytes.
+const OPEN_ID_BYTES_MAX: usize = 512;
+
+/// Starts the record of users and keys when the site's version is raised. Existing contexts remain
+/// administrators, and existing controllers announce their keys.
+pub(crate) fn begin(state: &mut State) {
+    let Ok(name) = UserId::new(FIRST_ADMIN) else { return };
+    let mut admin = first_admin(Revision(0), Timestamp(0));
+    admin.rights.accepts_unknown_keys = true;
+    state.agreed.users.insert(name, admin);
+    state.agreed.access.0.last_unrecorded_controller = state.last_controller;
+}
+
+pub(super) fn first_admin(created: Revision, created_at: Timestamp) -> User {
+    let rights = UserRights {
+        role: UserRole::Admin,
+        accounts: Vec::new(),
+        expires_at: None,
+        accepts_unknown_keys: false,
+    };
+    User { rights, created, created_at, changed: created, open_id: None, has_own_account: true }
+}
+
+pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Reply {
+    let name = &command.user;
+    let holder = KeyHolder::User(name.clone());
+    if state.keys.get(&command.token.key).is_some_and(|record| record.holder == holder) {
+        return Reply::NoOp("the user was added");
+    }
+    if let Err(fault) = check_new(state, command) {
+        return Reply::Refused(fault);
+    }
+    let user = User {
+        rights: UserRights { accepts_unknown_keys: false, ..command.rights.clone() },
+        created: state.revision,
+        created_at: command.at,
+        changed: state.revision,
+        open_id: command.open_id.clone(),
+        has_own_account: false,
+    };
+    state.agreed.users.insert(name.clone(), user);
+    create_accounts(state, fx, &command.rights.accounts);
+    keys::insert_token(state, name, &command.token, command.at);
+    Reply::Done
+}
+
+fn check_new(state: &State, command: &AddUser) -> Result<(), Fault> {
+    let name = &command.user;
+    if state.users.contains(name) {
+        let hint = format!("`federation user token {name}` prints another login token for it");
+        return Err(
+            Fault::new(FaultCode::Conflict, format!("the user {name} exists")).with_hint(hint)
+        );
+    }
+    if state.users.len() >= USERS_MAX {
+        return Err(invalid(format!("a site has at most {USERS_MAX} users")));
+    }
+    check_rights(&command.rights)?;
+    check_open_id(command.open_id.as_ref())?;
+    keys::check_token(state, &command.rights, &command.token)
+}
+
+fn check_rights(rights: &UserRights) -> Result<(), Fault> {
+    let accounts = &rights.accounts;
+    if accounts.len() > ACCOUNTS_MAX {
+        return Err(invalid(format!("a user has at most {ACCOUNTS_MAX} accounts"))
+            .with_hint("an account includes its sub-accounts"));
+    }
+    if rights.role == UserRole::Submitter && accounts.is_empty() {
+        return Err(invalid("a submitter needs an account".into()).with_hint("add --account NAME"));
+    }
+    if rights.role == UserRole::Gateway && !accounts.is_empty() {
+        return Err(invalid("a gateway has no accounts".into())
+            .with_hint("it uses the rights of its callers"));
+    }
+    Ok(())
+}
+
+fn check_open_id(identity: Option<&OpenIdIdentity>) -> Result<(), Fault> {
+    if identity.is_none_or(|it| it.issuer.len().max(it.subject.len()) <= OPEN_ID_BYTES_MAX) {
+        return Ok(());
+    }
+    Err(invalid(format!("an OpenID issuer or subject has at most {OPEN_ID_BYTES_MAX} bytes")))
+}
+
+fn invalid(message: String) -> Fault {
+    Fault::new(FaultCode::InvalidArgument, message)
+}
+
+/// The accounts that neither have a record nor an ancestor with one.
+#[must_use]
+pub fn unknown_accounts(state: &State, accounts: &[AccountId]) -> Vec<AccountId> {
+    let unknown = accounts.iter().filter(|it| !it.line().any(|it| state.quotas.contains(&it)));
+    unknown.cloned().collect()
+}
+
+/// Creates the unknown accounts without a limit, so that the user can submit jobs.
+fn create_accounts(state: &mut State, fx: &mut Effects, accounts: &[AccountId]) {
+    for account in unknown_accounts(state, accounts) {
+        quota::set(state, fx, &SetQuota { account, limit: None, weight: 0 });
+    }
+}
+
+pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) -> Reply {
+    let change = &command.change;
+    let name = &change.user;
+    let Some(old) = state.users.get(name).cloned() else { return Reply::Refused(no_user(name)) };
+    let rights = changed_rights(&old.rights, change);
+    let mut checked = check_open_id(change.open_id.as_ref());
+    if rights.role != old.rights.role || rights.accounts != old.rights.accounts {
+        checked = checked.and_then(|()| check_rights(&rights));
+    }
+    if !is_lasting_admin(&rights) {
+        checked = checked.and_then(|()| check_not_last_admin(state, name));
+    }
+    if let Err(fault) = checked {
+        return Reply::Refused(fault);
+    }
+    let open_id = match &change.open_id {
+        Some(identity) => Some(identity.clone()).filter(|it| !it.issuer.is_empty()),
+        None => old.open_id.clone(),
+    };
+    let revision = state.revision;
+    let user = User { rights: rights.clone(), open_id, changed: revision, ..old.clone() };
+    state.agreed.users.insert(name.clone(), user);
+    if change.accounts.is_some() {
+        create_accounts(state, fx, &rights.accounts);
+    }
+    let mut revoked = incompatible_tokens(state, name, rights.role);
+    let is_set = change.role.is_some() || change.expires_at.is_some();
+    let is_demoted =
+        is_set && !is_lasting_admin(&rights) && demote_directory_keys(state, name, revision);
+    if is_demoted || is_lowered(&old.rights, &rights) {
+        revoked.push(Revoked::Rights(LoweredUser { user: name.clone(), rights }));
+    }
+    revocations::revoke(state, fx, revoked, None);
+    Reply::Done
+}
+
+fn changed_rights(old: &UserRights, change: &UserSet) -> UserRights {
+    let accounts = change.accounts.as_ref().map_or(&old.accounts, |list| &list.accounts);
+    UserRights {
+        role: change.role.unwrap_or(old.role),
+        accounts: accounts.clone(),
+        expires_at: change.expires_at.or(old.expires_at).filter(|end| *end != Timestamp(0)),
+        accepts_unknown_keys: old.accepts_unknown_keys && !change.known_keys_only,
+    }
+}
+
+/// The tokens whose role is neither above nor below `role`. Their limit would have no meaning.
+fn incompatible_tokens(state: &State, name: &UserId, role: UserRole) -> Vec<Revoked> {
+    let holder = KeyHolder::User(name.clone());
+    let tokens = state.keys_of(&holder).filter(|(_, record)| {
+        record.role.is_some_and(|limit| !limit.includes(role) && !role.includes(limit))
+    });
+    tokens.map(|(key, _)| Revoked::Key(RevokedKey { key })).collect()
+}
+
+/// Gives the user's rights to its keys from data directories that were recorded before `before`.
+/// Returns true if there were any.
+pub(super) fn demote_directory_keys(state: &mut State, name: &UserId, before: Revision) -> bool {
+    let holder = KeyHolder::User(name.clone());
+    let old = state.keys_of(&holder).filter(|(_, it)| it.kind == KeyKind::Directory);
+    let old: Vec<KeyId> = old.filter(|(_, it)| it.added < before).map(|(key, _)| key).collect();
+    for key in &old {
+        if let Some(record) = state.agreed.keys.get_mut(key) {
+            record.kind = KeyKind::Issued;
+        }
+    }
+    !old.is_empty()
+}
+
+fn is_lasting_admin(rights: &UserRights) -> bool {
+    rights.role == UserRole::Admin && rights.expires_at.is_none()
+}
+
+fn check_not_last_admin(state: &State, name: &UserId) -> Result<(), Fault> {
+    let mut admins = state.users.iter().filter(|(_, user)| is_lasting_admin(&user.rights));
+    let is_admin = state.users.get(name).is_some_and(|user| user.rights.role == UserRole::Admin);
+    if !is_admin || admins.any(|(other, _)| other != name) {
+        return Ok(());
+    }
+    let message = format!("{name} is the last administrator of the site");
+    Err(Fault::new(FaultCode::Conflict, message)
+        .with_hint("add another first, without an expiry: `federation user add NAME --role admin`"))
+}
+
+pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveUser) -> Reply {
+    let name = &command.user;
+    if revocations::is_repeated(state, command.call) {
+        return Reply::NoOp("the user was removed");
+    }
+    if !state.users.contains(name) {
+        return Reply::Refused(no_user(name));
+    }
+    if let Err(fault) = check_not_last_admin(state, name) {
+        return Reply::Refused(fault);
+    }
+    if command.cancel_jobs {
+        for id in active_jobs(state, name) {
+            job::cancel(state, fx, id, command.at);
+        }
+    }
+    let mut revoked = revocations::all_keys(state, &KeyHolder::User(name.clone()));
+    revoked.push(Revoked::User(name.clone()));
+    state.agreed.users.remove(name);
+    revocations::revoke(state, fx, revoked, command.call);
+    Reply::Done
+}
+
+/// The jobs that this user has submitted and that have not ended.
+#[must_use]
+pub fn active_jobs(state: &State, name: &UserId) -> Vec<JobId> {
+    let Some(user) = state.users.get(name) else { return Vec::new() };
+    let active = state.jobs.values().filter(|job| !job.has_ended());
+    let own = active.filter(|job| job.submitter == name.as_str() && job.order >= user.created);
+    own.map(|job| job.id).collect()
+}
+
+#[must_use]
+pub fn no_user(name: &UserId) -> Fault {
+    Fault::new(FaultCode::NotFound, format!("there is no user {name}"))
+        .with_hint("see `federation user ls`")
+}

@@ -1,0 +1,162 @@
+//! The records of access control: users, keys, the revocation list and the head of the audit log.
+//! All of them are absent below [`ClusterVersion::USERS`].
+
+use alloc::vec::Vec;
+
+use specs::codec::Blob;
+use specs::id::{ControllerId, KeyId, NodeId, Revision, UserId};
+use specs::unit::Timestamp;
+#[cfg(doc)]
+use specs::version::ClusterVersion;
+use specs::wire::client::{KeyKind, OpenIdIdentity, UserRights, UserRole};
+use specs::wire::revocation::Revoked;
+
+use super::table::Index;
+use super::{AgreedState, State};
+
+/// The name of the user that every site starts with.
+pub const FIRST_ADMIN: &str = "admin";
+
+specs::message! {
+    pub struct User {
+        1 => rights: UserRights,
+        /// Jobs that were admitted before this revision belong to an earlier user of this name.
+        2 => created: Revision,
+        3 => created_at: Timestamp,
+        /// The revision at which its rights were last set.
+        4 => changed: Revision,
+        5 => open_id: Option<OpenIdIdentity>,
+        /// Its jobs may use the account of its own name without a quota. Only [`FIRST_ADMIN`] has
+        /// this, as before sites had users.
+        6 => has_own_account: bool,
+    }
+
+    /// A public key that the site accepts.
+    pub struct KeyRecord {
+        1 => holder: KeyHolder,
+        2 => kind: KeyKind,
+        3 => added: Revision,
+        4 => added_at: Timestamp,
+        /// Absent unless it is the key of a token, like the next three fields.
+        5 => expires_at: Option<Timestamp>,
+        /// The highest role that the token has.
+        6 => role: Option<UserRole>,
+        /// `SubjectPublicKeyInfo`, DER.
+        7 => public_key: Blob,
+        /// The key that a login token was used for. The same login may be repeated.
+        8 => used_by: Option<KeyId>,
+    }
+
+    /// A BLAKE3 hash. It is stored inline because the state is cloned for every request.
+    #[derive(Copy)]
+    pub struct ChainHash {
+        1 => high: u128,
+        2 => low: u128,
+    }
+
+    /// The fields of access control that are not tables.
+    #[derive(Default)]
+    pub struct AccessHead {
+        /// The number of the revocation list. Invariant: only grows.
+        1 => list_number: u64,
+        /// None while nothing is revoked.
+        2 => list_digest: Option<u128>,
+        /// The number of audit entries, and the hash of the last.
+        3 => audit_entries: u64,
+        4 => audit_hash: Option<ChainHash>,
+        /// Removed controllers that may still be members of the Raft group. They are revoked once
+        /// they have left it, because the change of membership may need their vote.
+        5 => leaving_controllers: Vec<ControllerId>,
+        /// Controllers up to this id were created without a recorded key, and announce it.
+        6 => last_unrecorded_controller: ControllerId,
+        /// The current recovery follows a rollback of the disk, so all administrators are admitted.
+        7 => recovery_keeps_admins: bool,
+    }
+}
+
+specs::choice! {
+    /// The name that a key belongs to.
+    #[derive(PartialOrd, Ord)]
+    pub enum KeyHolder {
+        1 => User(UserId),
+        2 => Node(NodeId),
+        3 => Controller(ControllerId),
+    }
+}
+
+impl KeyRecord {
+    /// The record of a key that is not a token.
+    #[must_use]
+    pub fn new(holder: KeyHolder, kind: KeyKind, added: Revision, added_at: Timestamp) -> Self {
+        Self {
+            holder,
+            kind,
+            added,
+            added_at,
+            expires_at: None,
+            role: None,
+            public_key: Blob::default(),
+            used_by: None,
+        }
+    }
+}
+
+impl ChainHash {
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+        let (high, low) = bytes.split_at(16);
+        Self {
+            high: u128::from_be_bytes(high.try_into().unwrap_or_default()),
+            low: u128::from_be_bytes(low.try_into().unwrap_or_default()),
+        }
+    }
+
+    #[must_use]
+    pub fn to_blob(self) -> Blob {
+        Blob([self.high.to_be_bytes(), self.low.to_be_bytes()].concat())
+    }
+}
+
+impl State {
+    /// The keys and tokens of a name.
+    pub fn keys_of<'a>(
+        &'a self,
+        holder: &KeyHolder,
+    ) -> impl Iterator<Item = (KeyId, &'a KeyRecord)> + use<'a> {
+        let range = (holder.clone(), KeyId(0))..=(holder.clone(), KeyId(u128::MAX));
+        let ids: Vec<KeyId> = self.holder_keys.range(range).map(|(key, ())| key.1).collect();
+        ids.into_iter().filter_map(|id| Some((id, self.keys.get(&id)?)))
+    }
+
+    /// True if the key is in the site's revocation list.
+    #[must_use]
+    pub fn is_revoked(&self, key: KeyId) -> bool {
+        self.revoked_keys.contains(&key)
+    }
+
+    /// The controllers in the site's revocation list.
+    pub fn revoked_controllers(&self) -> impl Iterator<Item = ControllerId> {
+        self.revocations.values().filter_map(|entry| match entry.subject {
+            Revoked::Controller(id) => Some(id),
+            Revoked::Key(_) | Revoked::User(_) | Revoked::Rights(_) | Revoked::Node(_) => None,
+        })
+    }
+}
+
+pub(super) fn index_holders(agreed: &AgreedState) -> Index<(KeyHolder, KeyId), ()> {
+    let mut index = Index::default();
+    for (id, record) in agreed.keys.iter() {
+        index.insert((record.holder.clone(), *id), ());
+    }
+    index
+}
+
+pub(super) fn index_revoked(agreed: &AgreedState) -> Index<KeyId, ()> {
+    let mut index = Index::default();
+    for entry in agreed.revocations.values() {
+        if let Revoked::Key(revoked) = &entry.subject {
+            index.insert(revoked.key, ());
+        }
+    }
+    index
+}

@@ -1,0 +1,139 @@
+//! Removes the jobs, accounts and reservations of others from the views that a user receives.
+//!
+//! Views are built for an administrator and then redacted. Every text is searched for job ids, so a
+//! new explanation that names a job needs no change here.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{JobId, ReservationName};
+use specs::wire::client::{
+    GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteWhy,
+};
+
+use crate::rules::access::Principal;
+use crate::state::State;
+
+/// Stands for a job that the user may not see.
+const OTHER_JOB: &str = "another job";
+/// The length of a job id's text.
+const JOB_ID_BYTES: usize = JobId::PREFIX.len() + 32;
+
+/// Redacts views for one principal. It changes nothing for one that sees all accounts.
+#[derive(Clone, Copy)]
+pub struct Redaction<'a> {
+    state: &'a State,
+    principal: &'a Principal,
+}
+
+impl<'a> Redaction<'a> {
+    #[must_use]
+    pub fn new(state: &'a State, principal: &'a Principal) -> Self {
+        Self { state, principal }
+    }
+
+    #[must_use]
+    pub fn job(self, mut view: JobView) -> JobView {
+        if self.principal.sees_all_accounts {
+            return view;
+        }
+        self.text(&mut view.reason);
+        self.text(&mut view.next);
+        view.preempted.retain(|id| self.sees_job(*id));
+        for attempt in &mut view.attempts {
+            self.text(&mut attempt.outcome);
+            attempt.preempted_by.take_if(|id| !self.sees_job(*id));
+        }
+        view
+    }
+
+    pub fn why(self, sites: &mut [SiteWhy], queue: &mut [QueueWhy]) {
+        if self.principal.sees_all_accounts {
+            return;
+        }
+        let sites = sites.iter_mut().flat_map(|why| [&mut why.constraint, &mut why.change]);
+        let queue = queue.iter_mut().flat_map(|why| [&mut why.constraint, &mut why.change]);
+        for text in sites.chain(queue) {
+            self.text(text);
+            self.reservations_in(text);
+        }
+    }
+
+    #[must_use]
+    pub fn node(self, mut view: NodeView) -> NodeView {
+        view.jobs.retain(|id| self.sees_job(*id));
+        view.reservations.retain(|name| self.sees_reservation(name));
+        view
+    }
+
+    #[must_use]
+    pub fn gpu(self, mut view: GpuView) -> GpuView {
+        view.job.take_if(|id| !self.sees_job(*id));
+        view.reservations.retain(|name| self.sees_reservation(name));
+        if !self.principal.sees_all_accounts {
+            self.text(&mut view.why);
+        }
+        view
+    }
+
+    #[must_use]
+    pub fn sees_loan(self, view: &LoanView) -> bool {
+        self.principal.sees_all_accounts
+            || (self.state.is_own(&view.home) && self.sees_job(view.job))
+    }
+
+    #[must_use]
+    pub fn quotas(self, mut views: Vec<QuotaView>) -> Vec<QuotaView> {
+        views.retain(|view| self.principal.sees_account(&view.account));
+        views
+    }
+
+    #[must_use]
+    pub fn reservations(self, mut views: Vec<ReservationView>) -> Vec<ReservationView> {
+        views.retain(|view| self.principal.sees_reservations_of(&view.account));
+        for view in &mut views {
+            view.others.retain(|id| self.sees_job(*id));
+        }
+        views
+    }
+
+    /// The account of an archived job is not known here, so such a job counts as hidden.
+    fn sees_job(self, id: JobId) -> bool {
+        self.principal.sees_all_accounts
+            || self.state.jobs.get(&id).is_some_and(|job| self.principal.sees(job))
+    }
+
+    fn sees_reservation(self, name: &ReservationName) -> bool {
+        self.principal.sees_all_accounts
+            || self.principal.check_reservation(self.state, name).is_ok()
+    }
+
+    /// Replaces the ids of hidden jobs, together with the name or the site that follows one.
+    fn text(self, text: &mut String) {
+        let mut from = 0;
+        while let Some(found) = text.get(from..).and_then(|rest| rest.find(JobId::PREFIX)) {
+            let start = from + found;
+            from = start + JobId::PREFIX.len();
+            let id = text.get(start..start + JOB_ID_BYTES).and_then(|it| it.parse::<JobId>().ok());
+            let Some(id) = id.filter(|id| !self.sees_job(*id)) else { continue };
+            let end = start + JOB_ID_BYTES;
+            let name = self.state.jobs.get(&id).map(|job| format!(" ({}, ", job.spec().name()));
+            match name.filter(|name| text[end..].starts_with(name.as_str())) {
+                Some(name) => {
+                    text.replace_range(start..end + name.len(), &format!("{OTHER_JOB} ("))
+                }
+                None => text.replace_range(start..end, OTHER_JOB),
+            }
+        }
+    }
+
+    fn reservations_in(self, text: &mut String) {
+        for (name, reservation) in self.state.reservations.iter() {
+            if !self.principal.sees_reservations_of(&reservation.account) {
+                *text =
+                    text.replace(&format!("{} ({name})", reservation.account), "another account");
+            }
+        }
+    }
+}

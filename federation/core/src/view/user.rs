@@ -1,0 +1,45 @@
+//! The views of users and of the caller.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use specs::id::UserId;
+use specs::wire::client::{KeyView, PrincipalView, UserView};
+use specs::wire::method::Method;
+
+use crate::rules::access::{Principal, key_view};
+use crate::state::State;
+use crate::state::access::{KeyHolder, User};
+
+/// The view of a user with its keys and its unused tokens, the oldest first.
+#[must_use]
+pub fn user_view(state: &State, name: &UserId, user: &User) -> UserView {
+    let holder = KeyHolder::User(name.clone());
+    let usable = state.keys_of(&holder).filter(|(_, record)| record.used_by.is_none());
+    let mut keys: Vec<KeyView> = usable.map(|(id, record)| key_view(id, record)).collect();
+    keys.sort_by_key(|key| key.added_at);
+    UserView {
+        user: name.clone(),
+        rights: user.rights.clone(),
+        open_id: user.open_id.clone(),
+        created_at: user.created_at,
+        key_count: u32::try_from(keys.len()).unwrap_or(u32::MAX),
+        keys,
+    }
+}
+
+#[must_use]
+pub fn principal_view(principal: &Principal) -> PrincipalView {
+    let allowed = Method::ALL.iter().filter(|method| principal.authorize(**method).is_ok());
+    let mut methods: Vec<_> = allowed.map(ToString::to_string).collect();
+    methods.sort();
+    PrincipalView {
+        user: principal.user.clone(),
+        role: principal.role,
+        accounts: principal.accounts.clone(),
+        sees_all_accounts: principal.sees_all_accounts,
+        key: principal.key.clone(),
+        expires_at: principal.expires_at,
+        methods,
+    }
+}
