@@ -9,8 +9,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{NodeId, SiteId};
+use specs::id::{KeyId, NodeId, SiteId};
 use specs::unit::Timestamp;
+use specs::wire::method::Method;
 
 /// Label of the TLS exporter that ties a proof to its connection; the context is empty.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-spillway-join/1";
@@ -70,6 +71,24 @@ pub fn enrol_accept(
 #[must_use]
 pub fn renewal(exporter: &Exporter, certificate: &[u8]) -> Vec<u8> {
     parts(&[b"renew", exporter, certificate])
+}
+
+/// The bytes that the holder of a user's token signs to obtain a certificate.
+#[must_use]
+pub fn login(exporter: &Exporter, csr: &[u8]) -> Vec<u8> {
+    parts(&[b"login", exporter, csr])
+}
+
+/// The bytes that a gateway signs with its caller's token.
+#[must_use]
+pub fn gateway_call(exporter: &Exporter, method: Method, body: &[u8]) -> Vec<u8> {
+    parts(&[b"gateway", exporter, &method.number().to_be_bytes(), body])
+}
+
+/// The bytes that a controller signs to vouch for an administrator's key. They name no connection.
+#[must_use]
+pub fn voucher(key: KeyId) -> Vec<u8> {
+    parts(&[b"voucher", &key.0.to_be_bytes()])
 }
 
 /// Checks that `name` may redeem a token at `now`. Call this only after the proof is verified, so

@@ -1,5 +1,5 @@
-//! One-time tokens, as an operator carries them from one site to another or to a node:
-//! `spw1.…` invites a site, `spe1.…` enrols a node.
+//! Tokens, as people pass them on: `spw1.…` invites a site, `spe1.…` enrols a node, `spl1.…` logs
+//! a user in once, and `spa1.…` authenticates a program until it expires.
 //!
 //! A token pins the key of the inviter's authority, so that it can be redeemed only at that site.
 //! It holds a secret that is proved and never sent.
@@ -26,6 +26,10 @@ pub enum TokenKind {
     Invite,
     /// Makes a machine a node.
     Enrol,
+    /// Creates one context for a user. Its secret is the seed of a key pair, like that of the next.
+    Login,
+    /// Authenticates a user any number of times.
+    Reusable,
 }
 
 impl TokenKind {
@@ -35,6 +39,17 @@ impl TokenKind {
         match self {
             Self::Invite => "spw1.",
             Self::Enrol => "spe1.",
+            Self::Login => "spl1.",
+            Self::Reusable => "spa1.",
+        }
+    }
+
+    fn purpose(self) -> &'static str {
+        match self {
+            Self::Invite => "invites a site",
+            Self::Enrol => "enrols a node",
+            Self::Login => "is for `federation login`",
+            Self::Reusable => "is for the variable SPILLWAY_TOKEN",
         }
     }
 }
@@ -62,14 +77,14 @@ pub struct Token {
     /// Where that site's controllers listen, `host:port`.
     pub addresses: Vec<String>,
     pub expires: Timestamp,
-    /// The only site or node that may redeem it.
+    /// The only site or node that may redeem it, or its user.
     pub bound: Option<String>,
 }
 
 /// Why a text is not a token of the kind asked for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("this is not a token: a token begins with spw1. or spe1.")]
+    #[error("this is not a token: a token begins with spw1., spe1., spl1. or spa1.")]
     NotAToken,
     #[error("this token is of a later version")]
     Version,
@@ -77,6 +92,8 @@ pub enum TokenError {
     IsEnrol,
     #[error("this token invites a site; to enrol a node, take one that begins with spe1.")]
     IsInvite,
+    #[error("this token {}; use one that begins with {}", found.purpose(), wanted.prefix())]
+    OtherKind { found: TokenKind, wanted: TokenKind },
     #[error("the token was cut or mistyped; copy it again, whole")]
     Damaged,
     #[error("the token's content makes no sense; ask for another")]
@@ -125,6 +142,8 @@ impl Token {
         let kind = match prefix {
             "spw1" => TokenKind::Invite,
             "spe1" => TokenKind::Enrol,
+            "spl1" => TokenKind::Login,
+            "spa1" => TokenKind::Reusable,
             _ if is_later(prefix) => return Err(TokenError::Version),
             _ => return Err(TokenError::NotAToken),
         };
@@ -148,9 +167,8 @@ impl Token {
         match (kind, token.kind) {
             (TokenKind::Invite, TokenKind::Enrol) => Err(TokenError::IsEnrol),
             (TokenKind::Enrol, TokenKind::Invite) => Err(TokenError::IsInvite),
-            (TokenKind::Invite, TokenKind::Invite) | (TokenKind::Enrol, TokenKind::Enrol) => {
-                Ok(token)
-            }
+            (wanted, found) if wanted == found => Ok(token),
+            (wanted, found) => Err(TokenError::OtherKind { found, wanted }),
         }
     }
 
@@ -216,7 +234,7 @@ fn from_content(kind: TokenKind, content: Content) -> Option<Token> {
 }
 
 fn is_later(prefix: &str) -> bool {
-    ["spw", "spe"].iter().any(|letters| {
+    ["spw", "spe", "spl", "spa"].iter().any(|letters| {
         prefix
             .strip_prefix(letters)
             .is_some_and(|number| number.parse::<u32>().is_ok_and(|n| n > 1))

@@ -5,8 +5,9 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::SiteId;
+use specs::id::{ControllerId, KeyId, SiteId};
 use specs::unit::Timestamp;
+use specs::wire::revocation::{RevocationUpdate, Revoked};
 
 use crate::identity::{Identity, ParseIdentityError, authority_site};
 
@@ -103,13 +104,46 @@ fn only_uri(facts: &CertificateFacts) -> Result<&str, Refusal> {
     }
 }
 
-/// Certificates that are rejected although their path verifies, by trust domain and serial.
+/// Certificates that are rejected although their path verifies: by serial, by key, or by the id of
+/// their controller.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DenyList {
     denied: BTreeSet<(SiteId, Vec<u8>)>,
+    keys: BTreeSet<(SiteId, KeyId)>,
+    controllers: BTreeSet<(SiteId, ControllerId)>,
 }
 
 impl DenyList {
+    /// Adds the keys and controllers of a revocation list. Returns true if one of them is new.
+    pub fn revoke(&mut self, update: &RevocationUpdate) -> bool {
+        let mut is_new = false;
+        for entry in &update.entries {
+            let site = update.site.clone();
+            is_new |= match &entry.subject {
+                Revoked::Key(revoked) => self.keys.insert((site, revoked.key)),
+                Revoked::Controller(id) => self.controllers.insert((site, *id)),
+                Revoked::User(_) | Revoked::Rights(_) | Revoked::Node(_) => false,
+            };
+        }
+        is_new
+    }
+
+    #[must_use]
+    pub fn is_revoked(&self, identity: &Identity, key: KeyId) -> bool {
+        if let Identity::Controller { site, id } = identity
+            && self.controllers.contains(&(site.clone(), *id))
+        {
+            return true;
+        }
+        identity.site().is_some_and(|site| self.keys.contains(&(site.clone(), key)))
+    }
+
+    /// True if [`DenyList::is_revoked`] is false for every key.
+    #[must_use]
+    pub fn has_no_revocations(&self) -> bool {
+        self.keys.is_empty() && self.controllers.is_empty()
+    }
+
     pub fn deny(&mut self, site: SiteId, serial: &[u8]) {
         self.denied.insert((site, canonical(serial)));
     }

@@ -23,6 +23,7 @@ use specs::wire::method::{Method, Plane, RESPONSE_MAX};
 use crate::connection::stream::{Reader, Writer};
 use crate::env::Env;
 use crate::lane::{End, Lane};
+use crate::pki::KeyFacts;
 
 /// Code of a connection that was closed on purpose.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
@@ -79,6 +80,7 @@ struct ConnectionInner {
     env: Env,
     id: u64,
     peer: Identity,
+    peer_key: Option<KeyFacts>,
     build: String,
     class: String,
     dialed: bool,
@@ -100,6 +102,7 @@ pub struct PathFacts {
 pub(crate) struct Facts {
     pub(crate) id: u64,
     pub(crate) peer: Identity,
+    pub(crate) peer_key: Option<KeyFacts>,
     pub(crate) build: String,
     pub(crate) class: String,
     pub(crate) dialed: bool,
@@ -126,13 +129,14 @@ impl Eq for Connection {}
 
 impl Connection {
     pub(crate) fn new(env: Env, quinn: quinn::Connection, facts: Facts) -> Self {
-        let Facts { id, peer, build, class, dialed, exporter } = facts;
+        let Facts { id, peer, peer_key, build, class, dialed, exporter } = facts;
         Self {
             inner: Arc::new(ConnectionInner {
                 quinn,
                 env,
                 id,
                 peer,
+                peer_key,
                 build,
                 class,
                 dialed,
@@ -210,6 +214,12 @@ impl Connection {
     #[must_use]
     pub fn peer(&self) -> &Identity {
         &self.inner.peer
+    }
+
+    /// The key of the other end; none if it showed no certificate.
+    #[must_use]
+    pub fn peer_key(&self) -> Option<&KeyFacts> {
+        self.inner.peer_key.as_ref()
     }
 
     /// The build that the other end reports; for logs.
@@ -371,6 +381,7 @@ pub(crate) fn priority(method: Method) -> i32 {
         Method::PeerOutput,
         Method::OutputKeep,
         Method::OutputRead,
+        Method::AuditFetch,
     ];
     if large.contains(&method) {
         return 0;

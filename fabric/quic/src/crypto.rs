@@ -154,6 +154,11 @@ impl PrivateKey {
         &self.der
     }
 
+    /// The `SubjectPublicKeyInfo`, DER.
+    pub(crate) fn public_key(&self) -> Vec<u8> {
+        self.public.subject_public_key_info()
+    }
+
     pub(crate) fn signing(&self) -> &Arc<dyn SigningKey> {
         &self.signing
     }

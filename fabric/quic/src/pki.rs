@@ -5,6 +5,7 @@
 //! so that the holder of a token can pin the latter.
 
 pub(crate) mod certificate;
+pub mod voucher;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -12,7 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fabric_core::base64::encode_standard;
+use fabric_core::base64::{encode_standard, encode_url};
 use fabric_core::identity::{Identity, Role, authority_uri};
 use fabric_core::trust::{Refusal, identify};
 use rcgen::{
@@ -23,19 +24,28 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use specs::id::SiteId;
+use specs::id::{KeyId, SiteId};
 use specs::unit::{Millis, Timestamp};
 
 use crate::crypto::{CryptoError, PrivateKey};
 use crate::env::Env;
 
+pub use certificate::{KeyFacts, key_facts, key_id};
+
 const DAY: Millis = Millis(24 * 3_600_000);
 /// How long a leaf is valid. It is renewed from the half of that on; see [`crate::renew`].
 pub const LEAF_LIFETIME: Millis = Millis(90 * DAY.0);
+/// How long a user's leaf is valid. A controller without a leader accepts a removed user this long.
+pub const USER_LIFETIME: Millis = Millis(14 * DAY.0);
 /// How long an authority is valid.
 pub const AUTHORITY_LIFETIME: Millis = Millis(3_650 * DAY.0);
 /// How far a certificate is backdated, for clocks that are behind.
 pub const BACKDATE: Millis = Millis(5 * 60_000);
+
+/// The bytes that precede the seed of an Ed25519 key in PKCS#8 (RFC 8410, section 7).
+const ED25519_PKCS8_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
 
 /// File name of an authority, without its ending.
 const AUTHORITY_NAME: &str = "ca";
@@ -145,10 +155,43 @@ impl Authority {
     /// # Errors
     /// A request that is not signed by its key, or an identity of another site.
     pub fn issue(&self, env: &Env, identity: &Identity, csr: &[u8]) -> Result<Vec<u8>, PkiError> {
+        self.issue_lasting(env, identity, csr, LEAF_LIFETIME)
+    }
+
+    /// As [`Authority::issue`], for a leaf that is valid for `lifetime`.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`].
+    pub fn issue_lasting(
+        &self,
+        env: &Env,
+        identity: &Identity,
+        csr: &[u8],
+        lifetime: Millis,
+    ) -> Result<Vec<u8>, PkiError> {
         let csr =
             CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(csr))
                 .map_err(|error| PkiError::Request(error.to_string()))?;
-        Ok(self.issue_for(env, identity, &csr.public_key)?.to_vec())
+        let params = self.leaf_params(env, identity, lifetime)?;
+        Ok(self.sign_leaf(&params, &csr.public_key)?.to_vec())
+    }
+
+    /// Makes a private key and a leaf for a user, with the voucher of `controller` in it.
+    ///
+    /// # Errors
+    /// An identity of another site, or credentials that are not a controller's.
+    pub fn vouched_credentials(
+        &self,
+        env: &Env,
+        identity: &Identity,
+        controller: &Credentials,
+    ) -> Result<Credentials, PkiError> {
+        let key = env.crypto.generate_key()?;
+        let voucher = voucher::sign(controller, key_id(&env.crypto, &key.public_key()))?;
+        let mut params = self.leaf_params(env, identity, USER_LIFETIME)?;
+        let description = DnType::CustomDnType(certificate::DESCRIPTION.into());
+        params.distinguished_name.push(description, encode_url(&voucher));
+        Credentials::assemble(self.sign_leaf(&params, &key)?, self.certificate.clone(), key)
     }
 
     /// Makes a private key and a leaf for `identity`.
@@ -157,7 +200,7 @@ impl Authority {
     /// An identity of another site.
     pub fn credentials(&self, env: &Env, identity: &Identity) -> Result<Credentials, PkiError> {
         let key = env.crypto.generate_key()?;
-        let leaf = self.issue_for(env, identity, &key)?;
+        let leaf = self.sign_leaf(&self.leaf_params(env, identity, LEAF_LIFETIME)?, &key)?;
         Credentials::assemble(leaf, self.certificate.clone(), key)
     }
 
@@ -181,9 +224,23 @@ impl Authority {
         leaf: &[u8],
         identity: &Identity,
     ) -> Result<Vec<u8>, PkiError> {
+        self.reissue_lasting(env, leaf, identity, LEAF_LIFETIME)
+    }
+
+    /// As [`Authority::reissue_as`], for a leaf that is valid for `lifetime`.
+    ///
+    /// # Errors
+    /// As [`Authority::reissue_as`].
+    pub fn reissue_lasting(
+        &self,
+        env: &Env,
+        leaf: &[u8],
+        identity: &Identity,
+        lifetime: Millis,
+    ) -> Result<Vec<u8>, PkiError> {
         let key = certificate::public_key(leaf)?;
         let key = SubjectPublicKeyInfo::from_der(&key).map_err(issue)?;
-        Ok(self.issue_for(env, identity, &key)?.to_vec())
+        Ok(self.sign_leaf(&self.leaf_params(env, identity, lifetime)?, &key)?.to_vec())
     }
 
     /// Signs bytes with the authority's key.
@@ -194,22 +251,30 @@ impl Authority {
         Ok(self.key.sign_message(message)?)
     }
 
-    fn issue_for(
+    fn leaf_params(
         &self,
         env: &Env,
         identity: &Identity,
-        public_key: &impl PublicKeyData,
-    ) -> Result<CertificateDer<'static>, PkiError> {
+        lifetime: Millis,
+    ) -> Result<CertificateParams, PkiError> {
         let uri =
             identity.uri().filter(|_| identity.site() == Some(&self.site)).ok_or_else(|| {
                 PkiError::OtherSite { identity: identity.clone(), site: self.site.clone() }
             })?;
-        let mut params = params(env, &uri, &identity.role().to_string(), LEAF_LIFETIME)?;
+        let mut params = params(env, &uri, &identity.role().to_string(), lifetime)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
+        Ok(params)
+    }
+
+    fn sign_leaf(
+        &self,
+        params: &CertificateParams,
+        public_key: &impl PublicKeyData,
+    ) -> Result<CertificateDer<'static>, PkiError> {
         let issuer = Issuer::from_ca_cert_der(&self.certificate, &self.key).map_err(issue)?;
         Ok(params.signed_by(public_key, &issuer).map_err(issue)?.der().clone())
     }
@@ -305,6 +370,12 @@ impl Credentials {
         Ok(certificate::inspect(&self.leaf)?.serial)
     }
 
+    /// The id of the key.
+    #[must_use]
+    pub fn key_id(&self, env: &Env) -> KeyId {
+        key_id(&env.crypto, &self.key.public_key())
+    }
+
     /// The leaf, DER.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
@@ -372,7 +443,29 @@ impl KeyRequest {
     /// # Errors
     /// The environment cannot make a key.
     pub fn create(env: &Env) -> Result<Self, PkiError> {
-        let key = env.crypto.generate_key()?;
+        Self::of_key(env.crypto.generate_key()?)
+    }
+
+    /// Derives an Ed25519 key from a seed, and makes a request for it.
+    ///
+    /// # Errors
+    /// The provider lacks Ed25519.
+    pub fn from_seed(env: &Env, seed: &[u8; 32]) -> Result<Self, PkiError> {
+        let pkcs8 = [ED25519_PKCS8_PREFIX.as_slice(), seed].concat();
+        Self::of_key(env.crypto.load_key(PrivateKeyDer::Pkcs8(pkcs8.into()))?)
+    }
+
+    /// The `SubjectPublicKeyInfo`, DER.
+    #[must_use]
+    pub fn public_key(&self) -> Vec<u8> {
+        self.key.public_key()
+    }
+
+    pub(crate) fn sign(&self, statement: &[u8]) -> Result<Vec<u8>, PkiError> {
+        Ok(self.key.sign_message(statement)?)
+    }
+
+    fn of_key(key: PrivateKey) -> Result<Self, PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let csr = params.serialize_request(&key).map_err(issue)?.der().to_vec();

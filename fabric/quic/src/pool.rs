@@ -33,7 +33,7 @@ pub const PROBE: &str = "probe";
 #[must_use]
 pub fn class_of(method: Method) -> &'static str {
     let waits = [Method::JobWait, Method::JobLogs, Method::NodeLogs, Method::PeerLogs];
-    let is_large = [Method::PeerOutput, Method::OutputKeep, Method::OutputRead];
+    let is_large = [Method::PeerOutput, Method::OutputKeep, Method::OutputRead, Method::AuditFetch];
     match () {
         () if waits.contains(&method) => WAITS,
         () if is_large.contains(&method) => BULK,

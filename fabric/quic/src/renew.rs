@@ -27,7 +27,7 @@ use specs::wire::method::Method;
 use crate::connection::{CallError, Connection};
 use crate::endpoint::{Endpoint, EndpointConfig};
 use crate::env::Env;
-use crate::pki::{Credentials, LEAF_LIFETIME, pin_of};
+use crate::pki::{Credentials, LEAF_LIFETIME, USER_LIFETIME, pin_of};
 use crate::pool::CONTROL;
 use crate::reach::ATTEMPT_GAP;
 use crate::service::NoService;
@@ -43,6 +43,12 @@ pub fn is_due(not_after: Timestamp, now: Timestamp) -> bool {
     not_after.0.saturating_sub(now.0) < LEAF_LIFETIME.0 / 2
 }
 
+/// As [`is_due`], for the certificate of a user.
+#[must_use]
+pub fn is_due_for_user(not_after: Timestamp, now: Timestamp) -> bool {
+    not_after.0.saturating_sub(now.0) < USER_LIFETIME.0 / 2
+}
+
 /// Returns the identity that requests a renewal, if it is entitled to one. Its certificate may have
 /// expired at most `late` ago.
 ///
@@ -55,7 +61,7 @@ pub fn check(
     request: &RenewRequest,
     late: Millis,
 ) -> Result<Identity, Refusal> {
-    let RenewRequest { certificate, signature } = request;
+    let RenewRequest { certificate, signature, .. } = request;
     let statement = renewal(exporter, &certificate.0);
     let at = good_at(&certificate.0, env.clock.wall(), late)?;
     signer(&env.crypto, trust, at, &certificate.0, &statement, &signature.0)
@@ -68,7 +74,11 @@ pub fn check(
 pub async fn ask(connection: &Connection, own: &Credentials) -> Result<Credentials, Fault> {
     let certificate = own.certificate().to_vec();
     let signature = own.sign(&renewal(&connection.exporter(), &certificate)).map_err(internal)?;
-    let request = RenewRequest { certificate: Blob(certificate), signature: Blob(signature) };
+    let request = RenewRequest {
+        certificate: Blob(certificate),
+        signature: Blob(signature),
+        accepts_short: true,
+    };
     let method = Method::CertificateRenew;
     let answer = connection.call(method, request.encode(), Some(ASK_SPAN)).await;
     let answer = RenewAccept::decode(&answer.map_err(CallError::into_fault)?)
@@ -92,6 +102,19 @@ pub async fn ask_late(
     addresses: &[String],
 ) -> Result<Credentials, Fault> {
     let pin = pin_of(env, own.ca()).map_err(internal)?;
+    call_anonymously(env, pin, addresses, |connection| async move { ask(&connection, own).await })
+        .await
+}
+
+/// Dials the controllers of the pinned site without a certificate, at staggered times, and runs
+/// `exchange` on each connection until one succeeds.
+pub(crate) async fn call_anonymously<T, F: Future<Output = Result<T, Fault>>>(
+    env: &Env,
+    pin: [u8; 32],
+    addresses: &[String],
+    exchange: impl Fn(Connection) -> F,
+) -> Result<T, Fault> {
+    let exchange = &exchange;
     let endpoint = bind_anonymous(env, (Ipv4Addr::UNSPECIFIED, 0).into())
         .or_else(|_| bind_anonymous(env, (Ipv6Addr::UNSPECIFIED, 0).into()))?;
     let endpoint = &endpoint;
@@ -102,21 +125,27 @@ pub async fn ask_late(
             env.sleep(ATTEMPT_GAP.times(nth)).await;
             let reached = endpoint.reach(address, expect, CONTROL).await;
             let connection = reached.map_err(crate::reach::Unreached::into_fault)?;
-            let renewed = ask(&connection, own).await;
-            connection.close("renewed");
-            renewed
+            let outcome = exchange(connection.clone()).await;
+            connection.close("done");
+            outcome
         });
     }
     let mut last = Fault::new(FaultCode::Unreachable, "no controller is known");
-    while let Some(renewed) = asked.next().await {
-        match renewed {
-            Ok(renewed) => return Ok(renewed),
+    while let Some(outcome) = asked.next().await {
+        match outcome {
+            Ok(answer) => return Ok(answer),
+            // The leader has judged the key, and every controller would forward to it.
+            Err(fault) if is_about_key(&fault) => return Err(fault),
             // An explicit fault takes precedence over a timeout.
             Err(fault) if last.code == FaultCode::Unreachable => last = fault,
             Err(_) => {}
         }
     }
     Err(last)
+}
+
+fn is_about_key(fault: &Fault) -> bool {
+    [FaultCode::TokenInvalid, FaultCode::TokenExpired, FaultCode::TokenUsed].contains(&fault.code)
 }
 
 fn bind_anonymous(env: &Env, listen: SocketAddr) -> Result<Endpoint, Fault> {

@@ -2,12 +2,15 @@
 //! that are denied although they verify. Changed while running; a change also reaches the
 //! connections that are up.
 
+pub mod revocation;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fabric_core::trust::{DenyList, Refusal};
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use specs::id::SiteId;
+use specs::wire::revocation::RevocationUpdate;
 use tokio::sync::watch;
 
 use crate::pki::certificate;
@@ -26,6 +29,9 @@ pub(crate) type Changes = watch::Receiver<Arc<Trust>>;
 pub(crate) struct Trust {
     authorities: BTreeMap<SiteId, Anchor>,
     pub(crate) denied: DenyList,
+    /// Counts the changes after which the certificates of open connections are verified again. A
+    /// revocation needs only a lookup.
+    pub(crate) generation: u64,
 }
 
 /// An authority that paths may end at.
@@ -99,6 +105,11 @@ impl TrustStore {
         });
     }
 
+    /// Refuses the keys and controllers of a verified revocation list, and closes their connections.
+    pub fn revoke(&self, update: &RevocationUpdate) {
+        self.state.send_if_modified(|trust| Arc::make_mut(trust).denied.revoke(update));
+    }
+
     /// The sites that are trusted, in the order of their names.
     #[must_use]
     pub fn sites(&self) -> Vec<SiteId> {
@@ -120,6 +131,11 @@ impl TrustStore {
     }
 
     fn change(&self, edit: impl FnOnce(&mut Trust) -> bool) {
-        self.state.send_if_modified(|trust| edit(Arc::make_mut(trust)));
+        self.state.send_if_modified(|trust| {
+            let trust = Arc::make_mut(trust);
+            let is_changed = edit(trust);
+            trust.generation += u64::from(is_changed);
+            is_changed
+        });
     }
 }

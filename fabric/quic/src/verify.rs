@@ -1,7 +1,7 @@
 //! Verifies the other end: one verifier for both sides of a handshake.
 //!
-//! The checks, in order: the leaf names exactly one process; its site is trusted and its serial is
-//! not denied; its path ends at the authority of that site, with the right usage and at the current
+//! The checks, in order: the leaf names exactly one process; its site is trusted and it is not
+//! revoked; its path ends at the authority of that site, with the right usage and at the current
 //! time; and for a dialer, it is the expected identity. Host names are ignored.
 
 use std::fmt;
@@ -97,6 +97,11 @@ pub(crate) fn verify_chain(
     let identity = identify(&facts)?;
     let site = identity.site().ok_or(Refusal::Missing)?;
     if trust.denied.is_denied(site, &facts.serial) {
+        return Err(Refusal::Denied);
+    }
+    if !trust.denied.has_no_revocations()
+        && trust.denied.is_revoked(&identity, certificate::key_facts(crypto, leaf)?.id)
+    {
         return Err(Refusal::Denied);
     }
     let anchor = match expect {

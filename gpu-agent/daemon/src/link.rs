@@ -8,6 +8,7 @@
 pub(crate) mod certificate_renewal;
 pub(crate) mod enrol;
 pub(crate) mod node_rename;
+pub(crate) mod revocations;
 pub(crate) mod service;
 
 use std::sync::{Arc, Mutex, PoisonError};

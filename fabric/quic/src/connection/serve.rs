@@ -158,10 +158,14 @@ fn up(
     class: String,
     dialed: bool,
 ) -> Result<Connection, ConnectError> {
-    let peer = match chain(&quinn) {
+    let chain = chain(&quinn);
+    let peer = match &chain {
         None => Identity::Anonymous,
-        Some(chain) => leaf_identity(&chain).map_err(ConnectError::Untrusted)?,
+        Some(chain) => leaf_identity(chain).map_err(ConnectError::Untrusted)?,
     };
+    let leaf = chain.as_ref().and_then(|chain| chain.first());
+    let peer_key = leaf.map(|leaf| certificate::key_facts(&shared.env.crypto, leaf));
+    let peer_key = peer_key.transpose().map_err(ConnectError::Untrusted)?;
     let mut exporter = [0; 32];
     quinn
         .export_keying_material(&mut exporter, EXPORTER_LABEL, b"")
@@ -170,7 +174,7 @@ fn up(
         widen(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
-    let facts = Facts { id, peer, build, class, dialed, exporter };
+    let facts = Facts { id, peer, peer_key, build, class, dialed, exporter };
     Ok(Connection::new(shared.env.clone(), quinn, facts))
 }
 
@@ -231,12 +235,20 @@ async fn distrusted(
     mut changes: Changes,
 ) -> Refusal {
     let chain = chain(connection.quinn());
+    let mut verified = None;
     loop {
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            () = shared.env.sleep(RECHECK_SPAN) => {}
+            () = shared.env.sleep(RECHECK_SPAN) => verified = None,
         }
         let trust = changes.borrow_and_update().clone();
+        let key = connection.peer_key();
+        if key.is_some_and(|key| trust.denied.is_revoked(connection.peer(), key.id)) {
+            return Refusal::Denied;
+        }
+        if verified.replace(trust.generation) == Some(trust.generation) {
+            continue;
+        }
         if let Err(refusal) = recheck(shared, &trust, chain.as_deref(), watch) {
             return refusal;
         }

@@ -1,14 +1,20 @@
 //! Reading certificates.
 
+use fabric_core::base64;
 use fabric_core::trust::{CertificateFacts, KeyUsage, Refusal, identify_authority};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
-use specs::id::SiteId;
+use specs::codec::Blob;
+use specs::id::{KeyId, SiteId};
 use specs::unit::Timestamp;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
 use crate::crypto::Crypto;
+
+/// The subject attribute `description`, which carries a voucher: its OID, and that in DER.
+pub(super) const DESCRIPTION: [u64; 4] = [2, 5, 4, 13];
+const DESCRIPTION_DER: [u8; 3] = [0x55, 4, 13];
 
 /// Parses the fields of a certificate that the fabric checks.
 ///
@@ -54,6 +60,40 @@ pub(crate) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>,
 /// SHA-256 of a certificate's public key: what a token pins.
 pub(crate) fn pin(crypto: &Crypto, der: &[u8]) -> Result<[u8; 32], Refusal> {
     Ok(crypto.sha256(parse(der)?.tbs_certificate.subject_pki.raw))
+}
+
+/// The id of the key with this `SubjectPublicKeyInfo`, DER.
+#[must_use]
+pub fn key_id(crypto: &Crypto, public_key: &[u8]) -> KeyId {
+    let digest = crypto.sha256(public_key);
+    let (half, _) = digest.split_first_chunk().expect("a digest has 32 bytes");
+    KeyId(u128::from_be_bytes(*half))
+}
+
+specs::message! {
+    /// The facts of a certificate that decide access, besides its name.
+    pub struct KeyFacts {
+        1 => id: KeyId,
+        2 => not_after: Timestamp,
+        /// Not verified; see [`super::voucher`].
+        3 => voucher: Blob,
+    }
+}
+
+/// Reads the [`KeyFacts`] of a certificate, DER.
+///
+/// # Errors
+/// Bytes that are not exactly one certificate.
+pub fn key_facts(crypto: &Crypto, der: &[u8]) -> Result<KeyFacts, Refusal> {
+    let certificate = parse(der)?;
+    let mut attributes = certificate.subject().iter_attributes();
+    let description = attributes.find(|it| it.attr_type().as_bytes() == DESCRIPTION_DER);
+    let voucher = description.and_then(|it| base64::decode_url(it.as_str().ok()?));
+    Ok(KeyFacts {
+        id: key_id(crypto, certificate.tbs_certificate.subject_pki.raw),
+        not_after: timestamp(certificate.validity().not_after),
+        voucher: Blob(voucher.unwrap_or_default()),
+    })
 }
 
 /// The certificate in a chain whose public key is pinned.

@@ -90,7 +90,8 @@ fn renewal_requires_the_private_key() {
     let statement = fabric_core::join::renewal(&exporter, &certificate);
     let check = |signature: Vec<u8>, exporter: &[u8; 32]| {
         let certificate = Blob(certificate.clone());
-        let request = RenewRequest { certificate, signature: Blob(signature) };
+        let request =
+            RenewRequest { accepts_short: false, certificate, signature: Blob(signature) };
         renew::check(&berlin.env, &berlin.trust, exporter, &request, LATE)
     };
     let signed = one.sign(&statement).unwrap();

@@ -9,6 +9,7 @@ use specs::wire::agent::NodeOrders;
 use tokio::sync::mpsc;
 
 use crate::link::Link;
+use crate::link::revocations::Revocations;
 use crate::metrics::Metrics;
 
 /// The default interval between reports when nothing happens.
@@ -28,6 +29,7 @@ pub(super) struct ReportResult {
 
 pub(super) struct Reporter {
     link: Link,
+    revocations: Revocations,
     result_sender: mpsc::Sender<ReportResult>,
     results: mpsc::Receiver<ReportResult>,
     is_in_flight: bool,
@@ -44,10 +46,11 @@ pub(super) struct Reporter {
 
 impl Reporter {
     /// The first report is due at once.
-    pub(super) fn new(link: Link, now: Instant) -> Self {
+    pub(super) fn new(link: Link, revocations: Revocations, now: Instant) -> Self {
         let (result_sender, results) = mpsc::channel(1);
         Self {
             link,
+            revocations,
             result_sender,
             results,
             is_in_flight: false,
@@ -83,7 +86,8 @@ impl Reporter {
     }
 
     /// Sends a report in the background. `now` must precede the call: the lease counts from it.
-    pub(super) fn send(&mut self, env: &Env, now: Instant, report: Vec<u8>) {
+    pub(super) fn send(&mut self, env: &Env, now: Instant, mut report: Vec<u8>) {
+        self.revocations.append_trailer(&mut report);
         if now >= self.sent_at.after(self.interval.min(INTERVAL)) {
             self.retries_left = self.link.len().saturating_sub(1);
         }
@@ -114,6 +118,11 @@ impl Reporter {
         metrics: &Metrics,
     ) -> Result<Option<NodeOrders>, Fault> {
         self.is_in_flight = false;
+        let answer = result.outcome.as_ref();
+        if answer.is_ok_and(|bytes| self.revocations.handle_trailer(bytes, &self.link)) {
+            // The next report confirms the list.
+            self.report_soon();
+        }
         match result.outcome.and_then(|bytes| decode_orders(&bytes)) {
             Ok(orders) => {
                 metrics.reports.with_label_values(&["answered"]).inc();

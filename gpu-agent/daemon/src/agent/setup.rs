@@ -29,6 +29,7 @@ use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::Link;
 use crate::link::certificate_renewal::{self, SharedCredentials};
+use crate::link::revocations::Revocations;
 use crate::link::service::AgentService;
 use crate::metrics::Metrics;
 use crate::node::facts;
@@ -74,7 +75,7 @@ impl Agent {
 
         let wake = Arc::new(Notify::new());
         let logs = Logs::new(env, files.clone(), log_index.clone());
-        let (endpoint, link) =
+        let Connected { endpoint, link, revocations } =
             connect(env, path, &config, &credentials, options.listen, logs, &wake)?;
         let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
         metrics.watch_certificate(credentials.clone());
@@ -102,7 +103,7 @@ impl Agent {
             metrics,
             gpu_health,
             running,
-            reporter: Reporter::new(link, now),
+            reporter: Reporter::new(link, revocations, now),
             wake,
             reboot: RebootCommand::new(&options.reboot, path),
             leaving_since: None,
@@ -122,6 +123,13 @@ fn resume(env: &Env, runner: Runner, adopted: &[AdoptedSupervisor]) -> Runner {
     runner.resumed(sequence, adopted.iter().map(AdoptedSupervisor::attempt))
 }
 
+/// The agent's side of its connections to the site.
+struct Connected {
+    endpoint: Endpoint,
+    link: Link,
+    revocations: Revocations,
+}
+
 /// Binds the agent's endpoint, which serves `logs`, and starts to connect to all controllers.
 fn connect(
     env: &Env,
@@ -131,13 +139,14 @@ fn connect(
     listen: SocketAddr,
     logs: Logs,
     wake: &Arc<Notify>,
-) -> Result<(Endpoint, Link), Fault> {
+) -> Result<Connected, Fault> {
     let (service, callers) = AgentService::new(wake.clone(), logs);
     let endpoint = bind(env, config, credentials, listen, service)?;
     endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
+    let revocations = Revocations::load(env, data_dir, credentials.ca(), endpoint.trust().clone());
     let link = Link::open(endpoint.clone(), &config.site, &config.controllers, wake.clone());
     env.spawn(link.clone().connect_to_callers(callers));
-    Ok((endpoint, link))
+    Ok(Connected { endpoint, link, revocations })
 }
 
 /// Binds the endpoint of an enrolled agent, which trusts only its own site.

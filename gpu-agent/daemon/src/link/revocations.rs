@@ -1,0 +1,87 @@
+//! The site's revocation list at the agent. The agent refuses the controllers in it, and shows the
+//! list to a site that was restored from an older backup.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fabric_quic::env::Env;
+use fabric_quic::trust::{TrustStore, revocation};
+use specs::codec::Message;
+use specs::wire::method::Method;
+use specs::wire::revocation::{HeldList, OrdersTrailer, SignedUpdate};
+
+use crate::data_dir::atomic_file;
+use crate::link::Link;
+
+/// The file in the agent's directory.
+const FILE: &str = "revocations";
+
+pub(crate) struct Revocations {
+    env: Env,
+    path: PathBuf,
+    /// The certificate of the site's authority, DER.
+    ca: Vec<u8>,
+    trust: Arc<TrustStore>,
+    held: HeldList,
+}
+
+impl Revocations {
+    /// Reads the stored list into `trust`. A damaged list is dropped, and the site sends it again.
+    pub(crate) fn load(env: &Env, data_dir: &Path, ca: &[u8], trust: Arc<TrustStore>) -> Self {
+        let path = data_dir.join(FILE);
+        let mut held = HeldList::default();
+        if let Ok(bytes) = fs::read(&path) {
+            let stored = HeldList::decode(&bytes).unwrap_or_default();
+            if let Some(whole) = revocation::verify_whole(&env.crypto, ca, &stored) {
+                trust.revoke(&whole);
+                held = HeldList { number: whole.number, digest: Some(whole.digest), ..stored };
+            } else {
+                tracing::warn!(path = %path.display(), "the revocation list is damaged");
+            }
+        }
+        Self { env: env.clone(), path, ca: ca.to_vec(), trust, held }
+    }
+
+    /// Appends the digest of the list to an encoded report.
+    pub(crate) fn append_trailer(&self, report: &mut Vec<u8>) {
+        self.held.trailer().encode_to(report);
+    }
+
+    /// Handles the trailer of encoded orders. Returns true if the list has changed.
+    pub(crate) fn handle_trailer(&mut self, orders: &[u8], link: &Link) -> bool {
+        let trailer = OrdersTrailer::decode(orders).unwrap_or_default();
+        if trailer.wants_list {
+            self.upload(link);
+        }
+        trailer.update.is_some_and(|signed| self.accept(&signed))
+    }
+
+    fn accept(&mut self, signed: &SignedUpdate) -> bool {
+        let Some(update) = revocation::verify(&self.env.crypto, &self.ca, signed) else {
+            tracing::warn!("a revocation list lacks the site's signature");
+            return false;
+        };
+        if !self.held.accept(signed) {
+            return false;
+        }
+        self.trust.revoke(&update);
+        if let Err(error) = atomic_file::replace(&self.path, &self.held.encode()) {
+            tracing::warn!(%error, "cannot store the revocation list; it applies until a restart");
+        }
+        tracing::info!(number = update.number, "received the revocation list");
+        true
+    }
+
+    fn upload(&self, link: &Link) {
+        let nth = u32::try_from(self.env.random_u64() >> 32).unwrap_or_default();
+        let Some(connection) = link.nth(nth) else { return };
+        let body = self.held.encode();
+        self.env.spawn(async move {
+            // The site requests the list until it has it.
+            if let Err(error) = connection.call(Method::NodeRevocations, body, None).await {
+                tracing::debug!(%error, "the site has not received the revocation list");
+            }
+        });
+    }
+}
