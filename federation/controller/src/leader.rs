@@ -17,6 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
+use crate::access::{list_exchange, removals};
 use crate::backup::recovery;
 use crate::locks::lock;
 use crate::raft::{Applied, MembersWithout};
@@ -98,6 +99,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = plan_loop(shared) => {}
         () = report_loops(shared, term) => {}
         () = member_loop(shared) => {}
+        () = removals::complete(shared) => {}
     }
     let ended = lock(&shared.leading).take_if(|leading| leading.term == term);
     if ended.is_some() {
@@ -239,9 +241,13 @@ async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<b
         return Ok(false);
     };
     let method = Method::PeerReport;
-    let report = report.encode();
-    let answer = call_peer(shared, peer, method, report, Millis::ZERO);
-    let orders = answer.await.and_then(|answer| {
+    let mut report = report.encode();
+    list_exchange::append_to_report(&state, peer, &mut report);
+    let answer = call_peer(shared, peer, method, report, Millis::ZERO).await;
+    if let Ok(orders) = &answer {
+        list_exchange::handle_orders(shared, peer, orders).await?;
+    }
+    let orders = answer.and_then(|answer| {
         PeerOrders::decode(&answer).map_err(|error| {
             let message = format!("its orders cannot be read: {error}");
             Fault::new(specs::fault::FaultCode::InvalidArgument, message)
@@ -348,7 +354,8 @@ fn wake_peer(shared: &Arc<Shared>, peer: SiteId) {
     });
 }
 
-/// Makes the trust store contain exactly the authorities in the committed state.
+/// Makes the trust store contain exactly the authorities in the committed state, and enforces the
+/// revocation lists.
 pub(crate) fn trust_peers(shared: &Shared) {
     let state = shared.group.state();
     for peer in state.peers.values() {
@@ -361,4 +368,6 @@ pub(crate) fn trust_peers(shared: &Shared) {
             shared.trust.distrust(&site);
         }
     }
+    removals::trust_peer_lists(shared, &state);
+    shared.revoked.notify_one();
 }

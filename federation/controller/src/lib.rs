@@ -19,22 +19,27 @@
 //!
 //! Deliberately absent: the meaning of commands and state (`federation-core`).
 
+mod access;
+mod audit;
 mod backup;
 mod certificate_renewal;
 mod data_dir;
 mod error;
+mod founding;
 mod leader;
 mod locks;
 mod metrics;
 mod progress_watchdog;
 pub mod raft;
 mod reachability;
+mod request;
 mod serve;
 mod service;
 mod shared;
 mod submit_lane;
 mod timings;
 
+pub use audit::json::audit_json;
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, examine, room};

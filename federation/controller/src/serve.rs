@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use fabric_daemon::{metrics_port, systemd};
@@ -11,14 +13,16 @@ use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
 use fabric_quic::env::{Bulkhead, Env, abort_because};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
-use federation_core::{Command, FoundSite, SetTrust, State};
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
-use specs::site::SiteSpec;
 use specs::unit::Millis;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
+use crate::access::list_holders::ListHolders;
+use crate::access::pending_audit::PendingAudit;
+use crate::access::{authority_transfer, removals, self_report};
+use crate::audit;
 use crate::backup::file::Backups;
 use crate::certificate_renewal::{self, CertificateExpiry};
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
@@ -26,7 +30,9 @@ use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably}
 use crate::data_dir::log_owner::DirOwner;
 use crate::data_dir::task_outputs::TaskOutputs;
 use crate::error::ControllerError;
+use crate::founding;
 use crate::leader;
+use crate::locks::lock;
 use crate::metrics;
 use crate::progress_watchdog::{self, ProgressCounters};
 use crate::raft::{CutLog, RaftConfig, RaftNode};
@@ -45,8 +51,6 @@ pub const METRICS_FILE: &str = "metrics.addr";
 const NAMES_FILE: &str = "addresses";
 /// How often an empty log is checked for its first entry.
 const MARK_USED_INTERVAL: Millis = Millis(50);
-/// The delay after a failed attempt to found the site.
-const FOUND_RETRY_DELAY: Millis = Millis(20);
 
 /// Makes a running controller reload its configuration.
 #[derive(Clone)]
@@ -114,6 +118,11 @@ pub async fn serve(
 ) -> Result<(), ControllerError> {
     disable_huge_pages();
     let (env, _bulkhead) = add_bulkhead(env)?;
+    let mut shutdown = pin!(shutdown);
+    tokio::select! {
+        fetched = authority_transfer::fetch_if_missing(&env, dir) => fetched?,
+        () = &mut shutdown => return Ok(()),
+    }
     let (data_dir, old_address) = load_data_dir(&env, dir)?;
     let trust = Arc::new(TrustStore::new());
     trust
@@ -157,14 +166,8 @@ pub async fn serve(
     leader::trust_peers(&shared);
     service.open(shared.clone());
     env.spawn(leader::effects(shared.clone(), applied));
-    env.spawn(leader::run(shared.clone()));
-    env.spawn(advertised_address::announce(shared.clone()));
-    env.spawn(certificate_renewal::run(shared.clone(), data_dir.credentials.clone()));
-    agent_redial::start(&shared, old_address);
+    start_membership(&shared, &data_dir, old_address);
     env.spawn(serve_metrics(shared.clone(), listener));
-    if let Some(spec) = &data_dir.founding {
-        env.spawn(found(shared.clone(), spec.clone(), data_dir.config.advertise.clone()));
-    }
     let reload = start_maintenance(&shared, data_dir.config.clone());
     ready(&Ready {
         reload,
@@ -178,6 +181,7 @@ pub async fn serve(
     systemd::stopping();
     agent_redial::save_addresses(&shared);
     shared.group.shutdown().await;
+    shared.group.audit_log().sync();
     endpoint.shutdown("the controller stops").await;
     Ok(())
 }
@@ -200,6 +204,23 @@ async fn bind_metrics(address: SocketAddr) -> Result<TcpListener, ControllerErro
         let what = format!("cannot serve metrics on {address}: {error}");
         ControllerError::new(FaultCode::Conflict, what).hint("change `metrics` in controller.toml")
     })
+}
+
+/// Starts the tasks by which this controller takes part in its site.
+fn start_membership(shared: &Arc<Shared>, data_dir: &DataDir, old_address: Option<String>) {
+    let env = &shared.env;
+    env.spawn(leader::run(shared.clone()));
+    env.spawn(advertised_address::announce(shared.clone()));
+    env.spawn(certificate_renewal::run(shared.clone(), data_dir.credentials.clone()));
+    env.spawn(self_report::announce_key(shared.clone()));
+    env.spawn(self_report::send_audit(shared.clone()));
+    env.spawn(removals::close_revoked(shared.clone()));
+    env.spawn(removals::store_list(shared.clone()));
+    audit::maintain::start(shared);
+    agent_redial::start(shared, old_address);
+    if let Some(spec) = &data_dir.founding {
+        env.spawn(founding::found(shared.clone(), spec.clone(), data_dir.config.advertise.clone()));
+    }
 }
 
 /// Starts the tasks that maintain and monitor the controller itself.
@@ -288,11 +309,18 @@ fn assemble(
             dir: data_dir.dir.clone(),
             address: data_dir.config.advertise.clone(),
             certificate_until: CertificateExpiry::new(data_dir.credentials.not_after()),
+            key: data_dir.credentials.key_id(env),
         },
         alarms: ProtocolAlarms::default(),
         backups: Backups::of(&data_dir.dir),
         timings,
         outputs: TaskOutputs::below(&data_dir.dir),
+        is_founding: AtomicBool::new(data_dir.founding.is_some()),
+        revoked: Notify::new(),
+        list_holders: ListHolders::default(),
+        pending_audit: PendingAudit::default(),
+        audit_settings: Mutex::new(data_dir.config.audit.clone()),
+        audit_copy_error: Mutex::default(),
     })
 }
 
@@ -300,61 +328,6 @@ fn assemble(
 /// depend on either.
 fn abort(why: &str) {
     abort_because(why);
-}
-
-/// Initializes the Raft group and commits the site's settings. It is idempotent, so it can be
-/// repeated after any interruption. A new site starts at the newest version, because it has no
-/// earlier release to roll back to.
-async fn found(shared: Arc<Shared>, spec: Arc<SiteSpec>, address: String) {
-    loop {
-        if is_founded(&shared.group.state(), &spec) {
-            DataDir::forget_founding(&shared.local.dir);
-            return;
-        }
-        if shared.group.is_empty()
-            && let Err(error) = shared.group.found(address.clone()).await
-        {
-            tracing::warn!(%error, "the group could not be founded yet");
-        }
-        match found_once(&shared, &spec, &address).await {
-            Ok(()) => tracing::info!(site = %shared.site, "founded"),
-            Err(why) => {
-                tracing::debug!(why, "the founding is tried again");
-                shared.env.sleep(FOUND_RETRY_DELAY).await;
-            }
-        }
-    }
-}
-
-fn is_founded(state: &State, spec: &SiteSpec) -> bool {
-    state.site.as_ref().is_some_and(|site| spec.trust.is_none() || site.trust.is_some())
-}
-
-async fn found_once(
-    shared: &Arc<Shared>,
-    spec: &Arc<SiteSpec>,
-    address: &str,
-) -> Result<(), String> {
-    if shared.group.state().site.is_none() {
-        // The trust setting needs a later version than the one at which a log starts.
-        let spec = Arc::new(SiteSpec { trust: None, ..(**spec).clone() });
-        let command = FoundSite { spec, address: address.to_owned() };
-        shared.propose(Command::FoundSite(command)).await.map_err(|fault| fault.to_string())?;
-    }
-    let Some(trust) = spec.trust else { return Ok(()) };
-    loop {
-        let version = shared.group.state().version;
-        if version >= federation_core::KNOWN.newest {
-            break;
-        }
-        let raised = shared.group.raise_version(version.next()).await;
-        raised.map_err(|error| error.to_string())?;
-    }
-    shared
-        .propose(Command::SetTrust(SetTrust { trust }))
-        .await
-        .map_err(|fault| fault.to_string())?;
-    Ok(())
 }
 
 /// Reloads `controller.toml` and applies the settings that can change at run time. An invalid file
@@ -369,6 +342,7 @@ fn reload(shared: &Shared, started: &Config) {
         }
     };
     shared.set(config.settings());
+    *lock(&shared.audit_settings) = config.audit.clone();
     tracing::info!(settings = ?config.settings(), "the configuration was read again");
     let later = config.needs_start(started);
     if !later.is_empty() {

@@ -2,20 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use fabric_quic::env::Env;
+use fabric_quic::identity::Identity;
 use fabric_quic::pki::Authority;
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
 use federation_core::{Command, Leader, Reply, State};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{ControllerId, Revision, SiteId};
+use specs::id::{ControllerId, KeyId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
+use specs::wire::method::Method;
 use tokio::sync::{Notify, watch};
 
+use crate::access::list_holders::ListHolders;
+use crate::access::pending_audit::PendingAudit;
 use crate::backup::file::Backups;
 use crate::certificate_renewal::CertificateExpiry;
+use crate::data_dir::config_file::AuditSettings;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::TaskOutputs;
@@ -25,6 +31,7 @@ use crate::raft::{Committed, ProposeError, RaftNode};
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
+use crate::request::ClientRequest;
 use crate::timings::Timings;
 
 /// How long a newly elected leader may take to confirm its leadership.
@@ -68,6 +75,15 @@ pub(crate) struct Shared {
     pub(crate) backups: Backups,
     pub(crate) timings: Timings,
     pub(crate) outputs: TaskOutputs,
+    /// True until the commands that found the site are applied.
+    pub(crate) is_founding: AtomicBool,
+    /// Wakes the task that closes the connections of revoked keys.
+    pub(crate) revoked: Notify,
+    pub(crate) list_holders: ListHolders,
+    pub(crate) pending_audit: PendingAudit,
+    pub(crate) audit_settings: Mutex<AuditSettings>,
+    /// Why the audit log cannot be copied; empty if it can.
+    pub(crate) audit_copy_error: Mutex<String>,
 }
 
 /// Facts about this controller that do not come from the log.
@@ -76,11 +92,27 @@ pub(crate) struct LocalInfo {
     /// The advertised address.
     pub(crate) address: String,
     pub(crate) certificate_until: CertificateExpiry,
+    /// The key in this controller's certificate.
+    pub(crate) key: KeyId,
 }
 
 impl Shared {
     pub(crate) fn settings(&self) -> Settings {
         *lock(&self.settings)
+    }
+
+    /// Refuses requests until the site is completely founded.
+    pub(crate) fn check_founded(&self, state: &State) -> Result<(), Fault> {
+        if state.site.is_none() || self.is_founding.load(Ordering::Relaxed) {
+            return Err(Fault::new(FaultCode::Busy, "the site is being founded"));
+        }
+        Ok(())
+    }
+
+    /// A request of this controller to its leader.
+    pub(crate) fn own_request(&self, method: Method, body: Vec<u8>) -> ClientRequest {
+        let identity = Identity::Controller { site: self.site.clone(), id: self.id };
+        ClientRequest::own(identity, self.local.key, method, body)
     }
 
     /// Applies new settings.

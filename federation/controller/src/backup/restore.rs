@@ -8,14 +8,17 @@ use std::path::{Path, PathBuf};
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
-use federation_core::{RestorePlan, restore};
+use federation_core::{Command, MergeRevocations, RestorePlan, State, apply, restore};
 use specs::fault::FaultCode;
-use specs::id::{ControllerId, Revision, SiteId, UserId};
+use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 
+use crate::access::removals::stored_list;
+use crate::audit::store::AuditStore;
 use crate::backup::file::{Backup, read_backup};
 use crate::data_dir::layout::{
-    ADMIN, CREDENTIALS, address_of, config_text, pki, request_id, save_credentials,
+    address_of, admin_name, config_text, pki, request_id, save_first_credentials,
 };
 use crate::data_dir::staging::{Setup, Staged};
 use crate::error::ControllerError;
@@ -48,7 +51,7 @@ pub struct RestoredSite {
     pub site: SiteId,
     pub controller: ControllerId,
     pub address: String,
-    /// Directory with an administrator's credentials, named [`ADMIN`].
+    /// Directory with an administrator's credentials, named [`crate::ADMIN`].
     pub admin: PathBuf,
     /// The revision of the backup's state.
     pub from: Revision,
@@ -106,8 +109,7 @@ impl PendingRestore {
     }
 
     fn user(&self) -> Identity {
-        let user = UserId::new(ADMIN).expect("a constant that keeps the rules of names");
-        Identity::User { site: self.backup.meta.site.clone(), user }
+        Identity::User { site: self.backup.meta.site.clone(), user: admin_name() }
     }
 
     /// Writes the directory, except for the final commit.
@@ -128,18 +130,35 @@ impl PendingRestore {
         Ok(self.setup.stage(config, done))
     }
 
+    /// Merges the revocation list in the directory that the signing key came from. It may be newer
+    /// than the backup.
+    fn merge_stored_list(&self, env: &Env, state: &mut State) {
+        let list = stored_list(env, &self.options.authority, self.authority.certificate());
+        let Some(list) = list.filter(|_| state.version >= ClusterVersion::USERS) else { return };
+        let at = env.clock.wall();
+        let command = MergeRevocations {
+            number: list.number,
+            digest: list.digest,
+            entries: list.entries,
+            at,
+        };
+        apply(state, &Command::MergeRevocations(command));
+    }
+
     fn write_into(&self, env: &Env, dir: &Path) -> Result<RestoredSite, ControllerError> {
         let site = self.backup.meta.site.clone();
         let address = self.address.clone();
         let request = request_id(&format!("restore-{:032x}", env.random_u128()))?;
         let plan = RestorePlan { at: env.clock.wall(), address: address.clone(), request };
-        let (state, done) = restore(&self.backup.state, &plan);
+        let (mut state, done) = restore(&self.backup.state, &plan);
+        self.merge_stored_list(env, &mut state);
         let id = done.controller;
         self.authority.save(&dir.join("authority")).map_err(|error| pki(&error))?;
-        let own = Identity::Controller { site: site.clone(), id };
-        save_credentials(env, &self.authority, &own, &dir.join("identity"), CREDENTIALS)?;
-        let admin = dir.join("admin");
-        save_credentials(env, &self.authority, &self.user(), &admin, ADMIN)?;
+        let admin = save_first_credentials(env, &self.authority, id, dir)?;
+        if state.access.audit_entries > 0 {
+            AuditStore::create_after(dir, state.access.audit_entries)
+                .map_err(|error| ControllerError::file("write", dir, error))?;
+        }
         raft::found_with(env, dir, id, &address, &state)
             .map_err(|error| ControllerError::because("cannot write the restored state", &error))?;
         Ok(RestoredSite {

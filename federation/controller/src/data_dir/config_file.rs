@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fabric_daemon::text_file;
 use federation_core::Retention;
@@ -14,10 +14,12 @@ use specs::jobfile::{self, Format, JobFileError, read_settings_as};
 use specs::site::each_address;
 use specs::unit::Millis;
 
+use crate::audit::export::Destination;
 use crate::data_dir::staging::MARKER;
 use crate::error::ControllerError;
 
 pub(crate) const CONFIG_FILE: &str = "controller.toml";
+const SYSLOG_SOCKET: &str = "/dev/log";
 const LATE_DAYS: u64 = 365;
 /// Two files of the archive, one of which is being written.
 const ARCHIVE_MIN_MIB: u64 = 16;
@@ -32,6 +34,15 @@ pub(crate) struct Config {
     pub(crate) advertise: String,
     pub(crate) metrics: SocketAddr,
     settings: Settings,
+    pub(crate) audit: AuditSettings,
+}
+
+/// The table `audit`. It can be reloaded at run time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AuditSettings {
+    /// How long entries stay on this controller's disk; none for ever.
+    pub(crate) keep: Option<Millis>,
+    pub(crate) destinations: Vec<Destination>,
 }
 
 /// The part of `controller.toml` that can be reloaded at run time.
@@ -58,6 +69,50 @@ struct RawConfig {
     ended_jobs: EndedJobs,
     #[serde(default, skip_serializing)]
     certificates: Certificates,
+    #[serde(default, skip_serializing)]
+    audit: RawAudit,
+}
+
+/// The retention of the audit log, and its copies.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawAudit {
+    keep_days: Option<u32>,
+    file: Option<PathBuf>,
+    #[serde(default)]
+    syslog: bool,
+    syslog_socket: Option<PathBuf>,
+}
+
+impl RawAudit {
+    fn convert(&self) -> Result<AuditSettings, JobFileError> {
+        if self.keep_days == Some(0) {
+            return Err(invalid("audit.keep_days", "the minimum is 1")
+                .with_hint("leave it out to keep every entry"));
+        }
+        for (key, path) in
+            [("audit.file", &self.file), ("audit.syslog_socket", &self.syslog_socket)]
+        {
+            if let Some(path) = path.as_ref().filter(|path| !path.is_absolute()) {
+                return Err(invalid(key, format!("`{}` is not an absolute path", path.display())));
+            }
+        }
+        if self.syslog_socket.is_some() && !self.syslog {
+            return Err(invalid("audit.syslog_socket", "it has no effect without `syslog = true`"));
+        }
+        let socket = self.syslog_socket.clone().unwrap_or_else(|| SYSLOG_SOCKET.into());
+        let syslog = self.syslog.then_some(Destination::Syslog(socket));
+        Ok(AuditSettings {
+            keep: self.keep_days.map(|days| Millis(u64::from(days) * 86_400_000)),
+            destinations: self
+                .file
+                .clone()
+                .map(Destination::File)
+                .into_iter()
+                .chain(syslog)
+                .collect(),
+        })
+    }
 }
 
 /// Which ended jobs stay in the site's state while this controller leads. The others are archived.
@@ -131,6 +186,7 @@ pub(crate) fn config_text(
         metrics: Some(metrics.unwrap_or_else(default_metrics).to_string()),
         ended_jobs: EndedJobs::default(),
         certificates: Certificates::default(),
+        audit: RawAudit::default(),
     };
     toml::to_string(&raw)
         .map_err(|error| ControllerError::file("compose", Path::new(CONFIG_FILE), error))
@@ -191,11 +247,12 @@ impl RawConfig {
             None => default_metrics(),
         };
         let settings = self.settings()?;
+        let audit = self.audit.convert()?;
         let advertise = self.advertise.unwrap_or_else(|| listen.to_string());
         if !each_address(&advertise).any(|one| address::check(one).is_ok()) {
             check_advertise(&advertise)?;
         }
-        Ok(Config { site, id: ControllerId(self.id), listen, advertise, metrics, settings })
+        Ok(Config { site, id: ControllerId(self.id), listen, advertise, metrics, settings, audit })
     }
 
     fn settings(&self) -> Result<Settings, JobFileError> {

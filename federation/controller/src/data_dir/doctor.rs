@@ -90,6 +90,10 @@ pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
                 .ok("configuration", format!("controller {} of {}", data_dir.id, data_dir.site));
             Some(data_dir)
         }
+        Err(error) if super::layout::awaits_authority(dir) => {
+            findings.warn("configuration", error.to_string(), &error.fault().hint);
+            None
+        }
         Err(error) => {
             findings.bad("configuration", error.to_string(), &error.fault().hint);
             None

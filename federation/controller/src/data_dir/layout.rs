@@ -6,6 +6,9 @@
 //! DIR/unfinished-setup    replaces `controller.toml` until the directory is complete (`staging`)
 //! DIR/identity/           certificate and key of this controller
 //! DIR/authority/          the site's signing key, mode 0600
+//! DIR/authority-sources   the controllers to fetch that key from, until it is fetched
+//! DIR/audit/              this controller's copy of the audit log
+//! DIR/revocations         the site's revocation list, signed, for a restore
 //! DIR/admin/              credentials of the first user (founding controller only)
 //! DIR/founding.pb         the site's settings until they are in the log
 //! DIR/agents              the last source addresses of agents
@@ -32,7 +35,7 @@ use specs::address;
 use specs::codec::Message;
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Country, RequestId, SiteId, UserId};
-use specs::site::{LendRule, SiteSpec, Terms, Trust};
+use specs::site::{LendRule, SiteSpec, Terms, Trust, each_address};
 use specs::wire::client::ControllerAdded;
 
 use crate::data_dir::staging::{Setup, Staged, check_unoccupied};
@@ -41,7 +44,9 @@ use crate::error::ControllerError;
 pub(crate) use crate::data_dir::config_file::{CONFIG_FILE, Config, Settings, config_text};
 
 /// Name of the first user of a site.
-pub const ADMIN: &str = "admin";
+pub const ADMIN: &str = federation_core::FIRST_ADMIN;
+/// Lists addresses, one on each line, while the directory lacks the site's signing key.
+pub(crate) const AUTHORITY_SOURCES_FILE: &str = "authority-sources";
 /// Name of a controller's credentials within `identity/`.
 pub(crate) const CREDENTIALS: &str = "controller";
 const FOUNDING_FILE: &str = "founding.pb";
@@ -121,12 +126,7 @@ pub fn stage_init(
     let id = ControllerId(1);
     let authority = Authority::create(env, &site).map_err(|error| pki(&error))?;
     authority.save(&options.dir.join("authority")).map_err(|error| pki(&error))?;
-    let own = Identity::Controller { site: site.clone(), id };
-    save_credentials(env, &authority, &own, &options.dir.join("identity"), CREDENTIALS)?;
-    let user = UserId::new(ADMIN).expect("a constant that keeps the rules of names");
-    let admin = options.dir.join("admin");
-    let user = Identity::User { site: site.clone(), user };
-    save_credentials(env, &authority, &user, &admin, ADMIN)?;
+    let admin = save_first_credentials(env, &authority, id, &options.dir)?;
     let spec = SiteSpec {
         site: site.clone(),
         country: options.country,
@@ -147,17 +147,14 @@ pub struct NewAdmin {
     pub credentials: Credentials,
 }
 
-/// Issues an administrator's credentials with the authority in a data directory. Read access to
-/// that directory already implies full control of the site.
+/// Issues an administrator's credentials with the authority in a data directory. The directory's
+/// controller vouches for them, so the site accepts them if that controller is a member.
 ///
 /// # Errors
 /// The directory is not a data directory, or cannot be read.
 pub fn new_admin(env: &Env, dir: &Path) -> Result<NewAdmin, ControllerError> {
     let data_dir = DataDir::load(env, dir)?;
-    let user = UserId::new(ADMIN).expect("a constant that keeps the rules of names");
-    let identity = Identity::User { site: data_dir.site.clone(), user };
-    let credentials =
-        data_dir.authority.credentials(env, &identity).map_err(|error| pki(&error))?;
+    let credentials = admin_credentials(env, &data_dir.authority, &data_dir.credentials)?;
     Ok(NewAdmin { site: data_dir.site, address: data_dir.config.advertise, credentials })
 }
 
@@ -276,8 +273,15 @@ pub fn write_member(
     let address = address_of(listen, advertise)?;
     let mut setup = Setup::claim(dir)?;
     setup.begin()?;
-    let authority = Authority::from_parts(env, &added.ca.0, &added.ca_key.0);
-    authority.and_then(|it| it.save(&dir.join("authority"))).map_err(|error| pki(&error))?;
+    if added.ca_key.0.is_empty() {
+        let others = added.controllers.iter().filter(|other| **other != address);
+        let others = others.flat_map(|other| each_address(other));
+        let lines: String = others.map(|other| other.to_owned() + "\n").collect();
+        write_durably(&dir.join(AUTHORITY_SOURCES_FILE), lines.as_bytes())?;
+    } else {
+        let authority = Authority::from_parts(env, &added.ca.0, &added.ca_key.0);
+        authority.and_then(|it| it.save(&dir.join("authority"))).map_err(|error| pki(&error))?;
+    }
     let credentials = request.into_credentials(&added.certificate.0, &added.ca.0);
     let credentials = credentials.map_err(|error| pki(&error))?;
     credentials.save(&dir.join("identity"), CREDENTIALS).map_err(|error| pki(&error))?;
@@ -292,6 +296,13 @@ impl DataDir {
     /// Reads a controller's directory.
     pub(crate) fn load(env: &Env, dir: &Path) -> Result<Self, ControllerError> {
         let config = Config::read(dir)?;
+        if awaits_authority(dir) {
+            let message =
+                format!("controller {} has not fetched the site's signing key", config.id);
+            let hint =
+                format!("it does at its first start: `federation serve --dir {}`", dir.display());
+            return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
+        }
         let credentials = Credentials::load(env, &dir.join("identity"), CREDENTIALS);
         let authority = Authority::load(env, &dir.join("authority"));
         let data_dir = Self {
@@ -348,15 +359,38 @@ pub(crate) fn pki(error: &PkiError) -> ControllerError {
     ControllerError::because("the keys and certificates are not usable", error)
 }
 
-pub(crate) fn save_credentials(
+pub(crate) fn admin_name() -> UserId {
+    UserId::new(ADMIN).expect("a constant that keeps the rules of names")
+}
+
+fn admin_credentials(
     env: &Env,
     authority: &Authority,
-    identity: &Identity,
+    controller: &Credentials,
+) -> Result<Credentials, ControllerError> {
+    let identity = Identity::User { site: authority.site().clone(), user: admin_name() };
+    authority.vouched_credentials(env, &identity, controller).map_err(|error| pki(&error))
+}
+
+/// Writes the credentials of a site's only controller, and of an administrator that it vouches for.
+/// Returns the directory of the latter.
+pub(crate) fn save_first_credentials(
+    env: &Env,
+    authority: &Authority,
+    id: ControllerId,
     dir: &Path,
-    name: &str,
-) -> Result<(), ControllerError> {
-    let credentials = authority.credentials(env, identity).map_err(|error| pki(&error))?;
-    credentials.save(dir, name).map_err(|error| pki(&error))
+) -> Result<PathBuf, ControllerError> {
+    let identity = Identity::Controller { site: authority.site().clone(), id };
+    let own = authority.credentials(env, &identity).map_err(|error| pki(&error))?;
+    own.save(&dir.join("identity"), CREDENTIALS).map_err(|error| pki(&error))?;
+    let admin = dir.join("admin");
+    admin_credentials(env, authority, &own)?.save(&admin, ADMIN).map_err(|error| pki(&error))?;
+    Ok(admin)
+}
+
+/// True if the directory is that of a new controller that has not fetched the site's signing key.
+pub(crate) fn awaits_authority(dir: &Path) -> bool {
+    dir.join(AUTHORITY_SOURCES_FILE).exists()
 }
 
 /// The address that a new controller advertises.

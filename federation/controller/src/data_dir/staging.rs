@@ -23,8 +23,19 @@ use crate::error::ControllerError;
 /// Exists while the directory is incomplete.
 pub(crate) const MARKER: &str = "unfinished-setup";
 /// All entries that a setup writes besides the marker.
-const PARTS: [&str; 8] =
-    ["authority", "identity", "admin", "wal", "snapshots", ARCHIVE, "founding.pb", "founding.tmp"];
+const PARTS: [&str; 11] = [
+    "authority",
+    "authority-sources",
+    "authority-sources.tmp",
+    "identity",
+    "admin",
+    "wal",
+    "snapshots",
+    ARCHIVE,
+    "audit",
+    "founding.pb",
+    "founding.tmp",
+];
 const ARCHIVE: &str = "archive";
 /// Entries that do not make a directory occupied: that of a new file system, and that of a pending
 /// `controller add`.

@@ -9,7 +9,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use specs::fault::FaultCode;
 
-use crate::data_dir::layout::{CONFIG_FILE, Config, DataDir};
+use crate::data_dir::layout::{CONFIG_FILE, Config, DataDir, awaits_authority};
 use crate::data_dir::log_owner;
 use crate::error::ControllerError;
 use crate::raft;
@@ -23,9 +23,11 @@ use crate::serve::METRICS_FILE;
 /// # Errors
 /// The first problem found.
 pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
-    Config::read_strictly(dir)?;
-    let data_dir = DataDir::load(env, dir)?;
-    let name = format!("{} of {}", data_dir.id, data_dir.site);
+    let config = &Config::read_strictly(dir)?;
+    if !awaits_authority(dir) {
+        DataDir::load(env, dir)?;
+    }
+    let name = format!("{} of {}", config.id, config.site);
     if let Some(owner) = log_owner::look(dir)?.filter(|owner| *owner != name) {
         let message = format!("the log in {} is that of {owner}, not of {name}", dir.display());
         return Err(ControllerError::new(FaultCode::Conflict, message)
@@ -38,7 +40,6 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     }
     let holder = raft::holder(&dir.join("wal"));
     let is_running = holder.map_err(|error| ControllerError::file("read", dir, error))?.is_some();
-    let config = &data_dir.config;
     let held = advertised_address::last_listen(dir).filter(|_| is_running);
     let bound = env.sockets.bind(probe_address(config.listen, held));
     bound.map_err(|error| cannot_bind(dir, "listen", config.listen, &error))?;

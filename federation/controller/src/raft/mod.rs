@@ -59,12 +59,13 @@ pub use config::{
     COMMAND_MAX_BYTES, CutLog, ELECTION_MAX, ELECTION_MIN, HEARTBEAT, KEPT_ENTRIES, RaftConfig,
     SNAPSHOT_BYTES, SNAPSHOT_ENTRIES,
 };
+pub use federation_core::Committed;
 pub(crate) use members::REACHABLE_SPAN;
 pub use members::{Member, MembersWithout};
 pub use node::{FoundError, Leadership, RaftMetricsView, RaftNode};
 pub(crate) use offline::holder;
 pub use offline::{Look, found_with, look};
-pub use propose::{Committed, ProposeError};
+pub use propose::ProposeError;
 pub use raise_version::{MemberVersion, MemberVersions, RaiseError};
 pub use snapshot::{SnapshotLook, Threads};
 pub use start::{StartError, Storage};

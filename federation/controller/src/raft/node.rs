@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fabric_quic::env::Env;
 use fabric_quic::lane::Lane;
-use federation_core::{Command, State};
+use federation_core::{Command, Committed, State};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::impls::BasicNode;
@@ -17,16 +17,18 @@ use specs::codec::Message;
 use specs::fault::Fault;
 use specs::id::ControllerId;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::method::Method;
 use tokio::sync::watch;
 
 use super::config::COMMAND_MAX_BYTES;
 use super::member_calls::MemberCalls;
 use super::members::{self, Member};
-use super::propose::{Committed, ProposeError, Proposer};
+use super::propose::{ProposeError, Proposer};
 use super::serve::{MemberParts, Server};
 use super::state_machine::Raft;
 use super::wire::{WireLogId, WireVote, WireVoteRequest};
+use crate::audit::store::AuditStore;
 
 /// How long a leader may take to confirm that it leads.
 const CONFIRM_TIMEOUT: Millis = Millis(5_000);
@@ -195,6 +197,17 @@ impl RaftNode {
     #[must_use]
     pub fn state(&self) -> State {
         self.inner.view.borrow().clone()
+    }
+
+    /// The version of the applied state.
+    #[must_use]
+    pub fn version(&self) -> ClusterVersion {
+        self.inner.view.borrow().version
+    }
+
+    /// This member's copy of the audit log.
+    pub(crate) fn audit_log(&self) -> &Arc<AuditStore> {
+        &self.inner.own.audit_log
     }
 
     /// A watch of the current leader.

@@ -13,7 +13,7 @@
 //! reply and revision.
 
 use fabric_quic::env::Env;
-use federation_core::Reply;
+use federation_core::{Committed, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
@@ -171,14 +171,6 @@ fn outcome_of(error: RaftError<Types, ClientWriteError<Types>>) -> ProposeError 
         ) => ProposeError::Unknown(error.to_string()),
         RaftError::Fatal(error) => ProposeError::Stopped(error.to_string()),
     }
-}
-
-/// A command that is committed and applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
-    pub reply: Reply,
-    /// The state's revision right after the command.
-    pub revision: Revision,
 }
 
 /// Why a command was not answered, or a state not confirmed.

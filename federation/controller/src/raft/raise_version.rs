@@ -91,6 +91,15 @@ impl RaftNode {
     /// # Errors
     /// See [`RaiseError`].
     pub async fn raise_version(&self, to: ClusterVersion) -> Result<bool, RaiseError> {
+        self.raise_version_with(to, Command::SetVersion(SetVersion { version: to })).await
+    }
+
+    /// As [`RaftNode::raise_version`], with a command that contains the [`SetVersion`].
+    pub(crate) async fn raise_version_with(
+        &self,
+        to: ClusterVersion,
+        command: Command,
+    ) -> Result<bool, RaiseError> {
         // Blocks membership changes until the version is raised.
         let _changing = self.inner.changing.lock().await;
         let version = self.confirm().await?.version;
@@ -110,8 +119,8 @@ impl RaftNode {
         if !hindered.is_empty() {
             return Err(RaiseError::Hindered(hindered.join("; ")));
         }
-        self.propose(Command::SetVersion(SetVersion { version: to })).await?;
-        Ok(true)
+        self.propose(command).await?;
+        Ok(self.state().version >= to)
     }
 
     /// Learners that must not vote, because they have not confirmed that they support the site's

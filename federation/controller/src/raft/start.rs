@@ -41,6 +41,7 @@ use super::state_machine::{Applied, Outputs, Raft, StateMachine};
 use super::types::{OnFatal, Types};
 use super::verify::Windows;
 use super::version_gate::{self, Gate};
+use crate::audit::store::AuditStore;
 
 /// The advice about a member whose disk cannot be trusted.
 const REPLACE: &str = "do not delete anything here and start it again: add a controller with a \
@@ -220,7 +221,9 @@ impl RaftNode {
     ) -> Result<(Self, mpsc::UnboundedReceiver<Applied>), StartError> {
         let id = config.id;
         let settings = Arc::new(config.openraft()?);
+        let threads = storage.threads.clone();
         let opened = open(env, &config, &site, storage, &on_fatal)?;
+        let audit_log = AuditStore::open(&config.dir, threads);
         let OpenedStorage { gate, is_cut, log, disk, snapshots, archive, newest } = opened;
         let abstention = Arc::new(VoteGuard::new(is_cut));
         let (view_sender, view) = watch::channel(State::default());
@@ -230,6 +233,7 @@ impl RaftNode {
         let outputs = Outputs {
             windows: windows.clone(),
             archive: archive.clone(),
+            audit_log: audit_log.clone(),
             view: view_sender,
             applied: applied_sender,
             is_live: is_live.clone(),
@@ -254,7 +258,7 @@ impl RaftNode {
         });
         let leadership =
             watch_leadership(links.clone(), &raft, is_stopping.clone(), on_fatal.clone());
-        let own = MemberParts { snapshots, log, abstention, audit, gate, archive };
+        let own = MemberParts { snapshots, log, abstention, audit, gate, archive, audit_log };
         let inner = NodeInner {
             id,
             env: env.clone(),

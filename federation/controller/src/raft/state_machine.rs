@@ -5,7 +5,7 @@
 //!   answered.
 //! * A command that cannot be read stops the member. It is never skipped: the states would differ.
 //! * Jobs that are removed from the state are durable in the archive before a snapshot without them
-//!   is saved.
+//!   is saved. So are audit entries, unless their disk is full.
 //! * A snapshot is built from an immutable copy of the state, on another thread. The cost of the
 //!   copy is constant. Dropping it is not, so that also happens on another thread.
 
@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use federation_core::{Command, Effect, Reply, State, apply, leaving};
+use federation_core::{Command, Effect, Reply, State, apply_with_audit, leaving};
 use futures::{Stream, StreamExt};
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
@@ -31,6 +31,7 @@ use super::types::{
 };
 use super::verify::Windows;
 use super::version_gate::Gate;
+use crate::audit::store::AuditStore;
 
 pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, openraft::BasicNode, Image>;
 
@@ -51,6 +52,7 @@ pub(crate) struct Outputs {
     pub(crate) on_fatal: OnFatal,
     pub(crate) windows: Windows,
     pub(crate) archive: Arc<Archive>,
+    pub(crate) audit_log: Arc<AuditStore>,
 }
 
 /// The state machine of one member.
@@ -73,6 +75,7 @@ pub(crate) struct SnapshotTask {
     state: State,
     snapshots: Arc<Snapshots>,
     archive: Arc<Archive>,
+    audit_log: Arc<AuditStore>,
     windows: Windows,
 }
 
@@ -157,15 +160,19 @@ impl StateMachine {
     ) -> Result<Vec<(Reply, Revision)>, PayloadError> {
         let mut effects = BTreeSet::new();
         let mut answers = Vec::new();
+        let mut audit = Vec::new();
         for command in commands {
             let command = command?;
             self.gate.admit(&self.state, &command)?;
             if let Command::ArchiveJobs(it) = &command {
                 self.outputs.archive.add(leaving(&self.state, it));
             }
-            let (reply, follows) = apply(&mut self.state, &command);
+            let (reply, follows) = apply_with_audit(&mut self.state, &command, &mut audit);
             effects.extend(follows);
             answers.push((reply, self.state.revision));
+        }
+        if !audit.is_empty() {
+            self.outputs.audit_log.add(&mut audit);
         }
         self.send_effects(effects.into_iter().collect());
         Ok(answers)
@@ -194,7 +201,9 @@ impl StateMachine {
         let snapshots = self.snapshots.clone();
         let archive = self.outputs.archive.clone();
         let windows = self.outputs.windows.clone();
-        SnapshotTask { meta: self.meta(), state: self.state.clone(), snapshots, archive, windows }
+        let audit_log = self.outputs.audit_log.clone();
+        let state = self.state.clone();
+        SnapshotTask { meta: self.meta(), state, snapshots, archive, audit_log, windows }
     }
 }
 
@@ -238,7 +247,9 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
         let snapshots = self.snapshots.clone();
         let archive = self.outputs.archive.clone();
+        let audit_log = self.outputs.audit_log.clone();
         let installing = self.snapshots.off_thread(move || {
+            audit_log.sync();
             archive.settle()?;
             snapshots.install_image(image)
         });
@@ -269,7 +280,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
         let meta = self.meta.clone();
         let state = std::mem::take(&mut self.state);
         let archive = self.archive.clone();
+        let audit_log = self.audit_log.clone();
         let saving = self.snapshots.off_thread(move || {
+            audit_log.sync();
             archive.settle()?;
             writer.save(&meta, &state)
         });

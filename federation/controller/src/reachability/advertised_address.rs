@@ -6,8 +6,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use fabric_quic::identity::Identity;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
@@ -160,14 +158,8 @@ async fn announce_once(shared: &Arc<Shared>) -> Result<(), Fault> {
     let address = shared.local.address.clone();
     let method = Method::ControllerMove;
     let body = ControllerMove { id: shared.id, address }.encode();
-    let request = ClientRequest {
-        caller: Identity::Controller { site: shared.site.clone(), id: shared.id },
-        method,
-        body: Bytes::from(body.clone()),
-        exporter: [0; 32],
-        deadline: ANNOUNCE_TIMEOUT,
-        call: None,
-    };
+    let request =
+        ClientRequest { deadline: ANNOUNCE_TIMEOUT, ..shared.own_request(method, body.clone()) };
     let mut fault = match answer_or_forward(shared, request).await {
         Ok(_) => return Ok(()),
         Err(fault) if fault.code == FaultCode::Forbidden => return Err(fault),

@@ -86,10 +86,19 @@ pub(crate) struct Connections {
     pub(crate) agents: ConnectionRegister<NodeId>,
     /// Controllers of other sites.
     pub(crate) peers: ConnectionRegister<SiteId>,
+    /// Every connection whose other end showed a certificate, by its id.
+    authenticated: Mutex<BTreeMap<u64, Connection>>,
 }
 
 impl Connections {
+    pub(crate) fn authenticated(&self) -> Vec<Connection> {
+        lock(&self.authenticated).values().cloned().collect()
+    }
+
     pub(crate) fn connected(&self, connection: &Connection) {
+        if connection.peer_key().is_some() {
+            lock(&self.authenticated).insert(connection.id(), connection.clone());
+        }
         match connection.peer() {
             Identity::Agent { node, .. } => self.agents.add(node, connection),
             Identity::Controller { .. } if connection.class() == PROBE => {}
@@ -100,6 +109,7 @@ impl Connections {
 
     pub(crate) fn disconnected(&self, connection: &Connection) {
         let id = connection.id();
+        lock(&self.authenticated).remove(&id);
         match connection.peer() {
             Identity::Agent { node, .. } => self.agents.remove(node, id),
             Identity::Controller { site, .. } => self.peers.remove(site, id),

@@ -2,9 +2,10 @@
 //! this controller cannot reach.
 
 use bytes::Bytes;
-use fabric_quic::connection::{CallError, CallOptions};
+use fabric_quic::connection::{CallError, CallOptions, Connection};
 use fabric_quic::pool::class_of;
 use fabric_quic::verify::Expect;
+use federation_core::{KeyCheck, check_node_key};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
@@ -147,10 +148,19 @@ async fn call_connected(
     body: Bytes,
     span: Millis,
 ) -> Result<Bytes, CallError> {
-    let agent = shared.connected.agents.get(node).ok_or_else(|| {
+    let agent = agent_connection(shared, node).ok_or_else(|| {
         CallError::Unreachable(format!("the agent of node {node} is not connected"))
     })?;
     agent.call(method, body, Some(span)).await
+}
+
+/// The newest connection with the node's agent. A removed machine may connect under the same name.
+fn agent_connection(shared: &Shared, node: &NodeId) -> Option<Connection> {
+    let state = shared.group.state();
+    shared.connected.agents.list(node).into_iter().rfind(|connection| {
+        let check = connection.peer_key().map(|key| check_node_key(&state, node, key.id));
+        matches!(check, Some(KeyCheck::Known | KeyCheck::Unrecorded))
+    })
 }
 
 /// Relays a call for another controller. It is not relayed a second time.

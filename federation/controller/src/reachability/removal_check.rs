@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use fabric_quic::connection::CallError;
 use specs::codec::Message;
+use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{ControllerStatus, Empty};
 use specs::wire::method::Method;
@@ -38,12 +40,17 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// True if another controller that has applied at least as much no longer lists this one.
+/// True if another controller refuses this one as removed, or has applied at least as much and no
+/// longer lists it.
 async fn is_removed(shared: &Shared) -> bool {
     let method = Method::ControllerStatus;
     let own = shared.group.state().revision;
     for other in other_controllers(shared) {
         let answer = call_controller(shared, &other, method, Empty {}.encode(), CALL_TIMEOUT).await;
+        if matches!(&answer, Err(CallError::Fault(fault)) if fault.code == FaultCode::TokenInvalid)
+        {
+            return true;
+        }
         if let Some(status) = answer.ok().and_then(|answer| ControllerStatus::decode(&answer).ok())
             && !status.agreed.is_empty()
             && status.revision >= own

@@ -4,14 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
+use federation_core::{
+    Command, KeyCheck, KeyHolder, RecordKey, RetireNodeKeys, State, check_node_key, older_node_keys,
+};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{GpuHealth, GpuReport, GpuState, HealthProof, ProofSummary, SignedProof};
 use specs::id::{GpuIndex, NodeId};
 use specs::wire::agent::{Inventory, NodeOrders, NodeReport};
+use specs::wire::client::KeyKind;
 
+use crate::access::authenticate::refused_node;
+use crate::access::list_holders::ListHolder;
+use crate::access::{audited, list_exchange};
 use crate::reachability::protocol_alarms::Counterpart;
-use crate::service::{ClientRequest, decode, encode, peer, signatures, site};
+use crate::service::{ClientRequest, decode, peer, signatures, site};
 use crate::shared::Shared;
 
 /// Answers a report: confirms leadership after it has arrived, commits the changes that it implies,
@@ -40,6 +47,8 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     }
     check_proofs(shared, &mut report)?;
     let mut state = shared.confirm().await?;
+    // The key may have been revoked while leadership was confirmed.
+    check_key(&state, request, &report.node)?;
     let at = shared.env.clock.wall();
     let commands =
         shared.with_leader(|leader, now| leader.handle_node_report(now, at, &state, &report))??;
@@ -55,8 +64,49 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let mut orders = orders.ok_or_else(|| {
         Fault::new(FaultCode::Conflict, "another life of the agent was heard meanwhile")
     })?;
+    check_key(&state, request, &report.node)?;
+    record_key(shared, &state, request, &report.node).await?;
     add_gang_keys(shared, &mut orders);
-    Ok(encode(&orders))
+    let mut orders = orders.encode();
+    let holder = ListHolder::Node(report.node);
+    list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);
+    Ok(orders.into())
+}
+
+fn check_key(state: &State, request: &ClientRequest, node: &NodeId) -> Result<(), Fault> {
+    match request.key_id().map(|key| check_node_key(state, node, key)) {
+        Some(KeyCheck::Unknown | KeyCheck::Revoked) => Err(refused_node(state, node)),
+        Some(KeyCheck::Known | KeyCheck::Unrecorded) | None => Ok(()),
+    }
+}
+
+/// Records the key of an agent whose report was accepted, and revokes the keys of the machines
+/// that had the name before.
+async fn record_key(
+    shared: &Shared,
+    state: &State,
+    request: &ClientRequest,
+    node: &NodeId,
+) -> Result<(), Fault> {
+    let Some(key) = request.key_id() else { return Ok(()) };
+    let command = if check_node_key(state, node, key) == KeyCheck::Unrecorded {
+        let holder = KeyHolder::Node(node.clone());
+        Command::RecordKey(RecordKey {
+            holder,
+            key,
+            kind: KeyKind::FirstUse,
+            at: shared.env.clock.wall(),
+        })
+    } else if !older_node_keys(state, node, key).is_empty() {
+        Command::RetireNodeKeys(RetireNodeKeys { node: node.clone(), key })
+    } else {
+        return Ok(());
+    };
+    match audited::propose(shared, request, command).await {
+        // The next report tries again. The orders must not be withheld for that.
+        Err(fault) if fault.code.is_retryable() => Ok(()),
+        outcome => outcome.map(drop),
+    }
 }
 
 /// Adds the key with which the nodes of a gang authenticate each other. It is derived from the

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use federation_core::Audited;
 use specs::codec::Blob;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
+use specs::version::ClusterVersion;
 use specs::wire::client::{BackupOpen, BackupOpened, BackupRead};
 use specs::wire::method::Method;
 
+use crate::access::audited;
+use crate::access::authenticate::{Consistency, authenticate_user};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
@@ -25,6 +29,7 @@ async fn open(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
     let BackupOpen { stale } = decode(request)?;
     let heard = shared.group.heard();
     let state = if stale { shared.group.state() } else { shared.confirm().await? };
+    record_read(shared, request, stale).await?;
     let backup = u64::from_be_bytes(shared.env.random_bytes());
     let revision = state.revision;
     shared.backups.open(backup, state, shared.env.clock.now())?;
@@ -38,6 +43,32 @@ async fn open(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
         version: env!("CARGO_PKG_VERSION").to_owned(),
         heard,
     }))
+}
+
+/// Records the backup in the audit log. A stale backup is the last resort of a site without a
+/// leader, so its entry is sent once there is one.
+async fn record_read(
+    shared: &Shared,
+    request: &ClientRequest,
+    is_stale: bool,
+) -> Result<(), Fault> {
+    let state = shared.group.state();
+    if state.version < ClusterVersion::USERS {
+        return Ok(());
+    }
+    let objects = vec!["backup".to_owned()];
+    if !is_stale {
+        if request.gateway.is_none() {
+            authenticate_user(shared, &state, request, Consistency::Leader).await?;
+        }
+        return audited::record(shared, request, objects).await;
+    }
+    tracing::warn!(user = request.user(), address = request.address, "a stale backup is read");
+    let read = Audited { objects, ..request.envelope(shared.env.clock.wall(), Vec::new()) };
+    if shared.pending_audit.add_read(read) {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Busy, "too many backups wait to be recorded in the audit log"))
 }
 
 async fn read(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {

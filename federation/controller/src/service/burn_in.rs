@@ -10,6 +10,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{BurnInStart, Empty};
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
@@ -55,7 +56,8 @@ async fn start(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, F
         let hint = "let it go, which burns it in: `federation gpu release`";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
-    shared.propose(Command::RequestBurnIns(RequestBurnIns { node, gpus, tier })).await?;
+    audited::propose(shared, request, Command::RequestBurnIns(RequestBurnIns { node, gpus, tier }))
+        .await?;
     Ok(encode(&Empty {}))
 }
 
@@ -92,7 +94,7 @@ async fn set_limits(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Byt
         return Err(Fault::new(FaultCode::VersionMismatch, message).with_hint(hint));
     }
     drop(state);
-    shared.propose(Command::SetHealthLimits(SetHealthLimits { limits })).await?;
+    audited::propose(shared, request, Command::SetHealthLimits(SetHealthLimits { limits })).await?;
     Ok(encode(&Empty {}))
 }
 

@@ -4,24 +4,31 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
-use federation_core::{AddController, Command, MoveController, RemoveController, Reply, State};
+use federation_core::{
+    AddController, Command, KeyHolder, MoveController, RecordKey, RemoveController, Reply, State,
+};
 use specs::address;
-use specs::codec::{Blob, Message};
+use specs::codec::{Blob, Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::ControllerId;
 use specs::site::each_address;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    ControllerAdd, ControllerAdded, ControllerMove, ControllerRemove, ControllerStatus,
-    ControllerTransfer, ControllerTransferred, ControllerView, ControllerViews, Empty,
+    AccessStatus, AuthorityKey, ControllerAdd, ControllerAdded, ControllerMove, ControllerRemove,
+    ControllerStatus, ControllerTransfer, ControllerTransferred, ControllerView, ControllerViews,
+    Empty, KeyKind,
 };
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::data_dir::file_system::disk_name;
+use crate::data_dir::layout::admin_name;
 use crate::locks::lock;
 use crate::raft::{Member, MembersWithout, REACHABLE_SPAN};
 use crate::reachability::controller_calls::{OtherController, ReachedControllers, call_controller};
+use crate::service::login::record_issued_key;
+use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode, malformed, upgrade};
 use crate::shared::Shared;
 
@@ -90,6 +97,7 @@ pub(crate) fn status(shared: &Shared) -> Bytes {
         backup_at: shared.backups.last().at,
         disk: disk_name(&shared.local.dir),
         backup_disk: shared.backups.last().disk,
+        access: OrDefault(access_status(shared, &state)),
     })
 }
 
@@ -107,7 +115,7 @@ pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     }
 }
 
-/// Adds a controller: allocates its id, and returns its certificate and the site's signing key.
+/// Adds a controller: allocates its id, records its key and returns its certificate.
 async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let args: ControllerAdd = decode(request)?;
     address::check_list(&args.address).map_err(|error| {
@@ -123,10 +131,12 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         return Err(Fault::new(FaultCode::VersionMismatch, message)
             .with_hint("raise it with `federation upgrade finalize`"));
     }
-    let vacated = vacate_address(shared, &state, &args).await?;
+    let vacated = vacate_address(shared, request, &state, &args).await?;
     let replaces = args.replaces.filter(|old| Some(*old) != vacated);
     let command = AddController { request: args.request, address: args.address, replaces };
-    let Reply::Controller(id) = shared.propose(Command::AddController(command)).await? else {
+    let Reply::Controller(id) =
+        audited::propose(shared, request, Command::AddController(command)).await?
+    else {
         return Err(Fault::new(FaultCode::Internal, "the addition was answered strangely"));
     };
     let identity = Identity::Controller { site: shared.site.clone(), id };
@@ -134,15 +144,55 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let state = shared.group.state();
+    let mut ca_key = Blob(shared.authority.private_key().to_vec());
+    if state.version >= ClusterVersion::USERS {
+        record_issued_key(shared, request, KeyHolder::Controller(id), &certificate).await?;
+        ca_key = Blob::default();
+    }
     shared.members.notify_one();
     Ok(encode(&ControllerAdded {
         id,
         certificate: Blob(certificate),
         ca: Blob(shared.authority.certificate().to_vec()),
-        ca_key: Blob(shared.authority.private_key().to_vec()),
+        ca_key,
         site: shared.site.clone(),
         controllers: state.controllers.values().map(|it| it.address.clone()).collect(),
     }))
+}
+
+/// Records the key of a controller that is older than the record of keys.
+pub(crate) async fn record_key(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let (Identity::Controller { id, .. }, Some(key)) = (&request.caller, request.key_id()) else {
+        return Err(Fault::new(FaultCode::Forbidden, "only a controller announces its key"));
+    };
+    let holder = KeyHolder::Controller(*id);
+    let command = RecordKey { holder, key, kind: KeyKind::FirstUse, at: shared.env.clock.wall() };
+    audited::propose(shared, request, Command::RecordKey(command)).await?;
+    Ok(encode(&Empty {}))
+}
+
+/// Sends the site's signing key to a member, once the audit log has recorded that.
+pub(crate) async fn send_authority(
+    shared: &Shared,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
+    check_version(&shared.confirm().await?, "fetching the signing key", ClusterVersion::USERS)?;
+    audited::record(shared, request, vec!["signing-key".into()]).await?;
+    Ok(encode(&AuthorityKey { key: Blob(shared.authority.private_key().to_vec()) }))
+}
+
+fn access_status(shared: &Shared, state: &State) -> AccessStatus {
+    let store = shared.group.audit_log().status();
+    let copy_error = lock(&shared.audit_copy_error).clone();
+    AccessStatus {
+        audit_missing: store.index.missing(),
+        audit_error: if store.error.is_empty() { copy_error } else { store.error },
+        accepts_unknown_keys: state
+            .users
+            .get(&admin_name())
+            .is_some_and(|admin| admin.rights.accepts_unknown_keys),
+        removed_controllers: state.revoked_controllers().collect(),
+    }
 }
 
 /// Removes the dead controller if its replacement takes over its address, and returns its id. An
@@ -152,6 +202,7 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
 /// therefore never receives a message for the old member, or votes in its name.
 async fn vacate_address(
     shared: &Arc<Shared>,
+    request: &ClientRequest,
     state: &State,
     args: &ControllerAdd,
 ) -> Result<Option<ControllerId>, Fault> {
@@ -179,7 +230,8 @@ async fn vacate_address(
     }
     check_leader_has_listened(shared, old)?;
     check_majority(&shared.group.members(), old)?;
-    shared.propose(Command::RemoveController(RemoveController { id: old })).await?;
+    audited::propose(shared, request, Command::RemoveController(RemoveController { id: old }))
+        .await?;
     tracing::info!(%old, "a dead controller is removed; its replacement takes over its address");
     shared.members.notify_one();
     Ok(Some(old))
@@ -236,7 +288,8 @@ pub(crate) async fn move_to(shared: &Arc<Shared>, request: &ClientRequest) -> Re
         return Err(Fault::new(FaultCode::VersionMismatch, message)
             .with_hint("raise it with `federation upgrade finalize`"));
     }
-    shared.propose(Command::MoveController(MoveController { id, address })).await?;
+    audited::propose(shared, request, Command::MoveController(MoveController { id, address }))
+        .await?;
     shared.members.notify_one();
     Ok(encode(&Empty {}))
 }
@@ -271,7 +324,7 @@ async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         return Err(no_such(id));
     }
     check_majority(&shared.group.members(), id)?;
-    shared.propose(Command::RemoveController(RemoveController { id })).await?;
+    audited::propose(shared, request, Command::RemoveController(RemoveController { id })).await?;
     shared.members.notify_one();
     Ok(encode(&Empty {}))
 }
@@ -312,6 +365,7 @@ pub(crate) async fn transfer(
         None => best(shared, &members, last)?,
     };
     check_reach(shared, &members, to).await?;
+    audited::record(shared, request, vec![format!("controller/{to}")]).await?;
     match shared.group.transfer(to).await {
         Some(leader) => Ok(encode(&ControllerTransferred { leader, repeated: false })),
         None => {

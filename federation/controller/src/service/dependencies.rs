@@ -5,7 +5,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
 use specs::job::dependency::Dependency;
 
-use crate::service::lookup;
+use crate::service::{ClientRequest, lookup};
 use crate::shared::Shared;
 
 /// Most jobs that one job waits for, elements of arrays included. Their ids are one entry of the
@@ -15,15 +15,15 @@ const AWAITED_MAX: usize = 50_000;
 /// The state has to be confirmed: it must contain every job whose submission was acknowledged.
 pub(crate) async fn resolve(
     shared: &Shared,
+    request: &ClientRequest,
     state: &State,
     spec: &JobSpec,
 ) -> Result<Vec<ResolvedDependency>, Fault> {
     let mut all = Vec::new();
     let mut awaited = 0;
     for dependency in &spec.after.all {
-        let resolved = resolve_one(shared, state, dependency).await.map_err(|fault| Fault {
-            message: format!("spec.after: {}", fault.message),
-            ..fault
+        let resolved = resolve_one(shared, request, state, dependency).await.map_err(|fault| {
+            Fault { message: format!("spec.after: {}", fault.message), ..fault }
         })?;
         awaited += resolved.jobs.len();
         if awaited > AWAITED_MAX {
@@ -39,9 +39,10 @@ pub(crate) async fn resolve(
 
 async fn resolve_one(
     shared: &Shared,
+    request: &ClientRequest,
     state: &State,
     dependency: &Dependency,
 ) -> Result<ResolvedDependency, Fault> {
-    let found = lookup::find(shared, state, &dependency.job).await?;
+    let found = lookup::find(shared, request, state, &dependency.job).await?;
     Ok(ResolvedDependency::of(dependency.condition, found.iter().map(|it| it.job.as_ref())))
 }

@@ -7,7 +7,7 @@ use fabric_quic::identity::Identity;
 use fabric_quic::redeem;
 use fabric_quic::token::TokenKind;
 use federation_core::{
-    AcceptNode, Command, EnrolNode, IssueNodesToken, IssueToken, RemoveToken, State,
+    AcceptNode, Command, EnrolNode, IssueNodesToken, IssueToken, KeyHolder, RemoveToken, State,
     TokenKind as AgreedKind,
 };
 use specs::fault::{Fault, FaultCode};
@@ -18,7 +18,9 @@ use specs::wire::client::{Empty, NodeEnroll, NodesEnroll, TokenRemove, TokenView
 use specs::wire::join::{EnrolAccept, EnrolRequest};
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::service::invitation::{addresses, digest, issue, key_of, token_id};
+use crate::service::login::record_issued_key;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
@@ -105,7 +107,7 @@ async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         let fault = Fault::new(FaultCode::NotFound, format!("there is no token {token}"));
         return Err(fault.with_hint("see `federation node token ls`"));
     }
-    shared.propose(Command::RemoveToken(RemoveToken { token })).await?;
+    audited::propose(shared, request, Command::RemoveToken(RemoveToken { token })).await?;
     Ok(encode(&Empty {}))
 }
 
@@ -121,7 +123,11 @@ async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let incarnation = first_incarnation(&state, &args.node);
-    shared.propose(accept(shared, &state, &args, incarnation)?).await?;
+    audited::propose(shared, request, accept(shared, &state, &args, incarnation)?).await?;
+    if shared.group.version() >= ClusterVersion::USERS {
+        record_issued_key(shared, request, KeyHolder::Node(args.node.clone()), &certificate)
+            .await?;
+    }
     tracing::info!(node = %args.node, "enrolled");
     let accept = redeem::enrol_accept(
         crypto,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::connection::CallError;
-use specs::codec::{Blob, Message};
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::ControllerId;
 use specs::site::each_address;
@@ -15,7 +15,7 @@ use specs::wire::method::{Method, Plane};
 
 use crate::raft::Leadership;
 use crate::reachability::controller_calls::call_carrying;
-use crate::service::{ClientRequest, Forwarded, answer, decode};
+use crate::service::{ClientRequest, answer, decode};
 use crate::shared::Shared;
 
 /// A request fails after this long without a leader, so that its sender tries another controller.
@@ -148,14 +148,7 @@ async fn forward(shared: &Shared, known: &Leadership, request: &ClientRequest) -
     let Some((leader, address)) = &known.leader else {
         return ForwardResult::NotReached(shared.not_leader());
     };
-    let message = Forwarded {
-        method: request.method,
-        body: Blob(request.body.to_vec()),
-        caller: request.caller.uri().unwrap_or_default(),
-        exporter: Blob(request.exporter.to_vec()),
-        call: request.call,
-    };
-    let body = message.encode();
+    let body = request.to_forwarded().encode();
     let call = call_carrying(
         shared,
         *leader,

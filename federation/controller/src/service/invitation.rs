@@ -24,6 +24,7 @@ use specs::wire::client::{SiteInvite, SiteJoin, SiteJoined, TokenIssued};
 use specs::wire::join::{BUNDLE_VERSION, JoinAccept, JoinRequest, SiteBundle};
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::service::{ClientRequest, decode, encode, remark};
 use crate::shared::Shared;
 
@@ -63,7 +64,7 @@ pub(crate) async fn issue(
     }
     if !state.tokens.contains(&token.id) {
         let key = redeem::token_key(&shared.env.crypto, &token.secret);
-        shared.propose(open(token.id, Blob(key.to_vec()), expires_at)).await?;
+        audited::propose(shared, request, open(token.id, Blob(key.to_vec()), expires_at)).await?;
     }
     if let Some(recorded) = shared.group.state().tokens.get(&token.id) {
         token.expires = recorded.expires_at;
@@ -124,14 +125,17 @@ async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let key = key_of(&state, join_request.token)?;
     let crypto = &shared.env.crypto;
     let theirs = redeem::check_join(crypto, &key, &request.exporter, &join_request)?;
-    shared
-        .propose(Command::AcceptPeer(AcceptPeer {
+    audited::propose(
+        shared,
+        request,
+        Command::AcceptPeer(AcceptPeer {
             token: join_request.token,
             digest: digest(shared, &theirs.ca.0),
             peer: record(&theirs)?,
             at: shared.env.clock.wall(),
-        }))
-        .await?;
+        }),
+    )
+    .await?;
     let own = bundle(shared, &shared.group.state())?;
     tracing::info!(peer = %theirs.site, "joined");
     let accept =
@@ -187,7 +191,7 @@ async fn join(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
         Fault::new(FaultCode::Unreachable, message)
             .with_hint("run the same command again: a token may be repeated by the same site")
     })??;
-    shared.propose(Command::AddPeer(AddPeer { peer: record(&theirs)? })).await?;
+    audited::propose(shared, request, Command::AddPeer(AddPeer { peer: record(&theirs)? })).await?;
     tracing::info!(peer = %theirs.site, "joined");
     let remark = if repeated { String::new() } else { remark(shared, &theirs.site).await };
     Ok(encode(&SiteJoined { peer: theirs.site, repeated, remark }))

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fabric_quic::identity::Identity;
 use federation_core::{
-    CancelJob, CancelJobs, Command, Job, Outlines, SetTimeLimit, State, check_filter, count_states,
-    job_state, job_view, keep_old_limits, matches, queue_why, why,
+    CancelJob, CancelJobs, Command, Job, Outlines, Principal, Redaction, SetTimeLimit, State,
+    check_filter, count_states, job_state, keep_old_limits, matches, queue_why, why,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
@@ -20,8 +19,10 @@ use specs::wire::client::{
 use specs::wire::listing::{JobCancel, JobFilter, JobLookup, Page};
 use specs::wire::method::Method;
 
+use crate::access::audited;
+use crate::access::authenticate::check_unchanged;
 use crate::service::listing::{self, JobPlace, matching};
-use crate::service::lookup::{self, FoundJob, archive_fault};
+use crate::service::lookup::{self, FoundJob};
 use crate::service::pages::{PageBudget, fill, place};
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
@@ -32,19 +33,6 @@ const WAIT_MAX: Millis = Millis(30_000);
 const MARGIN: Millis = Millis(1_000);
 /// A long poll checks the state at least this often.
 const POLL_INTERVAL: Millis = Millis(250);
-
-pub(crate) fn user(caller: &Identity) -> String {
-    match caller {
-        Identity::User { user, .. } => user.to_string(),
-        Identity::Controller { .. } | Identity::Agent { .. } | Identity::Anonymous => {
-            caller.to_string()
-        }
-    }
-}
-
-fn view(shared: &Shared, state: &State, job: &Job) -> JobView {
-    shared.with_view(|leader| job_view(state, job, leader))
-}
 
 pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     if request.method == Method::JobSet {
@@ -59,14 +47,15 @@ async fn cancel(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let args: JobCancel = decode(request)?;
     check_filter(&args.filter)?;
     let state = shared.confirm().await?;
-    let found = to_cancel(shared, &state, &args).await?;
+    let principal = request.principal()?;
+    let found = to_cancel(shared, request, &state, &args).await?;
     let at = shared.env.clock.wall();
     let open: Vec<JobId> =
         found.iter().filter(|it| !it.job.has_ended()).map(|it| it.job.id).collect();
     let ended_before = found.len() - open.len();
     if !open.is_empty() && state.version >= ClusterVersion::ENDINGS {
         let command = CancelJobs { jobs: open, at };
-        shared.propose(Command::CancelJobs(command)).await?;
+        audited::propose(shared, request, Command::CancelJobs(command)).await?;
     } else {
         let commands: Vec<Command> =
             open.into_iter().map(|job| Command::CancelJob(CancelJob { job, at })).collect();
@@ -78,7 +67,8 @@ async fn cancel(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         .map(|before| after.jobs.get(&before.job.id).map_or(before, FoundJob::in_state))
         .collect();
     let mut outlines = Outlines::default();
-    let views = found.iter().map(|it| found_view(shared, &after, it, outlines.of(&it.job)));
+    let views =
+        found.iter().map(|it| found_view(shared, principal, &after, it, outlines.of(&it.job)));
     let views = views.map(|view| (Page::default(), view));
     Ok(encode(&JobCancelled {
         jobs: fill(PageBudget::new(&Page::default(), 0), views).items,
@@ -104,21 +94,22 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         return Err(Fault::new(FaultCode::Conflict, message)
             .with_hint("once all controllers are upgraded: `federation upgrade finalize`"));
     }
-    let found = lookup::find(shared, &state, &args.text).await?;
+    let found = lookup::find(shared, request, &state, &args.text).await?;
     let jobs: Vec<JobId> =
         found.iter().filter(|it| !it.job.has_ended()).map(|it| it.job.id).collect();
     if jobs.is_empty() {
         return Err(Fault::new(FaultCode::Conflict, format!("`{}` has ended", args.text)));
     }
     let command = SetTimeLimit { jobs: jobs.clone(), time_limit: args.time_limit };
-    shared.propose(Command::SetTimeLimit(command)).await?;
+    audited::propose(shared, request, Command::SetTimeLimit(command)).await?;
     let state = shared.group.state();
     let old = shared.with_leader(|leader, _| keep_old_limits(&state, leader, &jobs))?;
     let note = "is of an earlier release: what runs there keeps the limit it began with";
     let remarks = old.into_iter().map(|name| format!("{name} {note}")).collect();
     let mut outlines = Outlines::default();
     let views = jobs.iter().filter_map(|id| state.jobs.get(id));
-    let views = views.map(|job| listing::view(shared, &state, job, outlines.of(job)));
+    let principal = request.principal()?;
+    let views = views.map(|job| listing::view(shared, principal, &state, job, outlines.of(job)));
     let budget = PageBudget::new(&Page::default(), 0);
     Ok(encode(&JobsSet {
         jobs: fill(budget, views.map(|it| (Page::default(), it))).items,
@@ -130,6 +121,7 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
 /// cancelled.
 async fn to_cancel<'a>(
     shared: &Shared,
+    request: &ClientRequest,
     state: &'a State,
     args: &'a JobCancel,
 ) -> Result<Vec<FoundJob<'a>>, Fault> {
@@ -141,9 +133,10 @@ async fn to_cancel<'a>(
             let message = "neither a job nor a filter is given";
             return Err(Fault::new(FaultCode::InvalidArgument, message));
         }
-        let mut jobs: Vec<FoundJob<'_>> = matching(state, filter, |job| !job.has_ended())
-            .map(|listed| FoundJob::in_state(listed.job))
-            .collect();
+        let mut jobs: Vec<FoundJob<'_>> =
+            matching(request.principal()?, state, filter, |job| !job.has_ended())
+                .map(|listed| FoundJob::in_state(listed.job))
+                .collect();
         jobs.reverse();
         return Ok(jobs);
     }
@@ -151,7 +144,7 @@ async fn to_cancel<'a>(
     let mut outlines = Outlines::default();
     let mut seen = BTreeSet::new();
     for text in &texts {
-        let found = match lookup::find(shared, state, text).await {
+        let found = match lookup::find(shared, request, state, text).await {
             Err(fault) if texts.len() > 1 && fault.code == FaultCode::NotFound => {
                 return Err(fault.with_hint("none of them was cancelled"));
             }
@@ -175,7 +168,13 @@ pub(crate) fn show(
     state: &State,
 ) -> Result<Bytes, Fault> {
     let args: JobLookup = decode(request)?;
-    show_page(shared, state, &args, &lookup::find_in_state(shared, state, &args.text)?)
+    let principal = request.principal()?;
+    let found = lookup::find_in_state(shared, request, state, &args.text)?;
+    if args.spec && args.values && state.version >= ClusterVersion::USERS {
+        let message = "the values of variables are shown only once the audit log has the read";
+        return Err(Fault::new(FaultCode::Forbidden, message).with_hint("ask without --stale"));
+    }
+    show_page(shared, principal, state, &args, &found)
 }
 
 /// Shows the jobs that a text names, in the state or in the archive.
@@ -185,12 +184,20 @@ pub(crate) async fn show_any(
 ) -> Result<Bytes, Fault> {
     let args: JobLookup = decode(request)?;
     let state = shared.confirm().await?;
-    let found = lookup::find(shared, &state, &args.text).await?;
-    show_page(shared, &state, &args, &found)
+    let found = lookup::find(shared, request, &state, &args.text).await?;
+    let principal = request.principal()?;
+    if let Some(first) = found.first().filter(|_| args.spec && args.values) {
+        principal.authorize_secrets()?;
+        if !first.job.whole_spec().env.is_empty() {
+            audited::record(shared, request, vec![format!("job/{}/env", first.job.id)]).await?;
+        }
+    }
+    show_page(shared, principal, &state, &args, &found)
 }
 
 fn show_page(
     shared: &Shared,
+    principal: &Principal,
     state: &State,
     args: &JobLookup,
     found: &[FoundJob<'_>],
@@ -199,8 +206,9 @@ fn show_page(
     let is_first = after.is_none();
     let mut outlines = Outlines::default();
     let rest = found.iter().filter(|it| after.is_none_or(|after| JobPlace::of(&it.job) > after));
-    let rest =
-        rest.map(|it| (JobPlace::of(&it.job), found_view(shared, state, it, outlines.of(&it.job))));
+    let rest = rest.map(|it| {
+        (JobPlace::of(&it.job), found_view(shared, principal, state, it, outlines.of(&it.job)))
+    });
     let page = fill(PageBudget::new(&args.page, args.limit), rest);
     let first = found.first().filter(|_| is_first && args.spec);
     let jobs = found.iter().map(|it| it.job.as_ref());
@@ -215,8 +223,17 @@ fn show_page(
     }))
 }
 
-fn found_view(shared: &Shared, state: &State, found: &FoundJob<'_>, spec: Arc<JobSpec>) -> JobView {
-    JobView { archived: found.archived, ..listing::view(shared, state, &found.job, spec) }
+fn found_view(
+    shared: &Shared,
+    principal: &Principal,
+    state: &State,
+    found: &FoundJob<'_>,
+    spec: Arc<JobSpec>,
+) -> JobView {
+    JobView {
+        archived: found.archived,
+        ..listing::view(shared, principal, state, &found.job, spec)
+    }
 }
 
 /// The job's whole spec. The values of its environment may be secrets, so they are included only on
@@ -238,24 +255,23 @@ pub(crate) async fn wait(shared: &Arc<Shared>, request: &ClientRequest) -> Resul
     let mut state = shared.confirm().await?;
     loop {
         applied.borrow_and_update();
-        let Some(job) = state.jobs.get(&args.job) else {
-            let Some(job) =
-                shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))?
-            else {
-                return Err(Fault::new(
-                    FaultCode::NotFound,
-                    format!("there is no job {}", args.job),
-                ));
-            };
-            return Ok(encode(&JobView { archived: true, ..view(shared, &state, &job) }));
-        };
+        let found = lookup::find_by_id(shared, request, &state, args.job).await?;
+        let job = found.job.as_ref();
         let same_state = args.state.is_none_or(|known| known == job_state(&state, job));
         let same_epoch = args.epoch.0 == 0 || args.epoch == job.epoch;
         let has_changed = job.has_ended() || !same_epoch || (args.state.is_some() && !same_state);
         let left = until.since(shared.env.clock.now());
         if has_changed || left == Millis::ZERO {
-            return Ok(encode(&view(shared, &state, job)));
+            check_unchanged(shared, request)?;
+            return Ok(encode(&found_view(
+                shared,
+                request.principal()?,
+                &state,
+                &found,
+                job.spec(),
+            )));
         }
+        drop(found);
         let _ = shared.env.timeout(left.min(POLL_INTERVAL), applied.changed()).await;
         state = shared.group.state();
     }
@@ -265,12 +281,12 @@ pub(crate) async fn why_not(shared: &Arc<Shared>, request: &ClientRequest) -> Re
     let args: JobSelector = decode(request)?;
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let found = lookup::find(shared, &state, &args.text).await?;
+    let found = lookup::find(shared, request, &state, &args.text).await?;
     // For an array, a queued element is the most informative.
     let found = found.iter().find(|it| it.job.is_queued()).or(found.first());
     let found = found.ok_or_else(|| Fault::new(FaultCode::NotFound, "the job is gone"))?;
     let job = found.job.as_ref();
-    let (mut sites, queue) = shared.with_leader(|leader, now| {
+    let (mut sites, mut queue) = shared.with_leader(|leader, now| {
         (why(&state, leader, now, job), queue_why(&state, leader, at, job))
     })?;
     for site in &mut sites {
@@ -280,5 +296,11 @@ pub(crate) async fn why_not(shared: &Arc<Shared>, request: &ClientRequest) -> Re
             site.change = "see `federation doctor`".into();
         }
     }
-    Ok(encode(&JobWhy { job: found_view(shared, &state, found, job.spec()), sites, queue }))
+    let principal = request.principal()?;
+    Redaction::new(&state, principal).why(&mut sites, &mut queue);
+    Ok(encode(&JobWhy {
+        job: found_view(shared, principal, &state, found, job.spec()),
+        sites,
+        queue,
+    }))
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{check_named_reservation, if_submitted, queue_why, why, with_priority};
+use federation_core::{
+    Redaction, State, check_named_reservation, if_submitted, queue_why, why, with_priority,
+};
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
 use specs::wire::client::QueueWhy;
 use specs::wire::listing::{JobCheck, JobChecked};
 
-use crate::service::job::user;
 use crate::service::{ClientRequest, decode, dependencies, encode, submit};
 use crate::shared::Shared;
 
@@ -17,24 +18,32 @@ pub(crate) async fn check(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
     let JobCheck { spec } = decode(request)?;
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let spec = with_priority(&state, &user(&request.caller), None, spec);
+    let spec = match submit::in_scope(shared, request, &state, spec) {
+        Ok(spec) => with_priority(&state, &request.user(), None, spec),
+        Err(refusal) => return Ok(refused(&state, refusal)),
+    };
     let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
     let refusal = submit::check(shared, &state, &id, &spec).err();
-    if refusal.as_ref().is_some_and(|fault| fault.code == FaultCode::InvalidArgument) {
-        let revision = state.revision;
-        return Ok(encode(&JobChecked { revision, refusal, sites: Vec::new(), queue: Vec::new() }));
+    if let Some(invalid) = refusal.clone().filter(|it| it.code == FaultCode::InvalidArgument) {
+        return Ok(refused(&state, invalid));
     }
-    let (job, unknown_account) = if_submitted(&state, &spec, &user(&request.caller), at);
-    let (sites, mut queue) = shared.with_leader(|leader, now| {
+    let (job, unknown_account) = if_submitted(&state, &spec, &request.user(), at);
+    let (mut sites, mut queue) = shared.with_leader(|leader, now| {
         (why(&state, leader, now, &job), queue_why(&state, leader, at, &job))
     })?;
+    Redaction::new(&state, request.principal()?).why(&mut sites, &mut queue);
     if !spec.after.all.is_empty() {
         let constraint = "it is queued only when the conditions of spec.after hold".to_owned();
         queue.insert(0, QueueWhy { constraint, change: String::new() });
     }
-    let unknown_dependency = dependencies::resolve(shared, &state, &spec).await.err();
+    let unknown_dependency = dependencies::resolve(shared, request, &state, &spec).await.err();
     let wrong_reservation = check_named_reservation(&state, &job.spec, &job.submitter).err();
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
     Ok(encode(&JobChecked { revision: state.revision, refusal, sites, queue }))
+}
+
+fn refused(state: &State, refusal: Fault) -> Bytes {
+    let revision = state.revision;
+    encode(&JobChecked { revision, refusal: Some(refusal), sites: Vec::new(), queue: Vec::new() })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{State, job_status};
+use federation_core::{Principal, State, job_status};
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::wire::listing::{JobMatch, JobStatus, JobStatusQuery, JobStatuses};
@@ -20,12 +20,13 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     let query: JobStatusQuery = decode(request)?;
     let state = shared.confirm().await?;
     let ids: Vec<Option<JobId>> = query.texts.iter().map(|text| text.parse().ok()).collect();
-    let archived = archived_statuses(shared, &state, &ids).await?;
+    let principal = request.principal()?;
+    let archived = archived_statuses(shared, principal, &state, &ids).await?;
     let mut matches = Vec::new();
     let mut searches = 0;
     for (text, id) in query.texts.iter().zip(ids) {
         let status = id.and_then(|id| match state.jobs.get(&id) {
-            Some(job) => Some(job_status(&state, job)),
+            Some(job) => principal.sees(job).then(|| job_status(&state, job)),
             None => archived.get(&id).copied(),
         });
         if let Some(status) = status {
@@ -36,7 +37,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
             break;
         }
         searches += 1;
-        matches.push(search(shared, &state, text).await?);
+        matches.push(search(shared, request, &state, text).await?);
     }
     Ok(encode(&JobStatuses { matches }))
 }
@@ -44,6 +45,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 /// Reads all archived jobs among `ids` at once.
 async fn archived_statuses(
     shared: &Shared,
+    principal: &Principal,
     state: &State,
     ids: &[Option<JobId>],
 ) -> Result<BTreeMap<JobId, JobStatus>, Fault> {
@@ -53,12 +55,20 @@ async fn archived_statuses(
         return Ok(BTreeMap::new());
     }
     let state = state.clone();
-    let statuses = shared.group.map_archived(ids, move |job| (job.id, job_status(&state, job)));
-    Ok(statuses.await.map_err(|error| archive_fault(&error))?.into_iter().collect())
+    let principal = principal.clone();
+    let statuses = shared.group.map_archived(ids, move |job| {
+        principal.sees(job).then(|| (job.id, job_status(&state, job)))
+    });
+    Ok(statuses.await.map_err(|error| archive_fault(&error))?.into_iter().flatten().collect())
 }
 
-async fn search(shared: &Shared, state: &State, text: &str) -> Result<JobMatch, Fault> {
-    match lookup::find(shared, state, text).await {
+async fn search(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    text: &str,
+) -> Result<JobMatch, Fault> {
+    match lookup::find(shared, request, state, text).await {
         Ok(found) => {
             let jobs = found.iter().map(|it| job_status(state, &it.job)).collect();
             Ok(JobMatch { jobs, fault: None })

@@ -4,7 +4,9 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{Job, Outlines, State, check_filter, job_view_of, matches};
+use federation_core::{
+    Job, Outlines, Principal, Redaction, State, check_filter, job_view_of, matches,
+};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::Revision;
@@ -40,8 +42,15 @@ impl JobPlace {
 
 /// The view of a job whose spec has been read. The leader's state is locked for one job at a time,
 /// so that other requests are not blocked.
-pub(crate) fn view(shared: &Shared, state: &State, job: &Job, spec: Arc<JobSpec>) -> JobView {
-    shared.with_view(|leader| job_view_of(state, job, spec, leader))
+pub(crate) fn view(
+    shared: &Shared,
+    principal: &Principal,
+    state: &State,
+    job: &Job,
+    spec: Arc<JobSpec>,
+) -> JobView {
+    let view = shared.with_view(|leader| job_view_of(state, job, spec, leader));
+    Redaction::new(state, principal).job(view)
 }
 
 /// A job in a listing.
@@ -53,13 +62,14 @@ pub(crate) struct ListedJob<'a> {
     further: u32,
 }
 
-/// The matching jobs in the state, the newest first.
+/// The matching jobs in the state that the principal may see, the newest first.
 pub(crate) fn matching<'a>(
+    principal: &Principal,
     state: &'a State,
     filter: &'a JobFilter,
     is_selected: impl Fn(&Job) -> bool,
 ) -> impl Iterator<Item = ListedJob<'a>> {
-    let jobs = state.jobs.values().filter(|job| is_selected(job));
+    let jobs = state.jobs.values().filter(|job| is_selected(job) && principal.sees(job));
     let mut jobs: Vec<(JobPlace, &Job)> = jobs.map(|job| (JobPlace::of(job), job)).collect();
     jobs.sort_unstable_by(|(left, _), (right, _)| right.cmp(left));
     let mut outlines = Outlines::default();
@@ -83,13 +93,14 @@ pub(crate) fn list(
     }
     check_filter(&args.filter)?;
     let before: Option<JobPlace> = place(&args.page.after)?;
-    let found = matching(state, &args.filter, |job| {
+    let principal = request.principal()?;
+    let found = matching(principal, state, &args.filter, |job| {
         !(args.active_only && job.has_ended())
             && before.is_none_or(|before| JobPlace::of(job) < before)
     });
     let found = Folded { jobs: found.peekable(), is_on: args.folded };
     let found = found.map(|ListedJob { place, job, spec, further }| {
-        (place, JobView { further, ..view(shared, state, job, spec) })
+        (place, JobView { further, ..view(shared, principal, state, job, spec) })
     });
     let mut page = fill(PageBudget::new(&args.page, args.limit), found);
     page.items.reverse();
@@ -151,6 +162,7 @@ pub(crate) async fn list_any(
     let before: Option<JobPlace> = place(&args.page.after)?;
     let mut before = before.map_or(u64::MAX, |place| place.order.0);
     let mut budget = PageBudget::new(&args.page, args.limit);
+    let principal = request.principal()?;
     let mut jobs = Vec::new();
     for _ in 0..PIECES_MAX {
         let found = shared.group.archived_before(before, PIECE_JOBS).await;
@@ -160,8 +172,9 @@ pub(crate) async fn list_any(
         }
         for (number, job) in found {
             let spec = job.spec();
-            if matches(&state, &job, &spec, &args.filter) {
-                let view = JobView { archived: true, ..view(shared, &state, &job, spec) };
+            if principal.sees(&job) && matches(&state, &job, &spec, &args.filter) {
+                let view =
+                    JobView { archived: true, ..view(shared, principal, &state, &job, spec) };
                 if !budget.try_add(&view) {
                     return Ok(answer(&state, jobs, next_before(before)));
                 }
@@ -178,14 +191,15 @@ pub(crate) async fn count(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
     let args: JobList = decode(request)?;
     check_filter(&args.filter)?;
     let state = shared.confirm().await?;
+    let principal = request.principal()?;
     if args.archived {
         let archive = shared.group.archive();
         let held = archive.archived.saturating_sub(archive.dropped + archive.missing);
-        return Ok(encode(&JobCount {
-            total: (*args.filter == JobFilter::default()).then_some(held),
-        }));
+        let is_all = principal.sees_all_accounts && *args.filter == JobFilter::default();
+        return Ok(encode(&JobCount { total: is_all.then_some(held) }));
     }
-    let jobs = matching(&state, &args.filter, |job| !(args.active_only && job.has_ended()));
+    let jobs =
+        matching(principal, &state, &args.filter, |job| !(args.active_only && job.has_ended()));
     Ok(encode(&JobCount { total: Some(jobs.count() as u64) }))
 }
 

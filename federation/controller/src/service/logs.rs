@@ -14,11 +14,11 @@ use specs::wire::client::JobLogs;
 use specs::wire::method::Method;
 use specs::wire::peer::PeerLogs;
 
+use crate::access::authenticate::check_unchanged;
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::call_peer;
-use crate::service::lookup::{archive_fault, not_here};
 use crate::service::peer::calling_site;
-use crate::service::{ClientRequest, decode, encode, output};
+use crate::service::{ClientRequest, decode, encode, lookup, output};
 use crate::shared::Shared;
 
 /// The part of a long poll's deadline that is reserved for the answer.
@@ -33,20 +33,8 @@ pub(crate) async fn for_client(
 ) -> Result<Bytes, Fault> {
     let args: JobLogs = decode(request)?;
     let state = shared.confirm().await?;
-    let archived;
-    let job = match state.jobs.get(&args.job) {
-        Some(job) => job,
-        None => {
-            let found = shared.group.archived_job(args.job).await.map_err(|e| archive_fault(&e))?;
-            archived = found.ok_or_else(|| {
-                not_here(
-                    shared,
-                    Fault::new(FaultCode::NotFound, format!("there is no job {}", args.job)),
-                )
-            })?;
-            &archived
-        }
-    };
+    let found = lookup::find_by_id(shared, request, &state, args.job).await?;
+    let job = found.job.as_ref();
     let attempt = match args.epoch {
         Epoch(0) => with_output(job),
         epoch => job.attempts.iter().find(|attempt| attempt.epoch == epoch),
@@ -73,6 +61,7 @@ pub(crate) async fn for_client(
     } else {
         from_peer(shared, &attempt.host, node, &query).await
     };
+    check_unchanged(shared, request)?;
     match output {
         Err(fault) if attempt.outcome.is_some() => {
             let is_gone = is_gone(&state, &attempt.host, node, &fault);

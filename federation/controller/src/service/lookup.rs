@@ -1,15 +1,19 @@
 //! Finds the jobs that a text names, in the state and in the archive.
 //!
 //! A complete id has precedence, then an exact name, then a prefix of an id. At each step the state
-//! is searched before the archive.
+//! is searched before the archive. A name refers to the user's own jobs first.
+//!
+//! Only jobs that the user may see are considered, so a hidden job is reported like an unknown one.
 
 use std::borrow::Cow;
 use std::io;
 
-use federation_core::{Job, JobQuery, State, ids_from, resolve_jobs};
+use federation_core::{Job, JobQuery, JobScope, Principal, State, ids_from, resolve_jobs_for};
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 
+use crate::access::audited;
+use crate::request::ClientRequest;
 use crate::shared::Shared;
 
 /// A job of the state, or one that was read from the archive.
@@ -24,25 +28,70 @@ impl<'a> FoundJob<'a> {
     }
 }
 
+/// Most archived jobs with one prefix that are searched for a visible one.
+const PREFIX_MATCHES_MAX: usize = 256;
+
 /// The jobs that `text` names, ordered by array index; at least one.
 pub(crate) async fn find<'a>(
     shared: &Shared,
+    request: &ClientRequest,
     state: &'a State,
     text: &str,
 ) -> Result<Vec<FoundJob<'a>>, Fault> {
     if state.archived == 0 {
-        return find_in_state(shared, state, text);
+        return find_in_state(shared, request, state, text);
     }
-    let query = JobQuery::parse(text);
-    if query.complete_id().is_none()
-        && let Some(found) = find_by_name(shared, state, query).await?
-    {
-        return add_archived_elements(shared, query, found).await;
+    let found = find_anywhere(shared, request.principal()?, state, text).await;
+    found.inspect_err(|fault| note_miss(shared, request, text, fault))
+}
+
+/// The job with that id, in the state or in the archive.
+pub(crate) async fn find_by_id<'a>(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &'a State,
+    id: JobId,
+) -> Result<FoundJob<'a>, Fault> {
+    let principal = request.principal()?;
+    let found = match state.jobs.get(&id) {
+        Some(job) => Some(FoundJob::in_state(job)),
+        None => shared.group.archived_job(id).await.map_err(|it| archive_fault(&it))?.map(archived),
+    };
+    found.filter(|found| principal.sees(&found.job)).ok_or_else(|| {
+        let fault =
+            not_here(shared, Fault::new(FaultCode::NotFound, format!("there is no job {id}")));
+        note_miss(shared, request, &id.to_string(), &fault);
+        fault
+    })
+}
+
+/// Records a failed lookup of a user that does not see all jobs. The entry is the same whether the
+/// job is hidden or unknown.
+fn note_miss(shared: &Shared, request: &ClientRequest, text: &str, fault: &Fault) {
+    let is_restricted = request.principal.as_ref().is_some_and(|it| !it.sees_all_accounts);
+    if is_restricted && fault.code == FaultCode::NotFound {
+        audited::note_refusal(shared, request, &format!("job/{text}"), fault.code);
+    }
+}
+
+async fn find_anywhere<'a>(
+    shared: &Shared,
+    principal: &Principal,
+    state: &'a State,
+    text: &str,
+) -> Result<Vec<FoundJob<'a>>, Fault> {
+    let query = JobQuery::parse(text).within(JobScope::Visible(principal));
+    if query.complete_id().is_none() {
+        for owner in [Owner::User, Owner::Any] {
+            if let Some(found) = find_by_name(shared, principal, owner, state, query).await? {
+                return add_archived_elements(shared, query, found).await;
+            }
+        }
     }
     let found = match query.by_id(state) {
         Ok(ids) => in_state(state, &ids),
         Err(fault) if fault.code == FaultCode::NotFound => {
-            let job = find_archived_by_id(shared, query.name()).await?;
+            let job = find_archived_by_id(shared, principal, query.name()).await?;
             let job = job.ok_or_else(|| not_here(shared, fault.clone()))?;
             if !query.has_elements() {
                 return Ok(vec![archived(job)]);
@@ -57,14 +106,16 @@ pub(crate) async fn find<'a>(
 /// As [`find`], without the archive.
 pub(crate) fn find_in_state<'a>(
     shared: &Shared,
+    request: &ClientRequest,
     state: &'a State,
     text: &str,
 ) -> Result<Vec<FoundJob<'a>>, Fault> {
-    Ok(in_state(state, &resolve_jobs(state, text, shared.env.clock.wall())?))
+    let ids = resolve_jobs_for(state, request.principal()?, text, shared.env.clock.wall());
+    Ok(in_state(state, &ids.inspect_err(|fault| note_miss(shared, request, text, fault))?))
 }
 
 /// Adds a hint to the error for a missing job, if the archive has dropped old jobs.
-pub(crate) fn not_here(shared: &Shared, fault: Fault) -> Fault {
+fn not_here(shared: &Shared, fault: Fault) -> Fault {
     if shared.group.archive().dropped == 0 {
         return fault;
     }
@@ -78,33 +129,62 @@ pub(crate) fn archive_fault(error: &io::Error) -> Fault {
     Fault::new(FaultCode::Internal, format!("the archive cannot be read: {error}"))
 }
 
+/// Whose jobs a name may refer to.
+#[derive(Clone, Copy)]
+enum Owner {
+    User,
+    Any,
+}
+
+impl Owner {
+    fn scope(self, principal: &Principal) -> JobScope<'_> {
+        match self {
+            Self::User => JobScope::Own(principal),
+            Self::Any => JobScope::Visible(principal),
+        }
+    }
+}
+
 /// The jobs of that name in the state, or else the one that was archived last.
 async fn find_by_name<'a>(
     shared: &Shared,
+    principal: &Principal,
+    owner: Owner,
     state: &'a State,
     query: JobQuery<'_>,
 ) -> Result<Option<Vec<FoundJob<'a>>>, Fault> {
-    let missing_element = match query.by_name(state, shared.env.clock.wall()) {
-        Ok(Some(ids)) => return Ok(Some(in_state(state, &ids))),
-        Ok(None) => None,
-        Err(fault) if fault.code == FaultCode::NotFound => Some(fault),
-        Err(fault) => return Err(fault),
-    };
+    let missing_element =
+        match query.within(owner.scope(principal)).by_name(state, shared.env.clock.wall()) {
+            Ok(Some(ids)) => return Ok(Some(in_state(state, &ids))),
+            Ok(None) => None,
+            Err(fault) if fault.code == FaultCode::NotFound => Some(fault),
+            Err(fault) => return Err(fault),
+        };
     let elements = query.elements();
-    let latest = shared.group.archived_named(query.name(), 1, move |job| elements.include(job));
+    let principal = principal.clone();
+    let latest = shared.group.archived_named(query.name(), 1, move |job| {
+        elements.include(job) && owner.scope(&principal).includes(job)
+    });
     match latest.await.map_err(|error| archive_fault(&error))?.pop() {
         Some(job) => Ok(Some(vec![archived(job)])),
         None => missing_element.map_or(Ok(None), Err),
     }
 }
 
-async fn find_archived_by_id(shared: &Shared, text: &str) -> Result<Option<Job>, Fault> {
+async fn find_archived_by_id(
+    shared: &Shared,
+    principal: &Principal,
+    text: &str,
+) -> Result<Option<Job>, Fault> {
     if let Ok(id) = text.parse::<JobId>() {
-        return shared.group.archived_job(id).await.map_err(|error| archive_fault(&error));
+        let job = shared.group.archived_job(id).await.map_err(|error| archive_fault(&error))?;
+        return Ok(job.filter(|job| principal.sees(job)));
     }
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let mut found =
-        shared.group.archived_between(from, to, 2).await.map_err(|e| archive_fault(&e))?;
+    let most = if principal.sees_all_accounts { 2 } else { PREFIX_MATCHES_MAX };
+    let found = shared.group.archived_between(from, to, most).await;
+    let mut found = found.map_err(|error| archive_fault(&error))?;
+    found.retain(|job| principal.sees(job));
     if found.len() > 1 {
         let message = format!("`{text}` is the beginning of several archived jobs");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("give more of the id"));

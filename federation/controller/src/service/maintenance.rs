@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
+use fabric_quic::pki::key_facts;
 use federation_core::{Command, Leader, RenameNode, RequestReboots, State};
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -12,9 +13,9 @@ use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
 use specs::wire::node::{NameQuery, NewName, NodeReboot, NodeRename};
 
+use crate::access::audited;
 use crate::service::enrol::INCARNATION_GAP;
 use crate::service::invitation::token_id;
-use crate::service::job::user;
 use crate::service::quota::check_version;
 use crate::service::site::{REASON_BYTES_MAX, check_deadline, no_node};
 use crate::service::{ClientRequest, decode, encode};
@@ -30,9 +31,8 @@ pub(crate) async fn reboot(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     args.deadline.map_or(Ok(()), check_deadline)?;
     args.why.truncate(args.why.floor_char_boundary(REASON_BYTES_MAX));
     shared.with_leader(|leader, _| check_agents(leader, &args.nodes))??;
-    let command =
-        RequestReboots { request: args, by: user(&request.caller), at: shared.env.clock.wall() };
-    shared.propose(Command::RequestReboots(command)).await?;
+    let command = RequestReboots { request: args, by: request.user(), at: shared.env.clock.wall() };
+    audited::propose(shared, request, Command::RequestReboots(command)).await?;
     Ok(encode(&Empty {}))
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn rename(shared: &Arc<Shared>, request: &ClientRequest) -> Res
         enrolment: token_id(shared.env.random_bytes()),
         at: shared.env.clock.wall(),
     };
-    match shared.propose(Command::RenameNode(command)).await {
+    match audited::propose(shared, request, Command::RenameNode(command)).await {
         // Another delivery of the same request may have been applied first.
         Err(fault) if !is_renamed(&shared.group.state(), &args) => Err(fault),
         Ok(_) | Err(_) => Ok(encode(&Empty {})),
@@ -96,6 +96,10 @@ pub(crate) async fn new_name(
             format!("{} is not an agent", request.caller),
         ));
     };
+    let named = key_facts(&shared.env.crypto, &query.certificate.0).ok().map(|facts| facts.id);
+    if request.key.is_some() && named != request.key_id() {
+        return Err(Fault::new(FaultCode::Forbidden, "the certificate is not that of the caller"));
+    }
     let state = shared.confirm().await?;
     let node = state.renames.get(old).and_then(|name| state.nodes.get(name));
     // A machine that had the old name before the renamed one has a lower incarnation.

@@ -11,18 +11,22 @@ use fabric_quic::identity::Identity;
 use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
 use federation_core::State;
-use specs::codec::{Blob, DecodeError, Message};
+use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::id::CallId;
-use specs::unit::Millis;
-use specs::wire::client::{StaleAnswer, StaleRead};
+use specs::site::{SiteSetRequest, TermsChange};
+use specs::wire::client::{GatewayCall, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Plane};
 
+use crate::access::authenticate::{self, Consistency};
+use crate::access::{audited, list_exchange, members};
 use crate::reachability::connections::Connections;
 use crate::reachability::controller_calls;
 use crate::shared::Shared;
 
+pub(crate) use crate::request::{ClientRequest, decode, encode, malformed};
+
 mod agent;
+mod audit;
 mod backup;
 mod burn_in;
 mod controller;
@@ -34,6 +38,7 @@ mod job;
 mod job_check;
 mod job_status;
 mod listing;
+mod login;
 mod logs;
 mod lookup;
 mod maintenance;
@@ -50,32 +55,7 @@ mod signatures;
 mod site;
 mod submit;
 mod upgrade;
-
-/// A request that was received directly or forwarded.
-#[derive(Clone)]
-pub(crate) struct ClientRequest {
-    pub(crate) caller: Identity,
-    pub(crate) method: Method,
-    pub(crate) body: Bytes,
-    /// Binds a proof to the connection of the original caller.
-    pub(crate) exporter: [u8; 32],
-    /// The time left to answer.
-    pub(crate) deadline: Millis,
-    /// The same for all repetitions of a request. None if an earlier release forwarded it.
-    pub(crate) call: Option<CallId>,
-}
-
-specs::message! {
-    /// A request as one controller forwards it to another.
-    pub struct Forwarded {
-        1 => method: Method,
-        2 => body: Blob,
-        /// The caller's identity as a URI; empty for an anonymous caller.
-        3 => caller: String,
-        4 => exporter: Blob,
-        5 => call: Option<CallId>,
-    }
-}
+mod user;
 
 /// The service of a controller's endpoint; it answers once the controller is up.
 #[derive(Default)]
@@ -107,33 +87,17 @@ impl Service for ControllerService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
         Box::pin(async move {
             let shared = self.shared()?;
-            if request.method == Method::PassOn {
-                return controller_calls::answer(shared, &request.body, request.deadline).await;
-            }
-            if request.method == Method::OutputKeep || request.method == Method::OutputRead {
-                return output::for_controller(shared, request.method, &request.body).await;
-            }
-            if request.method == Method::Reach {
-                return controller_calls::answer_reach(shared).await;
-            }
-            if request.method.plane() == Plane::Raft && request.method != Method::Forward {
-                return shared.group.handle_call(request.method, request.body).await;
-            }
-            let request = ClientRequest {
-                exporter: request.connection.exporter(),
-                deadline: request.deadline,
-                call: Some(request.call),
-                caller: request.caller,
-                method: request.method,
-                body: request.body,
-            };
+            check_member(shared, &request).await?;
             if request.method == Method::Forward {
-                return answer(shared, decode_forwarded(&request)?).await;
+                return answer(shared, ClientRequest::from(request).into_inner()?).await;
+            }
+            if request.method.plane() == Plane::Raft {
+                return answer_member(shared, request).await;
             }
             if is_local(request.method) {
-                return answer(shared, request).await;
+                return answer(shared, request.into()).await;
             }
-            answer_or_forward(shared, request).await
+            answer_or_forward(shared, request.into()).await
         })
     }
 
@@ -144,8 +108,11 @@ impl Service for ControllerService {
     fn lane(&self, request: Request, lane: Lane) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Ok(shared) = self.shared() else { return };
+            if check_member(shared, &request).await.is_err() {
+                return;
+            }
             if request.method == Method::JobSubmit {
-                submit::lane(shared, &job::user(&request.caller), lane).await;
+                submit::lane(shared, &request.into(), lane).await;
             } else {
                 shared.group.handle_lane(lane).await;
             }
@@ -161,26 +128,35 @@ impl Service for ControllerService {
     }
 }
 
-/// Decodes a request that another controller has forwarded.
-fn decode_forwarded(request: &ClientRequest) -> Result<ClientRequest, Fault> {
-    let args = Forwarded::decode(&request.body).map_err(|error| malformed(&error))?;
-    let caller = if args.caller.is_empty() {
-        Identity::Anonymous
-    } else {
-        args.caller.parse().map_err(|_| {
-            Fault::new(FaultCode::InvalidArgument, "the forwarded identity cannot be read")
-        })?
+/// Refuses a caller that has a controller's certificate of this site and is not a member.
+async fn check_member(shared: &Shared, request: &Request) -> Result<(), Fault> {
+    let Identity::Controller { site, id } = &request.caller else { return Ok(()) };
+    let Some(key) = request.connection.peer_key().filter(|_| *site == shared.site) else {
+        return Ok(());
     };
-    let exporter = args.exporter.0.try_into().map_err(|_| {
-        Fault::new(FaultCode::InvalidArgument, "the forwarded exporter has a wrong length")
-    })?;
-    if args.method.plane() == Plane::Raft {
-        return Err(Fault::new(FaultCode::Forbidden, "only users' requests are forwarded"));
+    let checked = members::check(shared, *id, key.id, request.method).await;
+    if let Err(fault) = &checked {
+        audited::note_refusal(shared, &request.clone().into(), "", fault.code);
     }
-    let method = args.method;
-    let body = Bytes::from(args.body.0);
-    let deadline = request.deadline;
-    Ok(ClientRequest { caller, method, body, exporter, deadline, call: args.call })
+    checked
+}
+
+/// Answers a call of another member that is not forwarded.
+async fn answer_member(shared: &Arc<Shared>, request: Request) -> Result<Bytes, Fault> {
+    let method = request.method;
+    if method == Method::PassOn {
+        controller_calls::answer(shared, &request.body, request.deadline).await
+    } else if method == Method::OutputKeep || method == Method::OutputRead {
+        output::for_controller(shared, method, &request.body).await
+    } else if method == Method::Reach {
+        controller_calls::answer_reach(shared).await
+    } else if method == Method::AuditFetch {
+        crate::audit::maintain::answer_fetch(shared, &request.body).await
+    } else if method == Method::MemberCheck {
+        members::answer_query(shared, &request.body)
+    } else {
+        shared.group.handle_call(method, request.body).await
+    }
 }
 
 /// True for methods that the receiving controller answers itself, from local data.
@@ -193,46 +169,107 @@ fn is_local(method: Method) -> bool {
         Method::PeerProbe,
         Method::NodeOutput,
         Method::PeerOutput,
+        Method::AuditVerify,
     ];
     local.contains(&method)
 }
 
-pub(crate) fn malformed(error: &DecodeError) -> Fault {
-    Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
+/// Answers a request on this controller. A follower returns `NotLeader` unless the method is local.
+async fn answer(shared: &Arc<Shared>, mut request: ClientRequest) -> Result<Bytes, Fault> {
+    if is_read_of_settings(&request) {
+        request.method = Method::SiteShow;
+    }
+    admit(shared, &mut request).await?;
+    if request.method == Method::GatewayCall {
+        let call: GatewayCall = decode(&request)?;
+        let state = shared.confirm().await?;
+        request = authenticate::unwrap_gateway_call(shared, &state, &request, &call)?;
+    }
+    let answer = dispatch(shared, &request).await;
+    if let Err(fault) = &answer
+        && is_refusal(request.method, fault.code)
+    {
+        audited::note_refusal(shared, &request, "", fault.code);
+    }
+    answer
 }
 
-/// Answers a request on this controller. A follower returns `NotLeader` unless the method is local.
-async fn answer(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes, Fault> {
-    let method = request.method;
-    if method == Method::ControllerStatus {
-        return Ok(controller::status(shared));
-    }
-    if !is_local(method) {
+/// Waits until this controller can answer the request, and authorises its sender.
+async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault> {
+    let mut consistency = Consistency::Local;
+    if !is_local(request.method) {
         shared.wait_until_active().await;
+        // A follower's state may lack a new key, so it must not refuse one.
+        shared.with_leader(|_, _| ())?;
+        consistency = Consistency::Leader;
     }
-    if shared.group.state().site.is_none() {
-        return Err(Fault::new(FaultCode::Busy, "the site is being founded"));
+    let state = shared.group.state();
+    if request.method != Method::ControllerStatus {
+        shared.check_founded(&state)?;
     }
-    dispatch(shared, request).await
+    let admitted = authenticate::admit(shared, &state, request, consistency).await;
+    if let (Err(fault), Identity::Agent { node, .. }) = (&admitted, &request.caller)
+        && fault.code == FaultCode::NotFound
+    {
+        shared.alarms.note_unknown_node(shared.env.clock.now(), node);
+    }
+    admitted
+}
+
+/// Clients read the settings with a `site.set` that changes nothing, as earlier releases require.
+fn is_read_of_settings(request: &ClientRequest) -> bool {
+    request.method == Method::SiteSet
+        && SiteSetRequest::decode(&request.body)
+            .is_ok_and(|it| it.terms == TermsChange::default() && it.lend.is_none())
+}
+
+/// True if a handler's fault denies access to a user or to the holder of a token.
+fn is_refusal(method: Method, code: FaultCode) -> bool {
+    let codes = [
+        FaultCode::Forbidden,
+        FaultCode::TokenInvalid,
+        FaultCode::TokenExpired,
+        FaultCode::TokenUsed,
+    ];
+    // These methods record their refusals with more detail.
+    let is_recorded =
+        [Method::StaleRead, Method::UserLogin, Method::CertificateRenew].contains(&method);
+    matches!(method.plane(), Plane::Client | Plane::Token) && codes.contains(&code) && !is_recorded
 }
 
 #[allow(clippy::too_many_lines, reason = "a table with a line for each method")]
-async fn dispatch(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes, Fault> {
+async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     match request.method {
-        Method::NodeReport => agent::report(shared, &request).await,
-        Method::PeerReport => peer::report(shared, &request).await,
-        Method::PeerNudge => peer::nudge(shared, &request),
-        Method::PeerLogs => logs::for_peer(shared, &request).await,
-        Method::NodeOutput => output::from_agent(shared, &request).await,
-        Method::PeerOutput => output::from_peer(shared, &request).await,
-        Method::PeerProbe | Method::SiteProbe => peer_probe::answer(shared, &request).await,
-        Method::CertificateRenew => renew::renew(shared, &request),
-        Method::JobSubmit => submit::submit(shared, &request).await,
-        Method::JobSet | Method::JobCancel => job::change(shared, &request).await,
-        Method::JobList => listing::list_any(shared, &request).await,
-        Method::JobCount => listing::count(shared, &request).await,
-        Method::JobStatus => job_status::answer(shared, &request).await,
-        Method::JobShow => job::show_any(shared, &request).await,
+        Method::NodeReport => agent::report(shared, request).await,
+        Method::PeerReport => peer::report(shared, request).await,
+        Method::PeerNudge => peer::nudge(shared, request),
+        Method::PeerLogs => logs::for_peer(shared, request).await,
+        Method::NodeOutput => output::from_agent(shared, request).await,
+        Method::PeerOutput => output::from_peer(shared, request).await,
+        Method::PeerProbe | Method::SiteProbe => peer_probe::answer(shared, request).await,
+        Method::CertificateRenew => renew::renew(shared, request).await,
+        Method::UserLogin => login::log_in(shared, request).await,
+        Method::UserAdd => user::add(shared, request).await,
+        Method::UserSet => user::set(shared, request).await,
+        Method::UserRemove => user::remove(shared, request).await,
+        Method::UserToken => user::add_token(shared, request).await,
+        Method::AuditList => audit::list(shared, request).await,
+        Method::AuditVerify => audit::verify(shared, request).await,
+        Method::AuditRecord => audit::record(shared, request).await,
+        Method::RevocationStatus => list_exchange::status(shared, request).await,
+        Method::NodeRevocations | Method::PeerRevocations => {
+            list_exchange::merge(shared, request).await
+        }
+        Method::ControllerStatus => Ok(controller::status(shared)),
+        Method::ControllerKey => controller::record_key(shared, request).await,
+        Method::AuthorityFetch => controller::send_authority(shared, request).await,
+        Method::SiteShow => settings::show(shared).await,
+        Method::JobSubmit => submit::submit(shared, request).await,
+        Method::JobSet | Method::JobCancel => job::change(shared, request).await,
+        Method::JobList => listing::list_any(shared, request).await,
+        Method::JobCount => listing::count(shared, request).await,
+        Method::JobStatus => job_status::answer(shared, request).await,
+        Method::JobShow => job::show_any(shared, request).await,
         Method::NodeList
         | Method::GpuList
         | Method::SiteList
@@ -242,46 +279,48 @@ async fn dispatch(shared: &Arc<Shared>, request: ClientRequest) -> Result<Bytes,
         | Method::QuotaList
         | Method::ReservationList
         | Method::TokenList
-        | Method::HealthLimitsShow => read(shared, &request, &shared.confirm().await?),
-        Method::JobWait => job::wait(shared, &request).await,
-        Method::JobWhy => job::why_not(shared, &request).await,
-        Method::JobCheck => job_check::check(shared, &request).await,
-        Method::JobLogs => logs::for_client(shared, &request).await,
-        Method::NodeDrain | Method::NodeRemove => site::change_node(shared, &request).await,
-        Method::NodeReboot => maintenance::reboot(shared, &request).await,
-        Method::NodeRename => maintenance::rename(shared, &request).await,
-        Method::NodeName => maintenance::new_name(shared, &request).await,
-        Method::AccountRemove => quota::remove_account(shared, &request).await,
-        Method::SiteSet => settings::change(shared, &request).await,
-        Method::NodeFence => site::fence(shared, &request).await,
-        Method::GpuWithhold => site::withhold(shared, &request).await,
-        Method::BurnInStart | Method::HealthLimitsSet => burn_in::change(shared, &request).await,
+        | Method::UserList
+        | Method::UserWhoami
+        | Method::HealthLimitsShow => read(shared, request, &shared.confirm().await?),
+        Method::JobWait => job::wait(shared, request).await,
+        Method::JobWhy => job::why_not(shared, request).await,
+        Method::JobCheck => job_check::check(shared, request).await,
+        Method::JobLogs => logs::for_client(shared, request).await,
+        Method::NodeDrain | Method::NodeRemove => site::change_node(shared, request).await,
+        Method::NodeReboot => maintenance::reboot(shared, request).await,
+        Method::NodeRename => maintenance::rename(shared, request).await,
+        Method::NodeName => maintenance::new_name(shared, request).await,
+        Method::AccountRemove => quota::remove_account(shared, request).await,
+        Method::SiteSet => settings::change(shared, request).await,
+        Method::NodeFence => site::fence(shared, request).await,
+        Method::GpuWithhold => site::withhold(shared, request).await,
+        Method::BurnInStart | Method::HealthLimitsSet => burn_in::change(shared, request).await,
         Method::EnrolRedeem | Method::NodeEnroll | Method::NodesEnroll | Method::TokenRemove => {
-            enrol::answer(shared, &request).await
+            enrol::answer(shared, request).await
         }
         Method::JoinRedeem | Method::SiteInvite | Method::SiteJoin => {
-            invitation::answer(shared, &request).await
+            invitation::answer(shared, request).await
         }
         Method::ControllerList => controller::list(shared).await,
         Method::ControllerAdd | Method::ControllerRemove => {
-            controller::change(shared, &request).await
+            controller::change(shared, request).await
         }
-        Method::ControllerTransfer => controller::transfer(shared, &request).await,
-        Method::ControllerMove => controller::move_to(shared, &request).await,
-        Method::QuotaSet | Method::QuotaRemove => quota::change(shared, &request).await,
-        Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, &request).await,
+        Method::ControllerTransfer => controller::transfer(shared, request).await,
+        Method::ControllerMove => controller::move_to(shared, request).await,
+        Method::QuotaSet | Method::QuotaRemove => quota::change(shared, request).await,
+        Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, request).await,
         Method::SignalsSet
         | Method::WeightsSet
         | Method::DataSetSet
         | Method::DataSetRemove
-        | Method::LinkSet => signals::answer(shared, &request).await,
-        Method::UpgradeStatus => upgrade::status(shared, &request).await,
-        Method::UpgradeFinalize | Method::UpgradeRehearse => {
-            upgrade::change(shared, &request).await
-        }
-        Method::StaleRead => stale(shared, &request),
-        Method::BackupOpen | Method::BackupRead => backup::answer(shared, &request).await,
-        Method::ControllerStatus
+        | Method::LinkSet => signals::answer(shared, request).await,
+        Method::UpgradeStatus => upgrade::status(shared, request).await,
+        Method::UpgradeFinalize | Method::UpgradeRehearse => upgrade::change(shared, request).await,
+        Method::StaleRead => stale(shared, request),
+        Method::BackupOpen | Method::BackupRead => backup::answer(shared, request).await,
+        Method::GatewayCall
+        | Method::AuditFetch
+        | Method::MemberCheck
         | Method::NodeRelay
         | Method::NodeNudge
         | Method::NodeLogs
@@ -326,11 +365,15 @@ fn read(shared: &Arc<Shared>, request: &ClientRequest, state: &State) -> Result<
     } else if method == Method::HealthLimitsShow {
         Ok(burn_in::limits(state))
     } else if method == Method::QuotaList {
-        Ok(quota::list(shared, state))
+        quota::list(shared, request, state)
     } else if method == Method::ReservationList {
-        Ok(reserve::list(shared, state))
+        reserve::list(shared, request, state)
     } else if method == Method::TokenList {
         Ok(enrol::list(shared, state))
+    } else if method == Method::UserList {
+        user::list(request, state)
+    } else if method == Method::UserWhoami {
+        user::whoami(request)
     } else if method == Method::ControllerList {
         Ok(controller::views(shared, state))
     } else {
@@ -346,18 +389,14 @@ fn stale(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> 
     // Read before the state, so that the state is at least as new as reported.
     let heard = shared.group.heard();
     let state = shared.group.state();
-    let body = Blob(read(shared, &inner, &state)?.to_vec());
+    let answer = inner.principal()?.authorize(method).and_then(|()| read(shared, &inner, &state));
+    if let Err(fault) = &answer
+        && fault.code == FaultCode::Forbidden
+    {
+        audited::note_refusal(shared, &inner, "", fault.code);
+    }
+    let body = Blob(answer?.to_vec());
     let revision = state.revision;
     let controller = shared.id;
     Ok(encode(&StaleAnswer { body, revision, controller, heard }))
-}
-
-/// Decodes a request's body.
-pub(crate) fn decode<M: Message>(request: &ClientRequest) -> Result<M, Fault> {
-    M::decode(&request.body).map_err(|error| malformed(&error))
-}
-
-/// Encodes an answer.
-pub(crate) fn encode(message: &impl Message) -> Bytes {
-    Bytes::from(message.encode())
 }

@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::wire::client::Empty;
 use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
+use crate::access::list_exchange;
+use crate::access::list_holders::ListHolder;
 use crate::backup::recovery;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::service::{ClientRequest, decode, encode, signatures};
@@ -89,7 +92,10 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     if !orders.hold {
         shared.peer_link(site).recovery.clear();
     }
-    Ok(encode(&orders))
+    let mut orders = orders.encode();
+    let holder = ListHolder::Peer(site.clone());
+    list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);
+    Ok(orders.into())
 }
 
 /// Logs one line for the whole report: a host may have very many GPUs.

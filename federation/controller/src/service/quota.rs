@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{
-    Command, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota, State, no_quota,
-    quota_remarks, quota_views,
+    Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota, State,
+    no_quota, quota_remarks, quota_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::AccountId;
@@ -15,12 +15,18 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, QuotaChanged, QuotaViews, SetQuotaRequest};
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
+pub(crate) fn list(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let quotas = quota_views(state, shared.env.clock.wall());
-    encode(&QuotaViews { revision: state.revision, quotas })
+    let quotas = Redaction::new(state, request.principal()?).quotas(quotas);
+    Ok(encode(&QuotaViews { revision: state.revision, quotas }))
 }
 
 /// Sets or removes a quota.
@@ -50,10 +56,16 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     }
     if limit.is_some() || weight > 0 || !has_priority {
         let account = account.clone();
-        shared.propose(Command::SetQuota(SetQuota { account, limit, weight })).await?;
+        audited::propose(shared, request, Command::SetQuota(SetQuota { account, limit, weight }))
+            .await?;
     }
     if has_priority {
-        shared.propose(Command::SetPriorities(SetPriorities { account, max, default })).await?;
+        audited::propose(
+            shared,
+            request,
+            Command::SetPriorities(SetPriorities { account, max, default }),
+        )
+        .await?;
     }
     Ok(encode(&QuotaChanged { remarks, knows_priorities: true }))
 }
@@ -99,7 +111,7 @@ async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     if !state.quotas.contains(&account) {
         return Err(no_quota(&state, &account, None));
     }
-    shared.propose(Command::RemoveQuota(RemoveQuota { account })).await?;
+    audited::propose(shared, request, Command::RemoveQuota(RemoveQuota { account })).await?;
     Ok(encode(&Empty {}))
 }
 
@@ -111,7 +123,7 @@ pub(crate) async fn remove_account(
     let state = shared.confirm().await?;
     check_version(&state, "purging an account", ClusterVersion::WORKFLOWS)?;
     let command = Command::RemoveAccount(RemoveAccount { account: account.clone() });
-    if let Reply::NoOp(_) = shared.propose(command).await? {
+    if let Reply::NoOp(_) = audited::propose(shared, request, command).await? {
         let fault = no_quota(&state, &account, None);
         return Err(Fault { message: format!("there is no account {account}"), ..fault });
     }

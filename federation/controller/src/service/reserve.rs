@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{
-    Command, CreateReservation, DeleteReservation, Reply, ReserveAsk, State, Window, choose,
-    reservation_views,
+    Command, CreateReservation, DeleteReservation, Redaction, Reply, ReserveAsk, State, Window,
+    choose, reservation_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::ReservationName;
@@ -16,14 +16,19 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use crate::service::job::user;
+use crate::access::audited;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
+pub(crate) fn list(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
     let reservations = reservation_views(state, shared.env.clock.wall());
-    encode(&ReservationViews { revision: state.revision, reservations })
+    let reservations = Redaction::new(state, request.principal()?).reservations(reservations);
+    Ok(encode(&ReservationViews { revision: state.revision, reservations }))
 }
 
 /// Creates or ends a reservation.
@@ -50,7 +55,7 @@ async fn make(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
         start: args.start,
         end: args.end,
         beside_jobs: args.beside_jobs,
-        by: user(&request.caller),
+        by: request.user(),
         at,
         evicts: args.evicts,
         later: args.later,
@@ -71,7 +76,7 @@ async fn make(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
         Some(known) if args.nodes.is_empty() => known.nodes.clone(),
         Some(_) | None => choose(&state, ask, &Window::of(&command))?,
     };
-    shared.propose(Command::CreateReservation(command)).await?;
+    audited::propose(shared, request, Command::CreateReservation(command)).await?;
     let state = shared.confirm().await?;
     let views = reservation_views(&state, at);
     let reservations = views.into_iter().filter(|view| view.name == args.name).collect();
@@ -87,7 +92,7 @@ async fn end(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     let deleted_at = shared.env.clock.wall();
     let command =
         DeleteReservation { name: name.clone(), number, over_at: Timestamp(0), deleted_at };
-    match shared.propose(Command::DeleteReservation(command)).await? {
+    match audited::propose(shared, request, Command::DeleteReservation(command)).await? {
         Reply::NoOp(_) => Err(no_reservation(&name)),
         Reply::Done
         | Reply::Jobs { .. }

@@ -5,26 +5,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use federation_core::{Command, SetSite, State};
 use specs::fault::{Fault, FaultCode};
-use specs::site::{SiteSetRequest, SiteSettings, TermsChange};
+use specs::site::{SiteSetRequest, SiteSettings};
 use specs::version::ClusterVersion;
 
+use crate::access::audited;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
-/// Applies the requested changes, if any, and returns the settings.
+pub(crate) async fn show(shared: &Shared) -> Result<Bytes, Fault> {
+    Ok(encode(&settings(&shared.confirm().await?)))
+}
+
+/// Applies the requested changes, and returns the settings.
 pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let SiteSetRequest { terms, lend } = decode(request)?;
     let state = shared.confirm().await?;
-    if terms == TermsChange::default() && lend.is_none() {
-        return Ok(encode(&settings(&state)));
-    }
     check_version(&state, "changing a site's terms", ClusterVersion::ENDINGS)?;
     terms
         .onto(&state.terms())
         .check()
         .map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
-    shared.propose(Command::SetSite(SetSite { terms, lend })).await?;
+    audited::propose(shared, request, Command::SetSite(SetSite { terms, lend })).await?;
     Ok(encode(&settings(&shared.confirm().await?)))
 }
 

@@ -12,6 +12,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
+use crate::access::audited;
 use crate::service::quota::check_version;
 use crate::service::{ClientRequest, decode, encode};
 use crate::shared::Shared;
@@ -34,17 +35,17 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let said: SetCostsRequest = decode(request)?;
     let at = shared.env.clock.wall();
-    propose(shared, Command::SetCosts(SetCosts { said, at })).await
+    propose(shared, request, Command::SetCosts(SetCosts { said, at })).await
 }
 
 async fn set_weights(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let SetWeightsRequest { weights } = decode(request)?;
-    propose(shared, Command::SetWeights(SetWeights { weights })).await
+    propose(shared, request, Command::SetWeights(SetWeights { weights })).await
 }
 
 async fn set_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let SetDataSetRequest { name, set } = decode(request)?;
-    propose(shared, Command::SetDataSet(SetDataSet { name, set })).await
+    propose(shared, request, Command::SetDataSet(SetDataSet { name, set })).await
 }
 
 async fn remove_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
@@ -53,7 +54,7 @@ async fn remove_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     let hint = "see `federation site data ls`";
     let none = Fault::new(FaultCode::NotFound, message).with_hint(hint);
     check(shared).await?;
-    match shared.propose(Command::RemoveDataSet(RemoveDataSet { name })).await? {
+    match audited::propose(shared, request, Command::RemoveDataSet(RemoveDataSet { name })).await? {
         Reply::NoOp(_) => Err(none),
         Reply::Done
         | Reply::Jobs { .. }
@@ -72,7 +73,7 @@ async fn set_link(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         let hint = "see `federation site link ls`";
         return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
     }
-    propose(shared, Command::SetLink(SetLink { peer, link })).await
+    propose(shared, request, Command::SetLink(SetLink { peer, link })).await
 }
 
 async fn check(shared: &Shared) -> Result<(), Fault> {
@@ -80,8 +81,12 @@ async fn check(shared: &Shared) -> Result<(), Fault> {
     check_version(&shared.confirm().await?, what, ClusterVersion::SITES)
 }
 
-async fn propose(shared: &Arc<Shared>, command: Command) -> Result<Bytes, Fault> {
+async fn propose(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    command: Command,
+) -> Result<Bytes, Fault> {
     check(shared).await?;
-    shared.propose(command).await?;
+    audited::propose(shared, request, command).await?;
     Ok(encode(&Empty {}))
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{
-    Command, CordonGpu, DrainNode, DrainNote, FenceNode, GrantPlace, LoanPlace, RemoveNode, Reply,
-    State, gpu_views_of, grant_views, in_use, loan_views, node_view, site_views, waits_there,
+    Command, CordonGpu, DrainNode, DrainNote, FenceNode, GrantPlace, LoanPlace, Redaction, Reply,
+    RevokeNode, State, gpu_views_of, grant_views, in_use, loan_views, node_view, site_views,
+    waits_there,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
@@ -14,13 +15,13 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     CordonGpuRequest, Empty, GpuViews, GrantViews, LoanViews, NO_DEADLINE, NodeDrain, NodeFence,
-    NodeRemove, NodeViews, SiteViews,
+    NodeRemove, NodeRemoved, NodeViews, SiteViews,
 };
 use specs::wire::listing::{GpuList, Page};
 use specs::wire::method::Method;
 
+use crate::access::{audited, removals};
 use crate::backup::recovery;
-use crate::service::job::user;
 use crate::service::pages::{PageBudget, fill, page_of, place};
 use crate::service::peer_probe::link_errors;
 use crate::service::quota::check_version;
@@ -52,10 +53,11 @@ pub(crate) fn nodes(
     let page = page_of(&request.body)?;
     let after: Option<NodePlace> = place(&page.after)?;
     let from = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(&after.node));
+    let redaction = Redaction::new(state, request.principal()?);
     let nodes = state.nodes.range::<NodeId, _>((from, Bound::Unbounded)).map(|(id, node)| {
         let mut view = shared.with_view(|leader| node_view(state, node, leader));
         view.trouble = shared.alarms.of_node(id);
-        (NodePlace { node: id.clone() }, view)
+        (NodePlace { node: id.clone() }, redaction.node(view))
     });
     let filled = fill(PageBudget::new(&page, 0), nodes);
     let revision = state.revision;
@@ -84,7 +86,7 @@ async fn drain(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, F
         return Err(no_node(&node));
     }
     why.truncate(why.floor_char_boundary(REASON_BYTES_MAX));
-    let by = user(&request.caller);
+    let by = request.user();
     let at = shared.env.clock.wall();
     let supports_notes = state.version >= ClusterVersion::ENDINGS;
     if deadline.is_some() {
@@ -105,7 +107,7 @@ async fn drain(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, F
         None => DrainNote { by, why, at, evicts_at },
     };
     let note = (drain && supports_notes).then_some(note);
-    shared.propose(Command::DrainNode(DrainNode { node, drain, note })).await?;
+    audited::propose(shared, request, Command::DrainNode(DrainNode { node, drain, note })).await?;
     Ok(encode(&Empty {}))
 }
 
@@ -137,14 +139,15 @@ pub(crate) async fn fence(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
     };
     let at = shared.env.clock.wall();
     let fence = FenceNode { node: node.clone(), suspicion, at };
-    if let Reply::NoOp(why) = shared.propose(Command::FenceNode(fence)).await? {
+    if let Reply::NoOp(why) = audited::propose(shared, request, Command::FenceNode(fence)).await? {
         let message = format!("{node} was heard meanwhile: {why}");
         return Err(Fault::new(FaultCode::Conflict, message));
     }
     Ok(encode(&Empty {}))
 }
 
-/// Removes a node from the site. Its attempts are reclaimed only once they have certainly ended.
+/// Removes a node from the site. With `force`, its key is revoked at once, and the leader removes
+/// it once its attempts have certainly ended.
 async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let NodeRemove { node, force } = decode(request)?;
     let state = shared.confirm().await?;
@@ -153,28 +156,35 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
         return Err(no_node(&node));
     }
     let leases = state.leases_of(&node).count();
-    if leases > 0 {
-        let silence = shared.with_leader(|leader, now| leader.silent_for(now, &node))?;
-        let terms = state.longest_terms();
-        let over = terms.suspect_node_after.plus(terms.release_node_after());
-        if !force {
-            return Err(in_use(&node, leases));
-        }
-        if let Some(fault) = waits_there(&state, &node) {
-            return Err(fault);
-        }
-        if silence < over {
-            let ago = silence.0 / 1_000;
-            let message = format!("{node} has {leases} jobs and has been silent for {ago} s only");
-            let left = over.minus(silence).0.div_ceil(1_000);
-            let hint = format!("stop its agent, if it runs, and repeat this in {left} s");
-            return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+    if leases > 0 && !force {
+        return Err(in_use(&node, leases));
+    }
+    if let Some(removal) = removals::node_removal(shared, &state, &node) {
+        match audited::propose(shared, request, Command::RemoveNode(removal)).await {
+            // A job was placed there in the meantime.
+            Err(fault) if force && fault.code == FaultCode::Conflict => {}
+            outcome => return outcome.map(|_| encode(&NodeRemoved { pending: String::new() })),
         }
     }
-    let at = shared.env.clock.wall();
-    let suspicion = state.nodes.get(&node).and_then(|it| it.suspicion).filter(|_| force);
-    shared.propose(Command::RemoveNode(RemoveNode { node, suspicion, at })).await?;
-    Ok(encode(&Empty {}))
+    let waiting = waits_there(&state, &node);
+    let left = removals::time_left(shared, &state, &node).0.div_ceil(1_000);
+    if state.version < ClusterVersion::USERS {
+        let message = format!("{node} has {leases} jobs and has not been silent for long enough");
+        let hint = format!("stop its agent, if it runs, and repeat this in {left} s");
+        return Err(waiting.unwrap_or(Fault::new(FaultCode::Conflict, message).with_hint(hint)));
+    }
+    let command = RevokeNode { node: node.clone(), at: shared.env.clock.wall() };
+    audited::propose(shared, request, Command::RevokeNode(command)).await?;
+    let pending = match waiting {
+        Some(fault) => format!(
+            "{}; once its machine is off: `federation node fence {node} --is-off`",
+            fault.message
+        ),
+        None => {
+            format!("its jobs are placed again when their leases have expired, in about {left} s")
+        }
+    };
+    Ok(encode(&NodeRemoved { pending }))
 }
 
 pub(crate) fn gpus(
@@ -197,6 +207,8 @@ pub(crate) fn gpus(
             after.as_ref().is_none_or(|after| place.node != after.node || place.nth > after.nth);
         is_next && !(args.unfit && gpu.fit)
     });
+    let redaction = Redaction::new(state, request.principal()?);
+    let gpus = gpus.map(|(place, gpu)| (place, redaction.gpu(gpu)));
     let page = Page { is_paged: args.is_paged, after: args.after.clone() };
     let filled = fill(PageBudget::new(&page, 0), gpus);
     Ok(encode(&GpuViews { revision: state.revision, gpus: filled.items, next: filled.next }))
@@ -228,7 +240,7 @@ pub(crate) async fn withhold(
         let message = format!("there is no GPU {index} of a node {node}");
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
-    shared.propose(Command::CordonGpu(CordonGpu { node, index, why })).await?;
+    audited::propose(shared, request, Command::CordonGpu(CordonGpu { node, index, why })).await?;
     Ok(encode(&Empty {}))
 }
 
@@ -263,7 +275,8 @@ pub(crate) fn grants(
 pub(crate) fn loans(request: &ClientRequest, state: &State) -> Result<Bytes, Fault> {
     let page = page_of(&request.body)?;
     let after: Option<LoanPlace> = place(&page.after)?;
-    let loans = loan_views(state, after.as_ref());
+    let redaction = Redaction::new(state, request.principal()?);
+    let loans = loan_views(state, after.as_ref()).filter(|view| redaction.sees_loan(view));
     let loans = loans.map(|view| (LoanPlace::of(state, &view), view));
     let filled = fill(PageBudget::new(&page, 0), loans);
     Ok(encode(&LoanViews { revision: state.revision, loans: filled.items, next: filled.next }))

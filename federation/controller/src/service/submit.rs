@@ -6,20 +6,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
-    AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Reply, ResolvedDependency, State,
-    account_remark, check_data, never, with_priority,
+    AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
+    State, account_remark, check_data, never, with_priority,
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{JobId, RequestId};
+use specs::id::{JobId, RequestId, Revision};
 use specs::job::dependency::Condition;
 use specs::job::{JobSpec, NodeRequirements};
+use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};
 
+use crate::access::audited;
+use crate::access::authenticate::{self, Consistency};
 use crate::raft::Committed;
+use crate::service::invitation::token_id;
 use crate::service::{ClientRequest, decode, dependencies, encode};
 use crate::shared::Shared;
 
@@ -41,15 +45,17 @@ fn stamp(shared: &Shared) -> JobId {
 
 /// Validates, stamps and commits a submission. It is acknowledged once it is durable on a majority.
 pub(crate) async fn submit(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let submitter = super::job::user(&request.caller);
     let args: JobSubmit = decode(request)?;
-    let remark = account_remark(&shared.group.state(), &args.spec);
-    let outcome = admit(shared, &submitter, vec![args]).await.pop();
+    let state = shared.group.state();
+    // The remark names another account.
+    let sees_all = request.principal()?.sees_all_accounts;
+    let remark = if sees_all { account_remark(&state, &args.spec) } else { String::new() };
+    let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(encode(&JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? }))
 }
 
 /// Receives and answers submissions until the lane ends.
-pub(crate) async fn lane(shared: &Arc<Shared>, submitter: &str, lane: Lane) {
+pub(crate) async fn lane(shared: &Arc<Shared>, request: &ClientRequest, lane: Lane) {
     let (sender, mut receiver) = lane.split();
     let mut frames = Vec::new();
     let mut in_flight = FuturesUnordered::new();
@@ -69,9 +75,9 @@ pub(crate) async fn lane(shared: &Arc<Shared>, submitter: &str, lane: Lane) {
                 let read: Result<Vec<_>, _> =
                     frames.drain(..).map(|frame| SubmitFrame::decode(&frame)).collect();
                 match read {
-                    Ok(group) => in_flight.push(answer(shared, submitter, group)),
+                    Ok(group) => in_flight.push(answer(shared, request, group)),
                     Err(error) => {
-                        tracing::warn!(%error, submitter, "a submission could not be read");
+                        tracing::warn!(%error, submitter = request.user(), "a submission could not be read");
                         break;
                     }
                 }
@@ -93,15 +99,31 @@ async fn send(sender: &LaneSender, answers: Vec<SubmitAnswer>) -> Option<()> {
     Some(())
 }
 
+/// Authorises a group of a lane's submissions against the current state, and admits them.
 async fn answer(
     shared: &Arc<Shared>,
-    submitter: &str,
+    request: &ClientRequest,
     group: Vec<SubmitFrame>,
 ) -> Vec<SubmitAnswer> {
     let (numbers, submits): (Vec<_>, Vec<_>) =
         group.into_iter().map(|frame| (frame.number, frame.submit)).unzip();
-    let outcomes = admit(shared, submitter, submits).await;
+    let mut request = request.clone();
+    let state = shared.group.state();
+    let outcomes = match authorize(shared, &state, &mut request).await {
+        Ok(()) => admit(shared, &request, state, submits).await,
+        Err(fault) => vec![Err(fault); numbers.len()],
+    };
     numbers.into_iter().zip(outcomes).map(|(number, outcome)| answer_of(number, outcome)).collect()
+}
+
+async fn authorize(
+    shared: &Shared,
+    state: &State,
+    request: &mut ClientRequest,
+) -> Result<(), Fault> {
+    shared.check_founded(state)?;
+    shared.with_leader(|_, _| ())?;
+    authenticate::admit(shared, state, request, Consistency::Leader).await
 }
 
 fn answer_of(number: u64, outcome: SubmitOutcome) -> SubmitAnswer {
@@ -114,40 +136,117 @@ fn answer_of(number: u64, outcome: SubmitOutcome) -> SubmitAnswer {
 /// Admits the valid submissions in one proposal. Returns one outcome for each submission, in order.
 async fn admit(
     shared: &Arc<Shared>,
-    submitter: &str,
+    request: &ClientRequest,
+    mut state: State,
     submits: Vec<JobSubmit>,
 ) -> Vec<SubmitOutcome> {
-    let has_dependencies = submits.iter().any(|it| !it.spec.after.all.is_empty());
     // A new leader may not have applied the jobs that its predecessor acknowledged.
-    let state = if has_dependencies { shared.confirm().await } else { Ok(shared.group.state()) };
-    let state = match state {
-        Ok(state) => state,
-        Err(fault) => return vec![Err(fault); submits.len()],
-    };
+    if submits.iter().any(|it| !it.spec.after.all.is_empty()) {
+        state = match shared.confirm().await {
+            Ok(state) => state,
+            Err(fault) => return vec![Err(fault); submits.len()],
+        };
+    }
     let at = shared.env.clock.wall();
     let mut commands = Vec::new();
     let mut checked = Vec::new();
-    for JobSubmit { request, spec } in submits {
-        let spec = with_priority(&state, submitter, Some(&request), spec);
-        let spec = with_known_options(&state, spec);
-        if let Err(fault) = check(shared, &state, &request, &spec) {
-            checked.push(Err(fault));
-            continue;
-        }
-        let jobs = (0..spec.array).map(|_| stamp(shared)).collect();
-        let packed = PackedSpec::from(&*spec);
-        let admit = AdmitJobs { request, jobs, spec: packed, submitter: submitter.to_owned(), at };
-        let command = command_of(shared, &state, &spec, admit).await;
-        checked.push(command.map(|command| commands.push(command)));
+    for submit in submits {
+        let id = submit.request.clone();
+        let command = prepare(shared, request, &state, submit, at).await;
+        checked.push(command.map(|command| commands.push(command)).map(|()| id));
     }
-    let mut agreed = match shared.agree(&commands).await {
+    let count = commands.len();
+    let mut agreed = match audited::agree(shared, request, commands).await {
         Ok(agreed) => agreed.into_iter().map(submitted).collect::<Vec<_>>(),
-        Err(fault) => vec![Err(fault); commands.len()],
+        Err(fault) => vec![Err(fault); count],
     }
     .into_iter();
-    let outcomes =
-        checked.into_iter().map(|it| it.and_then(|()| agreed.next().unwrap_or_else(lost)));
+    let outcomes = checked.into_iter().map(|id| {
+        let id = id?;
+        agreed.next().unwrap_or_else(lost).map_err(|fault| with_own_id(shared, request, &id, fault))
+    });
     outcomes.collect()
+}
+
+/// Checks one submission, and builds its command.
+async fn prepare(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    submit: JobSubmit,
+    at: Timestamp,
+) -> Result<Command, Fault> {
+    let submitter = request.user();
+    let id = stored_id(shared, request.principal()?, submit.request);
+    let spec =
+        in_scope(shared, request, state, with_known_account(request, state, &id, submit.spec))?;
+    let spec = with_priority(state, &submitter, Some(&id), spec);
+    let spec = with_known_options(state, spec);
+    check(shared, state, &id, &spec)?;
+    let jobs = (0..spec.array).map(|_| stamp(shared)).collect();
+    let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
+    command_of(shared, request, state, &spec, admit).await
+}
+
+/// Gives a repeated request the account of its jobs: the user's default may have changed since.
+fn with_known_account(
+    request: &ClientRequest,
+    state: &State,
+    id: &RequestId,
+    mut spec: Arc<JobSpec>,
+) -> Arc<JobSpec> {
+    let has_default = request.principal.as_ref().is_some_and(|it| !it.accounts.is_empty());
+    if has_default
+        && spec.account.is_none()
+        && let Some(known) = state.requests.get(id)
+    {
+        let job = known.jobs.as_slice().iter().find_map(|job| state.jobs.get(job));
+        Arc::make_mut(&mut spec).account = job.and_then(|job| job.spec.account());
+    }
+    spec
+}
+
+/// Fixes the job's account, and refuses an account or a reservation that the user may not see.
+pub(crate) fn in_scope(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    mut spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
+    let principal = request.principal()?;
+    let account = principal.account_for(state, spec.account.as_ref()).inspect_err(|fault| {
+        if let Some(account) = &spec.account {
+            audited::note_refusal(shared, request, &format!("account/{account}"), fault.code);
+        }
+    })?;
+    if let Some(name) = spec.reservation.as_ref().filter(|_| !principal.sees_all_accounts) {
+        principal.check_reservation(state, name).inspect_err(|fault| {
+            audited::note_refusal(shared, request, &format!("reservation/{name}"), fault.code);
+        })?;
+    }
+    if account != spec.account {
+        Arc::make_mut(&mut spec).account = account;
+    }
+    Ok(spec)
+}
+
+/// The id under which a request is recorded. Each user has its own ids, so that it can neither
+/// detect nor block the requests of others. The first administrator keeps the ids that it had before
+/// the site had users.
+fn stored_id(shared: &Shared, principal: &Principal, id: RequestId) -> RequestId {
+    if principal.created == Revision(0) {
+        return id;
+    }
+    let named = [&principal.created.0.to_be_bytes(), id.as_str().as_bytes()].concat();
+    let digest = token_id(shared.env.crypto.sha256(&named));
+    RequestId::new(&format!("{:032x}", digest.0)).unwrap_or(id)
+}
+
+/// Replaces the stored id in a fault by the one that the user chose.
+fn with_own_id(shared: &Shared, request: &ClientRequest, id: &RequestId, fault: Fault) -> Fault {
+    let Some(principal) = &request.principal else { return fault };
+    let stored = stored_id(shared, principal, id.clone());
+    Fault { message: fault.message.replace(stored.as_str(), id.as_str()), ..fault }
 }
 
 fn lost() -> SubmitOutcome {
@@ -156,6 +255,7 @@ fn lost() -> SubmitOutcome {
 
 async fn command_of(
     shared: &Shared,
+    request: &ClientRequest,
     state: &State,
     spec: &JobSpec,
     admit: AdmitJobs,
@@ -163,7 +263,7 @@ async fn command_of(
     if spec.after.all.is_empty() {
         return Ok(Command::AdmitJobs(admit));
     }
-    let after = match dependencies::resolve(shared, state, spec).await {
+    let after = match dependencies::resolve(shared, request, state, spec).await {
         Ok(after) => after,
         // The names of a repeated request may no longer resolve. `apply` answers it from its
         // record. If that has been archived by then, so have these jobs, and `apply` refuses the

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::State;
+use federation_core::{Command, SetVersion, State};
 use specs::fault::{Fault, FaultCode};
 use specs::version::{ClusterVersion, Versions};
 use specs::wire::client::{
@@ -53,7 +53,11 @@ pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 
 async fn finalize(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let UpgradeFinalize { to } = decode(request)?;
-    match shared.group.raise_version(to).await {
+    let mut command = Command::SetVersion(SetVersion { version: to });
+    if shared.group.version() >= ClusterVersion::USERS {
+        command = Command::Audited(request.envelope(shared.env.clock.wall(), vec![command]));
+    }
+    match shared.group.raise_version_with(to, command).await {
         Ok(raised) => {
             let version = shared.group.state().version;
             tracing::info!(%version, raised, "the site's version");
@@ -94,10 +98,10 @@ fn notes(_state: &State) -> u64 {
 
 #[cfg(feature = "next")]
 async fn rehearse(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    use federation_core::{Command, Note};
+    use federation_core::Note;
     use specs::wire::client::Empty;
     let UpgradeRehearse { text } = decode(request)?;
-    shared.propose(Command::Note(Note { text })).await?;
+    crate::access::audited::propose(shared, request, Command::Note(Note { text })).await?;
     Ok(encode(&Empty {}))
 }
 

@@ -91,6 +91,7 @@ pub(super) fn machine(disk: Arc<dyn Disk>) -> Machine {
     let archive = crate::raft::archive::Archive::open(archive, threads(), 64 << 10);
     let outputs = Outputs {
         archive,
+        audit_log: crate::audit::store::AuditStore::open("/nonexistent".as_ref(), threads()),
         view: view_sender,
         applied: applied_sender,
         is_live: Arc::new(AtomicBool::new(true)),

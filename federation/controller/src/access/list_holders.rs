@@ -1,0 +1,71 @@
+//! The leader's memory of which revocation list each agent and peer holds.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use specs::id::{NodeId, SiteId};
+use specs::unit::{Instant, Millis};
+use specs::wire::revocation::{ReportTrailer, SignedUpdate};
+
+use crate::locks::lock;
+
+/// One list is requested at most this often, however many holders have it.
+const REQUEST_GAP: Millis = Millis(500);
+/// Most entries of the caches below.
+const CACHED_MAX: usize = 64;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ListHolder {
+    Node(NodeId),
+    Peer(SiteId),
+}
+
+#[derive(Default)]
+pub(crate) struct ListHolders {
+    reported: Mutex<BTreeMap<ListHolder, ReportTrailer>>,
+    /// When each unknown list was last requested.
+    requested: Mutex<BTreeMap<u128, Instant>>,
+    /// Signed updates, by the digests before and after.
+    signed: Mutex<BTreeMap<[Option<u128>; 2], SignedUpdate>>,
+}
+
+impl ListHolders {
+    pub(crate) fn note(&self, holder: ListHolder, trailer: ReportTrailer) {
+        lock(&self.reported).insert(holder, trailer);
+    }
+
+    /// The trailer of the holder's last report to this controller.
+    pub(crate) fn reported(&self, holder: &ListHolder) -> Option<ReportTrailer> {
+        lock(&self.reported).get(holder).cloned()
+    }
+
+    /// True if the list is to be requested now.
+    pub(crate) fn should_request(&self, digest: u128, now: Instant) -> bool {
+        let mut requested = lock(&self.requested);
+        requested.retain(|_, at| now.since(*at) < REQUEST_GAP);
+        if requested.contains_key(&digest) || requested.len() >= CACHED_MAX {
+            return false;
+        }
+        requested.insert(digest, now);
+        true
+    }
+
+    /// The update from one list to another. `sign` is called once for all holders of the first.
+    pub(crate) fn update(
+        &self,
+        from: Option<u128>,
+        to: Option<u128>,
+        sign: impl FnOnce() -> Option<SignedUpdate>,
+    ) -> Option<SignedUpdate> {
+        let mut signed = lock(&self.signed);
+        if let Some(update) = signed.get(&[from, to]) {
+            return Some(update.clone());
+        }
+        signed.retain(|[_, target], _| *target == to);
+        let update = sign()?;
+        if signed.len() < CACHED_MAX {
+            signed.insert([from, to], update.clone());
+        }
+        Some(update)
+    }
+}

@@ -1,0 +1,12 @@
+//! Access control around the rules of `federation-core`: it turns connections into principals,
+//! records requests in the audit log, and makes removals take effect.
+
+pub(crate) mod audited;
+pub(crate) mod authenticate;
+pub(crate) mod authority_transfer;
+pub(crate) mod list_exchange;
+pub(crate) mod list_holders;
+pub(crate) mod members;
+pub(crate) mod pending_audit;
+pub(crate) mod removals;
+pub(crate) mod self_report;

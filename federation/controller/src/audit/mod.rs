@@ -1,0 +1,22 @@
+//! This controller's copy of the audit log. `federation-core` produces the entries.
+//!
+//! ```text
+//!   apply ─▶ AuditStore (memory) ─▶ DIR/audit/<number of the first entry>.log ─▶ file, syslog
+//!                 ▲                          │
+//!   other controllers: entries that ─────────┴─▶ `audit ls`, `audit verify`
+//!   arrived only as a snapshot
+//! ```
+//!
+//! # Invariants
+//! * No failure here stops the controller or delays a request. `doctor` reports it.
+//! * Only entries that were never stored here are fetched. Damage is reported, and not repaired.
+
+pub(crate) mod export;
+pub(crate) mod json;
+pub(crate) mod maintain;
+pub(crate) mod query;
+pub(crate) mod segment;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;
+pub(crate) mod verify;

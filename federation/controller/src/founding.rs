@@ -1,0 +1,95 @@
+//! Founds a site at the first start of its first controller.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use fabric_quic::pki::{Credentials, key_facts};
+use federation_core::{Command, FoundSite, SetTrust, State, UpdateUser};
+use specs::site::SiteSpec;
+use specs::unit::Millis;
+use specs::wire::client::UserSet;
+
+use crate::data_dir::layout::{ADMIN, DataDir, admin_name};
+use crate::shared::Shared;
+
+/// The delay after a failed attempt to found the site.
+const FOUND_RETRY_DELAY: Millis = Millis(20);
+
+/// Initializes the Raft group and commits the site's settings. It is idempotent, so it can be
+/// repeated after any interruption. A new site starts at the newest version, because it has no
+/// earlier release to roll back to.
+pub(crate) async fn found(shared: Arc<Shared>, spec: Arc<SiteSpec>, address: String) {
+    loop {
+        if is_founded(&shared.group.state(), &spec) {
+            DataDir::forget_founding(&shared.local.dir);
+            shared.is_founding.store(false, Ordering::Relaxed);
+            return;
+        }
+        if shared.group.is_empty()
+            && let Err(error) = shared.group.found(address.clone()).await
+        {
+            tracing::warn!(%error, "the group could not be founded yet");
+        }
+        match found_once(&shared, &spec, &address).await {
+            Ok(()) => tracing::info!(site = %shared.site, "founded"),
+            Err(why) => {
+                tracing::debug!(why, "the founding is tried again");
+                shared.env.sleep(FOUND_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+fn is_founded(state: &State, spec: &SiteSpec) -> bool {
+    state.site.as_ref().is_some_and(|site| spec.trust.is_none() || site.trust.is_some())
+}
+
+async fn found_once(
+    shared: &Arc<Shared>,
+    spec: &Arc<SiteSpec>,
+    address: &str,
+) -> Result<(), String> {
+    if shared.group.state().site.is_none() {
+        // The trust setting needs a later version than the one at which a log starts.
+        let spec = Arc::new(SiteSpec { trust: None, ..(**spec).clone() });
+        let command = FoundSite { spec, address: address.to_owned() };
+        shared.propose(Command::FoundSite(command)).await.map_err(|fault| fault.to_string())?;
+    }
+    let Some(trust) = spec.trust else { return Ok(()) };
+    loop {
+        let version = shared.group.state().version;
+        if version >= federation_core::KNOWN.newest {
+            break;
+        }
+        let raised = shared.group.raise_version(version.next()).await;
+        raised.map_err(|error| error.to_string())?;
+    }
+    if has_vouched_admin(shared) {
+        let command = Command::UpdateUser(UpdateUser { change: known_keys_only() });
+        shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    }
+    shared
+        .propose(Command::SetTrust(SetTrust { trust }))
+        .await
+        .map_err(|fault| fault.to_string())?;
+    Ok(())
+}
+
+/// False if an earlier release created the directory. Its administrator has no voucher, and is
+/// recorded on first use.
+fn has_vouched_admin(shared: &Shared) -> bool {
+    let admin = Credentials::load(&shared.env, &shared.local.dir.join("admin"), ADMIN).ok();
+    let facts = admin.and_then(|admin| key_facts(&shared.env.crypto, admin.certificate()).ok());
+    facts.is_some_and(|facts| !facts.voucher.0.is_empty())
+}
+
+fn known_keys_only() -> UserSet {
+    UserSet {
+        user: admin_name(),
+        role: None,
+        accounts: None,
+        expires_at: None,
+        open_id: None,
+        known_keys_only: true,
+    }
+}
