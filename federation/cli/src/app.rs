@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use fabric_daemon::log::Reopen;
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
+use specs::fault::Fault;
 use specs::unit::Millis;
 
 use crate::client::{Client, Target};
@@ -24,6 +25,8 @@ pub(crate) struct App {
     log: Option<Reopen>,
     /// Credentials renewed during this command. They override those of the context.
     renewed: OnceLock<Credentials>,
+    /// The result of the login with `SPILLWAY_TOKEN`. It replaces the context.
+    token: OnceLock<Result<Target, Fault>>,
 }
 
 impl App {
@@ -34,7 +37,17 @@ impl App {
         config_home: Option<PathBuf>,
         home: Option<PathBuf>,
     ) -> Self {
-        Self { env, global, terminal, config_home, home, log: None, renewed: OnceLock::new() }
+        let renewed = OnceLock::new();
+        Self {
+            env,
+            global,
+            terminal,
+            config_home,
+            home,
+            log: None,
+            renewed,
+            token: OnceLock::new(),
+        }
     }
 
     pub(crate) fn with_log(self, log: Option<Reopen>) -> Self {
@@ -50,8 +63,21 @@ impl App {
         self.renewed.get_or_init(|| credentials);
     }
 
+    /// A failed login is reported only when the command connects: some commands work offline too.
+    pub(crate) fn use_token(&self, login: Result<Target, Fault>) {
+        self.token.get_or_init(|| login);
+    }
+
+    /// True if the command uses no context, and so must not change one.
+    pub(crate) fn uses_token(&self) -> bool {
+        self.token.get().is_some()
+    }
+
     /// The site to connect to, and the user's credentials.
     pub(crate) fn target(&self) -> Outcome<Target> {
+        if let Some(login) = self.token.get() {
+            return Ok(login.clone()?);
+        }
         let config = Config::load_for_use(&self.config_path()?, &self.global)?;
         let mut target = context::target(&self.env, &config, &self.global)?;
         if let Some(renewed) = self.renewed.get() {

@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
+use crate::access::audit::AuditCommand;
+use crate::access::login::LoginArgs;
+use crate::access::user_args::UserCommand;
 use crate::context::ContextCommand;
 use crate::controller::ControllerCommand;
 use crate::controller::backup::{BackupArgs, RestoreArgs};
@@ -94,6 +97,14 @@ pub(crate) enum Command {
     /// Jobs
     #[command(subcommand)]
     Job(JobCommand),
+    /// The users of a site, their roles, keys and tokens
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Create a context from a one-time token
+    Login(LoginArgs),
+    /// The record of all changes, refusals and reads of secrets
+    #[command(subcommand)]
+    Audit(AuditCommand),
     /// What if: jobs of trace files on sites that you make up, with this very planner, in virtual time
     Simulate(Box<SimulateArgs>),
     /// Replay published scheduling protocols on trace files, with the published policies and ours

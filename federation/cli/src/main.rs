@@ -12,6 +12,7 @@
 //! * An unknown outcome is reported as unknown, with its own exit code.
 //! * The environment, the clock and the random source are created here and passed down.
 
+mod access;
 mod app;
 mod args;
 mod client;
@@ -45,6 +46,7 @@ use fabric_quic::env::Env;
 use serde_json::json;
 use tracing_subscriber::filter::Targets;
 
+use crate::access::{audit, login, user};
 use crate::app::App;
 use crate::args::{Cli, Command};
 use crate::context::renewal;
@@ -129,6 +131,7 @@ fn make_private(command: &Command) {
             | Command::Restore(_)
             | Command::Backup(_)
             | Command::Context(_)
+            | Command::Login(_)
     );
     if writes {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -162,8 +165,12 @@ fn start(app: &App, command: Command) -> Outcome<()> {
 
 async fn run(app: &App, command: Command) -> Outcome<()> {
     if renewal::needs_credentials(&command) {
-        context::relocate_all_credentials(app);
-        renewal::renew_if_due(app).await;
+        if let Some(token) = token_from_environment(app) {
+            app.use_token(Box::pin(login::with_reusable_token(app, &token)).await);
+        } else {
+            context::relocate_all_credentials(app);
+            renewal::renew_if_due(app).await;
+        }
     }
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,
@@ -186,6 +193,9 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Quota(command) => quota::run(app, command).await,
         Command::Reservation(command) => reservation::run(app, command).await,
         Command::Job(command) => job::run(app, command).await,
+        Command::User(command) => Box::pin(user::run(app, command)).await,
+        Command::Login(args) => Box::pin(login::run(app, args)).await,
+        Command::Audit(command) => audit::run(app, command).await,
         Command::Simulate(args) => simulate::run(app, &args),
         Command::Replay(command) => replay::run(app, command),
         Command::Context(command) => context::run(app, command),
@@ -193,6 +203,16 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Manual { dir } => manual(&dir),
         Command::Version(format) => version(app, format),
     }
+}
+
+/// The value of `SPILLWAY_TOKEN`, unless `--context` on the command line overrides it.
+fn token_from_environment(app: &App) -> Option<String> {
+    let context = &app.global().context;
+    if context.is_some() && *context != env::var("SPILLWAY_CONTEXT").ok() {
+        return None;
+    }
+    let token = env::var_os(login::TOKEN_VARIABLE).filter(|value| !value.is_empty())?;
+    Some(token.to_string_lossy().into_owned())
 }
 
 fn completion(shell: clap_complete::Shell) -> Outcome<()> {

@@ -17,6 +17,7 @@ use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::pool::CONTROL;
 use fabric_quic::reach::Unreached;
+use fabric_quic::renew::{ask_late, is_due_for_user};
 use fabric_quic::service::NoService;
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
@@ -25,7 +26,7 @@ use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{CallId, ControllerId, Revision, SiteId};
-use specs::unit::Millis;
+use specs::unit::{Instant, Millis};
 use specs::wire::client::{StaleAnswer, StaleRead, may_be_stale};
 use specs::wire::method::Method;
 
@@ -39,6 +40,8 @@ const STAGGER: Millis = Millis(300);
 /// The initial backoff after a round without a response. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Millis = Millis(50);
 const PAUSE_MAX: Millis = Millis(1_000);
+/// How often a running command checks the expiry of its certificate.
+const RENEWAL_INTERVAL: Millis = Millis(60_000);
 /// How long to wait for the closing packet to be sent.
 const CLOSE_SPAN: Millis = Millis(5);
 
@@ -80,6 +83,9 @@ pub(crate) struct Client {
     /// The last fault was returned by a controller, and is not a failure to reach one.
     is_from_controller: bool,
     endpoint: Endpoint,
+    credentials: Credentials,
+    /// When the certificate's expiry is checked next.
+    renewal_at: Instant,
 }
 
 impl Client {
@@ -106,6 +112,8 @@ impl Client {
             stale: None,
             is_from_controller: false,
             endpoint,
+            credentials,
+            renewal_at: env.clock.now().after(RENEWAL_INTERVAL),
         })
     }
 
@@ -115,6 +123,11 @@ impl Client {
 
     pub(crate) fn site(&self) -> &SiteId {
         &self.site
+    }
+
+    /// The certificate of the site's authority, DER.
+    pub(crate) fn ca(&self) -> &[u8] {
+        self.credentials.ca()
     }
 
     /// Sends a read-only request.
@@ -237,7 +250,29 @@ impl Client {
         self.servers.rotate_left(1);
     }
 
+    /// Renews the certificate of a command that runs for days. The site refuses an expired one on
+    /// open connections too.
+    async fn renew_if_due(&mut self) {
+        let now = self.env.clock.now();
+        if now < self.renewal_at {
+            return;
+        }
+        self.renewal_at = now.after(RENEWAL_INTERVAL);
+        if !is_due_for_user(self.credentials.not_after(), self.env.clock.wall()) {
+            return;
+        }
+        let servers = Vec::from(self.servers.clone());
+        let renewal = self.env.timeout(TRY_SPAN, ask_late(&self.env, &self.credentials, &servers));
+        if let Ok(Ok(renewed)) = Box::pin(renewal).await
+            && self.endpoint.set_credentials(&renewed).is_ok()
+        {
+            self.credentials = renewed;
+            self.live = None;
+        }
+    }
+
     async fn connection(&mut self) -> Result<Connection, Fault> {
+        self.renew_if_due().await;
         if let Some(live) = self.live.as_ref().filter(|live| !live.0.is_closed()) {
             return Ok(live.0.clone());
         }

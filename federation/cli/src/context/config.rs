@@ -98,7 +98,7 @@ impl Config {
 
     fn known_hint(&self) -> String {
         if self.contexts.is_empty() {
-            return "make one with `federation init`".to_owned();
+            return "make one with `federation login -` or `federation init`, or set SPILLWAY_TOKEN".to_owned();
         }
         format!("known: {}", joined(&self.contexts.keys().collect::<Vec<_>>()))
     }

@@ -53,7 +53,7 @@ pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Tar
 }
 
 /// Checks the addresses given with `--server`.
-fn check_servers(servers: &[String]) -> Outcome<()> {
+pub(crate) fn check_servers(servers: &[String]) -> Outcome<()> {
     let mut addresses = servers.iter().flat_map(|server| each_address(server));
     let checked = addresses.try_for_each(address::check);
     checked.map_err(|error| Failure::usage(error.to_string()).with_hint(address::HINT))
@@ -69,7 +69,7 @@ pub(crate) fn save_renewed(app: &App, renewed: &Credentials) {
 }
 
 /// The directory for a context's credentials, outside of any controller's directory.
-fn own_credentials(config: &Path, name: &str) -> PathBuf {
+pub(crate) fn own_credentials(config: &Path, name: &str) -> PathBuf {
     beside(config, ".credentials").join(name)
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn relocate_credentials(
     Ok(moved.into_iter().map(|(name, _)| name).collect())
 }
 
-fn save(credentials: &Credentials, to: &Path, user: &str) -> Outcome<()> {
+pub(crate) fn save(credentials: &Credentials, to: &Path, user: &str) -> Outcome<()> {
     let saved = credentials.save(to, user);
     saved.map_err(|error| Failure::internal(chain(&error)))
 }

@@ -1,7 +1,7 @@
 //! Renews the certificate of the current context. The first command that connects to the site does
-//! so once half of the lifetime has passed, and also for a while after expiry.
+//! so in the last seven days of its validity, and also for a while after expiry.
 
-use fabric_quic::renew::{ask_late, is_due};
+use fabric_quic::renew::{ask_late, is_due_for_user};
 use specs::unit::Millis;
 
 use crate::app::App;
@@ -24,6 +24,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Simulate(_)
         | Command::Replay(_)
         | Command::Context(_)
+        | Command::Login(_)
         | Command::Completion { .. }
         | Command::Manual { .. }
         | Command::Version(_) => false,
@@ -41,6 +42,8 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Loan(_)
         | Command::Quota(_)
         | Command::Reservation(_)
+        | Command::User(_)
+        | Command::Audit(_)
         | Command::Job(_) => true,
     }
 }
@@ -52,7 +55,7 @@ pub(crate) async fn renew_if_due(app: &App) {
     let env = app.env();
     let own = &target.credentials;
     let now = env.clock.wall();
-    if !is_due(own.not_after(), now) {
+    if !is_due_for_user(own.not_after(), now) {
         return;
     }
     let is_over = own.not_after() <= now;

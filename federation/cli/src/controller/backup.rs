@@ -324,7 +324,7 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
     let alive: Vec<String> = servers
         .iter()
         .zip(statuses)
-        .filter_map(|(server, status)| Some(format!("{} at {server}", status.ok()?.id)))
+        .filter_map(|(server, status)| describe_if_alive(server, status))
         .collect();
     if alive.is_empty() {
         note("no controller of before answers; be sure that none can come back");
@@ -339,6 +339,15 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
                 `authority` and `archive` directories of one: the restored site needs them. --force restores \
                 all the same; nothing was changed";
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
+}
+
+/// A controller that refuses the probe's key is running too.
+fn describe_if_alive(server: &str, status: Outcome<ControllerStatus>) -> Option<String> {
+    let refusals = [FaultCode::TokenInvalid, FaultCode::TokenExpired, FaultCode::Busy];
+    match status {
+        Ok(status) => Some(format!("{} at {server}", status.id)),
+        Err(failure) => refusals.contains(&failure.code()?).then(|| format!("one at {server}")),
+    }
 }
 
 /// Completes the restore, and points the site's context at the restored controller.

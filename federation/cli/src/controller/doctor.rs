@@ -13,6 +13,7 @@ use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView, NodeViews, 
 use specs::wire::method::Method;
 
 use super::status::{ControllerRow, Survey, survey};
+use crate::access;
 use crate::app::App;
 use crate::client::Stale;
 use crate::error::{Failure, Outcome};
@@ -151,6 +152,9 @@ fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding
     majority(&mut findings, rows);
     agreement(&mut findings, rows);
     backup(&mut findings, rows, app.env().clock.wall());
+    if let Some(newest) = statuses(rows).max_by_key(|status| status.revision) {
+        access::doctor::site(&mut findings, &newest.access);
+    }
     let mut found = findings.found;
     let alive = voters_alive(rows);
     let needed = voters(rows) / 2 + 1;
@@ -328,6 +332,7 @@ fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_
     };
     findings.ok("reachable", address.clone());
     lag(findings, row, status);
+    access::doctor::controller(findings, &status.access);
     if status.is_full {
         findings.bad(
             "disk",

@@ -5,7 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod doctor;
 pub(crate) mod init;
 pub(crate) mod serve;
-mod status;
+pub(crate) mod status;
 pub(crate) mod upgrade;
 
 use std::path::{Path, PathBuf};
@@ -24,6 +24,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
+use crate::access::confirmation::Unconfirmed;
 use crate::app::App;
 use crate::client::Client;
 use crate::context::{self, Config};
@@ -156,6 +157,9 @@ fn after_failed_add(failure: Failure, dir: &Path, is_repeated: bool) -> Failure 
 
 /// Adds controller addresses to the current context.
 fn add_servers(app: &App, addresses: &[String]) -> Outcome<()> {
+    if app.uses_token() {
+        return Ok(());
+    }
     let path = app.config_path()?;
     let known = Config::load(&path)?;
     let name = app.global().context.clone().or_else(|| known.current.clone());
@@ -180,7 +184,22 @@ async fn remove(app: &App, id: ControllerId) -> Outcome<()> {
     let mut client = app.client()?;
     let views: ControllerViews = client.read(Method::ControllerList, &Empty {}).await?;
     let Empty {} = client.change(Method::ControllerRemove, &ControllerRemove { id }).await?;
+    let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
+    if !app.uses_token() {
+        forget_controller(app, &views, id)?;
+    }
+    note(&format!("controller {id} is no member any more; stop it and remove its directory"));
+    note(
+        "its directory still holds the site's signing key, with which it can sign certificates that \
+         agents, peers and clients accept: erase its disk",
+    );
+    unconfirmed.note();
+    Ok(())
+}
+
+/// Removes a controller's addresses from the contexts, and moves credentials out of its directory.
+fn forget_controller(app: &App, views: &ControllerViews, id: ControllerId) -> Outcome<()> {
     if let Some(gone) = views.controllers.iter().find(|view| view.id == id) {
         let path = app.config_path()?;
         Config::change(&path, |config| {
@@ -202,7 +221,6 @@ async fn remove(app: &App, id: ControllerId) -> Outcome<()> {
     for name in context::relocate_credentials(app.env(), &path, &data_dirs)? {
         note(&format!("context {name} has its credentials beside {} now", path.display()));
     }
-    note(&format!("controller {id} is no member any more; stop it and remove its directory"));
     Ok(())
 }
 

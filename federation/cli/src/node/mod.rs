@@ -16,11 +16,12 @@ use specs::fault::FaultCode;
 use specs::id::{NodeId, Revision};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
-    Empty, NO_DEADLINE, NodeDrain, NodeRemove, NodeState, NodeView, NodeViews,
+    NO_DEADLINE, NodeDrain, NodeRemove, NodeRemoved, NodeState, NodeView, NodeViews,
 };
 use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase};
 
+use crate::access::confirmation::Unconfirmed;
 use crate::app::App;
 use crate::client::Stale;
 use crate::client::pages;
@@ -131,12 +132,20 @@ fn drain_text(view: &NodeView) -> String {
 async fn remove(app: &App, node: NodeId, force: bool) -> Outcome<()> {
     let mut client = app.client()?;
     let request = NodeRemove { node: node.clone(), force };
-    let Empty {} = client.change(Method::NodeRemove, &request).await?;
+    let NodeRemoved { pending } = client.change(Method::NodeRemove, &request).await?;
+    let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
-    note(&format!(
-        "{node} is no node of the site any more; to come back it is enrolled again, with a directory of \
-         its own"
-    ));
+    if pending.is_empty() {
+        note(&format!(
+            "{node} is no node of the site any more; to come back it is enrolled again, with a \
+             directory of its own"
+        ));
+    } else {
+        note(&format!(
+            "the key of {node} is revoked, and it is removed when it has no jobs: {pending}"
+        ));
+    }
+    unconfirmed.note();
     Ok(())
 }
 
@@ -338,7 +347,8 @@ pub(crate) enum NodeCommand {
     #[command(visible_alias = "remove")]
     Rm {
         node: NodeId,
-        /// Its machine is gone for good: give up what ran there
+        /// Revoke its key at once, even while it has jobs; they are placed again when their leases have
+        /// expired
         #[arg(long)]
         force: bool,
     },

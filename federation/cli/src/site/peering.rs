@@ -19,7 +19,7 @@ use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, Output, moment_ms, note};
 
 /// Longest token that is read from stdin, in bytes.
-const TOKEN_BYTES_MAX: u64 = 16 << 10;
+pub(crate) const TOKEN_BYTES_MAX: u64 = 16 << 10;
 /// How often `join` checks whether the new peer is connected.
 const POLL_INTERVAL: Millis = Millis(200);
 /// How many times it checks: five seconds in total.
@@ -35,7 +35,7 @@ pub(crate) async fn invite(app: &App, args: InviteArgs) -> Outcome<()> {
     let invitee = args.peer.map_or_else(|| "one other site".into(), |peer| format!("site {peer}"));
     let advice = format!(
         "this token lets {invitee} join {site}, once, within {}; it is a secret. At the other site:\n  \
-         federation join TOKEN",
+         federation join -      # then paste the token, and end the input with Ctrl-D",
         output::span(args.ttl)
     );
     print_token(app.output(args.format), &issued, &advice)
@@ -128,7 +128,8 @@ pub(crate) struct InviteArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// The token that `federation invite` printed at the other site; `-` reads it from stdin
+    /// The token that `federation invite` printed at the other site; `-` reads it from stdin, which keeps
+    /// it out of the process list
     pub(crate) token: String,
     #[command(flatten)]
     pub(crate) format: FormatArgs,

@@ -1,0 +1,275 @@
+//! `federation audit ls` and `federation audit verify`.
+
+use clap::{Args, Subcommand};
+use federation_controller::audit_json;
+use serde_json::{Value, json};
+use specs::fault::FaultCode;
+use specs::id::ControllerId;
+use specs::jobfile::closest;
+use specs::unit::{Millis, Timestamp};
+use specs::wire::client::{
+    AuditDefect, AuditDefectKind, AuditEntries, AuditEntry, AuditList, AuditObject, AuditVerified,
+    AuditVerify, ControllerView, OUTCOME_DONE, OUTCOME_UNCHANGED,
+};
+use specs::wire::method::Method;
+
+use super::user::with_upgrade_hint;
+use crate::app::App;
+use crate::client::Client;
+use crate::controller::status::survey;
+use crate::error::{Failure, Outcome};
+use crate::options::{Format, FormatArgs};
+use crate::output::{Item, Listed, Mood, moment, note};
+use crate::reservation::args::{Moment, parse_moment};
+
+/// The default of `--limit` for a table without `--since`.
+const TABLE_ENTRIES: u32 = 100;
+/// How many objects a row of the table shows.
+const OBJECTS_SHOWN: usize = 2;
+/// How long a controller may take to verify one part of its copy.
+const VERIFY_TIMEOUT: Millis = Millis(60_000);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuditCommand {
+    /// List entries, the oldest first
+    #[command(visible_alias = "list")]
+    Ls(AuditListArgs),
+    /// Check each controller's copy against the newest hash in the replicated state
+    Verify(FormatArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AuditListArgs {
+    /// Only entries since then: a span ago, such as `24h`, or a date and time
+    #[arg(long, value_parser = parse_since, value_name = "TIME")]
+    since: Option<Moment>,
+    /// Only requests of this user or gateway
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Only this method, such as `job.cancel`, or all methods of a noun, such as `job`
+    #[arg(long, value_parser = parse_verb)]
+    verb: Option<String>,
+    /// Only the newest N; 0 for all [default: 100 for a table without --since, otherwise all]
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub(crate) async fn run(app: &App, command: AuditCommand) -> Outcome<()> {
+    match command {
+        AuditCommand::Ls(args) => list(app, args).await.map_err(with_upgrade_hint),
+        AuditCommand::Verify(format) => verify(app, format).await.map_err(with_upgrade_hint),
+    }
+}
+
+/// A date without a time means the start of that day.
+fn parse_since(text: &str) -> Result<Moment, String> {
+    parse_moment(text).or_else(|hint| parse_moment(&format!("{text}T00:00")).map_err(|_| hint))
+}
+
+fn parse_verb(text: &str) -> Result<String, String> {
+    let methods = Method::ALL.iter().map(|method| method.as_str());
+    let mut known = methods.flat_map(|name| [name, name.split('.').next().unwrap_or(name)]);
+    if known.clone().any(|name| name == text) {
+        return Ok(text.to_owned());
+    }
+    let action = known.clone().find(|name| name.split('.').nth(1) == Some(text));
+    match action.or_else(|| closest(text, &mut known)) {
+        Some(near) => Err(format!("there is no such method; did you mean `{near}`?")),
+        None => Err("there is no such method; `federation user whoami` lists them".into()),
+    }
+}
+
+async fn list(app: &App, args: AuditListArgs) -> Outcome<()> {
+    let output = app.output(args.format);
+    let since = match args.since {
+        Some(Moment::In(span)) => app.env().clock.wall().minus(Timestamp(span.0)),
+        Some(Moment::At(at)) => at,
+        None => Timestamp(0),
+    };
+    let is_brief = output.format() == Format::Table && args.since.is_none();
+    let limit = args.limit.unwrap_or(if is_brief { TABLE_ENTRIES } else { 0 });
+    let user = args.user.unwrap_or_default();
+    let mut query =
+        AuditList { since, user, verb: args.verb.unwrap_or_default(), before: 0, limit };
+    let mut client = app.client()?;
+    let mut entries = Vec::new();
+    let mut missing = 0;
+    loop {
+        let page: AuditEntries = client.read(Method::AuditList, &query).await?;
+        entries.extend(page.entries);
+        missing += page.missing;
+        query.before = page.next;
+        query.limit = limit.saturating_sub(u32::try_from(entries.len()).unwrap_or(u32::MAX));
+        if page.next == 0 || (limit > 0 && query.limit == 0) {
+            break;
+        }
+    }
+    client.close().await;
+    entries.reverse();
+    output.list(&entries, None)?;
+    if query.before > 0 && args.limit.is_none() {
+        note(&format!("these are the newest {limit}; for more, add --since or --limit"));
+    }
+    if missing > 0 {
+        note(&format!("the leader cannot read {missing} entries; see `federation audit verify`"));
+    }
+    Ok(())
+}
+
+impl Listed for AuditEntry {
+    const KIND: &'static str = "AuditEntry";
+    const HEADERS: &'static [&'static str] =
+        &["ENTRY", "TIME", "USER", "FROM", "VERB", "OUTCOME", "OBJECTS"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let gateway = self.gateway.as_ref().map(|gateway| format!(" via {}", gateway.name));
+        let is_accepted = [OUTCOME_DONE, OUTCOME_UNCHANGED].contains(&self.outcome.as_str());
+        let times =
+            if self.repeats > 0 { format!(" ({} times)", self.repeats + 1) } else { String::new() };
+        let mut objects: Vec<String> =
+            self.objects.iter().take(OBJECTS_SHOWN).map(describe).collect();
+        if self.objects.len() > OBJECTS_SHOWN {
+            objects.push(format!("and {} more", self.objects.len() - OBJECTS_SHOWN));
+        }
+        vec![
+            Item::of(self.number),
+            Item::of(moment(self.at)),
+            Item::of(self.actor.name.clone() + &gateway.unwrap_or_default()),
+            Item::maybe(Some(&self.actor.address).filter(|address| !address.is_empty())),
+            Item::of(&self.verb),
+            Item::with(
+                if is_accepted { Mood::Plain } else { Mood::Bad },
+                self.outcome.clone() + &times,
+            ),
+            Item::of(objects.join("; ")),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.number.to_string()
+    }
+
+    fn json(&self) -> Value {
+        audit_json(self)
+    }
+}
+
+/// `user/ada role=viewer->operator`. Only JSON has the attributes of a key and the keys of a name.
+fn describe(object: &AuditObject) -> String {
+    let mut words = vec![object.name.clone()];
+    let is_key = object.name.starts_with("key/");
+    for value in object.values.iter().filter(|value| !is_key && value.name != "keys") {
+        let after = value.after.as_deref().unwrap_or("-");
+        words.push(match &value.before {
+            Some(before) => format!("{}={before}->{after}", value.name),
+            None => format!("{}={after}", value.name),
+        });
+    }
+    words.join(" ")
+}
+
+/// The result of verifying one controller's copy.
+struct VerifiedCopy {
+    controller: ControllerId,
+    /// The last answer, with the defects of all answers.
+    outcome: Outcome<AuditVerified>,
+}
+
+async fn verify(app: &App, format: FormatArgs) -> Outcome<()> {
+    let rows = survey(app).await?.rows;
+    let client = app.client()?;
+    let copies = rows.iter().map(|row| async {
+        VerifiedCopy { controller: row.view.id, outcome: verify_copy(&client, &row.view).await }
+    });
+    let mut copies = futures::future::join_all(copies).await;
+    client.close().await;
+    if copies.iter().all(|copy| copy.outcome.is_err())
+        && let Some(first) = copies.pop()
+    {
+        return first.outcome.map(drop);
+    }
+    app.output(format).list(&copies, None)?;
+    let mut verified = copies.iter().filter_map(|copy| copy.outcome.as_ref().ok());
+    if verified.any(|verified| !verified.defects.is_empty()) {
+        return Err(Failure::new(FaultCode::Internal, "a copy of the audit log is not intact")
+            .with_hint("keep that controller's directory `audit` as evidence; see the manual"));
+    }
+    if copies.iter().any(|copy| copy.outcome.is_err()) {
+        return Err(Failure::new(
+            FaultCode::Unreachable,
+            "not every controller's copy was verified",
+        ));
+    }
+    Ok(())
+}
+
+async fn verify_copy(client: &Client, controller: &ControllerView) -> Outcome<AuditVerified> {
+    let mut request = AuditVerify { after: None };
+    let mut defects = Vec::new();
+    loop {
+        let method = Method::AuditVerify;
+        let part = client.call_at(&controller.address, method, &request, VERIFY_TIMEOUT);
+        let mut part: AuditVerified = part.await?;
+        defects.append(&mut part.defects);
+        if part.is_complete {
+            return Ok(AuditVerified { defects, ..part });
+        }
+        request.after = Some(part.reached);
+    }
+}
+
+impl Listed for VerifiedCopy {
+    const KIND: &'static str = "AuditVerification";
+    const HEADERS: &'static [&'static str] = &["CONTROLLER", "FIRST", "LAST", "RESULT"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let verified = self.outcome.as_ref().ok();
+        let result = match &self.outcome {
+            Ok(verified) if verified.defects.is_empty() => Item::with(Mood::Good, "intact"),
+            Ok(verified) => {
+                let defects: Vec<String> = verified.defects.iter().map(describe_defect).collect();
+                Item::with(Mood::Bad, defects.join("; "))
+            }
+            Err(failure) => Item::with(Mood::Busy, format!("not verified: {}", failure.message())),
+        };
+        vec![
+            Item::of(self.controller),
+            Item::maybe(verified.map(|verified| verified.first)),
+            Item::maybe(verified.map(|verified| verified.reached.number)),
+            result,
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.controller.to_string()
+    }
+
+    fn json(&self) -> Value {
+        let verified = self.outcome.as_ref().ok();
+        let defects = verified.iter().flat_map(|verified| &verified.defects);
+        let defects: Vec<Value> = defects
+            .map(|it| json!({ "first": it.first, "last": it.last, "kind": it.kind.as_str() }))
+            .collect();
+        json!({
+            "controller": self.controller.to_string(),
+            "intact": verified.map(|verified| verified.defects.is_empty()),
+            "first": verified.map(|verified| verified.first),
+            "last": verified.map(|verified| verified.reached.number),
+            "defects": defects,
+            "error": self.outcome.as_ref().err().map(Failure::message),
+        })
+    }
+}
+
+fn describe_defect(defect: &AuditDefect) -> String {
+    let AuditDefect { first, last, kind } = defect;
+    let entries =
+        if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
+    match kind {
+        AuditDefectKind::Altered => format!("{entries} altered"),
+        AuditDefectKind::Missing => format!("{entries} missing"),
+        AuditDefectKind::CutOff => format!("{entries} cut off at the end"),
+    }
+}

@@ -1,0 +1,35 @@
+//! The findings of `federation doctor` about keys and the audit log.
+
+use federation_controller::Findings;
+use specs::wire::client::AccessStatus;
+
+use crate::output::joined;
+
+pub(crate) fn site(findings: &mut Findings, status: &AccessStatus) {
+    if status.accepts_unknown_keys {
+        let detail = "any key that the site's authority has certified for `admin` is accepted";
+        let advice = "use each context of an administrator once, check `federation user show admin`, \
+                      then run `federation user set admin --known-keys-only`";
+        findings.warn("keys", detail, advice);
+    }
+    if !status.removed_controllers.is_empty() {
+        let removed = joined(&status.removed_controllers);
+        let detail = format!("removed controllers still hold the site's signing key: {removed}");
+        findings.warn("signing key", detail, "erase their disks; the key cannot be replaced");
+    }
+}
+
+pub(crate) fn controller(findings: &mut Findings, status: &AccessStatus) {
+    if !status.audit_error.is_empty() {
+        let advice =
+            "free space there, or correct `[audit]` in controller.toml; the site continues";
+        findings.bad("audit log", status.audit_error.clone(), advice);
+    } else if status.audit_missing > 0 {
+        let detail = format!("it lacks {} entries", status.audit_missing);
+        findings.warn(
+            "audit log",
+            detail,
+            "it fetches them from the other controllers; look again",
+        );
+    }
+}

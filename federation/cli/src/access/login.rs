@@ -1,0 +1,183 @@
+//! `federation login`, and the login with `SPILLWAY_TOKEN`.
+
+use std::fs;
+use std::path::Path;
+
+use clap::Args;
+use fabric_quic::env::Env;
+use fabric_quic::pki::{Credentials, KeyRequest, PkiError, pin_of};
+use fabric_quic::redeem::login::{LoggedIn, log_in};
+use fabric_quic::token::{Token, TokenKind};
+use serde_json::json;
+use specs::fault::{Fault, FaultCode};
+use specs::id::UserId;
+use specs::unit::Millis;
+
+use crate::app::App;
+use crate::client::Target;
+use crate::context::{self, BUDGET, Config, Context};
+use crate::error::{Failure, Outcome, chain};
+use crate::input_file;
+use crate::options::{Format, FormatArgs};
+use crate::output::note;
+use crate::site::peering::TOKEN_BYTES_MAX;
+
+/// The variable that holds a reusable token.
+pub(crate) const TOKEN_VARIABLE: &str = "SPILLWAY_TOKEN";
+const RETRY_DELAY: Millis = Millis(200);
+
+#[derive(Debug, Args)]
+pub(crate) struct LoginArgs {
+    /// `-` reads the token from stdin. A token given here is visible in the process list
+    #[arg(value_name = "TOKEN", default_value = "-")]
+    token: String,
+    /// The name of the new context [default: the site's name, or USER@SITE if that is taken]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub(crate) async fn run(app: &App, args: LoginArgs) -> Outcome<()> {
+    let token = read_token(args.token)?;
+    let user = token.bound.as_deref().and_then(|name| UserId::new(name).ok());
+    let user =
+        user.ok_or_else(|| Failure::new(FaultCode::TokenInvalid, "the token names no user"))?;
+    let path = app.config_path()?;
+    let name = context_name(app.env(), &Config::load(&path)?, args.name, &token, &user)?;
+    let dir = std::path::absolute(context::own_credentials(&path, &name));
+    let dir = dir.map_err(|error| Failure::file("use", &path, &error))?;
+    // The key is stored before it is sent, so that an interrupted login can be repeated.
+    let stem = format!("login-{:032x}", token.id.0);
+    let key = pending_key(app.env(), &dir, &stem)
+        .map_err(|error| Failure::internal(chain(&error)).with_hint("the token is not used yet"))?;
+    let outcome = log_in_with_retries(app, &token, &key).await;
+    if outcome.as_ref().is_err_and(|fault| !fault.code.is_retryable()) {
+        remove_pending_key(&dir, &stem);
+    }
+    let LoggedIn { credentials, controllers } = outcome?;
+    context::save(&credentials, &dir, user.as_str())?;
+    let given = &app.global().server;
+    let servers = if given.is_empty() { controllers } else { given.clone() };
+    let context = Context { servers, credentials: dir.clone(), user: user.to_string() };
+    Config::change(&path, |config| {
+        config.contexts.insert(name.clone(), context);
+        config.current = Some(name.clone());
+    })?;
+    remove_pending_key(&dir, &stem);
+    let output = app.output(args.format);
+    if output.format() == Format::Json {
+        let key = credentials.key_id(app.env()).to_string();
+        let site = token.site.as_str();
+        let body = json!({ "context": name, "site": site, "user": user.as_str(), "key": key });
+        return output.document("Login", body);
+    }
+    note(&format!("logged in to {} as {user}; commands now use context {name}", token.site));
+    Ok(())
+}
+
+fn read_token(argument: String) -> Outcome<Token> {
+    let text = if argument == "-" {
+        input_file::read_text(Path::new("-"), TOKEN_BYTES_MAX)?
+    } else {
+        argument
+    };
+    let hint =
+        "an admin of the site prints one with `federation user add` or `federation user token`";
+    if text.trim().is_empty() {
+        return Err(Failure::usage("there is no token").with_hint(hint));
+    }
+    Token::parse_as(TokenKind::Login, &text)
+        .map_err(|error| Failure::new(FaultCode::TokenInvalid, error.to_string()).with_hint(hint))
+}
+
+/// Chooses a name that is free, or whose context is that of the same user at the same site.
+fn context_name(
+    env: &Env,
+    config: &Config,
+    wanted: Option<String>,
+    token: &Token,
+    user: &UserId,
+) -> Outcome<String> {
+    let site = &token.site;
+    let candidates =
+        wanted.map_or_else(|| vec![site.to_string(), format!("{user}@{site}")], |it| vec![it]);
+    for name in &candidates {
+        if name.is_empty() || name.starts_with('.') || name.contains('/') {
+            return Err(Failure::usage(format!("`{name}` is not usable as the name of a context")));
+        }
+        if config.contexts.get(name).is_none_or(|known| is_same_user(env, known, token, user)) {
+            return Ok(name.clone());
+        }
+    }
+    let message =
+        format!("there is a context {} already, of another user or site", candidates.join(" and "));
+    Err(Failure::new(FaultCode::Conflict, message)
+        .with_hint("choose another with --name; the token is not used yet"))
+}
+
+fn is_same_user(env: &Env, context: &Context, token: &Token, user: &UserId) -> bool {
+    let Ok(credentials) = Credentials::load(env, &context.credentials, &context.user) else {
+        return context.user == user.as_str();
+    };
+    context.user == user.as_str() && pin_of(env, credentials.ca()).is_ok_and(|pin| pin == token.pin)
+}
+
+fn pending_key(env: &Env, dir: &Path, stem: &str) -> Result<KeyRequest, PkiError> {
+    if let Ok(key) = KeyRequest::load(env, dir, stem) {
+        return Ok(key);
+    }
+    let key = KeyRequest::create(env)?;
+    key.save(dir, stem)?;
+    Ok(key)
+}
+
+fn remove_pending_key(dir: &Path, stem: &str) {
+    // Leftovers are harmless, and the directory stays if it holds anything else.
+    for ending in ["csr", "key"] {
+        let _ = fs::remove_file(dir.join(format!("{stem}.{ending}")));
+    }
+    let _ = fs::remove_dir(dir);
+}
+
+/// Exchanges a reusable token for a certificate that exists only in memory.
+pub(crate) async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
+    let token = Token::parse_as(TokenKind::Reusable, text).map_err(|error| {
+        Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE}: {error}"))
+            .with_hint("an admin prints one with `federation user token NAME --reusable`")
+    })?;
+    let key = KeyRequest::from_seed(app.env(), &token.secret.0);
+    let key = key.map_err(|error| Fault::new(FaultCode::Internal, chain(&error)))?;
+    let LoggedIn { credentials, controllers } = log_in_with_retries(app, &token, &key).await?;
+    let global = app.global();
+    let servers = if global.server.is_empty() { controllers } else { global.server.clone() };
+    let budget = global.timeout.unwrap_or(BUDGET);
+    Ok(Target { servers, credentials, budget, is_stale: global.stale, names: None })
+}
+
+async fn log_in_with_retries(
+    app: &App,
+    token: &Token,
+    key: &KeyRequest,
+) -> Result<LoggedIn, Fault> {
+    let env = app.env();
+    let global = app.global();
+    context::check_servers(&global.server)
+        .map_err(|failure| Fault::new(FaultCode::InvalidArgument, failure.message()))?;
+    let servers = if global.server.is_empty() { &token.addresses } else { &global.server };
+    let until = env.clock.now().after(global.timeout.unwrap_or(BUDGET));
+    let mut last = Fault::new(FaultCode::Unreachable, "no controller was reached in time");
+    while env.clock.now() < until {
+        let login = Box::pin(log_in(env, token, key.clone(), servers));
+        match env.timeout(until.since(env.clock.now()), login).await {
+            Ok(Err(fault)) if fault.code.is_retryable() => last = fault,
+            Ok(outcome) => return outcome,
+            Err(_) => break,
+        }
+        env.sleep(RETRY_DELAY).await;
+    }
+    let message = format!("cannot log in to {}: {}", token.site, last.message);
+    let hint =
+        format!("it is safe to repeat; asked: {}; others: --server HOST:PORT", servers.join(", "));
+    Err(Fault::new(FaultCode::Unreachable, message).with_hint(hint))
+}

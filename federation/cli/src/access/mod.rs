@@ -1,0 +1,9 @@
+//! `federation user`, `login` and `audit`.
+
+pub(crate) mod audit;
+pub(crate) mod confirmation;
+pub(crate) mod doctor;
+pub(crate) mod login;
+pub(crate) mod user;
+pub(crate) mod user_args;
+mod user_views;

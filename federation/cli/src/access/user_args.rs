@@ -1,0 +1,141 @@
+//! The command line of `federation user`. Doc comments here are the help texts.
+
+use clap::{Args, Subcommand};
+use specs::id::{AccountId, KeyId, UserId};
+use specs::unit::Millis;
+use specs::wire::client::{OpenIdIdentity, UserRole};
+
+use crate::options::{FormatArgs, parse_span};
+use crate::reservation::args::{Moment, parse_moment};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Add a user, and print its one-time login token
+    Add(UserAddArgs),
+    /// List the users
+    #[command(visible_alias = "list")]
+    Ls(FormatArgs),
+    /// Show a user with its keys and tokens
+    Show {
+        #[arg(value_name = "NAME")]
+        user: UserId,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
+    /// Change a user's role, accounts or expiry; it applies to the next request
+    Set(UserSetArgs),
+    /// Remove a user and revoke all its keys, or revoke one of them
+    #[command(visible_alias = "remove")]
+    Rm(UserRemoveArgs),
+    /// Print a one-time login token for another machine, or a reusable token for automation
+    Token(UserTokenArgs),
+    /// Show as which user the site knows you, and what you may do
+    Whoami(FormatArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserAddArgs {
+    #[arg(value_name = "NAME")]
+    pub(super) user: UserId,
+    /// viewer, submitter, operator, admin or gateway
+    #[arg(long, value_parser = parse_role)]
+    pub(super) role: UserRole,
+    /// An account of the user, with its sub-accounts; the first is the default for its jobs
+    #[arg(long = "account", value_name = "ACCOUNT", value_delimiter = ',')]
+    pub(super) accounts: Vec<AccountId>,
+    /// When the user's access ends: a span from now, or a date and time
+    #[arg(long, value_parser = parse_moment, value_name = "TIME")]
+    pub(super) expires: Option<Moment>,
+    #[command(flatten)]
+    pub(super) open_id: OpenIdArgs,
+    /// How long the token is valid
+    #[arg(long, value_parser = parse_span, default_value = "7d", value_name = "SPAN")]
+    pub(super) ttl: Millis,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserSetArgs {
+    #[arg(value_name = "NAME")]
+    pub(super) user: UserId,
+    /// viewer, submitter, operator, admin or gateway
+    #[arg(long, value_parser = parse_role)]
+    pub(super) role: Option<UserRole>,
+    /// Replace the user's accounts with these
+    #[arg(long = "account", value_name = "ACCOUNT", value_delimiter = ',')]
+    pub(super) accounts: Vec<AccountId>,
+    /// Remove all its accounts; a viewer then reads the jobs of every account
+    #[arg(long, conflicts_with = "accounts")]
+    pub(super) no_accounts: bool,
+    /// When the user's access ends: a span from now, or a date and time
+    #[arg(long, value_parser = parse_moment, value_name = "TIME")]
+    pub(super) expires: Option<Moment>,
+    /// Remove the expiry
+    #[arg(long, conflicts_with = "expires")]
+    pub(super) no_expiry: bool,
+    #[command(flatten)]
+    pub(super) open_id: OpenIdArgs,
+    /// Remove the OpenID identity
+    #[arg(long, conflicts_with = "oidc_issuer")]
+    pub(super) no_oidc: bool,
+    /// Stop recording the keys of contexts from earlier releases on their first use
+    #[arg(long)]
+    pub(super) known_keys_only: bool,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct OpenIdArgs {
+    /// The user's OpenID provider; it is stored for other tools, and not used to log in
+    #[arg(long, value_name = "URL", requires = "oidc_subject")]
+    oidc_issuer: Option<String>,
+    /// The user's id at that provider
+    #[arg(long, value_name = "ID", requires = "oidc_issuer")]
+    oidc_subject: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserRemoveArgs {
+    #[arg(value_name = "NAME")]
+    pub(super) user: UserId,
+    /// Revoke only this key or token, as `federation user show` lists it
+    #[arg(long, value_name = "ID")]
+    pub(super) key: Option<KeyId>,
+    /// Cancel the user's jobs too; otherwise they continue
+    #[arg(long, conflicts_with = "key")]
+    pub(super) cancel_jobs: bool,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserTokenArgs {
+    #[arg(value_name = "NAME")]
+    pub(super) user: UserId,
+    /// A token for the variable SPILLWAY_TOKEN, which works until it expires or is revoked
+    #[arg(long)]
+    pub(super) reusable: bool,
+    /// How long the token is valid [default: 7d, or 90d with --reusable]
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(super) ttl: Option<Millis>,
+    /// Limit the reusable token to a role below the user's
+    #[arg(long, value_parser = parse_role, requires = "reusable")]
+    pub(super) role: Option<UserRole>,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+impl OpenIdArgs {
+    pub(super) fn into_identity(self) -> Option<OpenIdIdentity> {
+        Some(OpenIdIdentity { issuer: self.oidc_issuer?, subject: self.oidc_subject? })
+    }
+}
+
+fn parse_role(text: &str) -> Result<UserRole, String> {
+    text.parse().map_err(|_| {
+        let roles: Vec<&str> = UserRole::ALL.iter().copied().map(UserRole::as_str).collect();
+        format!("the roles are {}", roles.join(", "))
+    })
+}
