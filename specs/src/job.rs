@@ -26,6 +26,10 @@ use crate::wire::agent::Cause;
 
 /// The lower limit of `restart_after`. Shorter gaps between reports are normal.
 pub const RESTART_AFTER_MIN: Millis = Millis(1_000);
+/// The lower limit of [`ResumePolicy::min_run`].
+pub const MIN_RUN_MIN: Millis = Millis(1_000);
+/// The [`ResumePolicy::min_run`] of a job file that has none.
+pub const MIN_RUN_DEFAULT: Millis = Millis(600_000);
 /// Most nodes of one gang.
 pub const NODES_MAX: u32 = 16_384;
 /// Most tasks on one node.
@@ -185,6 +189,15 @@ crate::message! {
         2 => before: Millis,
     }
 
+    /// A job's declaration that it saves a checkpoint when it is stopped, and resumes from it.
+    #[derive(Copy)]
+    pub struct ResumePolicy {
+        /// True if every site can read its checkpoints; false if only the site that wrote them can.
+        1 => at_any_site: bool,
+        /// The run time before it first yields. The n-th time, an attempt runs n times as long.
+        2 => min_run: Millis,
+    }
+
     /// A job as its tenant requested it.
     pub struct JobSpec {
         /// Follows from the name. Use [`JobSpec::name`] and [`JobSpec::set_name`].
@@ -246,6 +259,8 @@ crate::message! {
         63 => output_files: OrDefault<OutputFiles>,
         /// The job runs only on the nodes of this reservation of its home, and starts only during it.
         64 => reservation: Option<ReservationName>,
+        /// Only the home reads this. Absent below [`ClusterVersion::USERS`].
+        80 => resume: Option<ResumePolicy>,
     }
 }
 
@@ -413,6 +428,14 @@ fn check_proof(need: &ProofNeed) -> Result<(), JobSpecError> {
     Ok(())
 }
 
+impl ResumePolicy {
+    /// The value of `spec.resume.scope`.
+    #[must_use]
+    pub fn scope(self) -> &'static str {
+        if self.at_any_site { "federation" } else { "site" }
+    }
+}
+
 impl JobDeadline {
     /// The absolute deadline of a job with that admission time.
     #[must_use]
@@ -459,6 +482,7 @@ impl JobSpec {
             after: OrDefault::default(),
             output_files: OrDefault::default(),
             reservation: None,
+            resume: None,
         };
         spec.set_name(name);
         spec
@@ -549,6 +573,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.resume.is_some() {
+            return ClusterVersion::USERS;
+        }
         if !self.after.all.is_empty() || self.reservation.is_some() {
             return ClusterVersion::WORKFLOWS;
         }
@@ -608,6 +635,9 @@ impl JobSpec {
             self.output_files = OrDefault::default();
             self.reservation = None;
         }
+        if version < ClusterVersion::USERS {
+            self.resume = None;
+        }
     }
 
     /// When it should have ended, if it was admitted then.
@@ -652,6 +682,7 @@ impl JobSpec {
         self.check_dependencies()?;
         self.check_output_files()?;
         self.check_reservation()?;
+        self.check_resume()?;
         self.check_env()
     }
 
@@ -692,6 +723,19 @@ impl JobSpec {
         if self.needs.proof.is_some() {
             let reason = "jobs on reserved nodes cannot have `spec.health`".into();
             return Err(JobSpecError { path: "spec.reservation", reason });
+        }
+        Ok(())
+    }
+
+    fn check_resume(&self) -> Result<(), JobSpecError> {
+        let Some(resume) = self.resume else { return Ok(()) };
+        if !self.is_preemptible() {
+            let reason = "needs `spec.preemptible: true`".into();
+            return Err(JobSpecError { path: "spec.resume", reason });
+        }
+        if resume.min_run < MIN_RUN_MIN {
+            let reason = alloc::format!("shorter than {} s", MIN_RUN_MIN.0 / 1_000);
+            return Err(JobSpecError { path: "spec.resume.minRun", reason });
         }
         Ok(())
     }

@@ -153,6 +153,21 @@ fn a_job_may_begin_again_sooner_than_its_site_would_let_it() {
 }
 
 #[test]
+fn a_resume_policy_needs_a_scope_and_a_preemptible_job() {
+    let mut spec = with("  resume: {scope: federation}").unwrap();
+    assert_eq!(spec.resume.map(|it| (it.at_any_site, it.min_run)), Some((true, Millis(600_000))));
+    assert_eq!(spec.since(), ClusterVersion::USERS);
+    spec.cut_to(ClusterVersion::WORKFLOWS);
+    assert_eq!(spec.resume, None);
+    let spec = with("  resume: {scope: site, minRun: 1h}").unwrap();
+    assert_eq!(spec.resume.map(|it| (it.scope(), it.min_run)), Some(("site", Millis(3_600_000))));
+    assert_told(with("  resume: {scope: node}"), "spec.resume.scope", "node", "node");
+    let short = with("  resume: {scope: site, minRun: 0s}");
+    assert_told(short, "spec.resume.minRun", "0s", "shorter than 1 s");
+    assert!(with("  resume: {scope: site}\n  preemptible: false").is_err());
+}
+
+#[test]
 fn proof_requirements_are_parsed() {
     let of = |health: &str| with(health).unwrap().needs.proof;
     let need = |tier, age_max| Some(ProofNeed { tier, age_max: Millis(age_max) });

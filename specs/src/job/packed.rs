@@ -8,7 +8,7 @@ use core::ops::{Deref, Range};
 
 use crate::codec::{DecodeError, Message, Reader, Value, Wire, put_delimited};
 use crate::id::{AccountId, JobName, ReservationName};
-use crate::job::{JobDeadline, JobSpec};
+use crate::job::{JobDeadline, JobSpec, ResumePolicy};
 use crate::unit::{Millis, Timestamp};
 
 /// The number of [`JobSpec::priority`] on the wire.
@@ -27,6 +27,8 @@ const FULL_NAME_TAG: u32 = 61;
 const AFTER_TAG: u32 = 62;
 /// The number of [`JobSpec::reservation`] on the wire.
 const RESERVATION_TAG: u32 = 64;
+/// The number of [`JobSpec::resume`] on the wire.
+const RESUME_TAG: u32 = 80;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
@@ -200,6 +202,12 @@ impl PackedSpec {
     #[must_use]
     pub fn reservation(&self) -> Option<ReservationName> {
         self.field(RESERVATION_TAG)
+    }
+
+    /// The resume policy. Decodes only this field.
+    #[must_use]
+    pub fn resume(&self) -> Option<ResumePolicy> {
+        self.field(RESUME_TAG)
     }
 
     /// True if the spec has dependencies. Does not decode them.

@@ -13,7 +13,9 @@ use super::error::{JobFileError, Path};
 use super::gpu_model::gpu_classes;
 use super::node_requirements::needs;
 use super::quantity::DAY;
-use super::raw::{OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawRun, RawSpec, RawTime};
+use super::raw::{
+    OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawResume, RawRun, RawSpec, RawTime,
+};
 use super::script;
 use super::value::{named, not_one_of, number, shown, span};
 use crate::codec::OrDefault;
@@ -21,9 +23,9 @@ use crate::id::{AccountId, ReservationName};
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
 use crate::job::{
-    JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, OnPartition,
-    PRIORITY_DEFAULT, PlacementSpec, RETRY_CAUSES, SIGNALS, SITES_MAX, TIME_LIMIT_MAX,
-    WORKDIR_BYTES_MAX, bit_of,
+    JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, MIN_RUN_DEFAULT,
+    OnPartition, PRIORITY_DEFAULT, PlacementSpec, RETRY_CAUSES, ResumePolicy, SIGNALS, SITES_MAX,
+    TIME_LIMIT_MAX, WORKDIR_BYTES_MAX, bit_of,
 };
 use crate::unit::{GpuCount, Millis};
 use crate::wire::agent::Cause;
@@ -104,6 +106,7 @@ fn spec(
         needs: OrDefault(needs),
         account: account(raw.account.as_deref())?,
         preemptible: raw.preemptible,
+        resume: raw.resume.as_ref().map(resume).transpose()?,
         array_running_max: max_running(raw.array.max_running)?,
         data,
         deadline,
@@ -347,6 +350,16 @@ fn signal(time: &RawTime) -> Result<Option<LimitSignal>, JobFileError> {
         ));
     }
     Ok(Some(LimitSignal { number: *number, before }))
+}
+
+fn resume(raw: &RawResume) -> Result<ResumePolicy, JobFileError> {
+    let at_any_site = match raw.scope.as_str() {
+        "site" => false,
+        "federation" => true,
+        other => return Err(not_one_of("spec.resume.scope", other, &["site", "federation"])),
+    };
+    let min_run = span("spec.resume.minRun", raw.min_run.as_deref(), MIN_RUN_DEFAULT)?;
+    Ok(ResumePolicy { at_any_site, min_run })
 }
 
 fn restart_after(

@@ -69,6 +69,9 @@ pub struct RawSpec {
     /// guaranteed, and placed again, the fourth time after an hour at the earliest; if absent, true for
     /// `training` and `simulation`.
     pub preemptible: Option<bool>,
+    /// Declares that the job saves a checkpoint on SIGTERM and resumes from it. It may then be
+    /// stopped for a shorter job of its account, or be called back from another site.
+    pub resume: Option<RawResume>,
     /// Jobs that have to end before this one starts: one or a list of `JOB`, `JOB:ok`, `JOB:failed` or `JOB:any`. `JOB` is an id
     /// or a name. `ok`, the default, is exit code 0, and `failed` is any other end.
     pub after: Option<OneOrMany>,
@@ -98,6 +101,21 @@ pub struct RawSpec {
     #[serde(default)]
     #[cfg_attr(test, schemars(length(max = job::DATA_MAX)))]
     pub data: Vec<RawData>,
+}
+
+/// Where and how often a job can resume from its checkpoints.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawResume {
+    /// Where its checkpoints can be read: on every node of the `site` that wrote them, or at every
+    /// site of the `federation`.
+    #[cfg_attr(test, schemars(extend("enum" = ["site", "federation"])))]
+    pub scope: String,
+    /// How long it runs before the first such stop; n times as long before the n-th. `10m` if absent.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^([0-9]+(ms|s|m|h|d))+$")))]
+    pub min_run: Option<String>,
 }
 
 /// Which proofs of a GPU's health will do when the job starts.

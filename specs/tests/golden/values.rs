@@ -158,6 +158,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         after: OrDefault(crate::workflows::dependencies()),
         output_files: OrDefault(crate::workflows::output_files()),
         reservation: Some("demo".parse().unwrap()),
+        resume: Some(crate::workflows::resume()),
     })
 }
 

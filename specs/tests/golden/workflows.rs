@@ -11,6 +11,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&dependency()),
         sample(&dependencies()),
         sample(&output_files()),
+        sample(&resume()),
         sample(&VersionList { site_only: true }),
     ]
 }
@@ -21,6 +22,10 @@ fn dependency() -> Dependency {
 
 pub(crate) fn dependencies() -> Dependencies {
     Dependencies { all: vec![dependency()] }
+}
+
+pub(crate) fn resume() -> specs::job::ResumePolicy {
+    specs::job::ResumePolicy { at_any_site: true, min_run: specs::unit::Millis(600_000) }
 }
 
 pub(crate) fn output_files() -> OutputFiles {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
 use specs::job::{
-    JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, SIGNALS, TopologyLevel,
-    bit_of,
+    JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, ResumePolicy, SIGNALS,
+    TopologyLevel, bit_of,
 };
 use specs::jobfile::{API_VERSION, KIND};
 use specs::unit::{Millis, Timestamp};
@@ -37,6 +37,10 @@ pub(crate) fn script(spec: &JobSpec) -> Option<&str> {
 fn signal(signal: LimitSignal) -> Value {
     let name = SIGNALS.iter().find(|(_, number)| *number == signal.number).map(|it| it.0);
     json!({ "name": name, "before": span(signal.before) })
+}
+
+fn resume(resume: ResumePolicy) -> Value {
+    json!({ "scope": resume.scope(), "minRun": span(resume.min_run) })
 }
 
 /// A span in the notation of job files: `1h30m`.
@@ -105,6 +109,7 @@ pub(crate) fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
             "priority": spec.priority,
             "account": spec.account.as_ref().map(ToString::to_string),
             "preemptible": spec.preemptible,
+            "resume": spec.resume.map(resume),
             "after": output::texts(&spec.after.all),
             "reservation": spec.reservation.as_ref().map(ToString::to_string),
             "replicas": {
