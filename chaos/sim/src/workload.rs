@@ -10,6 +10,7 @@ mod node_removal;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
 pub(crate) mod reservations;
+pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;
 mod workflows;
 
@@ -167,6 +168,11 @@ impl World {
         }
         if self.knobs.has_workflows {
             self.draw_workflow(site, &mut spec);
+        }
+        if self.knobs.has_resumable_jobs
+            && self.sites[site].log.latest().version >= ClusterVersion::USERS
+        {
+            resumable_jobs::draw(&mut self.rng_resume, &mut spec);
         }
         spec
     }

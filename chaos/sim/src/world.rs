@@ -301,6 +301,7 @@ pub(crate) struct World {
     pub(crate) rng_limits: Rng,
     pub(crate) rng_drivers: Rng,
     pub(crate) rng_workflows: Rng,
+    pub(crate) rng_resume: Rng,
     pub(crate) rng_fences: Rng,
     /// Draws site costs.
     pub(crate) rng_costs: Rng,
@@ -351,6 +352,7 @@ impl World {
             rng_limits: Rng::of(seed, "time limits"),
             rng_drivers: Rng::of(seed, "gangs with drivers"),
             rng_workflows: Rng::of(seed, "dependencies of jobs"),
+            rng_resume: Rng::of(seed, "jobs that resume"),
             rng_fences: Rng::of(seed, "machines that are switched off"),
             rng_costs: Rng::of(seed, "what sites cost"),
             rng_reservations: Rng::of(seed, "what is reserved"),

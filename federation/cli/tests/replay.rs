@@ -55,20 +55,20 @@ fn queueing_is_reported_per_policy() {
     let jobs = sample("jobs.csv");
     let jobs = ["queue", "--jobs", jobs.to_str().unwrap(), "--cluster", "one", "--nodes", "4"];
     let report = json(&jobs);
-    assert_eq!(policies(&report), ["ours", "least-service", "fifo", "sjf", "srtf"]);
+    assert_eq!(policies(&report), ["ours", "fifo", "sjf", "srtf"]);
     let wait = |at: usize| report["results"][at]["mean_queue_s"].as_f64().unwrap();
-    assert!(wait(0) < wait(2) && wait(1) < wait(2), "{report}");
+    assert!(wait(0) < wait(1), "{report}");
     assert_eq!(report["results"][0]["jobs"], 240);
 }
 
 #[test]
-fn ours_nopreempt_is_accepted_with_a_note() {
+fn policies_outside_the_comparison_are_accepted() {
     let jobs = sample("jobs.csv");
     let jobs = jobs.to_str().unwrap();
-    let (code, out, err) =
-        run(&["queue", "--jobs", jobs, "--nodes", "4", "--policy", "ours-nopreempt"]);
-    assert_eq!(code, 0, "{err}");
-    assert!(out.contains("ours-nopreempt") && err.contains("is the same as `ours`"), "{out}{err}");
+    for policy in ["ours-nopreempt", "least-service"] {
+        let (code, out, err) = run(&["queue", "--jobs", jobs, "--nodes", "4", "--policy", policy]);
+        assert!(code == 0 && out.contains(policy), "{out}{err}");
+    }
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn spilling_is_reported_per_policy_at_the_same_wait() {
     let jobs = sample("jobs.csv");
     let sizes = ["--home", "32", "--remote", "320", "--wait-budget", "5m"];
     let report = json(&[&["spill", "--jobs", jobs.to_str().unwrap()][..], &sizes[..]].concat());
-    let rules = ["ours", "no-wait", "constant-wait", "resource-wait", "compute-wait", "call-back"];
+    let rules = ["ours", "no-wait", "constant-wait", "resource-wait", "compute-wait"];
     assert_eq!(policies(&report), rules);
     for result in report["results"].as_array().unwrap() {
         assert!(result["mean_wait_s"].as_f64().unwrap() <= 300.0, "{result}");
@@ -90,7 +90,7 @@ fn the_default_output_is_a_table() {
     let jobs = sample("jobs.csv");
     let (code, out, _) = run(&["queue", "--jobs", jobs.to_str().unwrap(), "--nodes", "4"]);
     assert_eq!(code, 0);
-    assert!(out.starts_with("POLICY") && out.lines().count() == 6, "{out}");
+    assert!(out.starts_with("POLICY") && out.lines().count() == 5, "{out}");
 }
 
 #[test]

@@ -35,6 +35,7 @@ mod terms;
 mod time_limit;
 mod usage;
 pub(crate) mod version;
+mod yielding;
 
 use alloc::vec::Vec;
 
@@ -100,6 +101,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordParts(it) => node::record_parts(state, fx, it),
         Command::CommitPlan(it) => lease::commit_plan(state, fx, it),
         Command::PreemptJobs(it) => preemption::preempt(state, fx, it),
+        Command::CallBackJobs(it) => yielding::call_back(state, fx, it),
         Command::IssueToken(it) => site::issue_token(state, it),
         Command::AcceptPeer(it) => site::accept_peer(state, fx, it),
         Command::AddPeer(it) => site::add_peer(state, fx, it),

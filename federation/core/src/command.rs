@@ -292,6 +292,15 @@ specs::message! {
         6 => at: Timestamp,
     }
 
+    /// Stops the loans of jobs that resume at any site. Since [`ClusterVersion::USERS`].
+    pub struct CallBackJobs {
+        /// The home has room for these.
+        1 => returning: Vec<AttemptKey>,
+        /// These wait at home for the GPU-hours that they have used.
+        2 => deferred: Vec<AttemptKey>,
+        3 => at: Timestamp,
+    }
+
     pub struct IssueToken {
         1 => token: TokenId,
         2 => kind: TokenKind,
@@ -701,6 +710,7 @@ specs::choice! {
         18 => EvictJobs(EvictJobs),
         20 => CommitPlan(CommitPlan),
         21 => PreemptJobs(PreemptJobs),
+        120 => CallBackJobs(CallBackJobs),
         30 => IssueToken(IssueToken),
         31 => AcceptPeer(AcceptPeer),
         32 => AddPeer(AddPeer),

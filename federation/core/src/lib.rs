@@ -66,7 +66,7 @@ pub use command::{
     RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
 };
 pub use command::{
-    AdvanceReboots, EndReboot, OrderReboot, RemoveAccount, RenameNode, RequestReboots,
+    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RemoveAccount, RenameNode, RequestReboots,
 };
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
@@ -76,7 +76,7 @@ pub use leader::placement::capacity_index::{
     NodeIndex, NodeShape, Parts, Placement, Scorer, Shortage, TakenPart, Together,
 };
 pub use leader::placement::fragmentation::FragmentationScorer;
-pub use leader::placement::{score, spill};
+pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
 pub use leader::{Alarm, ComparedCounts, Leader, Standby};
 pub use rules::access::{
@@ -95,6 +95,7 @@ pub use state::lease_spec::LeaseSpec;
 pub use state::maintenance::{NodeHistory, Reboot};
 pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::table::{Index, Table};
+pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
     AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, DrainNote, Gpu, GpuCondition,
     Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer, Permit,

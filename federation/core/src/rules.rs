@@ -12,3 +12,4 @@ pub(crate) mod reservation;
 pub(crate) mod residency;
 pub(crate) mod resources;
 pub(crate) mod suggestions;
+pub(crate) mod yielding;

@@ -19,6 +19,7 @@ mod site;
 pub(crate) mod snapshot_chunk;
 pub(crate) mod table;
 pub(crate) mod usage;
+pub(crate) mod yielding;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

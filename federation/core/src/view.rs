@@ -12,3 +12,4 @@ pub(crate) mod reservation;
 pub(crate) mod user;
 pub(crate) mod warnings;
 pub(crate) mod why;
+mod yielding;

@@ -103,8 +103,8 @@ pub(crate) struct ProtocolOutcome {
     pub(crate) spilled: u64,
     /// Spills after which the home had room for the job within the transfer time.
     pub(crate) wrong_way: u64,
-    /// How often a running job was stopped to wait at home.
+    /// How often a job was stopped at the remote site.
     pub(crate) called_back: u64,
-    /// How often a job that had run before started at home, unless it was starved.
+    /// How often such a job continued at home.
     pub(crate) returned: u64,
 }

@@ -99,17 +99,9 @@ fn published_queueing_policies_reproduce_their_figures() {
 }
 
 #[test]
-fn least_service_waits_less_than_sjf() {
+fn ours_waits_less_than_sjf() {
     for (cluster, nodes, bar) in [("7f04ca", 32, 857.0), ("ee9e8c", 64, 14_619.0)] {
-        let policy = queue::QueueingPolicy::LeastService;
-        let Some((_, wait)) = served(cluster, nodes, policy) else { return };
-        assert!(wait <= bar, "{cluster}: {wait}");
+        let Some((_, wait)) = served(cluster, nodes, queue::QueueingPolicy::Ours) else { return };
+        assert!(wait < bar, "{cluster}: {wait}");
     }
-}
-
-/// Only the small cluster: the large one takes minutes without optimization.
-#[test]
-fn ours_waits_less_than_fifo() {
-    let Some((_, wait)) = served("7f04ca", 32, queue::QueueingPolicy::Ours) else { return };
-    assert!(wait < 1_412.0, "{wait}");
 }

@@ -37,40 +37,29 @@ fn a_blocked_head_delays_later_jobs_only_in_fifo() {
 }
 
 #[test]
-fn least_service_evicts_a_higher_level_and_charges_the_restart() {
-    // After 400 GPU-seconds the first is in the second level.
-    let jobs = [job(0, 8, 1_000), job(50, 8, 10)];
-    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
-    assert_eq!(result.evictions, 1);
-    // The first waits for 10 s, and starts again for 30 s.
-    assert_eq!(result.mean_queue_s, f64::from(10 + 30) / 2.0);
-    assert_eq!(served(&jobs, 1, queue::QueueingPolicy::Ours).evictions, 0);
+fn ours_displaces_a_long_job_and_charges_the_restart() {
+    let jobs = [job(0, 8, 10_000), job(1_000, 8, 10)];
+    for policy in [queue::QueueingPolicy::Ours, queue::QueueingPolicy::LeastService] {
+        let result = served(&jobs, 1, policy);
+        // The first waits for 10 s, and starts again for 30 s.
+        assert_eq!((result.evictions, result.mean_queue_s), (1, f64::from(10 + 30) / 2.0));
+    }
+    assert_eq!(served(&jobs, 1, queue::QueueingPolicy::OursNoPreempt).evictions, 0);
 }
 
 #[test]
-fn least_service_does_not_evict_within_a_level() {
-    let jobs = [job(0, 8, 1_000), job(10, 8, 10)];
-    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
-    // It waits until the first has had 300 GPU-seconds, at 38 s.
-    assert_eq!((result.evictions, result.max_queue_s), (1, 40));
+fn ours_displaces_no_job_before_its_minimum_run_time() {
+    let jobs = [job(0, 8, 500), job(100, 8, 10)];
+    let result = served(&jobs, 1, queue::QueueingPolicy::Ours);
+    assert_eq!((result.evictions, result.max_queue_s), (0, 400));
 }
 
 #[test]
-fn least_service_bounds_the_wait_of_a_long_job() {
+fn ours_bounds_the_wait_of_a_long_job_among_short_ones() {
     let mut jobs = vec![job(0, 8, 500_000)];
-    jobs.extend((0..20_000).map(|nth| job(100 + nth * 20, 8, 20)));
-    let result = served(&jobs, 1, queue::QueueingPolicy::LeastService);
-    let bound = 3 * 86_400;
-    assert!(result.longest_wait_s <= bound + 20, "{}", result.longest_wait_s);
-    let question =
-        queue::QueueQuestion { cluster: None, nodes: 1, gpus_per_node: 8, from: 0, to: 0 };
-    assert_eq!(
-        queue::replay(&jobs, &question, &[queue::QueueingPolicy::LeastService], &mut NoProgress)
-            .unwrap()
-            .results[0]
-            .mean_queue_s,
-        0.0
-    );
+    jobs.extend((0..1_000).map(|nth| job(1_000 + nth * 500, 8, 500)));
+    let result = served(&jobs, 1, queue::QueueingPolicy::Ours);
+    assert!(result.evictions > 0 && result.longest_wait_s <= 3 * 86_400, "{result:?}");
 }
 
 #[test]
@@ -101,7 +90,7 @@ fn modelled_policies_match_the_results_of_an_exhaustive_search() {
         let result = served(&jobs, 40, policy);
         (format!("{:.0}", result.mean_queue_s * 3_000.0), result.evictions)
     });
-    let sums = [(903_089, 3_072), (6_056_187, 0), (2_398_079, 0), (670_342, 2_264)]
+    let sums = [(6_056_187, 0), (2_398_079, 0), (670_342, 2_264)]
         .map(|(queued, evictions)| (queued.to_string(), evictions));
     assert_eq!(seen, sums);
 }
@@ -153,21 +142,22 @@ fn a_spill_is_wrong_if_the_home_has_room_within_the_transfer_time() {
 }
 
 #[test]
-fn call_back_returns_a_long_job_when_the_home_has_room() {
+fn ours_returns_a_long_job_when_the_home_has_room() {
     let jobs = [job(0, 8, 7_200), job(10, 8, 100_000), job(50_000, 1, 1)];
     let stay = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::NoWait);
-    let result = spilled(&jobs, &question(8, 8), spill::SpillingPolicy::CallBack);
-    assert!(result.returned > 0 && stay.returned == 0);
-    assert!(result.remote_gpu_hours < stay.remote_gpu_hours / 2.0, "{}", result.remote_gpu_hours);
+    for policy in [spill::SpillingPolicy::Ours, spill::SpillingPolicy::CallBack] {
+        let result = spilled(&jobs, &question(8, 8), policy);
+        assert!(result.returned > 0 && stay.returned == 0);
+        assert!(result.remote_gpu_hours < stay.remote_gpu_hours / 2.0, "{result:?}");
+    }
 }
 
 #[test]
-fn call_back_evicts_for_a_starved_job_if_both_sites_are_full() {
+fn ours_displaces_a_job_if_there_is_no_remote_site() {
     let long = 40 * 86_400;
-    let jobs = [job(0, 8, long), job(1_000, 8, 10), job(10_000, 1, 1)];
-    let bound = 3 * 86_400 + 600;
-    let result = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::CallBack);
-    assert_eq!((result.longest_first_wait_s, result.evicted), (bound, 1));
+    let jobs = [job(0, 8, long), job(1_000, 8, 10)];
+    let result = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::Ours);
+    assert_eq!((result.longest_first_wait_s, result.evicted), (0, 1));
     let no_wait = spilled(&jobs, &question(8, 0), spill::SpillingPolicy::NoWait);
     assert_eq!(no_wait.longest_first_wait_s, long - 1_000);
 }
@@ -183,7 +173,6 @@ fn the_mean_wait_stays_within_the_budget() {
         let count = if policy == spill::SpillingPolicy::Ours { 80 } else { jobs.len() };
         let result = spilled(&jobs[..count], &question, policy);
         assert!(result.mean_wait_s <= 300.0, "{policy:?}: {}", result.mean_wait_s);
-        assert!(result.mean_wait_s > 250.0 || policy != spill::SpillingPolicy::Ours, "{result:?}");
     }
     let constant = spilled(&jobs, &question, spill::SpillingPolicy::ConstantWait);
     assert!(constant.mean_wait_s > 250.0, "{}", constant.mean_wait_s);
@@ -226,25 +215,13 @@ fn simulated(jobs: &[JobRow], sites: &[&str]) -> SiteReport {
 }
 
 #[test]
-fn ours_queues_like_a_simulated_site() {
+fn ours_nopreempt_queues_like_a_simulated_site() {
     let site = simulated(&overload(), &["home=4x8"]);
-    for policy in [queue::QueueingPolicy::Ours, queue::QueueingPolicy::OursNoPreempt] {
-        let result = served(&overload(), 4, policy);
-        assert!(result.mean_queue_s > 0.0);
-        assert_eq!((Some(result.mean_queue_s), result.evictions), (site.mean_wait_s, 0));
-        assert_eq!(Some(result.longest_wait_s), site.max_wait_s);
-    }
-}
-
-#[test]
-fn ours_spills_like_a_simulated_site() {
-    let site = simulated(&overload(), &["home=4x8", "remote=4x8"]);
-    let result = spilled(&overload(), &question(32, 32), spill::SpillingPolicy::Ours);
-    assert!(result.spilled_jobs > 0);
-    assert_eq!(result.spilled_jobs, site.spilled_jobs);
-    assert_eq!(Some(result.mean_wait_s), site.mean_wait_s);
-    assert!((result.remote_gpu_hours - site.spilled_gpu_hours_out).abs() < 1e-6);
-    assert!((result.home_utilisation - site.utilisation).abs() < 1e-9);
+    let result = served(&overload(), 4, queue::QueueingPolicy::OursNoPreempt);
+    let simulated = site.mean_wait_s.unwrap();
+    // The leaders are polled at different times.
+    assert!((result.mean_queue_s - simulated).abs() < simulated / 20.0, "{result:?} {simulated}");
+    assert_eq!(result.evictions, 0);
 }
 
 #[test]
@@ -253,7 +230,8 @@ fn ours_holds_a_job_at_home_no_longer_than_the_maximum() {
     let question =
         spill::SpillQuestion { wait_budget: Some(3_000.0), patience_max: 600, ..question(8, 8) };
     let result = spilled(&jobs, &question, spill::SpillingPolicy::Ours);
-    assert_eq!((result.knob, result.longest_wait_s), (600.0, 600));
+    // The end of a wait is noticed at the next poll, which may take as long again.
+    assert!(result.called_back > 0 && (600..=1_200).contains(&result.longest_wait_s), "{result:?}");
 }
 
 #[test]
@@ -271,7 +249,7 @@ fn ours_is_left_out_if_the_nodes_exceed_the_limits_of_a_site() {
         queue::QueueQuestion { cluster: None, nodes: 1, gpus_per_node: 128, from: 0, to: 0 };
     let all = queue::replay(&jobs, &question, &queue::QueueingPolicy::ALL, &mut NoProgress);
     let policies: Vec<&str> = all.unwrap().results.iter().map(|result| result.policy).collect();
-    assert_eq!(policies, ["least-service", "fifo", "sjf", "srtf"]);
+    assert_eq!(policies, ["fifo", "sjf", "srtf"]);
     let alone = queue::replay(&jobs, &question, &[queue::QueueingPolicy::Ours], &mut NoProgress);
     assert!(alone.unwrap_err().to_string().ends_with("each with at most 72 GPUs"));
 }

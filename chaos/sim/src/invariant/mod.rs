@@ -29,6 +29,7 @@ mod s6_quota;
 mod s7_residency;
 pub(crate) mod s8_proven;
 mod time_limit;
+mod yielding;
 
 /// Violations: the name of each property, and the details.
 pub(crate) type BrokenProperties = Vec<(&'static str, String)>;

@@ -164,6 +164,7 @@ impl World {
         let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);
         found.extend(preemption::on_commit(self, &entry.command, &before, &after));
+        found.extend(super::yielding::on_commit(self, &entry.command, &before, &after));
         if entry.reply == Reply::Done || matches!(entry.reply, Reply::Placed { .. }) {
             found.extend(burn_ins::on_commit(self, site, &entry.command, &before, &after));
         }
@@ -291,6 +292,7 @@ impl World {
             Command::FoundSite(_)
             | Command::MarkNode(_)
             | Command::RecordFeatures(_)
+            | Command::CallBackJobs(_)
             | Command::AdmitJobs(_)
             | Command::AdmitDependentJobs(_)
             | Command::CancelJob(_)

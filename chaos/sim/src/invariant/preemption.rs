@@ -119,10 +119,14 @@ fn is_allowed(
             let detail = format!("{} was stopped {} times", victim.id, victim.preemptions);
             found.push((BOUND, detail));
         }
+        lost.push((accounts::of(&theirs), theirs.gpus()));
+        // `yielding` checks displacements.
+        if theirs.resume.is_some() && super::yielding::are_in_one_group(&spec, &theirs) {
+            continue;
+        }
         if victim.preemptions + 1 == PREEMPTIONS_MAX {
             world.coverage.mark(Mark::PreemptedForGood);
         }
-        lost.push((accounts::of(&theirs), theirs.gpus()));
         let is_reclaimed = theirs.priority == spec.priority
             && is_due(before, &spec, &it.class, &theirs)
             && is_borrowed(before, &spec, &it.class, &theirs, &lost);

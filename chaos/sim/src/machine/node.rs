@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 
 use super::gpu_health;
 use crate::invariant::{launches, s8_proven};
-use crate::workload::driver_gangs;
+use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
 use crate::world::process::Next;
@@ -119,6 +119,7 @@ impl World {
         let Some(runner) = &mut node.runner else { return };
         runner.handle_timeout(now);
         let mut report = runner.ask(now);
+        report.checkpoints = resumable_jobs::checkpoints(&node.processes);
         node.deadlines.record_report(report.question, now);
         if node.lacks_features {
             report.features.clear();

@@ -113,6 +113,13 @@ impl World {
                 let outcome = Outcome::of(Ending::Stopped, "time limit").by(Cause::TimeLimit);
                 self.end_process(at, lease, outcome);
             }
+            Next::Gone(Ending::Stopped)
+                if self.knobs.has_resumable_jobs && self.rng_resume.chance(800) =>
+            {
+                let saved_at = self.wall(self.node(at).machine);
+                let outcome = Outcome { saved_at, ..Outcome::of(Ending::Stopped, "") };
+                self.end_process(at, lease, outcome);
+            }
             Next::Gone(ending) => self.end_process(at, lease, Outcome::of(ending, "")),
         }
     }

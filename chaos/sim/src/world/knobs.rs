@@ -8,7 +8,7 @@ use specs::unit::Millis;
 use super::rng::Rng;
 use super::scenario_script::Script;
 use crate::machine::clock::Time;
-use crate::workload::{accounts, costs, proofs, reservations, time_limits};
+use crate::workload::{accounts, costs, proofs, reservations, resumable_jobs, time_limits};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultKind {
@@ -120,6 +120,8 @@ pub(crate) struct Knobs {
     pub(crate) has_drivers: bool,
     /// Jobs depend on earlier jobs and name reservations.
     pub(crate) has_workflows: bool,
+    /// Jobs declare `spec.resume`, so they are displaced and called back.
+    pub(crate) has_resumable_jobs: bool,
     /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
@@ -214,6 +216,7 @@ impl Knobs {
             records_causes: time_limits::is_on(seed),
             has_drivers: time_limits::is_on(seed) && Rng::of(seed, "drivers").chance(400),
             has_workflows: time_limits::is_on(seed) && Rng::of(seed, "workflows").chance(250),
+            has_resumable_jobs: resumable_jobs::is_on(seed),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -275,6 +278,7 @@ impl Knobs {
             records_causes: false,
             has_drivers: false,
             has_workflows: false,
+            has_resumable_jobs: false,
             shares_specs: true,
             patience: Millis(40_000),
             faults: Vec::new(),

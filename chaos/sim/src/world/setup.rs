@@ -24,7 +24,7 @@ use super::node::Node;
 use super::{CtlRef, Duty, Event, Machine, NodeRef, Site, World};
 use crate::machine::clock::Clock;
 use crate::machine::log::Log;
-use crate::workload::{accounts, costs, node_attributes};
+use crate::workload::{accounts, costs, node_attributes, resumable_jobs};
 
 const CONTROLLERS: usize = 3;
 
@@ -293,8 +293,21 @@ fn found_site(world: &mut World, index: usize) {
     if world.knobs.has_workflows || world.has_reboots() {
         raise_to(world, index, ClusterVersion::WORKFLOWS);
     }
+    allow_resumable_jobs(world, index);
     for (nth, node) in nodes.into_iter().enumerate() {
         enrol(world, index, TokenId(nth as u128 + 1), node);
+    }
+}
+
+/// Half of the first site's peers keep an earlier version.
+fn allow_resumable_jobs(world: &mut World, index: usize) {
+    if !world.knobs.has_resumable_jobs || (index > 0 && world.rng_resume.chance(500)) {
+        return;
+    }
+    raise_to(world, index, ClusterVersion::USERS);
+    if world.rng_resume.chance(500) {
+        let work_rate = resumable_jobs::work_rate(&mut world.rng_resume);
+        world.append_directly(index, work_rate);
     }
 }
 

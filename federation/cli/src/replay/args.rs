@@ -105,7 +105,7 @@ pub(crate) struct SpillArgs {
     /// A job that left went the wrong way if it could have started at home within this time
     #[arg(long, default_value = "60s", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) transfer: Millis,
-    /// The longest that `ours` and `call-back` hold a job at home at once
+    /// The longest that `ours` holds a job at home at once
     #[arg(
         long = "max-home-wait",
         alias = "patience-max",
@@ -143,11 +143,11 @@ pub(crate) enum FgdPolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum QueuePolicy {
-    /// The planner that leaders run
+    /// The planner that leaders run, on jobs with `spec.resume`
     Ours,
-    /// The same as `ours`
+    /// The same planner on jobs without `spec.resume`
     OursNopreempt,
-    /// Least attained service; evicts. No site runs it
+    /// The same as `ours`
     LeastService,
     Fifo,
     /// Is told durations
@@ -159,14 +159,14 @@ pub(crate) enum QueuePolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SpillPolicy {
-    /// The planner that leaders run
+    /// The planner that leaders run, on jobs with `spec.resume`
     Ours,
     NoWait,
     ConstantWait,
     ResourceWait,
     /// Is told durations
     ComputeWait,
-    /// Moves running jobs back home. No site runs it
+    /// The same as `ours`
     CallBack,
     All,
 }

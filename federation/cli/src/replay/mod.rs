@@ -19,7 +19,7 @@ use crate::app::App;
 use crate::error::{Failure, Outcome, chain};
 use crate::options::{Format, FormatArgs};
 use crate::output::{Item, Listed, note};
-use args::{FgdArgs, QueueArgs, QueuePolicy, SpillArgs};
+use args::{FgdArgs, QueueArgs, SpillArgs};
 
 pub(crate) use args::ReplayCommand;
 
@@ -63,9 +63,6 @@ fn placement(app: &App, args: &FgdArgs) -> Outcome<()> {
 }
 
 fn queueing(app: &App, args: &QueueArgs) -> Outcome<()> {
-    if args.policy == QueuePolicy::OursNopreempt {
-        note("`ours-nopreempt` is the same as `ours`, which preempts no job in this protocol");
-    }
     let mut bar = Bar::new();
     let jobs = read_jobs(&args.jobs, Needs::Times, &mut bar).map_err(read_failure)?;
     let question = queue::QueueQuestion {

@@ -12,7 +12,7 @@ use specs::wire::client::JobState;
 
 use super::effect::{Effect, Effects};
 use super::retry::{self, RetryDecision};
-use super::{dependency, lease, quota, usage};
+use super::{dependency, lease, quota, usage, yielding};
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::index::EndKey;
@@ -97,7 +97,7 @@ pub(crate) fn cancel(state: &mut State, fx: &mut Effects, id: JobId, at: Timesta
 }
 
 /// Requests a stop of the current attempt, here or at a peer.
-fn stop_current(state: &mut State, fx: &mut Effects, id: JobId, reason: StopReason) {
+pub(super) fn stop_current(state: &mut State, fx: &mut Effects, id: JobId, reason: StopReason) {
     let Some(job) = state.agreed.jobs.get_mut(&id) else { return };
     match &mut job.phase {
         JobPhase::Leased(leased) => {
@@ -187,6 +187,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         outcome: None,
         lease,
         preempted: None,
+        yielded: None,
     });
 }
 
@@ -234,7 +235,8 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         end_job(state, fx, end.job, retry::last_state(&kept), *kept, at);
         return;
     }
-    let preempted = job.attempt(end.epoch).is_some_and(|attempt| attempt.preempted.is_some());
+    yielding::record_service(job, end, at);
+    let preempted = job.attempt(end.epoch).is_some_and(Attempt::is_preempted);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {

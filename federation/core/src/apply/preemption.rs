@@ -2,8 +2,9 @@
 //!
 //! A job may preempt local preemptible jobs of lower priority. If its account is below its
 //! guarantee, it may also preempt jobs of equal priority whose accounts hold more than their
-//! guarantee (borrowed GPUs, decision 0017). There is no other preemption within a priority, so two
-//! jobs never preempt each other in turn.
+//! guarantee (borrowed GPUs, decision 0017). Within its own account and priority, it may displace
+//! jobs with `spec.resume` that have had more service ([`rules::yielding`]). A displacement does
+//! not count as one of the victim's preemptions, so it protects no job from a higher priority.
 //!
 //! # Invariants
 //! * After [`PREEMPTIONS_MAX`] preemptions, a job is preempted only once its attempt has run for
@@ -30,6 +31,7 @@ use crate::command::{AttemptKey, PreemptJobs, Reply};
 use crate::rules::quota::held;
 use crate::rules::{self, fits};
 use crate::state::charge::{Charge, UseKey};
+use crate::state::yielding::{YieldReason, level};
 use crate::state::{Job, JobPhase, Lease, Leased, PreemptedJobs, Preemption, State, StopReason};
 
 /// The site version that introduces this feature.
@@ -96,6 +98,8 @@ impl StopsUnderWay {
 pub(crate) struct PreemptionCase<'a> {
     state: &'a State,
     priority: u32,
+    /// The job may displace jobs above this level of service.
+    level: u32,
     class: GpuClass,
     /// Its account and the parent accounts, the topmost first.
     line: Vec<AccountId>,
@@ -137,7 +141,8 @@ impl<'a> PreemptionCase<'a> {
             Some((account.clone(), is_due?))
         });
         let due = due.collect();
-        Some(Self { state, priority: spec.priority, class, line, due, pending, at })
+        let level = rules::yielding::queued_level(job, at);
+        Some(Self { state, priority: spec.priority, level, class, line, due, pending, at })
     }
 
     /// True if the lease may be preempted, in addition to the victims so far.
@@ -145,6 +150,15 @@ impl<'a> PreemptionCase<'a> {
         let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
         lease.spec.priority < self.priority
             || (lease.spec.priority == self.priority && self.is_borrowed(victim, lease))
+    }
+
+    /// True if the lease's job yields to this job, because it has had more service.
+    pub(crate) fn may_displace(&self, lease: &Lease) -> bool {
+        let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
+        lease.spec.priority == self.priority
+            && rules::yielding::may_yield(self.state, victim, &lease.spec, self.at)
+            && level(rules::yielding::attained(victim, &lease.spec, self.at)) > self.level
+            && self.line.last() == Some(&victim.account())
     }
 
     /// True if the whole lease exceeds the guarantees of the victim's accounts, and the job's
@@ -227,7 +241,8 @@ fn recheck(state: &State, command: &PreemptJobs) -> Result<Vec<LeaseId>, &'stati
     let mut leases = BTreeSet::new();
     for key in &command.victims {
         let lease = lease_of(state, key).ok_or("a job that was to be stopped does not run")?;
-        if !case.may_stop(lease) || !leases.insert(lease.id) {
+        let is_allowed = case.may_stop(lease) || case.may_displace(lease);
+        if !is_allowed || !leases.insert(lease.id) {
             return Err("a job that was to be stopped may not be");
         }
         case.stop(lease);
@@ -260,10 +275,13 @@ pub(crate) fn preempt(state: &mut State, fx: &mut Effects, command: &PreemptJobs
             return Reply::NoOp(why);
         }
     };
+    let preemptor = state.jobs.get(&command.job).map(|job| (job.spec.priority(), job.account()));
     for key in &command.victims {
         let Some(job) = state.agreed.jobs.get_mut(&key.job) else { continue };
-        job.preemptions += 1;
+        let is_displaced = preemptor == Some((job.spec.priority(), job.account()));
+        job.preemptions += u32::from(!is_displaced);
         if let Some(attempt) = job.attempt_mut(key.epoch) {
+            attempt.yielded = is_displaced.then_some(YieldReason::Displaced);
             attempt.preempted = Some(Box::new(Preemption { by: command.job, at: command.at }));
         }
     }

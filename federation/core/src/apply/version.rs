@@ -67,6 +67,7 @@ impl Command {
                 ClusterVersion::HEALTH
             }
             Self::PreemptJobs(_) => ClusterVersion::PREEMPTION,
+            Self::CallBackJobs(_) => ClusterVersion::USERS,
             Self::RequestBurnIns(_)
             | Self::PermitBurnIns(_)
             | Self::EndPermits(_)

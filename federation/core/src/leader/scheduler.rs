@@ -1,6 +1,7 @@
 //! One scheduling round: plans the queue, unblocks the jobs that wait, and lends spare GPUs.
 
 mod burn_in_requests;
+mod call_backs;
 mod idle_grants;
 mod last_plan;
 mod unplaced_jobs;
@@ -34,6 +35,7 @@ use super::queue::preemption::{PlanResult, PreemptionPlanner};
 use crate::command::{Assignment, Command, CommitPlan};
 use crate::rules::fits;
 use crate::state::{Job, State};
+use call_backs::CallBackPlanner;
 use idle_grants::for_homes::HomeReclaimer;
 use idle_grants::for_own_jobs::OwnJobReclaimer;
 use last_plan::LastPlan;
@@ -49,6 +51,7 @@ pub(crate) struct Scheduler {
     unplaced: UnplacedJobs,
     backfill: Backfill,
     preemption: PreemptionPlanner,
+    call_backs: CallBackPlanner,
     own_job_reclaimer: OwnJobReclaimer,
     home_reclaimer: HomeReclaimer,
 }
@@ -68,8 +71,9 @@ impl Scheduler {
     /// 1. The indexes are updated to the state.
     /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
     /// 3. For the waiting jobs, granted GPUs are reclaimed, jobs are preempted and GPUs are tested.
-    /// 4. GPUs that no job of this site waits for are lent.
-    /// 5. Nodes are held for the first waiting job. The next plan respects that hold.
+    /// 4. Jobs are called back from peers.
+    /// 5. GPUs that no job of this site waits for are lent.
+    /// 6. Nodes are held for the first waiting job. The next plan respects that hold.
     pub(crate) fn poll(
         &mut self,
         clock: LeaderClock,
@@ -87,10 +91,15 @@ impl Scheduler {
             return;
         }
         self.preemption.review(at, state);
-        let barred = BarredNodes { jobs: &self.pending_jobs, claims: self.preemption.claims() };
+        self.call_backs.review(now, at, state);
+        let barred = BarredNodes {
+            jobs: &self.pending_jobs,
+            claims: self.preemption.claims(),
+            set_aside: &self.call_backs.set_aside,
+        };
         self.backfill.review(now, at, state, &barred);
 
-        let inputs = self.fair_share_inputs(clock, indexes, peers);
+        let inputs = self.fair_share_inputs(clock, state, indexes, peers);
         let (mut capacity, groups) = indexes.for_plan(state);
         let sites = peers.sites(clock, state);
         let plan = plan(state, &inputs, &mut capacity, &mut self.pending_jobs, groups, &sites);
@@ -98,13 +107,18 @@ impl Scheduler {
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
 
-        let unblocking = self.unblock(state, &inputs, &plan, nodes, &mut capacity);
-        let Plan { base, assignments, waiting, .. } = plan;
+        let unblocking = self.unblock(state, &inputs, &plan, nodes, &sites, &mut capacity);
+        let Plan { base, assignments, waiting, set_aside, .. } = plan;
         peers.record_planned_loans(base, &assignments);
         if !assignments.is_empty() {
             commands.push(Command::CommitPlan(CommitPlan { base, assignments, at }));
         }
         commands.extend(unblocking);
+
+        self.call_backs.set_aside = set_aside;
+        let claims = self.preemption.claims();
+        let call_backs = self.call_backs.propose(state, &inputs, claims, &mut capacity);
+        commands.extend(call_backs.map(Command::CallBackJobs));
 
         self.lend(clock, state, peers, &mut capacity, commands);
         drop(capacity);
@@ -116,6 +130,7 @@ impl Scheduler {
     fn fair_share_inputs(
         &self,
         clock: LeaderClock,
+        state: &State,
         indexes: &Indexes,
         peers: &Peers,
     ) -> FairShareInputs {
@@ -130,23 +145,27 @@ impl Scheduler {
             capacity,
             claims: self.preemption.claims().to_vec(),
             hold: self.backfill.hold().cloned(),
+            returning: self.call_backs.returning(state),
             free_soon: indexes.lease_ends().soon(clock.at),
             visits_max: LOOKED_AT_MAX,
         }
     }
 
     /// The commands that make GPUs available to the jobs that the plan left waiting.
-    fn unblock(
+    fn unblock<'a>(
         &mut self,
         state: &State,
         inputs: &FairShareInputs,
         plan: &Plan,
         nodes: &Nodes,
+        sites: &'a Sites<'a>,
         capacity: &mut PlanView<'_>,
     ) -> Vec<Command> {
         let result = PlanResult {
             waiting: &plan.waiting,
             spilling_soon: &plan.spilling_soon,
+            may_spill: &plan.may_spill,
+            sites,
             assignments: &plan.assignments,
             pending_jobs: &self.pending_jobs,
             hold: self.backfill.hold(),
@@ -230,7 +249,7 @@ impl Scheduler {
         job: &'a Job,
     ) -> DryRun<'a> {
         indexes.current_capacity(state);
-        let inputs = self.fair_share_inputs(clock, indexes, peers);
+        let inputs = self.fair_share_inputs(clock, state, indexes, peers);
         DryRun::new(state, inputs, indexes.current_capacity(state), job)
     }
 
@@ -247,12 +266,16 @@ impl Scheduler {
         let mut preemption = self.preemption.clone();
         let mut backfill = self.backfill.clone();
         preemption.review(clock.at, view);
-        let barred = BarredNodes { jobs: &self.pending_jobs, claims: preemption.claims() };
+        let barred = BarredNodes {
+            jobs: &self.pending_jobs,
+            claims: preemption.claims(),
+            set_aside: &self.call_backs.set_aside,
+        };
         backfill.review(clock.now, clock.at, view, &barred);
         let inputs = FairShareInputs {
             claims: preemption.claims().to_vec(),
             hold: backfill.hold().cloned(),
-            ..self.fair_share_inputs(clock, indexes, peers)
+            ..self.fair_share_inputs(clock, view, indexes, peers)
         };
         let (mut capacity, groups) = indexes.for_plan(view);
         let mut pending_jobs = self.pending_jobs.clone();

@@ -20,6 +20,7 @@ use super::few::Few;
 use super::index::QueueKey;
 use super::lease::StopReason;
 use super::retry::RetryState;
+use super::yielding::{ServiceRecord, YieldReason};
 
 /// Maximum number of attempts in a job's record; the oldest are dropped first.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
@@ -55,6 +56,9 @@ specs::message! {
         /// Its time limit was changed after it was admitted. Never below
         /// [`ClusterVersion::ENDINGS`].
         21 => is_limit_changed: bool,
+        /// None without `spec.resume`, before the first attempt, and below
+        /// [`ClusterVersion::USERS`].
+        80 => service: Option<Box<ServiceRecord>>,
     }
 
     /// A job that waits to be placed.
@@ -96,6 +100,8 @@ specs::message! {
         7 => lease: LeaseId,
         /// Absent below [`ClusterVersion::PREEMPTION`].
         8 => preempted: Option<Box<Preemption>>,
+        /// Absent below [`ClusterVersion::USERS`].
+        80 => yielded: Option<YieldReason>,
     }
 
     /// The record that an attempt was preempted.
@@ -128,6 +134,13 @@ specs::choice! {
     }
 }
 
+impl Attempt {
+    /// True if it was stopped for another job or called back, which costs no retry.
+    pub(crate) fn is_preempted(&self) -> bool {
+        self.preempted.is_some() || self.yielded.is_some()
+    }
+}
+
 impl Job {
     /// A new job that waits for its first attempt.
     pub(crate) fn queued(
@@ -154,6 +167,7 @@ impl Job {
             victims: None,
             tries: None,
             is_limit_changed: false,
+            service: None,
         }
     }
 
@@ -170,7 +184,8 @@ impl Job {
 
     /// The time by which it should start.
     fn should_start(&self) -> Timestamp {
-        let default = self.submitted_at.0.saturating_add(START_WITHIN.0);
+        let queued_at = self.requeued_at().unwrap_or(self.submitted_at);
+        let default = queued_at.0.saturating_add(START_WITHIN.0);
         let latest = self.spec.latest_start(self.submitted_at);
         Timestamp(latest.map_or(default, |latest| latest.0.min(default)))
     }

@@ -63,7 +63,8 @@ specs::enumeration! {
         4 => Superseded = "superseded",
         /// One of its GPUs is faulty.
         5 => Unsound = "unsound",
-        /// Another job has preempted it. Never below [`ClusterVersion::PREEMPTION`].
+        /// Another job has preempted it, or its home has called it back. Never below
+        /// [`ClusterVersion::PREEMPTION`].
         6 => Preempted = "preempted",
         /// Its node is drained, and the drain deadline has passed. Never below
         /// [`ClusterVersion::ENDINGS`], like the next variant.

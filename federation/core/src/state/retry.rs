@@ -59,8 +59,11 @@ impl Job {
         left(until, at)
     }
 
-    /// True if another site lacks its working directory, which may then exist only at its home.
+    /// True if its checkpoint or its working directory may exist only at its home.
     pub(crate) fn is_homebound(&self) -> bool {
+        if self.has_local_checkpoint() {
+            return true;
+        }
         let loans = self.attempts.iter().filter(|attempt| attempt.lease == LeaseId(0));
         let mut outcomes = loans.filter_map(|attempt| attempt.outcome.as_ref());
         self.tries.is_some() && outcomes.any(|outcome| outcome.cause() == Some(Cause::Directory))

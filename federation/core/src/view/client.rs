@@ -96,6 +96,15 @@ fn cause_number(outcome: &Outcome) -> u32 {
     outcome.cause().map_or(0, Cause::number)
 }
 
+/// How the attempt ended. A displacement is shown through the job that caused it.
+fn outcome_text(attempt: &Attempt) -> String {
+    let Some(outcome) = &attempt.outcome else { return String::new() };
+    match super::yielding::in_words(attempt).filter(|_| attempt.preempted.is_none()) {
+        Some(call_back) => alloc::format!("{}; {call_back}", in_words(outcome)),
+        None => in_words(outcome),
+    }
+}
+
 fn attempt_view(attempt: &Attempt) -> AttemptView {
     AttemptView {
         epoch: attempt.epoch,
@@ -103,7 +112,7 @@ fn attempt_view(attempt: &Attempt) -> AttemptView {
         nodes: attempt.nodes.clone(),
         started_at: attempt.started_at,
         ended_at: attempt.ended_at,
-        outcome: attempt.outcome.as_ref().map(in_words).unwrap_or_default(),
+        outcome: outcome_text(attempt),
         preempted_by: attempt.preempted.as_ref().map(|it| it.by),
         preempted_at: attempt.preempted.as_ref().map(|it| it.at).unwrap_or_default(),
         cause_number: attempt.outcome.as_ref().map_or(0, cause_number),
@@ -143,7 +152,14 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
 fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let last = job.attempts.last();
     let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
+    let yielded = last.and_then(super::yielding::in_words);
     match &job.phase {
+        JobPhase::Queued(_) if let Some(yielded) = yielded => {
+            alloc::format!("waits again; the last attempt was {yielded}")
+        }
+        JobPhase::Leased(_) | JobPhase::Loaned(_) if let Some(yielded) = yielded => {
+            alloc::format!("is {yielded}")
+        }
         JobPhase::Queued(_) => match (last.and_then(|it| it.outcome.as_ref()), preempted) {
             (_, Some(by)) => alloc::format!("waits again; the last attempt was stopped for {by}"),
             (Some(outcome), None) => {

@@ -77,6 +77,20 @@ impl Site {
         self.record_all_parts(&AttemptReport { started_at: at, ended_at: at, ..report });
     }
 
+    /// At a host: all parts of the guest start now.
+    pub(crate) fn start_guest(&mut self, id: u128) {
+        let lease = self.state.leases.values().find(|lease| lease.job == JobId(id)).unwrap();
+        self.record_all_parts(&AttemptReport { started_at: self.wall(), ..running(lease.id.0) });
+    }
+
+    /// At a host: all parts of the guest end now.
+    pub(crate) fn end_guest(&mut self, id: u128, outcome: Outcome) {
+        let lease = self.state.leases.values().find(|lease| lease.job == JobId(id)).unwrap();
+        let started_at = lease.parts[0].started_at;
+        let report = ended(lease.id.0, outcome);
+        self.record_all_parts(&AttemptReport { started_at, ended_at: self.wall(), ..report });
+    }
+
     fn lease_of(&self, id: u128) -> &Lease {
         let JobPhase::Leased(leased) = &self.state.jobs.get(&JobId(id)).unwrap().phase else {
             panic!("job {id} has no lease");

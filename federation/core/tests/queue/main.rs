@@ -6,7 +6,9 @@
 mod common;
 
 mod backfill;
+mod call_backs;
 mod dependencies;
+mod displacement;
 mod duplicate_nodes;
 mod eviction;
 mod fair_share;

@@ -13,9 +13,7 @@
 
 mod engine;
 mod eviction_costs;
-mod least_service;
 mod policies;
-mod waiting_jobs;
 
 use std::collections::BTreeSet;
 
@@ -23,8 +21,7 @@ use serde::Serialize;
 
 use crate::protocol::{JobStatistics, ProtocolJob, ProtocolOutcome};
 use crate::queue::engine::serve;
-use crate::queue::least_service::QueueOrder;
-use crate::queue::policies::{Fifo, LeastService, Sjf, Srtf};
+use crate::queue::policies::ServiceRule;
 use crate::read::Progress;
 use crate::simulate::{ProtocolSites, SimulateError, run_planner};
 use crate::trace::{JobRow, WHOLE};
@@ -35,11 +32,11 @@ const NAMES_MAX: usize = 20;
 /// A queueing policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QueueingPolicy {
-    /// The planner that leaders run.
+    /// The planner that leaders run, on jobs with `spec.resume`.
     Ours,
-    /// Another name for [`Self::Ours`], which preempts no job in this protocol.
+    /// The same planner on jobs without `spec.resume`, none of which it stops.
     OursNoPreempt,
-    /// Least attained service, with eviction. No site runs it.
+    /// Another name for [`Self::Ours`].
     LeastService,
     Fifo,
     /// Knows durations.
@@ -50,7 +47,7 @@ pub enum QueueingPolicy {
 
 impl QueueingPolicy {
     /// The policies that are compared by default.
-    pub const ALL: [Self; 5] = [Self::Ours, Self::LeastService, Self::Fifo, Self::Sjf, Self::Srtf];
+    pub const ALL: [Self; 4] = [Self::Ours, Self::Fifo, Self::Sjf, Self::Srtf];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -167,17 +164,18 @@ fn run_policy(
 ) -> Result<ProtocolOutcome, SimulateError> {
     let &QueueQuestion { nodes, gpus_per_node, .. } = question;
     Ok(match policy {
-        QueueingPolicy::Ours | QueueingPolicy::OursNoPreempt => {
-            let sites =
-                ProtocolSites { home_nodes: nodes, gpus_per_node, ..ProtocolSites::default() };
+        QueueingPolicy::Ours | QueueingPolicy::OursNoPreempt | QueueingPolicy::LeastService => {
+            let sites = ProtocolSites {
+                home_nodes: nodes,
+                gpus_per_node,
+                jobs_resume: policy != QueueingPolicy::OursNoPreempt,
+                ..ProtocolSites::default()
+            };
             run_planner(jobs, &sites, progress)?
         }
-        QueueingPolicy::LeastService => {
-            serve(jobs, nodes, gpus_per_node, &LeastService(QueueOrder::default()))
-        }
-        QueueingPolicy::Fifo => serve(jobs, nodes, gpus_per_node, &Fifo),
-        QueueingPolicy::Sjf => serve(jobs, nodes, gpus_per_node, &Sjf),
-        QueueingPolicy::Srtf => serve(jobs, nodes, gpus_per_node, &Srtf),
+        QueueingPolicy::Fifo => serve(jobs, nodes, gpus_per_node, ServiceRule::Fifo),
+        QueueingPolicy::Sjf => serve(jobs, nodes, gpus_per_node, ServiceRule::Sjf),
+        QueueingPolicy::Srtf => serve(jobs, nodes, gpus_per_node, ServiceRule::Srtf),
     })
 }
 

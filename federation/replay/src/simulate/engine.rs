@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use specs::codec::OrDefault;
 use specs::id::{JobId, LeaseId, SiteId};
 use specs::job::{JobClass, JobSpec, NodeRequirements, OnPartition, PlacementSpec, RETRIES_MAX};
+use specs::signals::Weights;
 use specs::unit::{GpuCount, Millis};
 
 use crate::protocol::restart_cost;
@@ -34,6 +35,8 @@ const SAMPLES_AFTER: u64 = 200;
 const GRANT_POLLS: u32 = 4;
 /// After this many polls without a running job or a start, the waiting jobs are abandoned.
 const IDLE_POLLS_MAX: u32 = 64;
+/// The longest interval between two polls, if idle polls are skipped.
+const BACKOFF_MAX: Time = 6 * 3_600_000;
 /// The default priority, as in a job file.
 const PRIORITY: u32 = 50;
 /// More rounds of exchanges within one instant indicate a livelock.
@@ -97,9 +100,16 @@ pub(super) struct SimulatedWorld<'a> {
     /// Whether jobs are submitted at each site. Other sites never borrow, and need no reports.
     is_home: Vec<bool>,
     index: BTreeMap<SiteId, usize>,
-    is_poll_scheduled: bool,
+    /// The time of the next poll. Poll events at other times are obsolete.
+    next_poll: Option<Time>,
+    /// True if the interval between polls grows while no command is applied.
+    skips_idle_polls: bool,
+    /// When a command was last applied.
+    changed_at: Time,
     /// Running jobs, without the background jobs.
     running: u64,
+    /// Running jobs that may be called back.
+    movable: u64,
     unsubmitted: u64,
     /// Jobs that started at a peer in the last step.
     just_spilled: Vec<usize>,
@@ -145,8 +155,11 @@ impl<'a> SimulatedWorld<'a> {
             reports_due: BTreeSet::new(),
             demands: BTreeSet::new(),
             is_home: homes(jobs, scenario.sites.len()),
-            is_poll_scheduled: false,
+            next_poll: None,
+            skips_idle_polls: false,
+            changed_at: 0,
             running: 0,
+            movable: 0,
             unsubmitted: jobs.jobs.len() as u64,
             just_spilled: Vec::new(),
             idle_polls: 0,
@@ -168,6 +181,20 @@ impl<'a> SimulatedWorld<'a> {
         for (nth, job) in self.jobs.iter().enumerate() {
             self.schedule(job.submit + delay, Event::SpillDue { job: nth });
         }
+    }
+
+    /// Doubles the interval between polls while no command is applied. A decision that depends on
+    /// time alone is then late by at most the time since the last command.
+    pub(super) fn skip_idle_polls(&mut self) {
+        self.skips_idle_polls = true;
+    }
+
+    pub(super) fn set_weights(
+        &mut self,
+        site: usize,
+        weights: Weights,
+    ) -> Result<(), SimulateError> {
+        self.sites[site].set_weights(weights)
     }
 
     /// True once every job has ended or was abandoned.
@@ -237,7 +264,8 @@ impl<'a> SimulatedWorld<'a> {
                     self.request_reports(home);
                 }
             }
-            Event::Poll => self.poll(),
+            Event::Poll if self.next_poll == Some(self.now) => self.poll(),
+            Event::Poll => {}
             Event::Sample => {
                 for (nth, site) in self.sites.iter().enumerate() {
                     self.recorder.sites[nth].samples.push(site.sample(self.now));
@@ -273,20 +301,23 @@ impl<'a> SimulatedWorld<'a> {
         run.is_running = false;
         run.lease = None;
         self.running -= 1;
+        self.movable -= u64::from(is_movable(&self.jobs[nth], site));
         self.recorder.attempt_ended(nth, site, self.now);
         self.recorder.job_finished(nth, self.now);
     }
 
     /// Marks all leaders for polling, and requests reports to each home with waiting jobs.
     fn poll(&mut self) {
-        self.is_poll_scheduled = false;
+        self.next_poll = None;
         self.quiet_polls += 1;
         if self.running == 0 && self.unsubmitted == 0 {
             self.idle_polls += 1;
         }
+        // Without demand, a host has nothing to decide and nothing to report.
+        let skips_hosts = self.skips_idle_polls && self.demands.is_empty();
         for home in 0..self.sites.len() {
-            self.sites[home].needs_poll = true;
-            if self.recorder.has_queued_jobs(home) {
+            self.sites[home].needs_poll |= self.is_home[home] || !skips_hosts;
+            if self.recorder.has_queued_jobs(home) && !skips_hosts {
                 self.request_reports(home);
             }
         }
@@ -302,6 +333,10 @@ impl<'a> SimulatedWorld<'a> {
     fn settle(&mut self) -> Result<(), SimulateError> {
         for _ in 0..ROUNDS_MAX {
             for nth in 0..self.sites.len() {
+                if self.skips_idle_polls {
+                    // A poll before the leader has learned of the exits would be repeated at once.
+                    self.sites[nth].sync_nodes(self.now)?;
+                }
                 self.sites[nth].settle(self.now)?;
                 for event in std::mem::take(&mut self.sites[nth].attempt_events) {
                     self.handle_attempt_event(nth, event);
@@ -342,20 +377,23 @@ impl<'a> SimulatedWorld<'a> {
         self.sites[host].handle_peer_orders(self.now, &orders)
     }
 
-    /// Schedules the next poll if a job waits or a grant may become idle.
+    /// Schedules the next poll if a job waits or may be called back, or a grant may become idle.
     fn schedule_poll(&mut self) {
         let commands = self.applied_commands();
         if commands != self.commands {
             self.commands = commands;
             self.quiet_polls = 0;
+            self.changed_at = self.now;
         }
         let may_idle = self.quiet_polls < GRANT_POLLS;
         let is_needed = (0..self.sites.len()).any(|nth| {
             self.recorder.has_queued_jobs(nth) || (may_idle && self.sites[nth].has_grants())
         });
-        if is_needed && !self.is_poll_scheduled {
-            self.is_poll_scheduled = true;
-            self.schedule(self.now + self.poll_interval.0, Event::Poll);
+        let backoff = if self.skips_idle_polls { self.now - self.changed_at } else { 0 };
+        let at = self.now + self.poll_interval.0.max(backoff.min(BACKOFF_MAX));
+        if (is_needed || self.movable > 0) && self.next_poll.is_none_or(|next| at < next) {
+            self.next_poll = Some(at);
+            self.schedule(at, Event::Poll);
         }
     }
 
@@ -389,6 +427,7 @@ impl<'a> SimulatedWorld<'a> {
         let attempt = run.attempt;
         let ends = self.now.saturating_add(run.remaining);
         self.idle_polls = 0;
+        self.movable += u64::from(is_movable(job, site));
         self.recorder.attempt_started(nth, site, self.now);
         if !job.is_background {
             self.running += 1;
@@ -416,9 +455,14 @@ impl<'a> SimulatedWorld<'a> {
         if !self.jobs[nth].is_background {
             self.running -= 1;
         }
+        self.movable -= u64::from(is_movable(&self.jobs[nth], site));
         self.recorder.attempt_ended(nth, site, self.now);
-        self.recorder.job_requeued(nth, self.now);
+        self.recorder.job_requeued(nth, site, self.now);
     }
+}
+
+fn is_movable(job: &SimulatedJob, site: usize) -> bool {
+    site != job.home && job.options.resume.is_some_and(|resume| resume.at_any_site)
 }
 
 fn homes(jobs: &Jobs, sites: usize) -> Vec<bool> {
@@ -454,6 +498,7 @@ fn spec(job: &SimulatedJob, may_spill: bool) -> Result<JobSpec, SimulateError> {
         labels: BTreeMap::new(),
         needs: OrDefault(needs),
         preemptible: job.options.preemptible,
+        resume: job.options.resume,
         ..JobSpec::named(&"job".parse().map_err(|_| SimulateError::Internal("a job's name"))?)
     };
     spec.check().map_err(|error| SimulateError::Refused(error.to_string()))?;

@@ -2,11 +2,13 @@
 //! by the planner that leaders run.
 //!
 //! All jobs belong to one account and have the default priority, as the protocols have neither.
-//! So the planner preempts none of them. The remote site lends all of its GPUs.
+//! The protocols assume that a stopped job keeps its work, so the jobs declare `spec.resume` for
+//! the whole federation, with the default minimum run time. The remote site lends all of its GPUs.
 
 use std::collections::VecDeque;
 
-use specs::job::GPUS_PER_NODE_MAX;
+use specs::job::{GPUS_PER_NODE_MAX, MIN_RUN_DEFAULT, ResumePolicy};
+use specs::signals::Weights;
 use specs::unit::Millis;
 
 use crate::protocol::{FinishedJob, ProtocolJob, ProtocolOutcome};
@@ -14,17 +16,15 @@ use crate::read::Progress;
 use crate::simulate::engine::SimulatedWorld;
 use crate::simulate::error::SimulateError;
 use crate::simulate::recorder::{Recorder, SiteLoad};
-use crate::simulate::scenario::{Jobs, PlannerPolicy, Scenario, SimulatedJob};
+use crate::simulate::scenario::{JobOptions, Jobs, PlannerPolicy, Scenario, SimulatedJob};
 use crate::simulate::site_setup::{SITE_NODES_MAX, SiteSetup};
 use crate::simulate::time::Time;
 use crate::trace::WHOLE;
 
 /// The index of the home among the sites.
 const HOME: usize = 0;
-/// The shortest interval at which leaders are polled while jobs wait: the default of `simulate`.
-const POLL_INTERVAL_MIN: Time = 30_000;
-/// Most periodic polls until the last job could end. This bounds the cost of very long jobs.
-const POLLS_PER_TRACE_MAX: u64 = 1 << 20;
+/// The time from a change to the next poll of the leaders. Later polls are further apart.
+const POLL_INTERVAL: Millis = Millis(60_000);
 
 /// The sites of a protocol. Times are seconds.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +35,12 @@ pub(crate) struct ProtocolSites {
     pub(crate) gpus_per_node: u32,
     /// The home's term `spill_after`.
     pub(crate) spill_after: u64,
+    /// The home's work rate, in millionths.
+    pub(crate) work_rate_micro: u32,
+    /// The longest wait at home that the work rate causes.
+    pub(crate) patience_max: u64,
+    /// True if the jobs declare `spec.resume`.
+    pub(crate) jobs_resume: bool,
     /// A spill counts as wrong if the home has room for the job within this time.
     pub(crate) transfer: u64,
 }
@@ -46,10 +52,17 @@ pub(crate) fn run_planner(
     progress: &mut dyn Progress,
 ) -> Result<ProtocolOutcome, SimulateError> {
     let first = jobs.first().map_or(0, |job| job.submit);
-    let jobs = jobs.iter().map(|job| simulated_job(job, first, sites.gpus_per_node)).collect();
+    let jobs = jobs.iter().map(|job| simulated_job(job, first, sites)).collect();
     let jobs = Jobs { jobs, ..Jobs::default() };
-    let scenario = scenario(sites, &jobs.jobs)?;
+    let scenario = scenario(sites)?;
     let mut world = SimulatedWorld::new(&scenario, &jobs, false)?;
+    world.skip_idle_polls();
+    let weights = Weights {
+        work_rate_micro: sites.work_rate_micro,
+        patience_max: Millis(sites.patience_max.saturating_mul(1_000)),
+        ..Weights::default()
+    };
+    world.set_weights(HOME, weights)?;
     if sites.spill_after > 0 {
         world.poll_after_submissions(sites.spill_after * 1_000);
     }
@@ -62,16 +75,21 @@ pub(crate) fn run_planner(
     Ok(ProtocolOutcome { wrong_way: wrong_way.count, ..outcome })
 }
 
-fn simulated_job(job: &ProtocolJob, first_submit: u64, gpus_per_node: u32) -> SimulatedJob {
+fn simulated_job(job: &ProtocolJob, first_submit: u64, sites: &ProtocolSites) -> SimulatedJob {
+    let resume = ResumePolicy { at_any_site: true, min_run: MIN_RUN_DEFAULT };
     SimulatedJob {
         home: HOME,
         submit: (job.submit - first_submit) * 1_000,
         duration: job.duration * 1_000,
-        ..SimulatedJob::gang(job.gpus, job.milli, gpus_per_node)
+        options: JobOptions {
+            resume: sites.jobs_resume.then_some(resume),
+            ..JobOptions::default()
+        },
+        ..SimulatedJob::gang(job.gpus, job.milli, sites.gpus_per_node)
     }
 }
 
-fn scenario(sites: &ProtocolSites, jobs: &[SimulatedJob]) -> Result<Scenario, SimulateError> {
+fn scenario(sites: &ProtocolSites) -> Result<Scenario, SimulateError> {
     if sites.gpus_per_node > GPUS_PER_NODE_MAX
         || sites.home_nodes.max(sites.remote_nodes) > SITE_NODES_MAX
     {
@@ -82,17 +100,13 @@ fn scenario(sites: &ProtocolSites, jobs: &[SimulatedJob]) -> Result<Scenario, Si
         setups.push(site("remote", sites.remote_nodes, sites.gpus_per_node)?);
     }
     let spill_after = (sites.remote_nodes > 0).then_some(Millis(sites.spill_after * 1_000));
-    let last_end = jobs.iter().map(|job| job.submit + job.duration).max().unwrap_or(0);
-    // The end of each spill delay has its own poll, so a waiting job needs no others until then.
-    let poll_interval =
-        POLL_INTERVAL_MIN.max(sites.spill_after * 1_000).max(last_end / POLLS_PER_TRACE_MAX);
     Ok(Scenario {
         sites: setups,
         sources: Vec::new(),
         load: Vec::new(),
         shift: Vec::new(),
         policy: PlannerPolicy { spill_after, ..PlannerPolicy::default() },
-        poll_interval: Millis(poll_interval),
+        poll_interval: POLL_INTERVAL,
         prices: None,
         seed: 0,
     })
@@ -114,7 +128,9 @@ fn outcome(recorder: &Recorder, jobs: &[SimulatedJob]) -> Result<ProtocolOutcome
         });
         let first_wait = record.first_wait.unwrap_or(0) / 1_000;
         outcome.longest_first_wait = outcome.longest_first_wait.max(first_wait);
-        outcome.evictions += u64::from(record.stops);
+        outcome.evictions += u64::from(record.stops - record.remote_stops);
+        outcome.called_back += u64::from(record.remote_stops);
+        outcome.returned += u64::from(record.returns);
         outcome.spilled += u64::from(record.remote_usage > 0);
     }
     outcome.home_work = gpu_seconds(recorder, recorder.last_submit, |load| load.busy);

@@ -73,6 +73,11 @@ pub(super) struct JobRecord {
     pub(super) longest_wait: Time,
     pub(super) ended: Option<Time>,
     pub(super) stops: u32,
+    /// The stops at other sites.
+    pub(super) remote_stops: u32,
+    /// The starts at home that followed such a stop.
+    pub(super) returns: u32,
+    was_stopped_remotely: bool,
     /// Usage at other sites, in thousandths of GPU-milliseconds.
     pub(super) remote_usage: u128,
 }
@@ -121,8 +126,11 @@ impl Recorder {
         self.enqueue(nth, now);
     }
 
-    pub(super) fn job_requeued(&mut self, nth: usize, now: Time) {
-        self.jobs[nth].stops += 1;
+    pub(super) fn job_requeued(&mut self, nth: usize, site: usize, now: Time) {
+        let job = &mut self.jobs[nth];
+        job.stops += 1;
+        job.was_stopped_remotely = site != job.home;
+        job.remote_stops += u32::from(job.was_stopped_remotely);
         self.enqueue(nth, now);
     }
 
@@ -137,6 +145,7 @@ impl Recorder {
     pub(super) fn attempt_started(&mut self, nth: usize, site: usize, now: Time) {
         let job = &mut self.jobs[nth];
         job.started_at = Some(now);
+        job.returns += u32::from(job.was_stopped_remotely && site == job.home);
         if let Some(since) = job.waiting_since.take() {
             job.first_wait.get_or_insert(now - since);
             job.longest_wait = job.longest_wait.max(now - since);

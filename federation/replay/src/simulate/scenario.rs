@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use specs::gpu::usual_class;
 use specs::id::{GpuClass, SiteId};
-use specs::job::{Colocation, NODES_MAX};
+use specs::job::{Colocation, NODES_MAX, ResumePolicy};
 use specs::quota::Limit;
 use specs::unit::Millis;
 
@@ -43,6 +43,8 @@ pub struct JobOptions {
     pub priority: Option<u32>,
     /// `None` for the default of a training job.
     pub preemptible: Option<bool>,
+    /// Only the published protocols set this.
+    pub resume: Option<ResumePolicy>,
     /// Applies only to gangs of more than one node.
     pub together: Option<Colocation>,
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use federation_core::{
     AcceptNode, AddPeer, AdmitJobs, Command, Effect, FoundSite, Gpu, IssueToken, KNOWN, Leader,
-    PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetVersion, State, TokenKind, Violation,
-    apply, check,
+    PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetVersion, SetWeights, State, TokenKind,
+    Violation, apply, check,
 };
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
@@ -17,11 +17,13 @@ use specs::id::{
 };
 use specs::job::JobSpec;
 use specs::quota::Limit;
+use specs::signals::Weights;
 use specs::site::{SiteSpec, Terms};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
-    AttemptPhase, AttemptReport, DesiredState, Ending, Inventory, NodeOrders, NodeReport, Outcome,
+    AttemptPhase, AttemptReport, Checkpoint, DesiredState, Ending, Inventory, NodeOrders,
+    NodeReport, Outcome,
 };
 use specs::wire::peer::{PeerOrders, PeerReport};
 
@@ -182,6 +184,10 @@ impl Site {
         self.apply(0, &Command::AddPeer(AddPeer { peer })).map(|_| ())
     }
 
+    pub(super) fn set_weights(&mut self, weights: Weights) -> Result<(), SimulateError> {
+        self.apply(0, &Command::SetWeights(SetWeights { weights })).map(|_| ())
+    }
+
     pub(super) fn submit(
         &mut self,
         time: Time,
@@ -252,13 +258,18 @@ impl Site {
             let (now, wall) = clocks(time);
             let (commands, _) = self.leader.poll_commands(now, wall, &self.state);
             self.apply_all(time, &commands)?;
-            while let Some(node) = self.nodes_due.pop_first() {
-                self.sync_node(node, time)?;
-            }
+            self.sync_nodes(time)?;
         }
         if self.is_checked {
             let violations = self.leader.check_capacity(&self.state);
             self.fail_on(&violations, time)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn sync_nodes(&mut self, time: Time) -> Result<(), SimulateError> {
+        while let Some(node) = self.nodes_due.pop_first() {
+            self.sync_node(node, time)?;
         }
         Ok(())
     }
@@ -399,7 +410,8 @@ fn end(attempt: &mut AttemptReport, outcome: Outcome, wall: Timestamp) {
     attempt.ended_at = wall;
 }
 
-/// Starts and stops attempts instantly, as ordered. Returns true if the report has changed.
+/// Starts and stops attempts instantly, as ordered. A job with `spec.resume` saves a checkpoint at
+/// both moments. Returns true if the report has changed.
 fn execute_orders(
     report: &mut NodeReport,
     orders: &NodeOrders,
@@ -409,6 +421,7 @@ fn execute_orders(
 ) -> bool {
     // The leader has recorded the end of each attempt that the orders omit.
     report.attempts.retain(|known| orders.leases.iter().any(|order| order.lease == known.lease));
+    report.checkpoints.retain(|it| orders.leases.iter().any(|order| order.lease == it.lease));
     let mut has_news = false;
     for order in &orders.leases {
         let lease = order.lease;
@@ -416,7 +429,7 @@ fn execute_orders(
         let known = report.attempts.iter_mut().find(|attempt| attempt.lease == lease);
         match (known, order.want) {
             (Some(attempt), DesiredState::Stop) if attempt.phase != AttemptPhase::Ended => {
-                end(attempt, Outcome::of(Ending::Stopped, ""), wall);
+                end(attempt, Outcome { saved_at: wall, ..Outcome::of(Ending::Stopped, "") }, wall);
                 events.push(AttemptEvent { node, lease, job, change: AttemptChange::Stopped });
                 has_news = true;
             }
@@ -431,6 +444,9 @@ fn execute_orders(
                 };
                 match want {
                     DesiredState::Run => {
+                        if order.launch.as_ref().is_some_and(|it| it.spec.resume.is_some()) {
+                            report.checkpoints.push(Checkpoint { lease, at: wall });
+                        }
                         events.push(AttemptEvent {
                             node,
                             lease,

@@ -2,19 +2,21 @@
 //!
 //! Both searches return the trial with the setting zero if no other setting is within the budget.
 
-use crate::protocol::{ProtocolOutcome, mean_wait};
+use crate::protocol::{ProtocolJob, ProtocolOutcome, mean_wait, percentile};
+use crate::spill::engine::whole_seconds;
 
-/// A search ends once the mean wait is within this fraction below the budget.
+/// Each search ends once the mean wait is within this fraction below the budget.
 const TOLERANCE: f64 = 0.01;
+const REFINE_TOLERANCE: f64 = 1.0 / 3.0;
 /// Most trials of each search, besides that of the setting zero.
 const BISECT_TRIALS_MAX: u32 = 24;
-const REFINE_TRIALS_MAX: u32 = 6;
+pub(super) const REFINE_TRIALS_MAX: u32 = 4;
 /// The largest setting that is tried: four years.
 const KNOB_MAX: f64 = 126_230_400.0;
 /// A smaller setting makes no difference.
 const KNOB_MIN: f64 = 1e-6;
-/// The largest factor by which one step of [`refine`] raises the setting.
-const GROWTH_MAX: f64 = 16.0;
+/// The largest factor by which one step of [`refine`] changes the setting.
+const STEP_MAX: f64 = 4.0;
 
 /// One run of a policy with one setting.
 pub(super) struct SpillTrial {
@@ -51,40 +53,44 @@ pub(super) fn bisect<E>(
     best.map_or_else(|| run(0.0), Ok)
 }
 
-/// Corrects an estimate of a delay in whole seconds, up to `max`, in few trials. It assumes that
-/// the mean wait is roughly proportional to the delay.
+/// The first work rate to try: one job in a hundred does enough work to wait for a day.
+pub(super) fn estimate_work_rate(jobs: &[ProtocolJob]) -> f64 {
+    let mut work: Vec<u64> = jobs.iter().map(|job| whole_seconds(job.gpu_seconds())).collect();
+    work.sort_unstable();
+    3_600.0 / percentile(&work, 99).max(3_600) as f64
+}
+
+/// Corrects an estimate of a work rate in few trials, because each runs the planner. It assumes that
+/// the mean wait is roughly proportional to the rate.
 pub(super) fn refine<E>(
     budget: f64,
-    estimate: f64,
-    max: f64,
+    mut knob: f64,
     mut run: impl FnMut(f64) -> Result<SpillTrial, E>,
 ) -> Result<SpillTrial, E> {
-    // Invariant: only delays in `low..=high` are left to try.
-    let mut low = 1.0;
-    let mut high = max.min(KNOB_MAX).floor();
-    let mut knob = estimate.floor().min(high);
+    // Invariant: the rate `low` is within the budget or zero, and `high` exceeds it.
+    let mut low = 0.0;
+    let mut high = f64::INFINITY;
     let mut best = None;
-    for nth in 0..REFINE_TRIALS_MAX {
-        if !(low..=high).contains(&knob) {
+    for _ in 0..REFINE_TRIALS_MAX {
+        // A site stores its work rate in millionths.
+        knob = (knob * 1e6).round() / 1e6;
+        if knob <= low || knob >= high {
             break;
         }
         let trial = run(knob)?;
         let wait = mean_wait(&trial.outcome.jobs);
         if wait > budget {
-            high = knob - 1.0;
-        } else if wait >= budget * (1.0 - TOLERANCE) {
+            high = knob;
+        } else if wait >= budget * (1.0 - REFINE_TOLERANCE) {
             return Ok(trial);
         } else {
-            low = knob + 1.0;
+            low = knob;
             best = Some(trial);
         }
-        // If a part of the wait does not depend on the delay, proportional corrections approach
-        // the budget from above without reaching it. So repeated misses amplify the correction.
-        let amplification = if best.is_none() { 1 << nth.saturating_sub(1) } else { 1 };
-        let factor = (budget * (1.0 - TOLERANCE / 2.0) / wait).powi(amplification);
-        knob = (knob * factor.min(GROWTH_MAX)).floor();
-        if !(low..=high).contains(&knob) {
-            knob = (low * high).sqrt().floor();
+        let target = budget * (1.0 - REFINE_TOLERANCE / 2.0);
+        knob *= (target / wait).clamp(1.0 / STEP_MAX, STEP_MAX);
+        if knob <= low || knob >= high {
+            knob = (low * high).sqrt();
         }
     }
     best.map_or_else(|| run(0.0), Ok)
@@ -96,12 +102,11 @@ mod tests {
 
     use super::*;
     use crate::protocol::FinishedJob;
-    use crate::spill::engine::whole_seconds;
 
-    /// The delay that [`refine`] finds for a budget of 100 s, and the number of its trials.
-    fn refined(estimate: f64, max: f64, wait_at: fn(f64) -> f64) -> (f64, u32) {
+    /// The rate that [`refine`] finds for a budget of 100 s, and the number of its trials.
+    fn refined(estimate: f64, wait_at: fn(f64) -> f64) -> (f64, u32) {
         let mut trials = 0;
-        let Ok(found) = refine::<Infallible>(100.0, estimate, max, |knob| {
+        let Ok(found) = refine::<Infallible>(100.0, estimate, |knob| {
             trials += 1;
             let job = FinishedJob { wait: whole_seconds(wait_at(knob)), ..FinishedJob::default() };
             let outcome = ProtocolOutcome { jobs: vec![job], ..ProtocolOutcome::default() };
@@ -112,25 +117,18 @@ mod tests {
 
     #[test]
     fn a_proportional_wait_needs_one_correction() {
-        assert_eq!(refined(400.0, 1e6, |delay| delay / 4.0), (400.0, 1));
-        assert_eq!(refined(800.0, 1e6, |delay| delay / 4.0), (398.0, 2));
+        assert_eq!(refined(1.0, |rate| rate * 100.0), (1.0, 1));
+        assert_eq!(refined(2.0, |rate| rate * 100.0), (0.833_333, 2));
     }
 
     #[test]
-    fn a_wait_with_a_constant_part_ends_near_the_budget() {
-        // The budget is reached at a delay of 400 s.
-        let (delay, _) = refined(2_000.0, 1e6, |delay| 60.0 + delay / 10.0);
-        assert!((360.0..410.0).contains(&delay), "{delay}");
+    fn a_steep_wait_ends_within_the_budget() {
+        let (rate, _) = refined(0.5, |rate| rate.powi(4) * 100.0);
+        assert!((0.7..=1.0).contains(&rate), "{rate}");
     }
 
     #[test]
-    fn the_delay_does_not_exceed_its_maximum() {
-        assert_eq!(refined(400.0, 60.0, |delay| delay / 4.0), (60.0, 1));
-        assert_eq!(refined(400.0, 0.0, |delay| delay / 4.0), (0.0, 1));
-    }
-
-    #[test]
-    fn an_unreachable_budget_yields_no_delay() {
-        assert_eq!(refined(400.0, 1e6, |delay| 500.0 + delay).0, 0.0);
+    fn an_unreachable_budget_yields_no_rate() {
+        assert_eq!(refined(1.0, |rate| 500.0 + rate), (0.0, REFINE_TRIALS_MAX + 1));
     }
 }

@@ -4,10 +4,11 @@
 //! 39a380a). Jobs start at home in the order of submission, and a job that fits passes one that
 //! does not. The policies differ in when a job may spill: at once, after a constant time, after a
 //! time per GPU, or after a time per GPU-hour of the job. Only the last one knows durations. None
-//! of them moves a running job; `call-back` does (see `call_back`).
+//! of them moves a running job.
 //!
-//! The policy `ours` is the planner that leaders run (see [`crate::simulate`]). Its setting is the
-//! home's term `spill_after`. All other policies run on the model in `engine`.
+//! The policy `ours` is the planner that leaders run (see [`crate::simulate`]). It calls jobs back
+//! from the remote site, and its setting is the home's work rate. All other policies run on the
+//! model in `engine`.
 //!
 //! The wait of a job is all time between submission and end in which it makes no progress,
 //! including the restart after each move (7, 30 or 60 s, as in the queueing protocol). Remote
@@ -16,11 +17,9 @@
 //! submission. Data moves in no time.
 
 mod budget;
-mod call_back;
 mod engine;
 mod scenario;
 
-use federation_core::spill::WorkPatience;
 use serde::Serialize;
 
 use crate::node_pool::Pool;
@@ -34,30 +33,31 @@ pub use crate::spill::scenario::{Recipe, ScenarioError};
 use crate::trace::JobRow;
 
 const HOUR: f64 = 3_600.0;
+/// The part of the wait budget for which `ours` holds a new job at home. The rest is left for
+/// restarts and for the few jobs with much work.
+const SPILL_DELAY_SHARE: f64 = 0.1;
+/// The longest such delay, in seconds.
+const SPILL_DELAY_MAX: u64 = 600;
+/// From this many jobs on, a note says that `ours` is slow.
+const SLOW_FROM_JOBS: usize = 10_000;
 
 /// A spilling policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpillingPolicy {
-    /// The planner that leaders run.
+    /// The planner that leaders run, on jobs with `spec.resume`.
     Ours,
     NoWait,
     ConstantWait,
     ResourceWait,
     /// Knows durations.
     ComputeWait,
-    /// Moves running jobs back home. No site runs it.
+    /// Another name for [`Self::Ours`].
     CallBack,
 }
 
 impl SpillingPolicy {
-    pub const ALL: [Self; 6] = [
-        Self::Ours,
-        Self::NoWait,
-        Self::ConstantWait,
-        Self::ResourceWait,
-        Self::ComputeWait,
-        Self::CallBack,
-    ];
+    pub const ALL: [Self; 5] =
+        [Self::Ours, Self::NoWait, Self::ConstantWait, Self::ResourceWait, Self::ComputeWait];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -74,11 +74,10 @@ impl SpillingPolicy {
     /// The setting without a wait budget: the published one, or for `ours` that of a new site.
     fn default_knob(self) -> f64 {
         match self {
-            Self::Ours | Self::NoWait => 0.0,
+            Self::Ours | Self::CallBack | Self::NoWait => 0.0,
             Self::ConstantWait => HOUR,
             Self::ResourceWait => 0.77 * HOUR,
             Self::ComputeWait => 0.076 * HOUR,
-            Self::CallBack => call_back::DEFAULT_RATE,
         }
     }
 }
@@ -98,7 +97,7 @@ pub struct SpillQuestion {
     pub wait_budget: Option<f64>,
     /// A spill counts as wrong if the job could have started at home within this many seconds.
     pub transfer: u64,
-    /// The longest time in seconds for which `ours` and `call-back` hold a job at home at once.
+    /// The longest time in seconds for which `ours` holds a job at home at once.
     pub patience_max: u64,
     pub seed: u64,
 }
@@ -119,16 +118,16 @@ pub struct SpillResult {
     /// The longest uninterrupted wait, before the first start or later.
     pub longest_wait_s: u64,
     pub spilled_jobs: u64,
-    /// How often a running job was stopped to wait at home.
+    /// How often a job was stopped at the remote site.
     pub called_back: u64,
-    /// How often a job returned to run at home.
+    /// How often such a job continued at home.
     pub returned: u64,
     /// How often a job at home was evicted for another job.
     pub evicted: u64,
     pub wrong_way_percent: f64,
     /// Until the last submission.
     pub remote_gpu_hours_meanwhile: f64,
-    /// The policy's setting: seconds per job, GPU or GPU-hour. For `call-back` it is the work rate.
+    /// The policy's setting: seconds per job, GPU or GPU-hour. For `ours` it is the work rate.
     pub knob: f64,
     pub knows_durations: bool,
 }
@@ -163,6 +162,9 @@ pub fn replay(
     let last_submit = jobs.last().map_or(0, |job| job.submit).max(1);
     let world = SpillWorld { jobs: &jobs, home, remote, last_submit, transfer: question.transfer };
     let experiment = Experiment { world, question };
+    if jobs.len() >= SLOW_FROM_JOBS && policies.contains(&SpillingPolicy::Ours) {
+        progress.warn(&cost_note(jobs.len(), question));
+    }
     let total = policies.len() as u64;
     let mut results = Vec::new();
     for (done, &policy) in (0..).zip(policies) {
@@ -182,6 +184,17 @@ pub fn replay(
         home_gpus: sizes.home,
         remote_gpus: sizes.remote,
     })
+}
+
+fn cost_note(jobs: usize, question: &SpillQuestion) -> String {
+    let runs = match question.wait_budget {
+        Some(_) => format!("up to {} times", budget::REFINE_TRIALS_MAX + 1),
+        None => "once".to_owned(),
+    };
+    format!(
+        "`ours` simulates both sites with {jobs} jobs {runs}, which takes minutes, or hours for \
+         large sites; any other `--policy` is much faster"
+    )
 }
 
 /// The nodes of a site that are left if other jobs occupy the fraction `occupied`.
@@ -207,11 +220,9 @@ impl Experiment<'_> {
         let default = policy.default_knob();
         match (self.question.wait_budget, policy) {
             (None, _) | (_, SpillingPolicy::NoWait) => self.run(policy, default, progress),
-            (Some(budget), SpillingPolicy::Ours) => {
-                // The planner behaves much like constant-wait, whose model is cheap to tune.
-                let estimate = self.run_tuned(SpillingPolicy::ConstantWait, progress)?.knob;
-                let max = self.question.patience_max as f64;
-                budget::refine(budget, estimate, max, |knob| self.run(policy, knob, progress))
+            (Some(budget), SpillingPolicy::Ours | SpillingPolicy::CallBack) => {
+                let estimate = budget::estimate_work_rate(self.world.jobs);
+                budget::refine(budget, estimate, |knob| self.run(policy, knob, progress))
             }
             (Some(budget), _) => {
                 budget::bisect(budget, default, |knob| self.run(policy, knob, progress))
@@ -227,33 +238,30 @@ impl Experiment<'_> {
     ) -> Result<SpillTrial, SimulateError> {
         let world = &self.world;
         let outcome = match policy {
-            SpillingPolicy::Ours => run_planner(world.jobs, &self.planner_sites(knob), progress)?,
+            SpillingPolicy::Ours | SpillingPolicy::CallBack => {
+                run_planner(world.jobs, &self.planner_sites(knob), progress)?
+            }
             SpillingPolicy::NoWait => world.run(SpillRule::NoWait),
             SpillingPolicy::ConstantWait => world.run(SpillRule::Constant(knob)),
             SpillingPolicy::ResourceWait => world.run(SpillRule::Resource(knob)),
             SpillingPolicy::ComputeWait => world.run(SpillRule::Compute(knob)),
-            SpillingPolicy::CallBack => world.run(SpillRule::CallBack(self.work_patience(knob))),
         };
         Ok(SpillTrial { knob, outcome })
     }
 
-    fn planner_sites(&self, spill_after: f64) -> ProtocolSites {
+    fn planner_sites(&self, work_rate: f64) -> ProtocolSites {
+        let delay = whole_seconds(self.question.wait_budget.unwrap_or(0.0) * SPILL_DELAY_SHARE);
+        let work_rate_micro = whole_seconds((work_rate * 1e6).round());
         ProtocolSites {
             home_nodes: self.world.home.nodes(),
             remote_nodes: self.world.remote.nodes(),
             gpus_per_node: self.world.home.per_node(),
-            spill_after: whole_seconds(spill_after),
+            spill_after: delay.min(SPILL_DELAY_MAX).min(self.question.patience_max),
+            work_rate_micro: u32::try_from(work_rate_micro).unwrap_or(u32::MAX),
+            patience_max: self.question.patience_max,
+            jobs_resume: true,
             transfer: self.world.transfer,
         }
-    }
-
-    /// A new job waits a tenth of the budget, which leaves nearly all of it for large jobs.
-    fn work_patience(&self, rate: f64) -> WorkPatience {
-        let min = match self.question.wait_budget {
-            Some(budget) => whole_seconds(budget / 10.0).min(call_back::DEFAULT_PATIENCE_MIN - 1),
-            None => call_back::DEFAULT_PATIENCE_MIN,
-        };
-        WorkPatience { rate, min, max: self.question.patience_max }
     }
 
     fn summarize(&self, policy: SpillingPolicy, trial: &SpillTrial) -> SpillResult {

@@ -13,7 +13,7 @@ use specs::wire::peer::{GrantReport, GuestPhase, GuestReport, LoanSlot};
 use super::proofs;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::{self, AttemptEnd};
-use crate::apply::{self, retry};
+use crate::apply::{self, retry, yielding};
 use crate::command::{
     ClearPeerSuspicion, LoanPlan, ReclaimLoans, RecordPeer, Reply, ReturnGrant, SuspectPeer,
     WithdrawLoans,
@@ -42,6 +42,7 @@ pub(crate) fn assign_there(
         return false;
     }
     let nodes = cpu_memory::loan_nodes(&plan.slots).map(|(node, _)| node.clone()).collect();
+    yielding::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, plan.peer.clone(), nodes, LeaseId(0));
     let key = job.queue_key();
     state.queue.remove(&key);
@@ -185,6 +186,9 @@ fn record_guest(
         started_at: report.started_at,
         ended_at: report.ended_at,
     };
+    if let Some(attempt) = job.attempt(report.epoch) {
+        yielding::excuse_gang_failure(attempt, &mut end);
+    }
     if !is_stopping {
         retry::imply_limit(state.version, time_limit, &mut end);
     }

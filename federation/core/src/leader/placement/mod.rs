@@ -14,4 +14,4 @@ pub(crate) mod pending_jobs;
 pub(crate) mod plan;
 pub mod score;
 pub(crate) mod sites;
-pub mod spill;
+pub(crate) mod spill;

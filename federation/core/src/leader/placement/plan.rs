@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, GpuClass, JobId, NodeId, Revision};
 use specs::unit::{Millis, Timestamp};
 
-use super::capacity::plan_view::{AskKey, PlanView};
+use super::capacity::plan_view::{AskKey, NodeFilter, PlanView};
 use super::pending_jobs::{PendingJobs, Request};
 use super::sites::Sites;
 use crate::command::{Assignment, AssignmentPlace, LeasePlan};
@@ -46,6 +46,8 @@ pub(crate) struct Plan {
     pub may_spill: Vec<(JobId, Millis)>,
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
     pub spilling_soon: Vec<JobId>,
+    /// The nodes with GPUs for jobs that are still stopping at peers.
+    pub set_aside: Vec<NodeId>,
     /// The waiting times of jobs whose first attempt is placed here.
     pub waited: Vec<WaitSample>,
     /// True if the plan did not reach every queued job.
@@ -80,6 +82,10 @@ pub(crate) fn plan(
     while !plan.is_full()
         && let Some(job) = queue.next()
     {
+        if !job.is_queued() {
+            plan.set_aside.extend(planner.set_aside(job));
+            continue;
+        }
         let pending = pending_jobs.visit(inputs, job);
         match planner.place(Request { job, pending }) {
             Decision::Start { place, charge } => {
@@ -188,6 +194,13 @@ impl<'a, 'view> Planner<'a, 'view> {
         let excluded = excluded_nodes(self.state, self.capacity, request, &key.closed).to_vec();
         self.hold_nodes(job.id);
         Decision::Wait(WaitReason::NoCapacity { closed: key.closed, excluded, spill })
+    }
+
+    /// Allocates GPUs for a job that is still stopping at a peer, so that later jobs leave room.
+    fn set_aside(&mut self, job: &Job) -> Vec<NodeId> {
+        let filter = NodeFilter { closed: &[], excluded: &[] };
+        let place = self.capacity.take(&job.spec(), filter, self.inputs.at);
+        place.into_iter().flat_map(|(_, parts)| parts).map(|part| part.node).collect()
     }
 
     /// See [`hold_nodes`].

@@ -8,62 +8,46 @@
 //! likely to run longer still (Harchol-Balter and Downey, ACM TOCS 1997). So the wait grows with
 //! the fourth power of the work done, steeply enough that only the largest jobs wait.
 //!
-//! A leader adds this wait only if the site has a work rate. It counts the work of earlier
-//! attempts, and it never stops a job at a peer to make it wait at home.
+//! A leader adds this wait only if the site has a work rate. It counts the work of earlier attempts.
 
-const DAY: u64 = 86_400;
+use specs::signals::Weights;
+use specs::unit::Millis;
 
-/// The wait at home as a function of the work done. Times are seconds.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct WorkPatience {
-    /// A job that has used `1 / rate` GPU-hours waits one day; with twice as many, sixteen days.
-    pub rate: f64,
-    /// The shortest wait. `max` takes precedence.
-    pub min: u64,
-    /// The longest wait.
-    pub max: u64,
-}
+const DAY_SECONDS: f64 = 86_400.0;
 
-impl WorkPatience {
-    /// The wait of a job that has run for `attained` seconds on `gpus` GPUs.
-    #[must_use]
-    pub fn seconds(&self, gpus: u32, attained: u64) -> u64 {
-        let gpu_hours = f64::from(gpus) * attained as f64 / 3_600.0;
-        let square = (self.rate * gpu_hours) * (self.rate * gpu_hours);
-        let seconds = DAY as f64 * square * square;
-        if seconds.is_nan() || seconds <= self.min as f64 {
-            return self.min.min(self.max);
-        }
-        if seconds >= self.max as f64 {
-            return self.max;
-        }
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "it lies between 0 and the bound"
-        )]
-        let seconds = seconds as u64;
-        seconds
-    }
+/// The wait at home of a job that has used that many GPU-seconds, in whole seconds. A job that has
+/// used `1 / rate` GPU-hours waits one day; with twice as many, sixteen days.
+pub(crate) fn work_patience(weights: &Weights, gpu_seconds: u64) -> Millis {
+    let work = f64::from(weights.work_rate_micro) / 1e6 * (gpu_seconds as f64 / 3_600.0);
+    let square = work * work;
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "it is not negative, and the cast saturates"
+    )]
+    let seconds = (DAY_SECONDS * square * square) as u64;
+    Millis(seconds.min(weights.patience_max.0 / 1_000) * 1_000)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn patience_grows_with_the_fourth_power_of_the_work_between_its_bounds() {
-        let patience = WorkPatience { rate: 0.1, min: 60, max: 20 * DAY };
-        let waits = [0, 1, 5, 10, 20, 200].map(|gpus| patience.seconds(gpus, 3_600));
-        assert_eq!(waits, [60, 60, DAY / 16, DAY, 16 * DAY, 20 * DAY]);
-        assert_eq!(patience.seconds(1, 36_000), patience.seconds(10, 3_600));
+    const DAY: u64 = 86_400_000;
+
+    fn weights(work_rate_micro: u32) -> Weights {
+        Weights { work_rate_micro, patience_max: Millis(20 * DAY), ..Weights::default() }
     }
 
     #[test]
-    fn extreme_settings_yield_a_bound() {
-        for (rate, wait) in [(f64::NAN, 600), (0.0, 600), (f64::INFINITY, 30 * DAY)] {
-            assert_eq!(WorkPatience { rate, min: 600, max: 30 * DAY }.seconds(8, 1), wait);
-        }
-        assert_eq!(WorkPatience { rate: 0.001, min: 5, max: 3 }.seconds(8, 1), 3);
+    fn patience_grows_with_the_fourth_power_of_the_work_up_to_its_bound() {
+        let waits = [0, 4, 8, 16, 200].map(|hours| work_patience(&weights(125_000), hours * 3_600));
+        assert_eq!(waits, [0, DAY / 16, DAY, 16 * DAY, 20 * DAY].map(Millis));
+    }
+
+    #[test]
+    fn extreme_inputs_yield_a_bound() {
+        assert_eq!(work_patience(&weights(0), u64::MAX), Millis::ZERO);
+        assert_eq!(work_patience(&weights(u32::MAX), u64::MAX), Millis(20 * DAY));
     }
 }

@@ -53,12 +53,14 @@ pub(crate) struct BarredNodes<'a> {
     pub jobs: &'a PendingJobs,
     /// GPUs that a preemption frees belong to the job that claimed them.
     pub claims: &'a [PendingPreemption],
+    /// Nodes with GPUs for jobs that return from peers.
+    pub set_aside: &'a [NodeId],
 }
 
 impl BarredNodes<'_> {
     fn of(&self, job: JobId) -> BTreeSet<NodeId> {
         let claimed = self.claims.iter().flat_map(|claim| &claim.nodes);
-        self.jobs.excluded(job).iter().chain(claimed).cloned().collect()
+        self.jobs.excluded(job).iter().chain(claimed).chain(self.set_aside).cloned().collect()
     }
 }
 

@@ -55,6 +55,8 @@ pub(crate) struct FairShareInputs {
     pub claims: Vec<PendingPreemption>,
     /// The nodes that backfill holds. Their job comes next.
     pub hold: Option<BackfillHold>,
+    /// The jobs that return from peers. They come next, also while their loans are being stopped.
+    pub returning: Vec<JobId>,
     /// The GPUs that become free here soon.
     pub free_soon: FreeSoon,
     /// The maximum number of groups to visit, and also of further jobs from groups that did not
@@ -127,12 +129,12 @@ enum Deferred {
     Groups,
 }
 
-/// Yields the queued jobs in queue order, for one plan.
+/// Yields the queued jobs in queue order, and the returning jobs, for one plan.
 pub(crate) struct FairShareQueue<'a> {
     state: &'a State,
     inputs: &'a FairShareInputs,
     groups: &'a JobGroups,
-    /// The jobs that hold or claim nodes. They come first.
+    /// The jobs that hold or claim nodes, or return from peers. They come first.
     holders: Vec<JobId>,
     holders_visited: usize,
     budget: VisitBudget,
@@ -168,6 +170,11 @@ impl<'a> FairShareQueue<'a> {
         let mut holders: Vec<JobId> = inputs.claims.iter().map(|claim| claim.job).collect();
         holders
             .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
+        for id in &inputs.returning {
+            if !holders.contains(id) {
+                holders.push(*id);
+            }
+        }
         Self {
             state,
             inputs,
@@ -203,7 +210,8 @@ impl<'a> FairShareQueue<'a> {
         while let Some(id) = self.holders.get(self.holders_visited) {
             self.holders_visited += 1;
             if let Some(job) = self.state.jobs.get(id)
-                && self.state.queue.contains(&job.queue_key())
+                && (self.state.queue.contains(&job.queue_key())
+                    || self.inputs.returning.contains(id))
                 && !self.is_backing_off(job)
             {
                 return Some(job);

@@ -8,7 +8,8 @@
 //! * Claims are not in the log. A lost or wrong claim costs only time or another preemption.
 //! * GPUs that are being freed for one job do not count for any job later in the queue.
 //! * Nodes and leases are walked at most once per [`SEARCH_INTERVAL`], and only if a waiting job
-//!   outranks a running one or may be owed a guarantee.
+//!   outranks a running one, may be owed a guarantee, or may displace a job of its account.
+//! * A job displaces others only if preemption alone does not make room for it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -18,12 +19,14 @@ use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
+use super::displacement::{Displaceable, Group};
 use super::held_nodes::{BackfillHold, PendingPreemption};
 use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
-use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX};
+use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX, still_there};
 use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
+use crate::leader::placement::sites::Sites;
 use crate::rules::fits;
 use crate::state::table::Table;
 use crate::state::{Job, Lease, State, StopReason};
@@ -53,12 +56,15 @@ struct PreemptibleJobs {
     seen: Table<LeaseId, Lease>,
     /// Invariant: no entry is zero.
     counts: BTreeMap<u32, usize>,
+    /// The leases of those with `spec.resume`.
+    resumable: BTreeMap<LeaseId, Group>,
 }
 
 impl PreemptibleJobs {
     fn follow(&mut self, state: &State) {
         let changes = state.leases.changes(&mut self.seen);
         for id in changes.keys {
+            self.resumable.remove(&id);
             if let Some(lease) = changes.before.get(&id).filter(|it| is_preemptible(state, it)) {
                 let count = self.counts.entry(lease.spec.priority).or_default();
                 *count = count.saturating_sub(1);
@@ -68,6 +74,9 @@ impl PreemptibleJobs {
             }
             if let Some(lease) = state.leases.get(&id).filter(|it| is_preemptible(state, it)) {
                 *self.counts.entry(lease.spec.priority).or_default() += 1;
+                if let Some(job) = lease.spec.resume.and_then(|_| state.jobs.get(&lease.job)) {
+                    self.resumable.insert(id, (lease.spec.priority, job.account()));
+                }
             }
         }
     }
@@ -87,6 +96,9 @@ pub(crate) struct PlanResult<'a> {
     pub waiting: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
     pub spilling_soon: &'a [JobId],
+    /// Waiting jobs that may spill, and for how long they have been allowed to.
+    pub may_spill: &'a [(JobId, Millis)],
+    pub sites: &'a Sites<'a>,
     pub assignments: &'a [Assignment],
     pub pending_jobs: &'a PendingJobs,
     pub hold: Option<&'a BackfillHold>,
@@ -105,8 +117,8 @@ impl PreemptionPlanner {
         self.preemptible.follow(state);
         let mut rebuilt = PreemptibleJobs::default();
         rebuilt.follow(state);
-        let actual = &self.preemptible.counts;
-        let expected = &rebuilt.counts;
+        let actual = (&self.preemptible.counts, &self.preemptible.resumable);
+        let expected = (&rebuilt.counts, &rebuilt.resumable);
         if actual == expected {
             return Vec::new();
         }
@@ -136,8 +148,15 @@ impl PreemptionPlanner {
             return Vec::new();
         }
         self.preemptible.follow(state);
-        let lowest = self.preemptible.lowest_priority();
-        let candidates = lowest.map_or_else(Vec::new, |lowest| candidates(state, plan, lowest));
+        let resumable = &self.preemptible.resumable;
+        if !resumable.is_empty() {
+            self.searched_at = Some(now);
+        }
+        let displaceable = Displaceable::of(state, at, resumable, plan);
+        let candidates = match self.preemptible.lowest_priority() {
+            Some(lowest) => candidates(state, at, plan, lowest, &displaceable),
+            None => Vec::new(),
+        };
         // Without candidates, the freed GPUs return to all jobs. A job that still does not fit on
         // them has requirements that a claim does not check.
         self.claims.clear();
@@ -145,10 +164,10 @@ impl PreemptionPlanner {
             return Vec::new();
         }
         self.searched_at = Some(now);
-        let mut round = PreemptionRound::new(state, at, plan);
+        let mut round = PreemptionRound::new(state, at, plan, &displaceable);
         let mut commands = Vec::new();
         for request in candidates {
-            let Some((class, victims)) = round.find(request) else { continue };
+            let Some((class, victims)) = round.find_least_harmful(request, plan) else { continue };
             let attempts = round.claim(request, class, &victims);
             let job = request.job;
             self.claims.push(PendingPreemption {
@@ -173,8 +192,15 @@ impl PreemptionPlanner {
     }
 }
 
-/// The waiting jobs that might preempt a job of priority `lowest`, the most urgent first.
-fn candidates<'a>(state: &'a State, plan: &PlanResult<'a>, lowest: u32) -> Vec<Request<'a>> {
+/// The waiting jobs that might preempt a job of priority `lowest` or displace one, the most urgent
+/// first.
+fn candidates<'a>(
+    state: &'a State,
+    at: Timestamp,
+    plan: &PlanResult<'a>,
+    lowest: u32,
+    displaceable: &Displaceable,
+) -> Vec<Request<'a>> {
     let mut any_guarantee = None;
     let mut found = Vec::new();
     for id in plan.waiting {
@@ -188,8 +214,13 @@ fn candidates<'a>(state: &'a State, plan: &PlanResult<'a>, lowest: u32) -> Vec<R
         let may_preempt = spec.priority > lowest
             || (spec.priority == lowest
                 && *any_guarantee.get_or_insert_with(|| has_guarantees(state)));
-        if may_preempt && fits::may_be_here(state, spec) {
-            found.push(Request { job, pending });
+        let request = Request { job, pending };
+        // A job keeps its claim while the jobs that it displaced are stopping.
+        let is_candidate = may_preempt
+            || displaceable.may_help(request, plan, at)
+            || still_there(state, job).next().is_some();
+        if is_candidate && fits::may_be_here(state, spec) {
+            found.push(request);
         }
     }
     found.sort_by_key(|request| request.job.queue_key().rank);
@@ -219,28 +250,46 @@ struct PreemptionRound<'a> {
     holder: Option<JobId>,
     stops: StopsUnderWay,
     search: VictimSearch<'a>,
+    displaceable: &'a Displaceable,
+}
+
+/// The running jobs among which a search chooses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Eligible {
+    Preemptible,
+    PreemptibleOrDisplaceable,
 }
 
 impl<'a> PreemptionRound<'a> {
-    fn new(state: &'a State, at: Timestamp, plan: &PlanResult<'_>) -> Self {
+    fn new(
+        state: &'a State,
+        at: Timestamp,
+        plan: &PlanResult<'_>,
+        displaceable: &'a Displaceable,
+    ) -> Self {
         let held = plan.hold.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
-        Self {
-            state,
-            at,
-            holder: plan.hold.map(|hold| hold.job),
-            stops: StopsUnderWay::of(state),
-            search: VictimSearch::of(
-                state,
-                at,
-                plan.checkpoints,
-                &assigned_gpus(plan.assignments),
-                held,
-            ),
+        let assigned = assigned_gpus(plan.assignments);
+        let mut search = VictimSearch::of(state, at, plan.checkpoints, &assigned, held);
+        search.discount(displaceable, at);
+        let holder = plan.hold.map(|hold| hold.job);
+        Self { state, at, holder, stops: StopsUnderWay::of(state), search, displaceable }
+    }
+
+    /// Like [`Self::find`], without displacements if that is possible.
+    fn find_least_harmful(
+        &self,
+        request: Request<'_>,
+        plan: &PlanResult<'_>,
+    ) -> Option<(&'a GpuClass, VictimSet)> {
+        let found = self.find(request, Eligible::Preemptible);
+        if found.is_some() || !self.displaceable.may_help(request, plan, self.at) {
+            return found;
         }
+        self.find(request, Eligible::PreemptibleOrDisplaceable)
     }
 
     /// The cheapest victims for the job, and the class of their GPUs.
-    fn find(&self, request: Request<'_>) -> Option<(&'a GpuClass, VictimSet)> {
+    fn find(&self, request: Request<'_>, among: Eligible) -> Option<(&'a GpuClass, VictimSet)> {
         let Request { job, pending } = request;
         let spec = &*pending.spec;
         let nodes = usize::try_from(spec.nodes).ok()?;
@@ -255,7 +304,7 @@ impl<'a> PreemptionRound<'a> {
                 excluded: &pending.excluded,
                 may_use_held: self.holder == Some(job.id),
             };
-            Some((class, self.find_allowed(&case, &goal)?))
+            Some((class, self.find_allowed(&case, &goal, among)?))
         });
         let (class, victims) = options.min_by_key(|(_, victims)| self.search.cost(victims))?;
         let is_useful = !victims.members.is_empty() || self.is_being_cleared_for(job, &victims);
@@ -267,16 +316,17 @@ impl<'a> PreemptionRound<'a> {
         &self,
         case: &PreemptionCase<'_>,
         goal: &PreemptionGoal<'_>,
+        among: Eligible,
     ) -> Option<VictimSet> {
         let all = self.search.victims();
         let mut eligible: Vec<bool> =
-            all.iter().map(|victim| case.may_stop(victim.lease)).collect();
+            all.iter().map(|victim| self.may_stop(case, victim.lease, among)).collect();
         for _ in 0..TRIES_MAX {
             let victims = self.search.find(goal, &eligible)?;
             let mut case = case.clone();
             let refused = victims.members.iter().find(|victim| {
                 let lease = all[**victim].lease;
-                let may_stop = case.may_stop(lease);
+                let may_stop = self.may_stop(&case, lease, among);
                 case.stop(lease);
                 !may_stop
             });
@@ -287,6 +337,13 @@ impl<'a> PreemptionRound<'a> {
             }
         }
         None
+    }
+
+    fn may_stop(&self, case: &PreemptionCase<'_>, lease: &Lease, among: Eligible) -> bool {
+        case.may_stop(lease)
+            || (among == Eligible::PreemptibleOrDisplaceable
+                && self.displaceable.level_of(lease.id).is_some()
+                && case.may_displace(lease))
     }
 
     /// True if a lease on the set's nodes was already preempted for the job or for a less urgent

@@ -15,6 +15,7 @@ use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::{Millis, Timestamp};
 
+use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::{self, fits};
 use crate::state::cpu_memory::CpuMemory;
@@ -29,6 +30,8 @@ pub(crate) struct PreemptionCost {
     /// The work to repeat plus the time to restart, in GPU-milliseconds.
     lost_work: u64,
     gpus: u64,
+    /// Lower for fewer displaced jobs, and for those with more service.
+    displacement: u64,
 }
 
 impl PreemptionCost {
@@ -38,13 +41,20 @@ impl PreemptionCost {
         let starts = lease.parts.iter().map(|part| part.started_at);
         let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
         let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
-        Self { lost_work: gpus.saturating_mul(lost.plus(RESTART).0), gpus }
+        Self { lost_work: gpus.saturating_mul(lost.plus(RESTART).0), gpus, displacement: 0 }
+    }
+
+    /// A job that may yield saves its work when it is stopped.
+    fn of_displaceable(lease: &Lease, at: Timestamp, level: u32) -> Self {
+        let displacement = u64::from(u64::BITS.saturating_sub(level));
+        Self { displacement, ..Self::of(lease, at, Some(at)) }
     }
 
     fn plus(self, other: Self) -> Self {
         Self {
             lost_work: self.lost_work.saturating_add(other.lost_work),
             gpus: self.gpus.saturating_add(other.gpus),
+            displacement: self.displacement.saturating_add(other.displacement),
         }
     }
 }
@@ -203,6 +213,15 @@ impl<'a> VictimSearch<'a> {
         match node.victims.iter_mut().find(|(other, _)| *other == victim) {
             Some((_, gpus)) => *gpus += 1,
             None => node.victims.push((victim, 1)),
+        }
+    }
+
+    /// Sets the costs of the victims that may yield.
+    pub(crate) fn discount(&mut self, displaceable: &Displaceable, at: Timestamp) {
+        for victim in &mut self.victims {
+            if let Some(level) = displaceable.level_of(victim.lease.id) {
+                victim.cost = PreemptionCost::of_displaceable(victim.lease, at, level);
+            }
         }
     }
 

@@ -40,6 +40,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let open = candidates.clone().find(|it| !closed.contains(&it.class));
         let candidate = open.or_else(|| candidates.next());
         let reason = not_considered(state, leader, now, spec, peer)
+            .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
             .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))
             .unwrap_or_else(|| match candidate {
@@ -53,6 +54,10 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         answers.push(SiteWhy { cost, ..reason.at(&peer.site) });
     }
     answers
+}
+
+fn local_checkpoint() -> Reason {
+    Reason::new("the job resumes from a checkpoint that only its home can read", "")
 }
 
 /// Why the planner does not score the peer at all.

@@ -23,7 +23,10 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
     let spec = job.spec();
     let JobPhase::Queued(_) = job.phase else {
         let is_stopping = view::client::job_state(state, job) == JobState::Stopping;
-        return if is_stopping { [stopping(state, job, &spec)].into() } else { Vec::new() };
+        if !is_stopping {
+            return Vec::new();
+        }
+        return [stopping(state, job, &spec)].into_iter().chain(last_yield(job)).collect();
     };
     if state.is_blocked(job) {
         return view::dependency::why(state, job);
@@ -39,7 +42,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
     }
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));
-    found.extend(last_preemption(at, job));
+    found.extend(last_yield(job).or_else(|| last_preemption(at, job)));
     found.extend(next_attempt(at, job));
     found.extend(deadline::why(state, leader, at, job));
     found
@@ -72,6 +75,10 @@ fn victims_stopping(state: &State, job: &Job) -> Option<QueueWhy> {
     }
     let constraint = format!("stopped for it, and still there: {}", join(victims, ", "));
     Some(QueueWhy { constraint, change: String::from("their end") })
+}
+
+fn last_yield(job: &Job) -> Option<QueueWhy> {
+    Some(QueueWhy { constraint: view::yielding::why(job)?, change: String::new() })
 }
 
 /// The job for which this job was preempted.

@@ -351,6 +351,7 @@ fn options(path: &Path, raw: &RawWorkload) -> Converted<JobOptions> {
     Ok(JobOptions {
         priority: priority.transpose()?,
         preemptible: raw.preemptible,
+        resume: None,
         together: together.transpose()?,
     })
 }

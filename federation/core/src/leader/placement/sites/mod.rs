@@ -35,7 +35,7 @@ use specs::wire::agent::Ending;
 use specs::wire::peer::ClassCapacity;
 
 use super::pending_jobs::PendingJob;
-use super::spill::WorkPatience;
+use super::spill::work_patience;
 use crate::rules::capacity::could_hold;
 use crate::rules::{fits, peer_proofs, residency};
 use crate::state::{Job, Peer, State};
@@ -341,7 +341,8 @@ impl<'a> Sites<'a> {
         let weights = &self.rates().weights;
         let there = cost::over(best.rate, run).plus(cost::over(weights.wait, best.transfer));
         let more = there.minus(cost::over(self.home_rate(&best.class), run));
-        let patience = cost::until(weights.wait, more).plus(work_patience(weights, job, spec));
+        let patience =
+            cost::until(weights.wait, more).plus(work_patience(weights, attained(job, spec)));
         let patience = least.max(patience.min(weights.patience_max));
         // A job that would miss its deadline does not wait for a better price.
         let Some(due) = job.due() else { return patience };
@@ -417,26 +418,15 @@ fn refusals(job: &Job) -> impl Iterator<Item = &SiteId> {
         .map(|attempt| &attempt.host)
 }
 
-/// Seconds for which the job's attempts ran so far.
+/// The GPU-seconds of the job's attempts so far.
 fn attained(job: &Job, spec: &JobSpec) -> u64 {
+    if job.service.is_some() {
+        return job.gpu_seconds();
+    }
     let ran = job.attempts.iter().filter(|it| it.started_at != Timestamp(0));
     let ran = ran.map(|it| it.ended_at.0.saturating_sub(it.started_at.0));
     let sum = ran.fold(0, u64::saturating_add);
     // The times come from other machines' clocks, so cap them at a year or at the time limit.
     let most = spec.time_limit.0.max(366 * DAY * 1_000);
-    sum.min(most) / 1_000
-}
-
-/// Extra patience for the work that a job has already received. The backlog that fills idle periods
-/// at home should consist of few jobs with much work each ([`WorkPatience`]).
-fn work_patience(weights: &Weights, job: &Job, spec: &JobSpec) -> Millis {
-    if weights.work_rate_micro == 0 {
-        return Millis::ZERO;
-    }
-    let patience = WorkPatience {
-        rate: f64::from(weights.work_rate_micro) / 1e6,
-        min: 0,
-        max: weights.patience_max.0 / 1_000,
-    };
-    Millis(patience.seconds(spec.gpus().0, attained(job, spec)).saturating_mul(1_000))
+    (sum.min(most) / 1_000).saturating_mul(spec.gpus().0.into())
 }

@@ -99,7 +99,7 @@ fn chosen(state: &State, budget: usize) -> Option<BackfillHold> {
     let candidates = [JobId(7), JobId(1)].map(|job| Candidate { job, is_overdue: false }).into();
     let mut choice = NodeChoice { at: AT, candidates, scan: None };
     let jobs = PendingJobs::default();
-    let nothing = BarredNodes { jobs: &jobs, claims: &[] };
+    let nothing = BarredNodes { jobs: &jobs, claims: &[], set_aside: &[] };
     loop {
         if let Poll::Ready(chosen) = choice.resume(state, &nothing, budget) {
             return chosen;
@@ -122,7 +122,7 @@ fn nodes_stay_held_while_the_job_could_start_on_them() {
     let hold = chosen(&state, usize::MAX).unwrap();
     assert_eq!(hold.nodes, [node(0), node(2)]);
     let jobs = PendingJobs::default();
-    let nothing = BarredNodes { jobs: &jobs, claims: &[] };
+    let nothing = BarredNodes { jobs: &jobs, claims: &[], set_aside: &[] };
     assert!(may_start(&hold, AT, &state, &nothing));
     assert!(
         !may_start(&hold, Timestamp(AT.0 + 60_001), &state, &nothing),
