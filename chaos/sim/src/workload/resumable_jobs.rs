@@ -25,7 +25,7 @@ pub(crate) fn work_rate(rng: &mut Rng) -> Command {
     Command::SetWeights(SetWeights { weights })
 }
 
-/// Replaces many jobs by small ones that compete with each other, and declares that most can resume.
+/// Replaces many jobs by small ones that compete, and declares that most can resume.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
     if rng.chance(700) {
         *spec = JobSpec {

@@ -3,7 +3,7 @@
 //! # Invariants
 //! * A call-back is the ordinary stop of a loan. The job is queued again only once the host has
 //!   reported the end of the attempt, or the loan has expired.
-//! * A command names exact attempts, and each is checked again. A late or repeated one does nothing.
+//! * A command names exact attempts, and each is checked again. A late command does nothing.
 //! * A yield costs no retry.
 
 use specs::unit::{Millis, Timestamp};

@@ -60,8 +60,8 @@ pub(super) fn estimate_work_rate(jobs: &[ProtocolJob]) -> f64 {
     3_600.0 / percentile(&work, 99).max(3_600) as f64
 }
 
-/// Corrects an estimate of a work rate in few trials, because each runs the planner. It assumes that
-/// the mean wait is roughly proportional to the rate.
+/// Corrects an estimate of a work rate in few trials, because each runs the planner. It assumes
+/// that the mean wait is roughly proportional to the rate.
 pub(super) fn refine<E>(
     budget: f64,
     mut knob: f64,

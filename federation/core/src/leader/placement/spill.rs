@@ -8,7 +8,7 @@
 //! likely to run longer still (Harchol-Balter and Downey, ACM TOCS 1997). So the wait grows with
 //! the fourth power of the work done, steeply enough that only the largest jobs wait.
 //!
-//! A leader adds this wait only if the site has a work rate. It counts the work of earlier attempts.
+//! A leader adds this wait only if the site has a work rate. It counts earlier attempts.
 
 use specs::signals::Weights;
 use specs::unit::Millis;
