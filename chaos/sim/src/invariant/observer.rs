@@ -322,6 +322,20 @@ impl World {
             | Command::RemoveDataSet(_)
             | Command::SetLink(_)
             | Command::DeleteReservation(_)
+            | Command::Audited(_)
+            | Command::RecordRefusals(_)
+            | Command::AddUser(_)
+            | Command::UpdateUser(_)
+            | Command::RemoveUser(_)
+            | Command::AddUserToken(_)
+            | Command::RevokeUserKey(_)
+            | Command::RedeemLogin(_)
+            | Command::RecordKey(_)
+            | Command::RetireNodeKeys(_)
+            | Command::RevokeNode(_)
+            | Command::RevokeController(_)
+            | Command::MergeRevocations(_)
+            | Command::RecordPeerRevocations(_)
             | Command::CordonGpu(_) => return,
         };
         self.coverage.add(counted.0, counted.1);
@@ -352,7 +366,8 @@ fn dropped(reply: &Reply) -> u64 {
         | Reply::NoOp(_)
         | Reply::Jobs { .. }
         | Reply::Controller(_)
-        | Reply::Refused(_) => 0,
+        | Reply::Refused(_)
+        | Reply::Each(_) => 0,
     }
 }
 
