@@ -29,6 +29,7 @@ mod rename_node;
 pub(crate) mod reservation;
 pub(crate) mod restore;
 mod retry;
+pub(crate) mod rollback;
 mod site;
 mod sized_classes;
 mod terms;
@@ -118,6 +119,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::MoveController(it) => address::move_controller(state, fx, it),
         Command::MovePeer(it) => address::move_peer(state, it),
         Command::EndRecovery(it) => restore::end_recovery(state, fx, it),
+        Command::RecoverFromRollback(it) => rollback::recover(state, fx, it),
         Command::CreateGrant(it) => peering::host::create_grant(state, fx, it),
         Command::RecallGrant(it) => peering::host::recall_grant(state, fx, it),
         Command::ReclaimGpus(it) => peering::reclaim::reclaim(state, fx, it),

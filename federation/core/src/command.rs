@@ -403,6 +403,16 @@ specs::message! {
         1 => restored: Revision,
     }
 
+    /// Begins a new era and a recovery, because the only controller was rolled back. Since
+    /// [`ClusterVersion::USERS`].
+    pub struct RecoverFromRollback {
+        /// A revision of the era that ends.
+        1 => noticed_in: Revision,
+        /// The revision or lease id that an agent or a peer knows, and that the log lacks.
+        2 => known: u64,
+        3 => at: Timestamp,
+    }
+
     /// Promises GPUs to a home.
     pub struct CreateGrant {
         1 => home: SiteId,
@@ -779,6 +789,7 @@ specs::choice! {
         141 => RevokeController(RevokeController),
         142 => MergeRevocations(MergeRevocations),
         143 => RecordPeerRevocations(RecordPeerRevocations),
+        150 => RecoverFromRollback(RecoverFromRollback),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

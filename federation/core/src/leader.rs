@@ -31,6 +31,7 @@ pub(crate) mod placement;
 mod queries;
 pub(crate) mod queue;
 pub(crate) mod reservation;
+mod rollback;
 mod scheduler;
 
 use alloc::string::String;
@@ -51,6 +52,7 @@ use indexes::Indexes;
 use nodes::{Nodes, maintenance};
 use old_terms::OldTermsTimer;
 use peers::Peers;
+use rollback::RollbackWatch;
 use scheduler::Scheduler;
 
 pub use alarm::Alarm;
@@ -63,7 +65,7 @@ const CHECK_INTERVAL: Millis = Millis(200);
 /// The state of a leader that is not replicated. It lasts for one reign.
 #[derive(Debug, Clone)]
 pub struct Leader {
-    /// When the reign began.
+    /// When the reign began, or the recovery from a rollback.
     reign: Instant,
     /// The latest wall-clock time that the shell passed in.
     at: Timestamp,
@@ -77,6 +79,7 @@ pub struct Leader {
     scheduler: Scheduler,
     archivist: Archivist,
     old_terms: OldTermsTimer,
+    rollback: RollbackWatch,
 }
 
 impl Leader {
@@ -95,6 +98,7 @@ impl Leader {
             scheduler: Scheduler::default(),
             archivist: Archivist::default(),
             old_terms: OldTermsTimer::default(),
+            rollback: RollbackWatch::default(),
         }
     }
 
@@ -142,7 +146,8 @@ impl Leader {
     /// Handles an agent's report. Returns the commands to commit before it is answered.
     ///
     /// # Errors
-    /// The node is not enrolled, the report is invalid, or another agent runs under its name.
+    /// The node is not enrolled, the report is invalid, or another agent runs under its name. Also
+    /// between the detection of a rollback and the start of the recovery.
     pub fn handle_node_report(
         &mut self,
         now: Instant,
@@ -151,6 +156,8 @@ impl Leader {
         report: &NodeReport,
     ) -> Result<Vec<Command>, Fault> {
         self.at = at;
+        self.follow_era(now, state);
+        self.rollback.check_node_report(at, state, report)?;
         self.nodes.handle_report(self.clock(now), state, report)
     }
 
@@ -165,6 +172,9 @@ impl Leader {
         let mut orders = orders::node_orders(state, report, self.answer_bytes_max, |lease| {
             self.peers.guest_validity(now, lease)
         })?;
+        if self.rollback.is_rolled_back(state) {
+            return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
+        }
         orders.tell_earlier = self.nodes.outliers().requests_history(&report.node);
         Some(orders)
     }
@@ -172,7 +182,8 @@ impl Leader {
     /// As a home: handles a host's report. Returns the commands to commit before it is answered.
     ///
     /// # Errors
-    /// The sender is not a peer, or a later report of it has been recorded.
+    /// The sender is not a peer, or a later report of it has been recorded. Also between the
+    /// detection of a rollback and the start of the recovery.
     pub fn handle_peer_report(
         &mut self,
         now: Instant,
@@ -181,6 +192,8 @@ impl Leader {
         report: &PeerReport,
     ) -> Result<Vec<Command>, Fault> {
         self.at = at;
+        self.follow_era(now, state);
+        self.rollback.check_peer_report(at, state, report)?;
         self.peers.handle_report(self.clock(now), state, report)
     }
 
@@ -203,16 +216,22 @@ impl Leader {
         // This is not earlier than the arrival of the report that is answered.
         let now = self.peers.host(&report.host).map_or(self.reign, |host| host.status().at);
         let demand = self.scheduler.demand_for(state, &self.sites(now, state), &report.host);
-        self.peers.orders(now, state, report, demand, self.answer_bytes_max)
+        let mut orders = self.peers.orders(now, state, report, demand, self.answer_bytes_max)?;
+        if self.rollback.is_rolled_back(state) {
+            orders.hold = true;
+            orders.loans.clear();
+        }
+        Some(orders)
     }
 
     /// As a host: the next report to a home.
     #[must_use]
     pub fn ask_peer(&mut self, now: Instant, state: &State, home: &SiteId) -> Option<PeerReport> {
         // Without reports, a home reclaims nothing before its loans have expired.
-        if state.recovering.is_some() {
+        if state.recovering.is_some() || self.rollback.is_rolled_back(state) {
             return None;
         }
+        self.rollback.record_report_to(home, state.revision);
         let capacity = self.indexes.class_capacity(state);
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
@@ -230,6 +249,11 @@ impl Leader {
         state: &State,
         orders: &PeerOrders,
     ) -> Vec<Command> {
+        self.follow_era(now, state);
+        if self.rollback.is_rolled_back(state) {
+            return Vec::new();
+        }
+        self.rollback.record_answer_from(&orders.home);
         let Some(handled) = self.peers.handle_orders(now, at, state, orders) else {
             return Vec::new();
         };
@@ -248,9 +272,13 @@ impl Leader {
         state: &State,
     ) -> (Vec<Command>, Vec<Alarm>) {
         self.at = at;
+        self.follow_era(now, state);
         let clock = self.clock(now);
-        let mut commands = Vec::new();
         let mut alarms = Vec::new();
+        let mut commands = Vec::from_iter(self.rollback.poll(state, &mut alarms));
+        if self.rollback.is_rolled_back(state) {
+            return (commands, alarms);
+        }
         let is_check_due = self.checked_at.is_none_or(|last| now.since(last) >= CHECK_INTERVAL);
         if is_check_due {
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);

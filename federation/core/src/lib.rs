@@ -66,7 +66,8 @@ pub use command::{
     RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
 };
 pub use command::{
-    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RemoveAccount, RenameNode, RequestReboots,
+    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecoverFromRollback, RemoveAccount,
+    RenameNode, RequestReboots,
 };
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;

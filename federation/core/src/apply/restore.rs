@@ -108,10 +108,19 @@ pub(crate) fn restore_with(
     plan: &RestorePlan,
     rules: RestoreRules,
 ) -> (State, RestoreSummary) {
+    restore_after(state, plan, rules, 0)
+}
+
+/// As [`restore_with`], in an era after that of `known`, a number that the site has issued.
+pub(super) fn restore_after(
+    state: &State,
+    plan: &RestorePlan,
+    rules: RestoreRules,
+    known: u64,
+) -> (State, RestoreSummary) {
     let mut state = state.clone();
-    let now = plan.at.0 / ERA_MILLIS;
-    let next = (era(state.revision.0).max(era(state.last_grant.0)) + 1).max(now);
-    let floor = next << ERA_BITS;
+    let last = era(state.revision.0.max(state.last_grant.0).max(known));
+    let floor = first_of_era((last + 1).max(era_at(plan.at)));
     let mut done = RestoreSummary {
         controller: ControllerId(round_up(state.last_controller.0)),
         revision: Revision(if rules.revision_jumps { floor } else { state.revision.0 }),
@@ -160,8 +169,17 @@ pub(crate) fn restore_with(
     (state, done)
 }
 
-fn era(number: u64) -> u64 {
+/// The era of a revision or an id.
+pub(crate) fn era(number: u64) -> u64 {
     number >> ERA_BITS
+}
+
+pub(super) fn era_at(at: Timestamp) -> u64 {
+    at.0 / ERA_MILLIS
+}
+
+pub(crate) fn first_of_era(era: u64) -> u64 {
+    era << ERA_BITS
 }
 
 fn round_up(number: u64) -> u64 {
@@ -184,7 +202,7 @@ pub(crate) fn is_forgotten(state: &State, grant: GrantId) -> bool {
 }
 
 /// How long placement is held: until every unknown attempt that a lease or a loan bounds has
-/// certainly ended. A leader counts this from the start of its term.
+/// certainly ended. A leader counts this from the start of its term, or from a rollback's recovery.
 pub(crate) fn hold(state: &State) -> Millis {
     let terms = state.longest_terms();
     terms.release_node_after().plus(terms.release_peer_after())

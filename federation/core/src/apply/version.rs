@@ -107,6 +107,7 @@ impl Command {
             Self::Audited(it) => {
                 it.commands.iter().map(Self::since).fold(ClusterVersion::USERS, Ord::max)
             }
+            Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)

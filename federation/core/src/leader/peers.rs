@@ -25,6 +25,7 @@ use specs::wire::peer::{ClassCapacity, Demand, PeerOrders, PeerReport, ProofKey,
 use super::clock::LeaderClock;
 use super::nodes::Nodes;
 use super::placement::sites::Sites;
+use super::rollback::OUTDATED_REPORT;
 use crate::apply::peering::host::in_use;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
 use crate::rules::{peer_proofs, resources};
@@ -61,6 +62,12 @@ impl Peers {
             unsent_loans: UnsentLoans::default(),
             idle_since: BTreeMap::new(),
         }
+    }
+
+    /// An empty record whose question numbers continue that many reigns later.
+    pub(crate) fn restarted(&self, reigns: u64) -> Self {
+        let next_question = self.next_question.0.saturating_add(reigns.saturating_mul(1 << 32));
+        Self { next_question: HeartbeatSeq(next_question), ..Self::new(0) }
     }
 
     /// Returns borrowed grants that are idle, and expires the unused grants of silent homes.
@@ -108,7 +115,7 @@ impl Peers {
             return Err(Fault::new(FaultCode::Forbidden, message));
         };
         if report.revision < peer.seen {
-            return Err(Fault::new(FaultCode::Conflict, "a later report was taken in"));
+            return Err(Fault::new(FaultCode::Conflict, OUTDATED_REPORT));
         }
         let report = sized_classes::unfold(state.version, report);
         Ok(self.entry(&report.host).host.handle_report(clock, state, peer, &report))

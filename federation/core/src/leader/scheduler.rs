@@ -61,6 +61,13 @@ impl Scheduler {
         self.backfill.patience = patience;
     }
 
+    /// A scheduler with the same settings and no memory.
+    pub(crate) fn restarted(&self) -> Self {
+        let mut restarted = Self::default();
+        restarted.set_patience(self.backfill.patience);
+        restarted
+    }
+
     /// Makes the next poll plan, even if the state has not changed.
     pub(crate) fn invalidate_plan(&mut self) {
         self.last_plan = None;

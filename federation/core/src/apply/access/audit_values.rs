@@ -352,6 +352,7 @@ impl Attributes {
         let site = state.site.as_ref()?;
         self.set("version", state.version.0);
         self.set("revocations", state.revocations.len());
+        self.set_some("recovery", state.recovering);
         self.set("node_lease_ms", site.terms.node_lease);
         self.set("loan_term_ms", site.terms.loan_term);
         self.set("suspect_node_after_ms", site.terms.suspect_node_after);

@@ -1,0 +1,275 @@
+//! Notices that the disk of a site's only controller was rolled back to a snapshot.
+//!
+//! A single controller begins a reign each time it starts. Until it has answered an agent or a peer
+//! in that reign, the sender can only know numbers from the log that the controller started with. A
+//! higher number was issued in a history that the disk has lost.
+//!
+//! | sender | evidence |
+//! | --- | --- |
+//! | an agent | its first report has obeyed a later revision, or lists a later lease |
+//! | a peer as a host | its first report has obeyed a later revision |
+//! | a peer as a home | it refuses this site's newest report as outdated, before it answers any |
+//!
+//! # Invariants
+//! * Numbers are compared with the state at the start of the reign. A log that has since grown past
+//!   them hides nothing.
+//! * Only the first exchange of a reign is evidence. A faulty sender therefore cannot cause a
+//!   recovery once it has been heard, and never at a site with several controllers.
+//! * Once there is evidence, no plan, order or report is made from a state of the old era.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::fmt;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{LeaseId, NodeId, Revision, SiteId};
+use specs::unit::{Instant, Timestamp};
+use specs::wire::agent::NodeReport;
+use specs::wire::client::Actor;
+use specs::wire::method::Method;
+use specs::wire::peer::PeerReport;
+
+use super::indexes::Indexes;
+use super::nodes::Nodes;
+use super::{Alarm, Leader};
+use crate::apply::restore::{self, era};
+use crate::apply::rollback::{is_plausible, is_recoverable};
+use crate::command::{Audited, Command, RecoverFromRollback};
+use crate::state::State;
+
+/// The message with which a home refuses a report that is older than one in its log. All releases
+/// send this text, and hosts recognise it.
+pub(super) const OUTDATED_REPORT: &str = "a later report was taken in";
+
+/// An agent or a peer that may know numbers which this site has issued.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Witness {
+    Node(NodeId),
+    Host(SiteId),
+    Home(SiteId),
+}
+
+/// A revision or a lease id that the site's log lacks.
+#[derive(Debug, Clone)]
+struct Evidence {
+    witness: Witness,
+    known: u64,
+    at: Timestamp,
+}
+
+/// The era that a leader's memory belongs to.
+#[derive(Debug, Clone, Copy)]
+struct LeaderEra {
+    number: u64,
+    /// The reign of Raft's term zero in this era.
+    first_reign: u64,
+}
+
+/// The leader's search for evidence of a rollback.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RollbackWatch {
+    /// None until the leader has seen a state.
+    era: Option<LeaderEra>,
+    /// The highest revision and lease id that an unheard witness can know without a rollback.
+    last_revision: Revision,
+    last_lease: LeaseId,
+    /// The witnesses whose first exchange of this reign is still to come.
+    unheard: BTreeSet<Witness>,
+    /// The revision of the newest report to each home.
+    reported: BTreeMap<SiteId, Revision>,
+    /// The cause of a recovery that has not been applied yet.
+    evidence: Option<Evidence>,
+    /// The latest claim that caused no recovery, until it is raised as an alarm.
+    ignored: Option<Evidence>,
+}
+
+impl Leader {
+    /// Enables the detection of a rollback. `state` is the state at the start of the reign.
+    #[must_use]
+    pub fn watching_for_rollback(mut self, state: &State) -> Self {
+        let watch = &mut self.rollback;
+        watch.era = Some(LeaderEra::of(state));
+        watch.last_revision = state.revision;
+        watch.last_lease = state.last_lease;
+        if state.controllers.len() == 1 {
+            watch.unheard.extend(state.nodes.keys().cloned().map(Witness::Node));
+            watch.unheard.extend(state.peers.keys().cloned().map(Witness::Host));
+            watch.unheard.extend(state.peers.keys().cloned().map(Witness::Home));
+        }
+        self
+    }
+
+    /// As a host: handles the fault with which a home has answered the report of that revision.
+    pub fn handle_peer_fault(
+        &mut self,
+        at: Timestamp,
+        state: &State,
+        home: &SiteId,
+        reported: Revision,
+        fault: &Fault,
+    ) {
+        let is_outdated = fault.code == FaultCode::Conflict && fault.message == OUTDATED_REPORT;
+        // An older report may have been overtaken by a later one of this reign.
+        if !is_outdated || self.rollback.reported.get(home) != Some(&reported) {
+            return;
+        }
+        let witness = Witness::Home(home.clone());
+        let is_first = self.rollback.unheard.remove(&witness);
+        let known = reported.0.saturating_add(1);
+        self.rollback.record(state, Evidence { witness, known, at }, is_first);
+    }
+
+    /// Discards the leader's memory if the state has begun a new era. All timers restart, above all
+    /// that of the recovery: this leader has issued leases until now.
+    pub(super) fn follow_era(&mut self, now: Instant, state: &State) {
+        let next = LeaderEra::of(state);
+        let last = *self.rollback.era.get_or_insert(next);
+        if next.number <= last.number {
+            return;
+        }
+        self.rollback.begin_era(next);
+        self.reign = now;
+        self.checked_at = None;
+        self.nodes = Nodes::default();
+        self.peers = self.peers.restarted(next.first_reign - last.first_reign);
+        self.indexes = Indexes::default();
+        self.scheduler = self.scheduler.restarted();
+    }
+}
+
+impl RollbackWatch {
+    /// True if the state is known to lack a part of the site's history.
+    pub(super) fn is_rolled_back(&self, state: &State) -> bool {
+        let is_superseded = self.era.is_some_and(|it| era(state.revision.0) < it.number);
+        is_superseded || (self.evidence.is_some() && is_recoverable(state))
+    }
+
+    /// Examines an agent's report.
+    ///
+    /// # Errors
+    /// `busy` while the state is rolled back. The agent repeats its report.
+    pub(super) fn check_node_report(
+        &mut self,
+        at: Timestamp,
+        state: &State,
+        report: &NodeReport,
+    ) -> Result<(), Fault> {
+        let witness = Witness::Node(report.node.clone());
+        // An agent that was restarted has obeyed nothing, but still lists its attempts.
+        let lease = report.attempts.iter().map(|attempt| attempt.lease).max();
+        self.examine(at, state, witness, report.obeyed, lease.unwrap_or_default());
+        self.check_state(state)
+    }
+
+    /// Examines a host's report.
+    ///
+    /// # Errors
+    /// `busy` while the state is rolled back.
+    pub(super) fn check_peer_report(
+        &mut self,
+        at: Timestamp,
+        state: &State,
+        report: &PeerReport,
+    ) -> Result<(), Fault> {
+        self.examine(at, state, Witness::Host(report.host.clone()), report.obeyed, LeaseId(0));
+        self.check_state(state)
+    }
+
+    pub(super) fn record_report_to(&mut self, home: &SiteId, revision: Revision) {
+        let newest = self.reported.entry(home.clone()).or_default();
+        *newest = revision.max(*newest);
+    }
+
+    pub(super) fn record_answer_from(&mut self, home: &SiteId) {
+        self.unheard.remove(&Witness::Home(home.clone()));
+    }
+
+    /// The command that begins the recovery, if one is due. Its audit entry names the witness.
+    pub(super) fn poll(&mut self, state: &State, alarms: &mut Vec<Alarm>) -> Option<Command> {
+        if let Some(Evidence { witness, known, .. }) = self.ignored.take() {
+            alarms.push(Alarm::RevisionAhead { sender: witness.to_string(), known });
+        }
+        let Evidence { witness, known, at } = self.evidence.clone()?;
+        if !is_recoverable(state) {
+            self.ignored = self.evidence.take();
+            return None;
+        }
+        alarms.push(Alarm::RolledBack { sender: witness.to_string(), known });
+        let recover = RecoverFromRollback { noticed_in: state.revision, known, at };
+        Some(Command::Audited(Audited {
+            actor: Actor { name: witness.to_string(), ..Actor::default() },
+            gateway: None,
+            method: witness.method(),
+            at,
+            commands: [Command::RecoverFromRollback(recover)].into(),
+            objects: Vec::new(),
+        }))
+    }
+
+    fn examine(
+        &mut self,
+        at: Timestamp,
+        state: &State,
+        witness: Witness,
+        obeyed: Revision,
+        lease: LeaseId,
+    ) {
+        let is_first = self.unheard.remove(&witness);
+        if is_first && (obeyed > self.last_revision || lease > self.last_lease) {
+            self.record(state, Evidence { witness, known: obeyed.0.max(lease.0), at }, true);
+        } else if obeyed > state.revision && !self.is_rolled_back(state) {
+            self.record(state, Evidence { witness, known: obeyed.0, at }, false);
+        }
+    }
+
+    fn record(&mut self, state: &State, evidence: Evidence, is_first: bool) {
+        if !is_first || !is_plausible(state, evidence.known, evidence.at) {
+            self.ignored = Some(evidence);
+        } else if self.evidence.as_ref().is_none_or(|other| other.known < evidence.known) {
+            self.evidence = Some(evidence);
+        }
+    }
+
+    fn check_state(&self, state: &State) -> Result<(), Fault> {
+        if !self.is_rolled_back(state) {
+            return Ok(());
+        }
+        Err(Fault::new(FaultCode::Busy, "the controller was rolled back, and begins its recovery"))
+    }
+
+    /// An unheard witness stays one. It can know a number of this era only if an earlier recovery
+    /// from the same snapshot began the same era.
+    fn begin_era(&mut self, next: LeaderEra) {
+        let last = restore::first_of_era(next.number) - 1;
+        self.era = Some(next);
+        self.last_revision = Revision(last);
+        self.last_lease = LeaseId(last);
+        self.evidence.take_if(|evidence| evidence.known <= last);
+        self.reported.clear();
+    }
+}
+
+impl LeaderEra {
+    fn of(state: &State) -> Self {
+        Self { number: era(state.revision.0), first_reign: restore::reign(state, 0) }
+    }
+}
+
+impl Witness {
+    fn method(&self) -> Method {
+        match self {
+            Self::Node(_) => Method::NodeReport,
+            Self::Host(_) | Self::Home(_) => Method::PeerReport,
+        }
+    }
+}
+
+impl fmt::Display for Witness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(node) => write!(f, "node/{node}"),
+            Self::Host(peer) | Self::Home(peer) => write!(f, "peer/{peer}"),
+        }
+    }
+}
