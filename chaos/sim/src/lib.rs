@@ -9,6 +9,8 @@
 //!   faults ─▶ all of it          oracle: what really happened ─▶ invariant/*
 //! ```
 //!
+//! Each seed then runs a smaller world with users, revocation lists and restores: `access`.
+//!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
 //!   all randomness is drawn from `rng::Rng`.
@@ -19,12 +21,14 @@
 //! Deliberately absent: real sockets, disks, threads and Raft (`machine/log.rs` lists the
 //! assumptions about it), tokens and certificates (the fabric's own tests cover them).
 
+mod access;
 mod invariant;
 mod machine;
 mod run;
 mod workload;
 mod world;
 
+pub use access::run_access;
 pub use run::{Run, run, run_scenario};
 pub use world::Violation;
 pub use world::coverage::{Coverage, Mark};

@@ -6,20 +6,22 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use chaos_sim::{Coverage, Run, run};
+use chaos_sim::{Coverage, Run, run, run_access};
 
 const USAGE: &str = "\
-usage: sim --seeds A..B [--jobs N] [--keep-going] [-o json|text]
-       sim --seed N [--trace] [-o json|text]
+usage: sim --seeds A..B [--jobs N] [--keep-going] [--access] [-o json|text]
+       sim --seed N [--trace] [--access] [-o json|text]
 
 Runs the seeds from A up to but without B. Ends with 0 if no property is violated, with 1 if one
 is, with 2 if this was not understood.
   --jobs N       so many threads; each seed runs in one (default 1)
   --keep-going   do not stop at the first violation
+  --access       run only the world of users, revocation lists and restores
   --trace        print what happens
   -o json        end with one line of JSON (default text)
 ";
 
+#[derive(Default)]
 struct Arguments {
     from: u64,
     to: u64,
@@ -27,11 +29,11 @@ struct Arguments {
     trace: bool,
     json: bool,
     keep_going: bool,
+    only_access: bool,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
-    let mut it =
-        Arguments { from: 0, to: 0, jobs: 1, trace: false, json: false, keep_going: false };
+    let mut it = Arguments { jobs: 1, ..Arguments::default() };
     while let Some(word) = words.next() {
         match word.as_str() {
             "--seeds" => {
@@ -47,6 +49,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             }
             "--jobs" => it.jobs = words.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
             "--trace" => it.trace = true,
+            "--access" => it.only_access = true,
             "--keep-going" => it.keep_going = true,
             "-o" => match words.next()?.as_str() {
                 "json" => it.json = true,
@@ -147,7 +150,8 @@ fn run_seeds(arguments: &Arguments, next: &AtomicU64, summary: &Mutex<Summary>) 
         if seed >= arguments.to {
             return;
         }
-        let run = run(seed, arguments.trace);
+        let run_seed = if arguments.only_access { run_access } else { run };
+        let run = run_seed(seed, arguments.trace);
         for line in &run.trace {
             print(&format!("{line}\n"));
         }

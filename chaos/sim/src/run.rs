@@ -5,6 +5,7 @@ use chaos_scenario::history::History;
 use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
 
+use crate::access::run_access;
 use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
 use crate::world::knobs::Knobs;
@@ -30,13 +31,29 @@ pub struct Run {
     pub trace: Vec<String>,
 }
 
-/// Runs one seed.
+impl Run {
+    fn append(&mut self, next: Self) {
+        self.hash ^= next.hash;
+        self.violation = next.violation;
+        self.coverage.merge(&next.coverage);
+        self.faults += next.faults;
+        self.events += next.events;
+        self.simulated = self.simulated.plus(next.simulated);
+        self.trace.extend(next.trace);
+    }
+}
+
+/// Runs one seed: the main world, and then the world of access control.
 #[must_use]
 pub fn run(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
     setup::populate(&mut world);
     let events = run_events(&mut world);
-    finish(seed, world, events)
+    let mut run = finish(seed, world, events);
+    if run.violation.is_none() {
+        run.append(run_access(seed, with_trace));
+    }
+    run
 }
 
 /// Runs a scenario, and also returns its history. The seed decides what the scenario leaves open.

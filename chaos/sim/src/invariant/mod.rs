@@ -1,7 +1,8 @@
 //! The promises, one property per file, each with its source. A property compares what really
 //! happened with the replicated state, and returns the violations.
 
-mod agreed_state;
+pub(crate) mod access;
+pub(crate) mod agreed_state;
 pub(crate) mod backfill;
 pub(crate) mod burn_ins;
 pub(crate) mod capacity_index;

@@ -313,6 +313,7 @@ impl World {
             | Command::AddController(_)
             | Command::RemoveController(_)
             | Command::EndRecovery(_)
+            | Command::RecoverFromRollback(_)
             | Command::SetVersion(_)
             | Command::SetTrust(_)
             | Command::SetHealthLimits(_)

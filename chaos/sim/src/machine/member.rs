@@ -151,9 +151,11 @@ impl World {
             standby.follow(self.sites[at.site].log.state(applied / 2));
             standby.follow(self.sites[at.site].log.state(applied));
         }
+        let state = self.state_at(at);
         let controller = self.controller_mut(at);
         controller.forget_all();
         let mut leader = Leader::new(now, term).prepared(standby).patient(patience);
+        leader = leader.watching_for_rollback(&state);
         if let Some(retention) = retention {
             leader = leader.archiving(retention);
         }

@@ -1,0 +1,118 @@
+//! Partitions, and the three ways in which the main site's controller starts again: from its own
+//! disk, from a snapshot of that disk, and from a backup.
+
+use federation_core::{AuditRecord, RestorePlan, State, restore};
+use specs::id::KeyId;
+use specs::unit::{Millis, Timestamp};
+
+use super::lists::Holder;
+use super::model::{AccessModel, Admission};
+use super::site::SingleSite;
+use super::{AccessWorld, MAIN, PEER, name};
+use crate::invariant::access::revocations;
+use crate::invariant::agreed_state;
+use crate::world::coverage::Mark;
+
+/// The chances of each fault in a tick, in thousandths.
+const CUTS: u64 = 12;
+const BACKUPS: u64 = 15;
+const RESTARTS: u64 = 2;
+const RESTORES: u64 = 1;
+const ROLLBACKS: u64 = 2;
+/// Longer than a recovery, so that some lists arrive after it.
+const CUT_MAX: Millis = Millis(45_000);
+/// The wall-clock time that a restore or a rollback takes. Eras are counted in minutes.
+const REPAIR_TIME: Millis = Millis(180_000);
+
+/// A copy of the controller's disk, and the model at that time.
+#[derive(Clone)]
+pub(super) struct Backup {
+    state: State,
+    term: u64,
+    audit: Vec<AuditRecord>,
+    model: AccessModel,
+    admin_key: KeyId,
+}
+
+impl AccessWorld {
+    pub(super) fn inject_faults(&mut self) {
+        if self.rng.chance(CUTS) {
+            self.cut_link();
+        }
+        if self.backups.is_empty() || self.rng.chance(BACKUPS) {
+            self.back_up();
+        }
+        if self.rng.chance(RESTARTS) {
+            self.note(|| "the controller restarts".into());
+            self.restart(self.sites[MAIN].state.clone(), self.sites[MAIN].term + 1);
+        } else if self.rng.chance(RESTORES) {
+            self.restore_backup();
+        } else if self.rng.chance(ROLLBACKS) {
+            self.roll_back();
+        }
+    }
+
+    fn cut_link(&mut self) {
+        let index = self.rng.index(self.agents.len() + 1);
+        let holder = if index < self.agents.len() { Holder::Agent(index) } else { Holder::Peer };
+        let span = Millis(self.rng.skewed(500, CUT_MAX.0));
+        self.note(|| format!("{holder:?} is cut off for {} ms", span.0));
+        self.faults += 1;
+        self.transit.cut(holder, self.now.after(span));
+    }
+
+    fn back_up(&mut self) {
+        self.backups.push(Backup {
+            state: self.sites[MAIN].state.clone(),
+            term: self.sites[MAIN].term,
+            audit: self.audit.clone(),
+            model: self.model.clone(),
+            admin_key: self.admin_key,
+        });
+    }
+
+    fn restore_backup(&mut self) {
+        let index = self.rng.index(self.backups.len());
+        let backup = self.return_to(index);
+        self.note(|| format!("the site is restored from {}", backup.state.revision));
+        self.coverage.mark(Mark::SitesRestored);
+        let plan = RestorePlan { at: self.wall, address: "0:1".into(), request: name("restore") };
+        let (state, _) = restore(&backup.state, &plan);
+        self.violate_all(agreed_state::check(&state));
+        self.restart(state, 1);
+        self.rollback.begin_recovery(self.now);
+        self.model.begin_recovery(Admission::NewAdmin(None));
+        self.violate_all(revocations::check(self));
+        self.create_admin();
+    }
+
+    fn roll_back(&mut self) {
+        let index = self.rng.index(self.backups.len());
+        let backup = self.return_to(index);
+        // Until the rollback is noticed, revisions are issued a second time. Lists order their
+        // entries by revision, so later copies of the disk cannot be used any more.
+        self.backups.truncate(index + 1);
+        self.note(|| format!("the controller is rolled back to {}", backup.state.revision));
+        self.coverage.mark(Mark::ControllersRolledBack);
+        self.restart(backup.state, backup.term + 1);
+        self.rollback.begin_rollback();
+    }
+
+    /// Returns all but the site's state to the time of a backup.
+    fn return_to(&mut self, index: usize) -> Backup {
+        let backup = self.backups[index].clone();
+        self.wall = Timestamp(self.wall.0 + REPAIR_TIME.0);
+        self.audit.clone_from(&backup.audit);
+        self.model.clone_from(&backup.model);
+        self.admin_key = backup.admin_key;
+        backup
+    }
+
+    fn restart(&mut self, state: State, term: u64) {
+        self.faults += 1;
+        self.transit.close_connections();
+        self.sites[PEER].is_proposing = false;
+        self.sites[MAIN] = SingleSite::start(self.now, state, term);
+        self.rollback.handle_restart();
+    }
+}

@@ -1,0 +1,142 @@
+//! Messages and proposals in flight. Messages are lost, delayed and repeated.
+
+use std::collections::BTreeMap;
+
+use specs::fault::Fault;
+use specs::id::Revision;
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::{NodeOrders, NodeReport};
+use specs::wire::peer::{PeerOrders, PeerReport};
+use specs::wire::revocation::{RevocationUpdate, SignedUpdate};
+
+use super::AccessWorld;
+use super::lists::Holder;
+use super::model::KnownLosses;
+use super::site::Proposal;
+
+/// The shares of messages, in thousandths, that are lost, repeated and much delayed.
+const LOST: u64 = 50;
+const REPEATED: u64 = 100;
+const LATE: u64 = 60;
+const DELAY_MAX: Millis = Millis(250);
+const LATE_DELAY_MAX: Millis = Millis(7_000);
+
+/// An agent's report, and the digest of its list.
+#[derive(Debug, Clone)]
+pub(super) struct AgentReport {
+    pub(super) agent: usize,
+    pub(super) report: Box<NodeReport>,
+    pub(super) digest: Option<u128>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Payload {
+    Proposal(Proposal),
+    NodeReport(AgentReport),
+    /// The leader has handled the report, and now reads the orders.
+    Respond(AgentReport),
+    NodeOrders {
+        agent: usize,
+        orders: Box<NodeOrders>,
+    },
+    PeerReport {
+        host: usize,
+        report: Box<PeerReport>,
+        digest: Option<u128>,
+    },
+    PeerAnswer {
+        host: usize,
+        reported: Revision,
+        answer: Result<Box<PeerOrders>, Fault>,
+    },
+    /// `losses` is for the oracle: the losses of rights that the list stands for.
+    ListUpdate {
+        holder: Holder,
+        update: SignedUpdate,
+        losses: KnownLosses,
+    },
+    ListRequest {
+        holder: Holder,
+    },
+    ListUpload {
+        list: RevocationUpdate,
+        losses: KnownLosses,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transit {
+    /// By the time of arrival, then by the order of sending.
+    in_flight: BTreeMap<(Instant, u64), Payload>,
+    sent: u64,
+    /// The end of each holder's partition from its site.
+    cut_until: BTreeMap<Holder, Instant>,
+}
+
+impl Transit {
+    pub(super) fn cut(&mut self, holder: Holder, until: Instant) {
+        self.cut_until.insert(holder, until);
+    }
+
+    /// Drops the calls and proposals of a controller that ends. Updates of lists stay in flight, so
+    /// that holders also receive lists from a history that was lost.
+    pub(super) fn close_connections(&mut self) {
+        self.in_flight.retain(|_, payload| matches!(payload, Payload::ListUpdate { .. }));
+    }
+}
+
+impl AccessWorld {
+    /// Sends a message over the link between a holder and its site.
+    pub(super) fn send(&mut self, link: Holder, payload: Payload) {
+        if !self.has_faults() {
+            return self.schedule(DELAY_MAX, payload);
+        }
+        let is_cut = self.transit.cut_until.get(&link).is_some_and(|until| *until > self.now);
+        if is_cut || self.rng.chance(LOST) {
+            return;
+        }
+        if self.rng.chance(REPEATED) {
+            self.schedule(LATE_DELAY_MAX, payload.clone());
+        }
+        let delay_max = if self.rng.chance(LATE) { LATE_DELAY_MAX } else { DELAY_MAX };
+        self.schedule(delay_max, payload);
+    }
+
+    /// Delivers the payload exactly once, after a random delay.
+    pub(super) fn schedule(&mut self, delay_max: Millis, payload: Payload) {
+        let at = self.now.after(Millis(self.rng.skewed(0, delay_max.0)));
+        self.transit.sent += 1;
+        self.transit.in_flight.insert((at, self.transit.sent), payload);
+    }
+
+    pub(super) fn deliver_due(&mut self) {
+        while let Some(next) = self.transit.in_flight.first_entry() {
+            if next.key().0 > self.now || self.violation.is_some() {
+                return;
+            }
+            let payload = next.remove();
+            self.events += 1;
+            self.deliver(payload);
+        }
+    }
+
+    fn deliver(&mut self, payload: Payload) {
+        match payload {
+            Payload::Proposal(proposal) => self.commit_proposal(&proposal),
+            Payload::NodeReport(report) => self.receive_node_report(report),
+            Payload::Respond(report) => self.respond_to_agent(&report),
+            Payload::NodeOrders { agent, orders } => self.receive_node_orders(agent, *orders),
+            Payload::PeerReport { host, report, digest } => {
+                self.receive_peer_report(host, &report, digest);
+            }
+            Payload::PeerAnswer { host, reported, answer } => {
+                self.receive_peer_answer(host, reported, answer);
+            }
+            Payload::ListUpdate { holder, update, losses } => {
+                self.receive_list_update(holder, update, losses);
+            }
+            Payload::ListRequest { holder } => self.upload_list(holder),
+            Payload::ListUpload { list, losses } => self.receive_list(list, losses),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The properties of the world of access control.
+
+pub(crate) mod audit_chain;
+pub(crate) mod authorized;
+pub(crate) mod convergence;
+pub(crate) mod list_growth;
+pub(crate) mod merges;
+pub(crate) mod one_copy;
+pub(crate) mod revocations;
+pub(crate) mod rollback;

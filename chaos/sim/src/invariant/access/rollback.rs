@@ -1,0 +1,101 @@
+//! A controller that was rolled back begins a recovery after the first report that proves it, and
+//! issues nothing from its old state after that report. No other controller begins one. A recovery
+//! outlasts every lease and loan from before it. Source: decision 0011.
+
+use federation_core::{Alarm, Command};
+use specs::id::Revision;
+use specs::unit::{Instant, Millis};
+
+use crate::access::site::{Commit, LOAN_TERM, NODE_LEASE};
+use crate::access::{AccessWorld, MAIN};
+use crate::invariant::{BrokenProperties, agreed_state};
+
+const NOTICED: &str = "a rollback is noticed";
+const GENUINE: &str = "only a rollback begins a recovery";
+/// Enough time for two polls of the leader and their commits.
+const REACTION_TIME: Millis = Millis(1_000);
+
+/// The real history of the main site's controller.
+#[derive(Debug, Default)]
+pub(crate) struct RollbackTruth {
+    /// It was rolled back, and no recovery has begun since.
+    is_rolled_back: bool,
+    /// When the running controller received a proof of that.
+    proven_at: Option<Instant>,
+    /// It was rolled back, and no later recovery has ended.
+    is_uncertain: bool,
+    recovery_began_at: Instant,
+}
+
+impl RollbackTruth {
+    pub(crate) fn begin_rollback(&mut self) {
+        self.is_rolled_back = true;
+        self.is_uncertain = true;
+    }
+
+    pub(crate) fn begin_recovery(&mut self, now: Instant) {
+        self.is_rolled_back = false;
+        self.proven_at = None;
+        self.recovery_began_at = now;
+    }
+
+    pub(crate) fn handle_restart(&mut self) {
+        self.proven_at = None;
+    }
+
+    pub(crate) fn may_run_two_copies(&self) -> bool {
+        self.is_uncertain
+    }
+}
+
+/// The controller receives the first report of a node since it started.
+pub(crate) fn on_first_report(world: &mut AccessWorld, site: usize, obeyed: Revision) {
+    if site == MAIN && world.rollback.is_rolled_back && obeyed > world.sites[MAIN].started_with {
+        world.rollback.proven_at.get_or_insert(world.now);
+    }
+}
+
+/// A site sends a message that its receiver acts on.
+pub(crate) fn on_message(world: &AccessWorld, site: usize, message: &str) -> BrokenProperties {
+    if site != MAIN || world.rollback.proven_at.is_none() {
+        return Vec::new();
+    }
+    vec![(NOTICED, format!("the controller sends {message} from its old state"))]
+}
+
+pub(crate) fn on_tick(world: &AccessWorld) -> BrokenProperties {
+    if world.rollback.proven_at.is_none_or(|at| world.now.since(at) <= REACTION_TIME) {
+        return Vec::new();
+    }
+    vec![(NOTICED, "no recovery has begun".into())]
+}
+
+/// In the main world no log is rolled back and no sender lies, so no leader may suspect either.
+pub(crate) fn on_alarms(alarms: &[Alarm]) -> BrokenProperties {
+    let raised = alarms
+        .iter()
+        .filter(|alarm| matches!(alarm, Alarm::RolledBack { .. } | Alarm::RevisionAhead { .. }));
+    raised.map(|alarm| (GENUINE, format!("{alarm:?}"))).collect()
+}
+
+pub(crate) fn on_commit(world: &mut AccessWorld, commit: &Commit<'_>) -> BrokenProperties {
+    let truth = &mut world.rollback;
+    let mut found = BrokenProperties::new();
+    if let [Command::RecoverFromRollback(command)] = commit.effective()[..] {
+        if !truth.is_rolled_back {
+            found.push((GENUINE, format!("{command:?}")));
+        }
+        truth.begin_recovery(world.now);
+        found.extend(agreed_state::check(commit.after));
+    }
+    if let [Command::EndRecovery(_)] = commit.effective()[..] {
+        let lasted = world.now.since(truth.recovery_began_at);
+        if lasted < NODE_LEASE.plus(LOAN_TERM) {
+            let detail = format!("it ends after {} ms", lasted.0);
+            found.push(("a recovery outlasts leases and loans", detail));
+        }
+        // The snapshot may have been taken during a recovery.
+        truth.is_uncertain = truth.is_rolled_back;
+    }
+    found
+}
