@@ -15,6 +15,7 @@ mod loans;
 mod maintenance;
 mod progress;
 mod reports;
+mod rollback;
 
 use federation_core::{
     AddController, CancelJob, Command, CordonGpu, Leader, Reply, State, SuspectNode, apply,
