@@ -12,6 +12,7 @@ mod gangs;
 mod gpu_health;
 mod jobs;
 mod loans;
+mod lowered_rights;
 mod maintenance;
 mod progress;
 mod reports;

@@ -19,6 +19,9 @@ use crate::rules::access::sees_all;
 use crate::state::State;
 use crate::state::access::KeyHolder;
 
+/// An expiry that has passed on every clock. Zero would stand for no expiry in `user set`.
+const EXPIRED: Timestamp = Timestamp(1);
+
 pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocations) -> Reply {
     if state.included_lists.contains(&command.digest) {
         return Reply::NoOp("the list is included");
@@ -84,22 +87,22 @@ fn lower(state: &mut State, lowered: &LoweredUser, lowered_in: Revision) {
     }
 }
 
-/// The rights that both `own` and `limit` have.
+/// The rights that both `own` and `limit` have. If they have no role or no account in common, the
+/// user expires: every role has some right.
 fn intersection(own: &UserRights, limit: &UserRights) -> UserRights {
     let own_sees_all = sees_all(own.role, &own.accounts);
     let limit_sees_all = sees_all(limit.role, &limit.accounts);
-    let mut role = if own.role.includes(limit.role) { limit.role } else { own.role };
-    let mut accounts = match (own_sees_all, limit_sees_all) {
+    let role = if own.role.includes(limit.role) { limit.role } else { own.role };
+    let accounts = match (own_sees_all, limit_sees_all) {
         (true, false) => limit.accounts.clone(),
         (false, false) => common_accounts(&own.accounts, &limit.accounts),
         (_, true) if role == limit.role && own_sees_all => limit.accounts.clone(),
         (_, true) => own.accounts.clone(),
     };
     let is_comparable = own.role.includes(limit.role) || limit.role.includes(own.role);
-    if !is_comparable || (sees_all(role, &accounts) && !(own_sees_all && limit_sees_all)) {
-        // A submitter without accounts sees no job.
-        role = UserRole::Submitter;
-        accounts.clear();
+    let needs_account = role != UserRole::Gateway && !(own_sees_all && limit_sees_all);
+    if !is_comparable || (needs_account && accounts.is_empty()) {
+        return UserRights { expires_at: Some(EXPIRED), ..own.clone() };
     }
     UserRights {
         role,

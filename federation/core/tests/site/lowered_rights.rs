@@ -1,0 +1,77 @@
+//! Rights that were lowered after a backup, and the merge of their list into the older state.
+
+use federation_core::{
+    AddUser, MergeRevocations, NewToken, Principal, UpdateUser, authenticate, list_update,
+};
+use specs::id::{AccountId, KeyId};
+use specs::wire::client::{AccountList, UserRights, UserRole, UserSet};
+
+use super::*;
+
+const TOKEN: KeyId = KeyId(1);
+
+fn accounts(names: &[&str]) -> Vec<AccountId> {
+    names.iter().map(|name| name.parse().unwrap()).collect()
+}
+
+/// A site with the user `ada`, and a reusable token of hers that may be limited to a role.
+fn site_with(role: UserRole, names: &[&str], limit: Option<UserRole>) -> Site {
+    let mut site = builder("berlin").version(ClusterVersion::USERS).build();
+    let rights = UserRights {
+        role,
+        accounts: accounts(names),
+        expires_at: None,
+        accepts_unknown_keys: false,
+    };
+    let token = NewToken {
+        key: TOKEN,
+        public_key: Blob::default(),
+        expires_at: Timestamp(u64::MAX),
+        is_reusable: true,
+        role: limit,
+    };
+    let add = AddUser { user: "ada".parse().unwrap(), rights, open_id: None, token, at: AT };
+    assert_eq!(site.apply(Command::AddUser(add)), Reply::Done);
+    site
+}
+
+fn set(site: &mut Site, role: Option<UserRole>, names: &[&str]) {
+    let change = UserSet {
+        user: "ada".parse().unwrap(),
+        role,
+        accounts: Some(AccountList { accounts: accounts(names) }),
+        expires_at: None,
+        open_id: None,
+        known_keys_only: false,
+    };
+    assert_eq!(site.apply(Command::UpdateUser(UpdateUser { change })), Reply::Done);
+}
+
+/// The merge of the list that the site would have after this change.
+fn lost_change(site: &Site, role: UserRole, names: &[&str]) -> Command {
+    let mut lost = site.clone();
+    set(&mut lost, Some(role), names);
+    let list = list_update(&lost.state, None).expect("the change is an entry of the list");
+    let merge = MergeRevocations {
+        number: list.number,
+        digest: list.digest,
+        entries: list.entries,
+        at: AT,
+    };
+    Command::MergeRevocations(merge)
+}
+
+fn principal(site: &Site) -> Option<Principal> {
+    authenticate(&site.state, TOKEN, AT).ok()
+}
+
+#[test]
+fn a_user_without_common_rights_expires_in_a_merge() {
+    let mut gateway = site_with(UserRole::Gateway, &[], None);
+    gateway.apply(lost_change(&gateway, UserRole::Viewer, &[]));
+    assert_eq!(principal(&gateway), None);
+
+    let mut viewer = site_with(UserRole::Viewer, &["acme"], None);
+    viewer.apply(lost_change(&viewer, UserRole::Viewer, &["bolt"]));
+    assert_eq!(principal(&viewer), None);
+}
