@@ -75,3 +75,17 @@ fn a_user_without_common_rights_expires_in_a_merge() {
     viewer.apply(lost_change(&viewer, UserRole::Viewer, &["bolt"]));
     assert_eq!(principal(&viewer), None);
 }
+
+#[test]
+fn a_merge_gives_a_limited_token_no_other_account() {
+    let mut site = site_with(UserRole::Operator, &["acme"], Some(UserRole::Submitter));
+    site.apply(lost_change(&site, UserRole::Submitter, &["bolt"]));
+    assert_eq!(principal(&site), None);
+}
+
+#[test]
+fn an_account_that_only_a_limited_token_loses_stays_lost() {
+    let mut site = site_with(UserRole::Operator, &["acme"], Some(UserRole::Submitter));
+    site.apply(lost_change(&site, UserRole::Admin, &["bolt"]));
+    assert_eq!(principal(&site), None);
+}

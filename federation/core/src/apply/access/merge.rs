@@ -38,7 +38,7 @@ pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocati
         match subject {
             Revoked::Key(_) | Revoked::Controller(_) => {}
             Revoked::User(user) => remove_user(state, fx, user, *revision),
-            Revoked::Rights(lowered) => lower(state, lowered, *revision),
+            Revoked::Rights(lowered) => lower(state, fx, lowered, *revision),
             Revoked::Node(node) => remove_node(state, fx, node, command.at),
         }
     }
@@ -78,12 +78,19 @@ fn remove_user(state: &mut State, fx: &mut Effects, name: &UserId, removed: Revi
 }
 
 /// Limits a user whose rights were last set before `lowered_in`.
-fn lower(state: &mut State, lowered: &LoweredUser, lowered_in: Revision) {
+fn lower(state: &mut State, fx: &mut Effects, lowered: &LoweredUser, lowered_in: Revision) {
     let user = state.agreed.users.get_mut(&lowered.user);
     let Some(user) = user.filter(|user| user.changed < lowered_in) else { return };
-    user.rights = intersection(&user.rights, &lowered.rights);
-    if user.rights.role != UserRole::Admin || user.rights.expires_at.is_some() {
+    let merged = intersection(&user.rights, &lowered.rights);
+    let own = core::mem::replace(&mut user.rights, merged.clone());
+    if merged.role != UserRole::Admin || merged.expires_at.is_some() {
         users::demote_directory_keys(state, &lowered.user, lowered_in);
+    }
+    // A token with a lower role must not have an account that one of the two sides denies it.
+    for side in [&own, &lowered.rights] {
+        let tokens = users::narrowed_tokens(state, &lowered.user, &merged, side);
+        let subjects = tokens.into_iter().map(|key| Revoked::Key(RevokedKey { key })).collect();
+        revocations::revoke(state, fx, subjects, None);
     }
 }
 

@@ -158,7 +158,8 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     let is_set = change.role.is_some() || change.expires_at.is_some();
     let is_demoted =
         is_set && !is_lasting_admin(&rights) && demote_directory_keys(state, name, revision);
-    if is_demoted || is_lowered(&old.rights, &rights) {
+    let narrows_tokens = !narrowed_tokens(state, name, &old.rights, &rights).is_empty();
+    if is_demoted || narrows_tokens || is_lowered(&old.rights, &rights) {
         revoked.push(Revoked::Rights(LoweredUser { user: name.clone(), rights }));
     }
     revocations::revoke(state, fx, revoked, None);
@@ -182,6 +183,25 @@ fn incompatible_tokens(state: &State, name: &UserId, role: UserRole) -> Vec<Revo
         record.role.is_some_and(|limit| !limit.includes(role) && !role.includes(limit))
     });
     tokens.map(|(key, _)| Revoked::Key(RevokedKey { key })).collect()
+}
+
+/// The tokens with a role of their own that have a right under `old` and lack it under `new`. The
+/// accounts of an operator or an admin restrict such a token, although they do not restrict its user.
+pub(super) fn narrowed_tokens(
+    state: &State,
+    name: &UserId,
+    old: &UserRights,
+    new: &UserRights,
+) -> Vec<KeyId> {
+    let tokens = state.keys_of(&KeyHolder::User(name.clone())).filter(|(_, record)| {
+        record.role.is_some_and(|limit| is_lowered(&limited(old, limit), &limited(new, limit)))
+    });
+    tokens.map(|(key, _)| key).collect()
+}
+
+fn limited(rights: &UserRights, limit: UserRole) -> UserRights {
+    let role = if rights.role.includes(limit) { limit } else { rights.role };
+    UserRights { role, ..rights.clone() }
 }
 
 /// Gives the user's rights to its keys from data directories that were recorded before `before`.
