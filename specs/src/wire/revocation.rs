@@ -31,7 +31,7 @@ crate::message! {
     }
 
     pub struct RevocationEntry {
-        /// The revision at which it was applied. A later change of the same user supersedes it.
+        /// The revision at which it was applied. A later `user set --role` supersedes it.
         1 => revision: Revision,
         2 => subject: Revoked,
         /// The request that removed a user or a key, so that its repetition is recognised.

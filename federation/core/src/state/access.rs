@@ -23,7 +23,7 @@ specs::message! {
         /// Jobs that were admitted before this revision belong to an earlier user of this name.
         2 => created: Revision,
         3 => created_at: Timestamp,
-        /// The revision at which its rights were last set.
+        /// The revision at which its role was last set. A merge ignores earlier entries.
         4 => changed: Revision,
         5 => open_id: Option<OpenIdIdentity>,
         /// Its jobs may use the account of its own name without a quota. Only [`FIRST_ADMIN`] has

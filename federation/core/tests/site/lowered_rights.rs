@@ -89,3 +89,18 @@ fn an_account_that_only_a_limited_token_loses_stays_lost() {
     site.apply(lost_change(&site, UserRole::Admin, &["bolt"]));
     assert_eq!(principal(&site), None);
 }
+
+#[test]
+fn only_a_later_role_supersedes_a_lowered_role() {
+    let mut site = site_with(UserRole::Admin, &["acme"], None);
+    let merge = lost_change(&site, UserRole::Viewer, &["acme"]);
+    let mut confirmed = site.clone();
+
+    set(&mut site, None, &["acme", "bolt"]);
+    site.apply(merge.clone());
+    assert_eq!(principal(&site).unwrap().role, UserRole::Viewer);
+
+    set(&mut confirmed, Some(UserRole::Admin), &["acme"]);
+    confirmed.apply(merge);
+    assert_eq!(principal(&confirmed).unwrap().role, UserRole::Admin);
+}

@@ -77,7 +77,7 @@ fn remove_user(state: &mut State, fx: &mut Effects, name: &UserId, removed: Revi
     }
 }
 
-/// Limits a user whose rights were last set before `lowered_in`.
+/// Limits a user whose role was last set before `lowered_in`.
 fn lower(state: &mut State, fx: &mut Effects, lowered: &LoweredUser, lowered_in: Revision) {
     let user = state.agreed.users.get_mut(&lowered.user);
     let Some(user) = user.filter(|user| user.changed < lowered_in) else { return };

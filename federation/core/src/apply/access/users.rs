@@ -149,7 +149,8 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
         None => old.open_id.clone(),
     };
     let revision = state.revision;
-    let user = User { rights: rights.clone(), open_id, changed: revision, ..old.clone() };
+    let changed = if change.role.is_some() { revision } else { old.changed };
+    let user = User { rights: rights.clone(), open_id, changed, ..old.clone() };
     state.agreed.users.insert(name.clone(), user);
     if change.accounts.is_some() {
         create_accounts(state, fx, &rights.accounts);
