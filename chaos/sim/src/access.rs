@@ -48,8 +48,10 @@ pub(crate) const PEER: usize = 1;
 
 const TICK: Millis = Millis(100);
 /// Agents and hosts report at this interval.
-const REPORT_INTERVAL: Millis = Millis(500);
-const FAULTS_END: Instant = Instant(90_000);
+const REPORT_INTERVAL: Millis = Millis(700);
+/// Leaders poll at this interval.
+const POLL_INTERVAL: Millis = Millis(300);
+const FAULTS_END: Instant = Instant(60_000);
 /// By this time all delayed messages have arrived.
 const NETWORK_CALM: Instant = Instant(FAULTS_END.0 + 8_000);
 const RECOVERY_DEADLINE: Instant = Instant(FAULTS_END.0 + 300_000);
@@ -153,7 +155,9 @@ impl AccessWorld {
             self.enrol_spare_node();
         }
         for site in [MAIN, PEER] {
-            self.poll_leader(site);
+            if self.now.0.is_multiple_of(POLL_INTERVAL.0) {
+                self.poll_leader(site);
+            }
             if self.now.0.is_multiple_of(REPORT_INTERVAL.0) {
                 self.report_to_home(site);
             }
@@ -167,7 +171,7 @@ impl AccessWorld {
     }
 
     fn has_recovered(&mut self) -> bool {
-        if self.now < NETWORK_CALM {
+        if self.now < NETWORK_CALM || !self.now.0.is_multiple_of(REPORT_INTERVAL.0) {
             return false;
         }
         let pending = convergence::pending(self);

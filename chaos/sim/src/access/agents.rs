@@ -24,7 +24,7 @@ use crate::world::coverage::Mark;
 use crate::world::names::class;
 
 const GPUS_PER_NODE: u16 = 2;
-const RUN_TIME_MAX: Millis = Millis(25_000);
+const RUN_TIME_MAX: Millis = Millis(20_000);
 const RESPONSE_DELAY_MAX: Millis = Millis(200);
 /// The share of reports, in thousandths, that claim a revision which was never issued.
 const FALSE_CLAIMS: u64 = 5;

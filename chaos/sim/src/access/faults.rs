@@ -15,12 +15,12 @@ use crate::world::coverage::Mark;
 
 /// The chances of each fault in a tick, in thousandths.
 const CUTS: u64 = 12;
-const BACKUPS: u64 = 15;
+const BACKUPS: u64 = 20;
 const RESTARTS: u64 = 2;
-const RESTORES: u64 = 1;
+const RESTORES: u64 = 2;
 const ROLLBACKS: u64 = 2;
 /// Longer than a recovery, so that some lists arrive after it.
-const CUT_MAX: Millis = Millis(45_000);
+const CUT_MAX: Millis = Millis(35_000);
 /// The wall-clock time that a restore or a rollback takes. Eras are counted in minutes.
 const REPAIR_TIME: Millis = Millis(180_000);
 

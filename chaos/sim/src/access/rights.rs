@@ -2,6 +2,7 @@
 //! site.
 
 use std::ops::{BitAnd, BitOr};
+use std::sync::LazyLock;
 
 use federation_core::{State, authenticate};
 use specs::id::{AccountId, KeyId};
@@ -13,6 +14,8 @@ use super::name;
 
 /// All accounts of the world.
 pub(crate) const ACCOUNTS: [&str; 4] = ["acme", "acme/vision", "bolt", "core"];
+
+static ACCOUNT_IDS: LazyLock<[AccountId; 4]> = LazyLock::new(|| ACCOUNTS.map(name));
 
 /// A set of rights.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -66,7 +69,7 @@ impl Rights {
             method.permission().is_granted(principal.role, principal.sees_all_accounts)
         });
         let methods = allowed.fold(Self::NONE, |all, (_, right)| all | right);
-        methods.over_accounts(|account| principal.sees_account(&name(account)))
+        methods.over_accounts(|account| principal.sees_account(account))
     }
 
     fn of_methods(role: UserRole) -> Self {
@@ -80,9 +83,9 @@ impl Rights {
     }
 
     /// Adds the rights that follow from these methods for the selected accounts.
-    fn over_accounts(self, is_selected: impl Fn(&str) -> bool) -> Self {
+    fn over_accounts(self, is_selected: impl Fn(&AccountId) -> bool) -> Self {
         let mut rights = self;
-        for index in (0..ACCOUNTS.len()).filter(|index| is_selected(ACCOUNTS[*index])) {
+        for index in (0..ACCOUNTS.len()).filter(|index| is_selected(&ACCOUNT_IDS[*index])) {
             if self.includes(Self::READ) {
                 rights = rights | Self::see(index);
             }
@@ -101,7 +104,7 @@ impl RoleSetting {
             Rights::of_methods(self.role) & Rights::of_methods(limit.unwrap_or(self.role));
         let is_global_viewer = methods == Rights::READ && self.accounts.is_empty();
         let has_all = methods.includes(Rights::OPERATE) || is_global_viewer;
-        methods.over_accounts(|account| has_all || self.has_account(account))
+        methods.over_accounts(|account| has_all || self.has_account(account.as_str()))
     }
 
     fn has_account(&self, account: &str) -> bool {

@@ -174,7 +174,9 @@ impl AccessWorld {
         self.count_commit(&commit);
         self.audit.extend(records);
         self.update_model(&commit);
-        if before.access != after.access || matches!(origin, Origin::Holder(_)) {
+        if before.access.list_number != after.access.list_number
+            || matches!(origin, Origin::Holder(_))
+        {
             found.extend(revocations::check(self));
         }
         self.violate_all(found);
@@ -222,8 +224,8 @@ fn site_spec(site: usize) -> SiteSpec {
     let terms = Terms {
         node_lease: NODE_LEASE,
         loan_term: LOAN_TERM,
-        suspect_node_after: Millis(2_000),
-        suspect_peer_after: Millis(2_500),
+        suspect_node_after: Millis(2_500),
+        suspect_peer_after: Millis(3_000),
         grant_idle: Millis(3_000),
         grant_term: Millis(20_000),
         // Most nodes of a restored state may be gone for good.

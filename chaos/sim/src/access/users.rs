@@ -26,11 +26,11 @@ const ROLES: [UserRole; 5] =
     [UserRole::Viewer, UserRole::Submitter, UserRole::Operator, UserRole::Admin, UserRole::Gateway];
 /// The chances of a request in a tick, in thousandths, at the main site and at the peer.
 const REQUESTS: u64 = 600;
-const PEER_SUBMISSIONS: u64 = 25;
+const PEER_SUBMISSIONS: u64 = 15;
 /// The longest time between the authorisation of a request and its commit.
 const ENVELOPE_DELAY_MAX: Millis = Millis(4_000);
 /// Most machines that are enrolled in one run.
-const AGENTS_MAX: usize = 10;
+const AGENTS_MAX: usize = 8;
 
 /// A request before it is authorised.
 struct UserRequest {
@@ -60,11 +60,11 @@ impl AccessWorld {
         }
         let request = match self.rng.below(100) {
             0..20 => return self.log_in(),
-            20..40 => Some(self.submit()),
-            40..48 => self.cancel(),
-            48..58 => Some(self.add_user()),
-            58..70 => Some(self.add_token()),
-            70..85 => Some(self.update_user()),
+            20..29 => Some(self.submit()),
+            29..36 => self.cancel(),
+            36..48 => Some(self.add_user()),
+            48..64 => Some(self.add_token()),
+            64..85 => Some(self.update_user()),
             85..88 => Some(self.remove_user()),
             88..92 => self.revoke_key(),
             92..94 => Some(self.remove_node()),

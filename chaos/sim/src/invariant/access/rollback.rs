@@ -13,7 +13,7 @@ use crate::invariant::{BrokenProperties, agreed_state};
 const NOTICED: &str = "a rollback is noticed";
 const GENUINE: &str = "only a rollback begins a recovery";
 /// Enough time for two polls of the leader and their commits.
-const REACTION_TIME: Millis = Millis(1_000);
+const REACTION_TIME: Millis = Millis(1_500);
 
 /// The real history of the main site's controller.
 #[derive(Debug, Default)]
