@@ -43,13 +43,25 @@ impl AccessWorld {
             self.back_up();
         }
         if self.rng.chance(RESTARTS) {
-            self.note(|| "the controller restarts".into());
-            self.restart(self.sites[MAIN].state.clone(), self.sites[MAIN].term + 1);
+            self.restart_from_disk();
         } else if self.rng.chance(RESTORES) {
             self.restore_backup();
         } else if self.rng.chance(ROLLBACKS) {
             self.roll_back();
         }
+    }
+
+    /// Follows the manual: the operator restarts a controller that was rolled back, and whose only
+    /// witness was not the first machine to report under its name.
+    pub(super) fn handle_revision_alarm(&mut self, site: usize) {
+        if site == MAIN && !self.has_faults() && self.rollback.is_rolled_back {
+            self.restart_from_disk();
+        }
+    }
+
+    fn restart_from_disk(&mut self) {
+        self.note(|| "the controller restarts".into());
+        self.restart(self.sites[MAIN].state.clone(), self.sites[MAIN].term + 1);
     }
 
     fn cut_link(&mut self) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use federation_core::{
-    AddPeer, Command, FoundSite, Leader, PeerRecord, RemoveNode, Reply, SetVersion, State,
+    AddPeer, Alarm, Command, FoundSite, Leader, PeerRecord, RemoveNode, Reply, SetVersion, State,
     apply_with_audit, reign,
 };
 use specs::codec::Blob;
@@ -126,7 +126,7 @@ impl AccessWorld {
         if site.is_proposing {
             return;
         }
-        let (mut commands, _) = site.leader.poll_commands(self.now, self.wall, &site.state);
+        let (mut commands, alarms) = site.leader.poll_commands(self.now, self.wall, &site.state);
         let revoked = site.state.revoked_nodes.keys();
         for node in revoked.filter(|node| site.state.leases_of(node).next().is_none()) {
             let remove = RemoveNode { node: node.clone(), suspicion: None, at: self.wall };
@@ -135,6 +135,9 @@ impl AccessWorld {
         if !commands.is_empty() {
             site.is_proposing = true;
             self.propose(Proposal { site: index, commands, origin: Origin::Poll });
+        }
+        if alarms.iter().any(|alarm| matches!(alarm, Alarm::RevisionAhead { .. })) {
+            self.handle_revision_alarm(index);
         }
     }
 

@@ -19,7 +19,7 @@ const REACTION_TIME: Millis = Millis(1_500);
 #[derive(Debug, Default)]
 pub(crate) struct RollbackTruth {
     /// It was rolled back, and no recovery has begun since.
-    is_rolled_back: bool,
+    pub(crate) is_rolled_back: bool,
     /// When the running controller received a proof of that.
     proven_at: Option<Instant>,
     /// It was rolled back, and no later recovery has ended.
