@@ -7,4 +7,3 @@ load:
   - {site: berlin, jobs: 4, gpus: 1, runs: 1s, from: 13s, every: 1s}
 faults:
   - {at: 2s, for: 8s, rollBack: berlin/controllers}
-known: agents have obeyed later orders than the restored controller can give, and wait until its log has grown as long

@@ -78,10 +78,13 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         }
         let _ = shared.env.timeout(CONFIRM_RETRY_DELAY, leadership.changed()).await;
     }
-    let reign = federation_core::reign(&shared.group.state(), term);
+    let state = shared.group.state();
+    let reign = federation_core::reign(&state, term);
     let leader = Leader::new(shared.env.clock.now(), reign)
         .prepared(standby)
+        .watching_for_rollback(&state)
         .archiving(shared.settings().retention);
+    drop(state);
     shared.alarms.clear();
     *lock(&shared.leading) = Some(LeaderTerm { term, since: shared.env.clock.now(), leader });
     shared.active_term.send_replace(term);
@@ -175,6 +178,18 @@ fn log_alarm(alarm: &Alarm) {
             "more GPUs failed than the quarantine limit allows; jobs on the others keep running until an operator \
              decides"
         ),
+        Alarm::RolledBack { sender, known } => tracing::warn!(
+            sender,
+            known,
+            "this controller was rolled back to an earlier state: the site stops its jobs and \
+             recovers as after a restore"
+        ),
+        Alarm::RevisionAhead { sender, known } => tracing::warn!(
+            sender,
+            known,
+            "a node or a peer claims a revision that this site has not issued: it is faulty, or \
+             the controllers were rolled back"
+        ),
     }
 }
 
@@ -262,6 +277,12 @@ async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<b
             shared.alarms.raise(now, home, what);
         }
         Err(_) => {}
+    }
+    if let Err(fault) = &orders {
+        let at = shared.env.clock.wall();
+        let reported = state.revision;
+        shared
+            .with_leader(|leader, _| leader.handle_peer_fault(at, &state, peer, reported, fault))?;
     }
     let orders = orders?;
     if orders.home != *peer || !leads_in(shared, term) {
