@@ -11,10 +11,14 @@ use std::{env, fs};
 
 use specs::codec::{DecodeError, Message};
 
+#[path = "golden/access.rs"]
+mod access;
 #[path = "golden/controllers.rs"]
 mod controllers;
 #[path = "golden/enrolment.rs"]
 mod enrolment;
+#[path = "golden/enumerations.rs"]
+mod enumerations;
 #[path = "golden/joins.rs"]
 mod joins;
 #[path = "golden/listing.rs"]
@@ -49,6 +53,7 @@ const SOURCES: &[&str] = &[
     "site",
     "wire/agent",
     "wire/client",
+    "wire/client/audit",
     "wire/client/backup",
     "wire/client/controller",
     "wire/client/cost",
@@ -61,12 +66,14 @@ const SOURCES: &[&str] = &[
     "wire/client/site",
     "wire/client/stale",
     "wire/client/upgrade",
+    "wire/client/user",
     "wire/join",
     "wire/listing",
     "wire/method",
     "wire/node",
     "wire/output",
     "wire/peer",
+    "wire/revocation",
 ];
 
 /// One value of a message.
@@ -278,10 +285,10 @@ fn every_kept_line_is_still_read_and_written_alike() {
 
 #[test]
 fn every_number_of_an_enumeration_keeps_its_text() {
-    let enumerations = values::enumerations();
+    let enumerations = enumerations::all();
     let (_, defined) = defined();
     let names: BTreeSet<String> = enumerations.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(names, defined, "left: specs/tests/golden/values.rs, right: the sources");
+    assert_eq!(names, defined, "left: specs/tests/golden/enumerations.rs, right: the sources");
     let file = "enumerations.txt";
     let mut lines = kept(file);
     let mut is_longer = false;

@@ -25,6 +25,7 @@ pub(crate) fn all() -> Vec<Sample> {
         }),
         sample(&join::JoinAccept { bundle: Blob(vec![0x0a, 5]), proof: Blob(vec![8; 32]) }),
         sample(&join::RenewRequest {
+            accepts_short: true,
             certificate: Blob(vec![0x30, 6]),
             signature: Blob(vec![7; 4]),
         }),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use specs::codec::{Blob, OrDefault};
 use specs::fault::{Fault, FaultCode};
-use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{
     BoundUnit, BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, EarlierResults, GpuBound,
     GpuClass, GpuHealth, GpuInfo, GpuReport, GpuState, HealthLimits, HealthProof, InventorySource,
@@ -15,10 +14,9 @@ use specs::id::{
     AccountId, ControllerId, Country, Epoch, GpuIndex, GrantId, HeartbeatSeq, Incarnation, JobId,
     LeaseId, LegacyJobName, NodeId, RequestId, ReservationName, Revision, SiteId,
 };
-use specs::job::dependency::Condition;
 use specs::job::{
-    Colocation, JobClass, JobDeadline, JobFeature, JobSpec, LaunchOptions, LimitSignal,
-    NodeRequirements, OnPartition, PlacementSpec, TopologyLevel,
+    Colocation, JobClass, JobDeadline, JobSpec, LaunchOptions, LimitSignal, NodeRequirements,
+    OnPartition, PlacementSpec, TopologyLevel,
 };
 use specs::quota::{Limit, Quota};
 use specs::site::{LendRule, SiteSpec, Terms, Trust};
@@ -27,9 +25,7 @@ use specs::wire::agent::{
     self, AttemptPhase, Cause, DesiredState, Ending, LogStream, Outcome, ValidityKind,
 };
 use specs::wire::client::{self, JobState, NodeState};
-use specs::wire::method::Method;
-use specs::wire::node::RebootPhase;
-use specs::wire::peer::{self, GuestPhase};
+use specs::wire::peer;
 
 use super::{
     Sample, controllers, enrolment, joins, listing, measures, output, peers, sample, settings,
@@ -53,47 +49,8 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(peers::all());
     all.extend(signals::all());
     all.extend(crate::workflows::all());
+    all.extend(crate::access::all());
     all
-}
-
-type Numbers = Vec<(u32, &'static str)>;
-
-/// Every enumeration with its numbers and texts.
-pub(crate) fn enumerations() -> Vec<(&'static str, Numbers)> {
-    macro_rules! list {
-        ($($name:ident),* $(,)?) => {
-            vec![$((
-                stringify!($name),
-                $name::ALL.iter().map(|value| (value.number(), value.as_str())).collect(),
-            )),*]
-        };
-    }
-    list![
-        AttemptPhase,
-        BoundUnit,
-        BurnInEnd,
-        BurnInTier,
-        Cause,
-        Condition,
-        Ending,
-        FaultCode,
-        GpuState,
-        GuestPhase,
-        InventorySource,
-        JobClass,
-        JobFeature,
-        JobState,
-        OutlierSeverity,
-        LogStream,
-        Method,
-        NodeState,
-        OnPartition,
-        RebootPhase,
-        Trust,
-        ValidityKind,
-        TopologyLevel,
-        DesiredState,
-    ]
 }
 
 pub(crate) fn site(name: &str) -> SiteId {

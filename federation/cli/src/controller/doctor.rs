@@ -455,6 +455,7 @@ mod tests {
             heard: None,
         };
         let status = alive.then(|| ControllerStatus {
+            access: specs::codec::OrDefault::default(),
             id: ControllerId(id),
             site: "berlin".parse().expect("a name"),
             address: view.address.clone(),

@@ -1,0 +1,56 @@
+//! The numbers and texts of all enumerations.
+
+use specs::fault::FaultCode;
+use specs::gpu::measure::OutlierSeverity;
+use specs::gpu::{BoundUnit, BurnInEnd, BurnInTier, GpuState, InventorySource};
+use specs::job::dependency::Condition;
+use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
+use specs::site::Trust;
+use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
+use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, UserRole};
+use specs::wire::method::Method;
+use specs::wire::node::RebootPhase;
+use specs::wire::peer::GuestPhase;
+
+type Numbers = Vec<(u32, &'static str)>;
+
+/// Every enumeration with its numbers and texts.
+pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
+    macro_rules! list {
+        ($($name:ident),* $(,)?) => {
+            vec![$((
+                stringify!($name),
+                $name::ALL.iter().map(|value| (value.number(), value.as_str())).collect(),
+            )),*]
+        };
+    }
+    list![
+        AttemptPhase,
+        BoundUnit,
+        BurnInEnd,
+        BurnInTier,
+        Cause,
+        Condition,
+        Ending,
+        FaultCode,
+        GpuState,
+        GuestPhase,
+        InventorySource,
+        JobClass,
+        JobFeature,
+        JobState,
+        OutlierSeverity,
+        LogStream,
+        Method,
+        NodeState,
+        OnPartition,
+        RebootPhase,
+        Trust,
+        ValidityKind,
+        TopologyLevel,
+        DesiredState,
+        UserRole,
+        KeyKind,
+        AuditDefectKind,
+    ]
+}
