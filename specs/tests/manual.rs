@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use serde_json::Value;
+use specs::wire::client::UserRole;
+use specs::wire::method::Method;
+use specs::wire::permission::Permission;
 
 fn read(path: &str) -> String {
     let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
@@ -167,9 +170,54 @@ fn check_page(schema: &str, page: &str, title: &str, command: &str) {
          | field | value | meaning |\n| --- | --- | --- |\n"
     );
     fields(&schema, &schema, "", &mut made);
+    check_generated(page, &made);
+}
+
+#[test]
+fn the_roles_of_every_method_are_described() {
+    let mut made = String::from(
+        "# Permissions\n\n\
+         This page is generated from the table that controllers use. `own` means that the method is\n\
+         limited to the jobs, accounts and reservations of the user's accounts.\n\
+         `federation user whoami` lists the methods of the caller. The roles are described in\n\
+         [users](../operate/users.md#roles).\n\n\
+         | method | viewer | viewer without accounts | submitter | operator | admin | gateway |\n\
+         | --- | --- | --- | --- | --- | --- | --- |\n",
+    );
+    let mut methods = Method::ALL.to_vec();
+    methods.retain(|method| method.permission() != Permission::Internal);
+    methods.sort_by_key(|method| method.as_str());
+    for method in methods {
+        let cells = [
+            right(method, UserRole::Viewer, false),
+            right(method, UserRole::Viewer, true),
+            right(method, UserRole::Submitter, false),
+            right(method, UserRole::Operator, true),
+            right(method, UserRole::Admin, true),
+            right(method, UserRole::Gateway, false),
+        ];
+        writeln!(made, "| `{method}` | {} |", cells.join(" | ")).unwrap();
+    }
+    made.push_str(
+        "\nThe method inside `stale.read` or `gateway.call` is checked as well. No user may call a\n\
+         method that is not listed.\n",
+    );
+    check_generated("permissions.md", &made);
+}
+
+fn right(method: Method, role: UserRole, sees_all_accounts: bool) -> &'static str {
+    if !method.permission().is_granted(role, sees_all_accounts) {
+        return "-";
+    }
+    let nouns = ["job.", "loan.", "quota.", "reservation."];
+    let is_scoped = nouns.iter().any(|noun| method.as_str().starts_with(noun));
+    if is_scoped && !sees_all_accounts { "own" } else { "yes" }
+}
+
+fn check_generated(page: &str, made: &str) {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("manual/reference").join(page);
     if env::var_os("UPDATE").is_some() {
-        fs::write(&page, &made).unwrap();
+        fs::write(&page, made).unwrap();
     }
     let kept = fs::read_to_string(&page).unwrap_or_default();
     assert!(kept == made, "renew the page: `UPDATE=1 cargo test -p specs --test manual`");

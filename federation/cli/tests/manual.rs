@@ -50,6 +50,11 @@ fn two_sites_are_joined_by_hand() {
 }
 
 #[test]
+fn users_are_added_by_hand() {
+    run("operate/users.md");
+}
+
+#[test]
 fn emulated_gpus_are_burnt_in_by_hand() {
     run("operate/gpus.md");
 }

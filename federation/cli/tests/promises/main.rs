@@ -14,6 +14,7 @@
 #![allow(clippy::print_stderr, reason = "a test says what it measured")]
 #![allow(clippy::disallowed_methods, reason = "a test against processes lives in real time")]
 
+mod access;
 mod alerts;
 mod bad_input;
 mod classes;

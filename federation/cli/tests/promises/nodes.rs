@@ -175,18 +175,21 @@ fn at_the_deadline_of_a_drain_a_job_goes_to_another_node() {
 }
 
 #[test]
-fn forced_removal_of_a_busy_node_requires_a_long_silence() {
+fn a_busy_node_that_is_removed_by_force_loses_its_key_at_once_and_its_job_with_its_lease() {
     let world = World::new();
-    let mut site = world.site(short_lease_plan(2));
+    let site = world.site(short_lease_plan(2));
     let id = starts_job(&site);
-    let nth = agent_that_runs(&site, &id);
     let node = site.job(&id)["nodes"][0].clone();
-    let remove = |site: &Site<'_>| site.run(&["node", "rm", node.as_str().unwrap(), "--force"]);
-    remove(&site).refused(5, "conflict");
-    site.agents[nth].kill();
-    await_that("it can be removed", PATIENCE, || remove(&site).code == 0);
+    let name = node.as_str().unwrap();
+    site.run(&["node", "rm", name]).refused(5, "conflict");
+    let result = site.run(&["node", "rm", name, "--force"]);
+    assert!(result.code == 0 && result.err.contains("is revoked"), "{result:?}");
     await_next(&site, &id);
-    assert!(!site.list(&["node", "ls"]).iter().any(|it| it["node"] == node));
+    assert_ne!(site.job(&id)["nodes"][0], node);
+    await_that("the node is removed", PATIENCE, || {
+        site.list(&["node", "ls"]).iter().filter(|it| it["node"] != node).count() == 1
+            && site.run(&["node", "show", name]).code == 3
+    });
 }
 
 #[test]

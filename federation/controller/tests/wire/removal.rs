@@ -141,7 +141,8 @@ async fn the_key_of_a_removed_node_is_refused_at_once_and_after_its_name_is_reus
 async fn a_removed_controller_is_refused_with_any_certificate_that_it_signs() {
     let site = Box::pin(Site::start()).await;
     let load = Load::start(&site).await;
-    let old = Credentials::load(&site.env, &site.root.path().join("c2"), "controller").unwrap();
+    let old =
+        Credentials::load(&site.env, &site.root.path().join("c2/identity"), "controller").unwrap();
     let member = site.connect_as(&old, site.leader).await;
     call_raw(&member, Method::Reach, &[]).await.unwrap();
     administer(&site, Method::ControllerRemove, &ControllerRemove { id: ControllerId(2) }).await;

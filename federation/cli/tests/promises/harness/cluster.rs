@@ -136,7 +136,7 @@ impl World {
     pub(crate) fn command(&self, program: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.args(args).env("SPILLWAY_CONFIG", self.config());
-        for name in ["SPILLWAY_CONTEXT", "SPILLWAY_ENROL_TOKEN"] {
+        for name in ["SPILLWAY_CONTEXT", "SPILLWAY_ENROL_TOKEN", "SPILLWAY_TOKEN"] {
             command.env_remove(name);
         }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
