@@ -6,6 +6,7 @@ mod common;
 
 mod address;
 mod archive;
+mod audit;
 mod burn_in;
 mod enrolment;
 mod gangs;
