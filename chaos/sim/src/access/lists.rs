@@ -47,8 +47,8 @@ impl AccessWorld {
         }
     }
 
-    /// Answers the digest in a holder's report. The answer travels apart from the orders, so that it
-    /// is delayed and repeated by itself.
+    /// Answers the digest in a holder's report. The answer travels apart from the orders, so that
+    /// it is delayed and repeated by itself.
     pub(super) fn compare_list(&mut self, holder: Holder, digest: Option<u128>) {
         let state = &self.sites[MAIN].state;
         if list_status(state, digest) == ListStatus::Unknown {

@@ -1,5 +1,5 @@
-//! After the faults have stopped, the recovery ends, every holder has the site's list, and every job
-//! ends. Source: the design, promise L1.
+//! After the faults have stopped, the recovery ends, every holder has the site's list, and every
+//! job ends. Source: the design, promise L1.
 
 use std::collections::BTreeSet;
 

@@ -187,7 +187,7 @@ fn incompatible_tokens(state: &State, name: &UserId, role: UserRole) -> Vec<Revo
 }
 
 /// The tokens with a role of their own that have a right under `old` and lack it under `new`. The
-/// accounts of an operator or an admin restrict such a token, although they do not restrict its user.
+/// accounts of an operator or an admin restrict such a token, but not its user.
 pub(super) fn narrowed_tokens(
     state: &State,
     name: &UserId,
