@@ -27,7 +27,6 @@ const ABORT_AFTER: u64 = 60;
 #[derive(Debug, Default)]
 pub(crate) struct ProgressCounters {
     rounds: AtomicU64,
-    checks: AtomicU64,
     /// Consecutive checks in which the leader completed no round.
     stalled: AtomicU64,
 }
@@ -64,12 +63,19 @@ impl StallCounter {
     }
 }
 
+/// Starts the watch and its guard. The guard ends when the runtime drops the watch.
+pub(crate) fn start(shared: &Arc<Shared>, end: fn(&str)) {
+    let checks = Arc::new(AtomicU64::new(0));
+    guard(Arc::downgrade(&checks), end);
+    shared.env.spawn(watch(shared.clone(), checks, end));
+}
+
 /// Transfers leadership if this leader is stalled, and ends the process if that does not help.
-pub(crate) async fn watch(shared: Arc<Shared>, end: fn(&str)) {
+async fn watch(shared: Arc<Shared>, checks: Arc<AtomicU64>, end: fn(&str)) {
     let mut stall = StallCounter::default();
     loop {
         shared.env.sleep(CHECK_INTERVAL).await;
-        shared.progress.checks.fetch_add(1, Ordering::Relaxed);
+        checks.fetch_add(1, Ordering::Relaxed);
         let leads = *shared.active_term.borrow() != 0;
         let rounds = shared.progress.rounds.load(Ordering::Relaxed);
         let stalled = stall.check(leads.then_some(rounds));
@@ -85,20 +91,19 @@ pub(crate) async fn watch(shared: Arc<Shared>, end: fn(&str)) {
 }
 
 /// Ends the process if no task runs any more. A task could not detect that.
-pub(crate) fn guard(shared: &Arc<Shared>, end: fn(&str)) {
-    let shared: Weak<Shared> = Arc::downgrade(shared);
+fn guard(checks: Weak<AtomicU64>, end: fn(&str)) {
     let thread = thread::Builder::new().name("guard".into());
-    if let Err(error) = thread.spawn(move || guard_loop(&shared, end)) {
+    if let Err(error) = thread.spawn(move || guard_loop(&checks, end)) {
         tracing::warn!(%error, "nobody looks whether this controller hangs");
     }
 }
 
-fn guard_loop(shared: &Weak<Shared>, end: fn(&str)) {
+fn guard_loop(checks: &Weak<AtomicU64>, end: fn(&str)) {
     let mut stall = StallCounter::default();
     loop {
         thread::sleep(Duration::from_millis(CHECK_INTERVAL.0));
-        let Some(shared) = shared.upgrade() else { return };
-        if stall.check(Some(shared.progress.checks.load(Ordering::Relaxed))) >= ABORT_AFTER {
+        let Some(checks) = checks.upgrade() else { return };
+        if stall.check(Some(checks.load(Ordering::Relaxed))) >= ABORT_AFTER {
             end("the controller's tasks stand still");
         }
     }

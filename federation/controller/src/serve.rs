@@ -229,8 +229,7 @@ fn start_maintenance(shared: &Arc<Shared>, started: Config) -> Reload {
     env.spawn(file_system::sample_free_space(shared.clone()));
     env.spawn(output::sweep_periodically(shared.clone()));
     env.spawn(removal_check::watch(shared.clone()));
-    env.spawn(progress_watchdog::watch(shared.clone(), abort));
-    progress_watchdog::guard(shared, abort);
+    progress_watchdog::start(shared, abort);
     let running = Arc::downgrade(shared);
     Reload(Arc::new(move || {
         if let Some(shared) = running.upgrade() {

@@ -141,6 +141,7 @@ impl Listed for JobView {
             "exit_code": self.exit_code,
             "signal": if self.signal == 0 { Value::Null } else { self.signal.into() },
             "submitter": self.submitter,
+            "account": self.spec.account.as_ref().map_or(self.submitter.as_str(), |it| it.as_str()),
             "cancel_requested": self.cancel_requested,
             "submitted_ms": moment_ms(self.submitted_at),
             "started_ms": moment_ms(self.started_at),

@@ -86,6 +86,7 @@ fn a_user_runs_jobs_that_others_cannot_see_and_that_outlive_it() {
     site.await_running(&kept, 1, PATIENCE);
     site.await_running(&cancelled, 1, PATIENCE);
     assert_eq!(site.job(&kept)["account"], "acme");
+    assert_eq!(site.list(&["job", "ls", "--submitter=bob"])[0]["account"], "rival");
 
     ada.run(&["job", "logs", &kept]).success();
     eve.run(&["job", "logs", &cancelled]).success();

@@ -38,13 +38,13 @@ specs::message! {
 
 #[derive(Default)]
 pub(crate) struct PendingAudit {
-    inner: Mutex<Pending>,
+    inner: Mutex<PendingEntries>,
     /// Signalled when there is an entry to send at once.
     pub(crate) wakeup: Notify,
 }
 
 #[derive(Default)]
-struct Pending {
+struct PendingEntries {
     refusals: BTreeMap<RefusedRequest, Tally>,
     kinds_per_actor: BTreeMap<Actor, usize>,
     reads: Vec<Audited>,
@@ -126,7 +126,7 @@ impl PendingAudit {
     }
 }
 
-impl Pending {
+impl PendingEntries {
     /// Returns true if the refusal is the first of its kind in this window.
     fn add(&mut self, refusal: CountedRefusal) -> bool {
         let mut request = refusal.request;

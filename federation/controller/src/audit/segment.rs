@@ -20,7 +20,7 @@ const FIRST_BYTE: u8 = 0x08;
 const ENDING: &str = ".log";
 
 /// An intact entry of a file.
-pub(crate) struct Frame<'a> {
+pub(crate) struct EntryFrame<'a> {
     pub(crate) entry: AuditEntry,
     pub(crate) hash: &'a [u8],
     /// The whole frame.
@@ -54,14 +54,14 @@ impl<'a> Frames<'a> {
 }
 
 impl<'a> Iterator for Frames<'a> {
-    type Item = Frame<'a>;
+    type Item = EntryFrame<'a>;
 
-    fn next(&mut self) -> Option<Frame<'a>> {
-        let (start, frame) =
-            (self.end..self.bytes.len()).find_map(|at| Some((at, parse(&self.bytes[at..])?)))?;
+    fn next(&mut self) -> Option<EntryFrame<'a>> {
+        let mut offsets = self.end..self.bytes.len();
+        let (start, frame) = offsets.find_map(|at| Some((at, parse(&self.bytes[at..])?)))?;
         let follows_damage = start > self.end;
         self.end = start + frame.bytes.len();
-        Some(Frame { follows_damage, ..frame })
+        Some(EntryFrame { follows_damage, ..frame })
     }
 }
 
@@ -72,14 +72,14 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((body, rest.get(..HASH_BYTES)?))
 }
 
-fn parse(bytes: &[u8]) -> Option<Frame<'_>> {
+fn parse(bytes: &[u8]) -> Option<EntryFrame<'_>> {
     let (body, hash) = split(bytes)?;
     if body.first() != Some(&FIRST_BYTE) || blake3::hash(body).as_bytes() != hash {
         return None;
     }
     let entry = AuditEntry::decode(body).ok()?;
     let bytes = &bytes[..LENGTH_BYTES + body.len() + HASH_BYTES];
-    Some(Frame { entry, hash, bytes, follows_damage: false })
+    Some(EntryFrame { entry, hash, bytes, follows_damage: false })
 }
 
 pub(crate) fn put_frame(body: &[u8], hash: &[u8; HASH_BYTES], out: &mut Vec<u8>) {

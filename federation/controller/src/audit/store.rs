@@ -49,7 +49,7 @@ pub(crate) struct AuditStore {
     threads: Threads,
     buffer: Mutex<Buffer>,
     /// Held during IO.
-    files: Mutex<Files>,
+    files: Mutex<SegmentFiles>,
     status: Mutex<StoreStatus>,
 }
 
@@ -60,7 +60,7 @@ struct Buffer {
 }
 
 #[derive(Default)]
-struct Files {
+struct SegmentFiles {
     index: StoreIndex,
     /// The index as it is on the disk.
     saved: StoreIndex,
@@ -107,7 +107,7 @@ impl AuditStore {
         let dir = data_dir.join(AUDIT_DIR);
         let bytes = fs::read(dir.join(INDEX_FILE)).unwrap_or_default();
         let index = StoreIndex::decode(&bytes).unwrap_or_default();
-        let mut files = Files { saved: index.clone(), index, ..Files::default() };
+        let mut files = SegmentFiles { saved: index.clone(), index, ..SegmentFiles::default() };
         let recovered = files.recover(&dir);
         let store = Self {
             dir,
@@ -237,7 +237,7 @@ impl AuditStore {
         Ok(())
     }
 
-    fn publish(&self, files: &Files, error: Option<io::Error>) {
+    fn publish(&self, files: &SegmentFiles, error: Option<io::Error>) {
         let error = error.map(|it| format!("cannot write {}: {it}", self.dir.display()));
         let error = error.unwrap_or_default();
         let mut status = lock(&self.status);
@@ -263,7 +263,7 @@ impl AuditStore {
     }
 }
 
-impl Files {
+impl SegmentFiles {
     /// Finds the entries that were written after the index was last saved, and removes a torn frame
     /// after them. The site's log still has the entries that follow.
     fn recover(&mut self, dir: &Path) -> io::Result<()> {

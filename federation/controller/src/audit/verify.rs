@@ -5,7 +5,7 @@ use std::io;
 use specs::codec::Blob;
 use specs::wire::client::{AuditDefect, AuditDefectKind, AuditPosition};
 
-use super::segment::{self, Frame, Frames};
+use super::segment::{self, EntryFrame, Frames};
 use super::store::AuditStore;
 
 /// Most files that one request verifies.
@@ -61,7 +61,7 @@ pub(crate) fn verify(
 }
 
 impl Verification {
-    fn step(&mut self, frame: &Frame<'_>) {
+    fn step(&mut self, frame: &EntryFrame<'_>) {
         let number = frame.entry.number;
         let last = self.reached.number;
         self.is_before_damage |= frame.follows_damage;

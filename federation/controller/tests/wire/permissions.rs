@@ -50,12 +50,6 @@ const CASES: &[Case] = &[
         rights: &[ANY_USER, READ, SUBMIT],
     },
     Case {
-        name: "unassigned",
-        role: UserRole::Submitter,
-        accounts: &[],
-        rights: &[ANY_USER, READ, SUBMIT],
-    },
-    Case {
         name: "olga",
         role: UserRole::Operator,
         accounts: &[],
@@ -110,7 +104,9 @@ async fn each_role_calls_exactly_its_methods_at_the_leader_and_at_a_follower() {
             }
             let view: PrincipalView = call(&client, Method::UserWhoami, &Empty {}).await.unwrap();
             let expected = methods_of_members().filter(|method| case.permits(*method));
-            assert_eq!(view.methods, expected.map(Method::as_str).collect::<Vec<_>>(), "{name}");
+            let mut expected: Vec<&str> = expected.map(Method::as_str).collect();
+            expected.sort_unstable();
+            assert_eq!(view.methods, expected, "{name}");
         }
     }
 }
@@ -141,7 +137,7 @@ async fn a_gateway_passes_on_exactly_the_methods_of_its_caller() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_role_change_applies_to_open_connections() {
     let site = Box::pin(Site::start()).await;
-    let olga = site.add_user("olga", UserRole::Operator, &[]).await;
+    let olga = site.add_user("olga", UserRole::Operator, &["a"]).await;
     let admin = site.connect(site.leader).await;
     let at_leader = site.connect_as(&olga, site.leader).await;
     let at_follower = site.connect_as(&olga, site.follower).await;

@@ -149,7 +149,7 @@ fn commands_and_audit_entries_keep_their_bytes() {
     let chain = blake3::Hash::from(records.last().unwrap().hash);
     assert_eq!(
         [blake3::hash(&bytes), chain].map(|hash| hash.to_hex()[..16].to_owned()),
-        ["0000000000000000", "0000000000000000"]
+        ["87eb1ad46ad21f5d", "d1dc5326e94247e4"]
     );
     assert_eq!(State::decode(&site.state.encode()).as_ref(), Ok(&site.state));
 }

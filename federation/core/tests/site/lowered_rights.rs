@@ -104,3 +104,13 @@ fn only_a_later_role_supersedes_a_lowered_role() {
     confirmed.apply(merge);
     assert_eq!(principal(&confirmed).unwrap().role, UserRole::Admin);
 }
+
+#[test]
+fn a_list_with_the_highest_number_does_not_stop_later_lists() {
+    let mut site = site_with(UserRole::Admin, &["acme"], None);
+    let forged = MergeRevocations { number: u64::MAX, digest: 7, entries: Vec::new(), at: AT };
+    site.apply(Command::MergeRevocations(forged));
+    let merged = site.state.access.list_number;
+    set(&mut site, Some(UserRole::Operator), &["acme"]);
+    assert!(site.state.access.list_number > merged);
+}

@@ -44,10 +44,10 @@ enum Subject<'a> {
 
 /// The attributes of an object, by name. Empty if it does not exist.
 #[derive(Default)]
-struct Attributes(BTreeMap<String, String>);
+struct AuditAttributes(BTreeMap<String, String>);
 
 /// The objects of one command, with their attributes before it.
-pub(super) struct Capture<'a>(Vec<(Subject<'a>, Attributes)>);
+pub(super) struct Capture<'a>(Vec<(Subject<'a>, AuditAttributes)>);
 
 impl<'a> Capture<'a> {
     pub(super) fn before(state: &State, command: &'a Command) -> Self {
@@ -72,7 +72,7 @@ impl<'a> Capture<'a> {
     }
 }
 
-fn with_attributes<'a>(state: &State, subject: Subject<'a>) -> (Subject<'a>, Attributes) {
+fn with_attributes<'a>(state: &State, subject: Subject<'a>) -> (Subject<'a>, AuditAttributes) {
     let found = attributes(state, &subject);
     (subject, found)
 }
@@ -98,7 +98,7 @@ fn created(name: &str, value: String) -> AuditValue {
     AuditValue { name: name.into(), before: None, after: Some(value) }
 }
 
-fn difference(before: &Attributes, after: &Attributes) -> Vec<AuditValue> {
+fn difference(before: &AuditAttributes, after: &AuditAttributes) -> Vec<AuditValue> {
     let names: BTreeSet<&String> = before.0.keys().chain(after.0.keys()).collect();
     let values = names.into_iter().map(|name| AuditValue {
         name: name.clone(),
@@ -200,8 +200,8 @@ impl fmt::Display for Subject<'_> {
     }
 }
 
-fn attributes(state: &State, subject: &Subject<'_>) -> Attributes {
-    let mut found = Attributes::default();
+fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
+    let mut found = AuditAttributes::default();
     // An object that does not exist has no attributes.
     let _ = match subject {
         Subject::Admission(_) | Subject::FurtherJobs(_) => None,
@@ -221,7 +221,7 @@ fn attributes(state: &State, subject: &Subject<'_>) -> Attributes {
     found
 }
 
-impl Attributes {
+impl AuditAttributes {
     fn set(&mut self, name: &str, value: impl fmt::Display) {
         self.0.insert(name.into(), value.to_string());
     }

@@ -16,9 +16,13 @@ use crate::command::{Reply, RetireNodeKeys, RevokeController, RevokeNode};
 use crate::state::access::{KeyHolder, KeyRecord};
 use crate::state::{DrainNote, State};
 
-/// The keys of the node that are older than `key`.
+/// The keys of the node that are older than `key`. There are none during a recovery, because a
+/// removed machine may have been recorded after its successor.
 #[must_use]
 pub fn older_node_keys(state: &State, node: &NodeId, key: KeyId) -> Vec<KeyId> {
+    if state.recovering.is_some() {
+        return Vec::new();
+    }
     let holder = KeyHolder::Node(node.clone());
     let Some(current) = state.keys.get(&key).filter(|record| record.holder == holder) else {
         return Vec::new();

@@ -21,6 +21,8 @@ use crate::state::access::KeyHolder;
 
 /// An expiry that has passed on every clock. Zero would stand for no expiry in `user set`.
 const EXPIRED: Timestamp = Timestamp(1);
+/// How far one merge raises the list's number, so that a forged list cannot use up all numbers.
+const NUMBER_STEP_MAX: u64 = 1 << 32;
 
 pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocations) -> Reply {
     if state.included_lists.contains(&command.digest) {
@@ -30,7 +32,8 @@ pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocati
     let new = command.entries.iter().filter(|entry| !names_member(state, entry));
     let new: Vec<RevocationEntry> = new.filter(|it| listed.insert(it.encode())).cloned().collect();
     let head = &mut state.agreed.access.0;
-    head.list_number = head.list_number.max(command.number);
+    let highest = head.list_number.saturating_add(NUMBER_STEP_MAX);
+    head.list_number = command.number.clamp(head.list_number, highest);
     // Its entries are in another order, so its holder receives the whole list.
     state.agreed.included_lists.insert(command.digest, 0);
     revocations::append(state, fx, new.clone());
