@@ -169,11 +169,26 @@ impl Authority {
         csr: &[u8],
         lifetime: Millis,
     ) -> Result<Vec<u8>, PkiError> {
-        let csr =
-            CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(csr))
-                .map_err(|error| PkiError::Request(error.to_string()))?;
         let params = self.leaf_params(env, identity, lifetime)?;
-        Ok(self.sign_leaf(&params, &csr.public_key)?.to_vec())
+        Ok(self.sign_leaf(&params, &read_request(csr)?.public_key)?.to_vec())
+    }
+
+    /// As [`Authority::issue`], with the voucher of `controller` in the leaf.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`], or credentials that are not a controller's.
+    pub fn issue_vouched(
+        &self,
+        env: &Env,
+        identity: &Identity,
+        csr: &[u8],
+        controller: &Credentials,
+    ) -> Result<Vec<u8>, PkiError> {
+        let public_key = read_request(csr)?.public_key;
+        let key = key_id(&env.crypto, &public_key.subject_public_key_info());
+        let mut params = self.leaf_params(env, identity, LEAF_LIFETIME)?;
+        add_voucher(&mut params, controller, key)?;
+        Ok(self.sign_leaf(&params, &public_key)?.to_vec())
     }
 
     /// Makes a private key and a leaf for a user, with the voucher of `controller` in it.
@@ -187,10 +202,8 @@ impl Authority {
         controller: &Credentials,
     ) -> Result<Credentials, PkiError> {
         let key = env.crypto.generate_key()?;
-        let voucher = voucher::sign(controller, key_id(&env.crypto, &key.public_key()))?;
         let mut params = self.leaf_params(env, identity, USER_LIFETIME)?;
-        let description = DnType::CustomDnType(certificate::DESCRIPTION.into());
-        params.distinguished_name.push(description, encode_url(&voucher));
+        add_voucher(&mut params, controller, key_id(&env.crypto, &key.public_key()))?;
         Credentials::assemble(self.sign_leaf(&params, &key)?, self.certificate.clone(), key)
     }
 
@@ -289,6 +302,21 @@ impl Authority {
         let pin = certificate::pin(&env.crypto, &certificate)?;
         Ok(Self { site, certificate, pin, key })
     }
+}
+
+fn read_request(csr: &[u8]) -> Result<CertificateSigningRequestParams, PkiError> {
+    CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(csr))
+        .map_err(|error| PkiError::Request(error.to_string()))
+}
+
+fn add_voucher(
+    params: &mut CertificateParams,
+    controller: &Credentials,
+    key: KeyId,
+) -> Result<(), PkiError> {
+    let description = DnType::CustomDnType(certificate::DESCRIPTION.into());
+    params.distinguished_name.push(description, encode_url(&voucher::sign(controller, key)?));
+    Ok(())
 }
 
 /// A process's certificate, its authority's certificate, and its private key.

@@ -65,7 +65,8 @@ const LOG_VARIABLE: &str = "SPILLWAY_LOG";
 
 fn main() -> ExitCode {
     let line = job::input::protect_script_arguments(env::args_os().collect());
-    let Cli { global, command } = flag_file::parse_from(line).unwrap_or_else(|error| error.exit());
+    let Cli { global, command } =
+        flag_file::parse_from(line).unwrap_or_else(|error| exit_with(&error));
     let is_stdout = io::stdout().is_terminal();
     let has_no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_coloured = is_stdout && !has_no_color;
@@ -88,6 +89,16 @@ fn main() -> ExitCode {
             ExitCode::from(failure.exit_code())
         }
     }
+}
+
+/// Prints the help or the usage error, without a token that it quotes, and exits.
+fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let hidden = fabric_quic::token::hide_tokens(&text);
+    if hidden == text {
+        error.exit()
+    }
+    clap::Error::raw(error.kind(), hidden.trim_start_matches("error: ")).exit()
 }
 
 /// The path in an environment variable, unless the variable is unset or empty.
@@ -211,7 +222,7 @@ fn token_from_environment(app: &App) -> Option<String> {
     if context.is_some() && *context != env::var("SPILLWAY_CONTEXT").ok() {
         return None;
     }
-    let token = env::var_os(login::TOKEN_VARIABLE).filter(|value| !value.is_empty())?;
+    let token = env::var_os(login::TOKEN_VARIABLE)?;
     Some(token.to_string_lossy().into_owned())
 }
 

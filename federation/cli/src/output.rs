@@ -293,7 +293,7 @@ pub(crate) fn raw_note(text: &str) {
 
 /// Prints a command's error on stderr.
 pub(crate) fn failure(failure: &Failure, terminal: Terminal) {
-    let text = clean_lines(&failure.text());
+    let text = clean_lines(&fabric_quic::token::hide_tokens(&failure.text()));
     let text = match text.split_once(':') {
         Some((head, rest)) if terminal.is_stderr && terminal.is_coloured => {
             format!("\u{1b}[1;31m{head}\u{1b}[0m:{rest}")

@@ -309,6 +309,7 @@ fn assemble(
             address: data_dir.config.advertise.clone(),
             certificate_until: CertificateExpiry::new(data_dir.credentials.not_after()),
             key: data_dir.credentials.key_id(env),
+            credentials: data_dir.credentials.clone(),
         },
         alarms: ProtocolAlarms::default(),
         backups: Backups::of(&data_dir.dir),

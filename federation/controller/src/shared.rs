@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
-use fabric_quic::pki::Authority;
+use fabric_quic::pki::{Authority, Credentials};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
 use federation_core::{Command, Leader, Reply, State};
@@ -94,6 +94,8 @@ pub(crate) struct LocalInfo {
     pub(crate) certificate_until: CertificateExpiry,
     /// The key in this controller's certificate.
     pub(crate) key: KeyId,
+    /// As at its start. Only their key is used, which a renewal keeps.
+    pub(crate) credentials: Credentials,
 }
 
 impl Shared {

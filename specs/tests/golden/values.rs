@@ -628,6 +628,7 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
 
 pub(crate) fn node_view() -> client::NodeView {
     client::NodeView {
+        hidden_jobs: 0,
         node: node("n03"),
         state: NodeState::Draining,
         incarnation: Incarnation(6),
@@ -663,6 +664,7 @@ pub(crate) fn telling_node_view() -> client::NodeView {
         cpu_milli_free: 84_000,
         memory_mib: 2_097_152,
         memory_mib_free: 786_432,
+        hidden_jobs: 2,
         ..node_view()
     }
 }
@@ -702,6 +704,7 @@ pub(crate) fn reservation_name() -> ReservationName {
 
 pub(crate) fn reservation_view() -> client::ReservationView {
     client::ReservationView {
+        hidden_others: 3,
         name: reservation_name(),
         account: account(),
         class: Some(class("h200")),

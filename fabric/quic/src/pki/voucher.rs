@@ -1,4 +1,5 @@
-//! A controller's signature over the key of an administrator that was created in its directory.
+//! A controller's signature over the key of an administrator that was created in its directory, or
+//! of a controller that it has added.
 //!
 //! The site's signing key alone does not show that a certificate is legitimate: a removed controller
 //! still has that key. The voucher is signed with the controller's own key, which the site accepts

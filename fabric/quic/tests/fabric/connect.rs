@@ -274,7 +274,10 @@ async fn anonymous_caller_may_only_request_a_certificate() {
     assert_eq!(events.connected.recv().await.unwrap().peer(), &Identity::Anonymous);
     connection.call(Method::JoinRedeem, "proof", None).await.unwrap();
     for method in Method::ALL.iter().copied() {
-        if matches!(method, Method::JoinRedeem | Method::EnrolRedeem | Method::CertificateRenew) {
+        if matches!(
+            method,
+            Method::JoinRedeem | Method::EnrolRedeem | Method::CertificateRenew | Method::UserLogin
+        ) {
             continue;
         }
         let fault = connection.call(method, "", None).await.unwrap_err().into_fault();

@@ -142,6 +142,11 @@ fn remove_pending_key(dir: &Path, stem: &str) {
 
 /// Exchanges a reusable token for a certificate that exists only in memory.
 pub(crate) async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
+    // A pipeline whose secret is missing must not act with the rights of a context.
+    if text.is_empty() {
+        return Err(Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE} is empty"))
+            .with_hint("set it to a token, or unset it to use a context"));
+    }
     let token = Token::parse_as(TokenKind::Reusable, text).map_err(|error| {
         Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE}: {error}"))
             .with_hint("an admin prints one with `federation user token NAME --reusable`")

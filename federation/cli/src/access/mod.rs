@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod confirmation;
 pub(crate) mod doctor;
+pub(crate) mod hidden;
 pub(crate) mod login;
 pub(crate) mod user;
 pub(crate) mod user_args;

@@ -15,6 +15,7 @@ use specs::fault::FaultCode;
 use specs::site::each_address;
 use specs::unit::{Millis, Timestamp};
 
+use crate::access::login::TOKEN_VARIABLE;
 use crate::app::App;
 use crate::client::Target;
 use crate::error::{Failure, Outcome, chain, refused};
@@ -241,6 +242,11 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
             let all = rows(&config);
             let row = all.iter().find(|row| row.name == name);
             let row = row.ok_or_else(|| Failure::new(FaultCode::NotFound, "no such context"))?;
+            if std::env::var_os(TOKEN_VARIABLE).is_some() {
+                note(&format!(
+                    "{TOKEN_VARIABLE} is set, and replaces it unless --context is given"
+                ));
+            }
             app.output(format).one(row, None, || {
                 vec![
                     ("Name", row.name.clone()),

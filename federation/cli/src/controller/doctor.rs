@@ -41,7 +41,8 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
     if args.dirs.is_empty() || args.online {
         match survey(app).await {
             Ok(Survey { rows, stale, .. }) => {
-                found.extend(group(app, &rows, stale));
+                // With `--stale`, a stale answer does not show that the leader is missing.
+                found.extend(group(app, &rows, stale.filter(|_| !app.global().stale)));
                 found.extend(health(app).await);
                 found.extend(node::examine(app).await);
                 let exchanges = exchanges(app).await;

@@ -65,7 +65,10 @@ pub(crate) fn abort(app: &App, failure: Failure, resume: &str) -> Failure {
         Failure::Exit(_) | Failure::Closed => failure,
         Failure::Fault { .. } | Failure::JobFile(_) => {
             let hint = format!("the job is not affected; go on with: {resume}");
-            output::failure(&failure.with_hint(hint), app.terminal());
+            // The job of a removed user may have been cancelled, and the user cannot go on.
+            let is_revoked = failure.code() == Some(FaultCode::TokenInvalid);
+            let failure = if is_revoked { failure } else { failure.with_hint(hint) };
+            output::failure(&failure, app.terminal());
             note_foreign_exit_code("how the job ends is not known here");
             Failure::Exit(EXIT_NOT_THE_JOB)
         }

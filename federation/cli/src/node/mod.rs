@@ -22,6 +22,7 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase};
 
 use crate::access::confirmation::Unconfirmed;
+use crate::access::hidden::jobs_text;
 use crate::app::App;
 use crate::client::Stale;
 use crate::client::pages;
@@ -114,7 +115,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Draining", drain_text(view)),
             ("Out of service", outages::text(view)),
             ("Reboot", reboot::text(view)),
-            ("Jobs", joined(&view.jobs)),
+            ("Jobs", jobs_text(&view.jobs, view.hidden_jobs)),
             ("Reserved", joined(&view.reservations)),
         ]
     })
@@ -168,7 +169,9 @@ fn state_text(view: &NodeView) -> String {
 fn service_text(view: &NodeView) -> String {
     match view.unsound.as_str() {
         _ if view.draining && !view.drained.is_empty() => match view.state {
-            NodeState::Draining if view.jobs.is_empty() => view.drained.clone(),
+            NodeState::Draining if view.jobs.is_empty() && view.hidden_jobs == 0 => {
+                view.drained.clone()
+            }
             NodeState::Draining => format!("draining: {}", view.drained),
             state @ (NodeState::Ready | NodeState::Suspected | NodeState::Awaited) => {
                 format!("{state}; {}", view.drained)
@@ -250,7 +253,7 @@ impl Listed for NodeView {
             Item::of(cpus(self.cpu_milli_free.into(), self.cpu_milli.into())),
             Item::of(memory(self.memory_mib_free.into(), self.memory_mib.into())),
             Item::maybe(self.reservations.first().map(|_| joined(&self.reservations))),
-            Item::of(self.jobs.len()),
+            Item::of(self.jobs.len() + self.hidden_jobs as usize),
             Item::of(heard(self.heard)),
             Item::of(&self.version),
         ]
@@ -280,6 +283,7 @@ impl Listed for NodeView {
             "address": self.address,
             "version": self.version,
             "jobs": texts(&self.jobs),
+            "hidden_jobs": self.hidden_jobs,
             "heard_ms": self.heard.map(|span| span.0),
             "draining": self.draining,
             "drained": self.drained,

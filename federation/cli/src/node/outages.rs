@@ -62,7 +62,11 @@ impl OutageRow {
         }
         match view.state {
             NodeState::Suspected | NodeState::Awaited => view.state.as_str(),
-            NodeState::Draining if view.draining && view.jobs.is_empty() => "drained",
+            NodeState::Draining
+                if view.draining && view.jobs.is_empty() && view.hidden_jobs == 0 =>
+            {
+                "drained"
+            }
             NodeState::Draining if view.draining => "draining",
             NodeState::Draining | NodeState::Ready => state_word(view),
         }

@@ -13,6 +13,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
+use crate::access::hidden::jobs_text;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
@@ -57,7 +58,8 @@ async fn show(app: &App, name: &ReservationName, output: Output) -> Outcome<()> 
 
 fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
     let class = view.class.as_ref().map_or_else(|| "GPU".into(), ToString::to_string);
-    let others = if view.others.is_empty() { "-".into() } else { joined(&view.others) };
+    let others = jobs_text(&view.others, view.hidden_others);
+    let others = if others.is_empty() { "-".into() } else { others };
     vec![
         ("Reservation", view.name.to_string()),
         ("Account", view.account.to_string()),
@@ -153,7 +155,7 @@ impl Listed for ReservationView {
             Item::with(mood, state(self)),
             Item::of(output::moment(self.start)),
             Item::of(output::moment(self.end)),
-            Item::of(self.others.len()),
+            Item::of(self.others.len() + self.hidden_others as usize),
             Item::of(self.times_left),
         ]
     }
@@ -176,6 +178,7 @@ impl Listed for ReservationView {
             "end": output::moment_ms(self.end),
             "on": self.is_on,
             "others": texts(&self.others),
+            "hidden_others": self.hidden_others,
             "by": self.by,
             "made_at": output::moment_ms(self.made_at),
             "stops_jobs": self.evicts,

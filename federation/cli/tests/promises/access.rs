@@ -17,7 +17,7 @@ use specs::fault::FaultCode;
 use specs::wire::method::Method;
 
 use crate::harness::cluster::{
-    CommandResult, Controller, FEDERATION, PATIENCE, Site, SitePlan, World,
+    CommandResult, Controller, FEDERATION, PATIENCE, Site, SitePlan, World, free_address,
 };
 use crate::harness::disk::Disk;
 use crate::harness::process::{Daemon, await_some, await_that};
@@ -101,6 +101,11 @@ fn a_user_runs_jobs_that_others_cannot_see_and_that_outlive_it() {
         let text = bob.run(&[args, &["-o", "json"]].concat()).success();
         assert!(!text.contains(&kept) && !text.contains("acme"), "{text}");
     }
+    let node = document(bob.run(&["node", "show", "b1", "-o", "json"]));
+    assert_eq!((&node["jobs"], &node["hidden_jobs"]), (&json!([cancelled]), &json!(1)));
+    let file = world.job_file(Work::new("report", 1, 1));
+    site.run(&["job", "run", &file, "--account=rival", "--after", &kept]).success();
+    assert!(!bob.run(&["job", "show", "report", "-o", "yaml"]).success().contains(&kept));
     bob.run(&["backup", &world.text("stolen")]).refused(4, "forbidden");
 
     site.run(&["user", "rm", "ada"]).success();
@@ -110,6 +115,57 @@ fn a_user_runs_jobs_that_others_cannot_see_and_that_outlive_it() {
     assert_eq!(site.job(&kept)["state"], "running");
     site.run(&["user", "rm", "admin"]).refused(5, "conflict");
     site.run(&["user", "set", "admin", "--role=viewer"]).refused(5, "conflict");
+}
+
+#[test]
+fn only_an_operator_extends_a_job_into_the_reservation_of_another_account() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let ada = User::add(&site, "ada", &["--role=submitter", "--account=acme"]);
+    site.run(&["quota", "set", "rival", "--max=8"]).success();
+    let period = ["--start=5h", "--duration=1h"];
+    site.run(
+        &[&["reservation", "create", "demo", "--account=rival", "--node=b1"], &period[..]].concat(),
+    )
+    .success();
+    let file = world.job_file(Work::new("train", 1, FOR_EVER));
+    let id = ada.run(&["job", "run", &file, "--time=1h", "-o", "name"]).success();
+    site.await_running(id.trim(), 1, PATIENCE);
+    ada.run(&["job", "set", "train", "--time-limit=4h"]).success();
+    for limit in ["--time-limit=6h", "--time-limit=none"] {
+        let result = ada.run(&["job", "set", "train", limit]);
+        assert!(!result.refused(4, "forbidden").err.contains("rival"), "{result:?}");
+    }
+    site.run(&["job", "set", "train", "--time-limit=7h"]).success();
+    ada.run(&["job", "set", "train", "--time-limit=6h"]).success();
+}
+
+#[test]
+fn a_controller_that_missed_an_addition_elects_a_leader_with_the_new_member() {
+    let world = World::new();
+    let mut site = world.site(SitePlan { controllers: 4, nodes: 0, ..SitePlan::small("berlin") });
+    let leader = await_some("one leads", PATIENCE, || site.leader());
+    let away = (leader + 1) % 4;
+    site.controllers[away].daemon.kill();
+    let mut added = Vec::new();
+    for (name, nth) in [("first", 2), ("second", 3)] {
+        let dir = world.text(name);
+        let addresses = ["--listen", &free_address(), "--metrics", &free_address()];
+        site.run_with_retries(&[&["controller", "add", "--dir", &dir], &addresses[..]].concat());
+        let mut daemon =
+            Daemon::new(name, Path::new(FEDERATION), &["serve", "--dir", &dir], &world.config());
+        daemon.start();
+        added.push(daemon);
+        await_that("it votes", PATIENCE, || {
+            site.list(&["controller", "ls"]).iter().filter(|it| it["voter"] == true).count() == 5
+        });
+        let replaced = (leader + nth) % 4;
+        site.run_with_retries(&["controller", "remove", &format!("c{}", replaced + 1)]);
+        site.controllers[replaced].daemon.kill();
+    }
+    site.controllers[leader].daemon.kill();
+    site.controllers[away].daemon.start();
+    site.run_with_retries(&["quota", "set", "acme", "--max=1"]);
 }
 
 #[test]
@@ -126,6 +182,15 @@ fn a_reusable_token_needs_no_file_and_is_revoked_like_a_key() {
     run_with_token(&world, token, &["job", "run", &file, "--wait"]).success();
     run_with_token(&world, token, &["node", "drain", "b1"]).refused(4, "forbidden");
     assert!(!world.path("absent").exists());
+    let mut command = world.command(Path::new(FEDERATION), &["job", "ls"]);
+    CommandResult::from(command.env("SPILLWAY_TOKEN", "").output().unwrap())
+        .refused(4, "token-invalid");
+    for misplaced in [&["job", "show", token][..], &["user", "rm", "ada", "--key", token]] {
+        let result = run_with_token(&world, token, misplaced);
+        assert!(result.err.contains("spa1.***") && !result.err.contains(token), "{result:?}");
+    }
+    let entries = site.run(&["audit", "ls", "-o", "json"]).success();
+    assert!(entries.contains("job/spa1.***") && !entries.contains(token));
 
     site.run(&["user", "rm", "ada", "--key", issued["key"].as_str().unwrap()]).success();
     run_with_token(&world, token, &["job", "ls"]).refused(4, "token-invalid");

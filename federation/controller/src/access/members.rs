@@ -2,6 +2,7 @@
 //! a removed controller can sign one for any id.
 
 use bytes::Bytes;
+use fabric_quic::pki::{KeyFacts, voucher};
 use federation_core::{KeyCheck, check_controller_key};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -25,18 +26,19 @@ specs::message! {
 
 /// Checks the caller of `method`.
 ///
-/// This controller's state may be behind, and lack a new member that has become the leader. It then
-/// asks the members that it knows. A controller that does not vote yet knows none, and accepts any
-/// controller that it does not know to be removed.
+/// This controller's state may be behind, and lack a new member that has become the leader. It
+/// then accepts the voucher of a member that it knows, or asks those members. A controller that does
+/// not vote yet knows none, and accepts any controller that it does not know to be removed.
 ///
 /// # Errors
 /// `token-invalid` for a removed controller, and `forbidden` for an unknown one.
 pub(crate) async fn check(
     shared: &Shared,
     id: ControllerId,
-    key: KeyId,
+    facts: &KeyFacts,
     method: Method,
 ) -> Result<(), Fault> {
+    let key = facts.id;
     match check_controller_key(&shared.group.state(), id, key) {
         KeyCheck::Known | KeyCheck::Unrecorded => return Ok(()),
         KeyCheck::Revoked => {
@@ -46,7 +48,10 @@ pub(crate) async fn check(
         KeyCheck::Unknown => {}
     }
     let votes = shared.group.members().iter().any(|member| member.id == shared.id && member.voter);
-    if !votes || (method != Method::MemberCheck && is_known_elsewhere(shared, id, key).await) {
+    if !votes || is_vouched(shared, facts) {
+        return Ok(());
+    }
+    if method != Method::MemberCheck && is_known_elsewhere(shared, id, key).await {
         return Ok(());
     }
     let own = shared.id;
@@ -54,6 +59,14 @@ pub(crate) async fn check(
     Err(Fault::new(FaultCode::Forbidden, message).with_hint(format!(
         "if all other controllers were replaced while {own} was away, replace it too"
     )))
+}
+
+/// True if a member has vouched for a key that belongs to nobody in this controller's state.
+fn is_vouched(shared: &Shared, facts: &KeyFacts) -> bool {
+    let state = shared.group.state();
+    let Some(guarantor) = voucher::verify(&shared.env.crypto, facts) else { return false };
+    let check = check_controller_key(&state, guarantor.controller, guarantor.key);
+    !state.keys.contains(&facts.id) && matches!(check, KeyCheck::Known | KeyCheck::Unrecorded)
 }
 
 async fn is_known_elsewhere(shared: &Shared, id: ControllerId, key: KeyId) -> bool {

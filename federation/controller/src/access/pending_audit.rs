@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use fabric_quic::token::hide_tokens;
 use federation_core::{Audited, CountedRefusal, RefusedRequest};
 use specs::fault::FaultCode;
 use specs::unit::{Millis, Timestamp};
@@ -66,6 +67,8 @@ impl PendingAudit {
         code: FaultCode,
         at: Timestamp,
     ) {
+        // A user may have put a token in the place of a name.
+        let object = hide_tokens(object);
         let refused = RefusedRequest {
             actor: request.actor(),
             gateway: request.gateway.clone(),

@@ -140,7 +140,12 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         return Err(Fault::new(FaultCode::Internal, "the addition was answered strangely"));
     };
     let identity = Identity::Controller { site: shared.site.clone(), id };
-    let certificate = shared.authority.issue(&shared.env, &identity, &args.csr.0);
+    let certificate = shared.authority.issue_vouched(
+        &shared.env,
+        &identity,
+        &args.csr.0,
+        &shared.local.credentials,
+    );
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let state = shared.group.state();

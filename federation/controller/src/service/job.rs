@@ -219,7 +219,8 @@ fn show_page(
         next: page.next,
         is_filtered: false,
         states: if is_first { count_states(state, jobs) } else { Vec::new() },
-        spec: first.map(|first| visible_spec(&first.job, args.values)),
+        spec: first
+            .map(|first| visible_spec(Redaction::new(state, principal), &first.job, args.values)),
     }))
 }
 
@@ -238,8 +239,9 @@ fn found_view(
 
 /// The job's whole spec. The values of its environment may be secrets, so they are included only on
 /// request.
-fn visible_spec(job: &Job, with_values: bool) -> Arc<JobSpec> {
+fn visible_spec(redaction: Redaction<'_>, job: &Job, with_values: bool) -> Arc<JobSpec> {
     let mut spec = job.whole_spec();
+    redaction.spec(job, &mut spec);
     if !with_values {
         Arc::make_mut(&mut spec).env.values_mut().for_each(String::clear);
     }

@@ -134,7 +134,7 @@ async fn check_member(shared: &Shared, request: &Request) -> Result<(), Fault> {
     let Some(key) = request.connection.peer_key().filter(|_| *site == shared.site) else {
         return Ok(());
     };
-    let checked = members::check(shared, *id, key.id, request.method).await;
+    let checked = members::check(shared, *id, key, request.method).await;
     if let Err(fault) = &checked {
         audited::note_refusal(shared, &request.clone().into(), "", fault.code);
     }

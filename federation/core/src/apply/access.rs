@@ -13,12 +13,13 @@ use alloc::format;
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::unit::Timestamp;
-use specs::wire::client::Actor;
+use specs::wire::client::{Actor, UserRole};
 use specs::wire::method::Method;
 use specs::wire::permission::Permission;
 
 use crate::command::{AdmitJobs, Audited, Command};
 use crate::rules::access::{Principal, authenticate};
+use crate::rules::reservation::check_extension;
 use crate::state::State;
 
 /// Checks that the sender of a request may still call its method. A removal or a change of role may
@@ -47,7 +48,12 @@ fn authenticate_actor(state: &State, actor: &Actor, at: Timestamp) -> Result<Pri
 }
 
 /// Checks that a command names only accounts, jobs and reservations that the principal may see.
-fn check_scope(state: &State, principal: &Principal, command: &Command) -> Result<(), Fault> {
+fn check_scope(
+    state: &State,
+    principal: &Principal,
+    command: &Command,
+    at: Timestamp,
+) -> Result<(), Fault> {
     if let Command::AdmitJobs(admit) = command {
         return check_admission(state, principal, admit);
     }
@@ -55,7 +61,14 @@ fn check_scope(state: &State, principal: &Principal, command: &Command) -> Resul
         check_admission(state, principal, &it.admit)?;
         return it.after.iter().try_for_each(|after| check_jobs(state, principal, &after.jobs));
     }
-    check_jobs(state, principal, changed_jobs(command))
+    check_jobs(state, principal, changed_jobs(command))?;
+    if let Command::SetTimeLimit(it) = command
+        && !principal.role.includes(UserRole::Operator)
+    {
+        let mut jobs = it.jobs.iter().filter_map(|id| state.jobs.get(id));
+        return jobs.try_for_each(|job| check_extension(state, job, it.time_limit, at));
+    }
+    Ok(())
 }
 
 /// The existing jobs that a user's command changes.

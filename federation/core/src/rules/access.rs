@@ -75,7 +75,8 @@ impl Principal {
             return Ok(());
         }
         let message = format!("{} ({}) may not read the values of variables", self.user, self.role);
-        Err(Fault::new(FaultCode::Forbidden, message).with_hint("leave out --env"))
+        Err(Fault::new(FaultCode::Forbidden, message)
+            .with_hint("`job show --env` and `job rerun` need the role submitter"))
     }
 
     #[must_use]

@@ -14,7 +14,7 @@ use super::fits;
 use crate::command::{CreateReservation, LeasePlan};
 use crate::state::charge::account_of;
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Gpu, Job, Lease, Node, Reservation, State};
+use crate::state::{Gpu, Job, JobPhase, Lease, Node, Reservation, State};
 
 /// The request for a reservation.
 #[derive(Debug, Clone, Copy)]
@@ -225,6 +225,39 @@ fn overlap(ours: impl Iterator<Item = Period>, theirs: impl Iterator<Item = Peri
 pub(crate) fn ends_before(spec: &JobSpec, at: Timestamp, before: Timestamp) -> bool {
     let ends_at = at.0.saturating_add(spec.time_limit.0).saturating_add(spec.grace.0);
     spec.time_limit > Millis::ZERO && ends_at <= before.0
+}
+
+/// Checks that a longer time limit does not keep a running job in a reservation of another account.
+///
+/// # Errors
+/// `forbidden`, without the reservation's name.
+pub(crate) fn check_extension(
+    state: &State,
+    job: &Job,
+    time_limit: Millis,
+    at: Timestamp,
+) -> Result<(), Fault> {
+    let JobPhase::Leased(leased) = &job.phase else { return Ok(()) };
+    let old = job.spec.time_limit();
+    let is_longer = old != Millis::ZERO && (time_limit == Millis::ZERO || time_limit > old);
+    let Some(lease) = state.leases.get(&leased.lease).filter(|_| is_longer) else { return Ok(()) };
+    let account = job.account();
+    let spec = JobSpec { time_limit, ..JobSpec::clone(&job.spec()) };
+    let started_at = job.attempt(job.epoch).map(|attempt| attempt.started_at);
+    let started_at = started_at.filter(|start| *start != Timestamp(0)).unwrap_or(at);
+    // A reservation that evicts jobs needs no protection.
+    let mut reservations = lease.parts.iter().flat_map(|part| of_node(state, &part.node));
+    if !reservations
+        .any(|(_, it)| !it.evicts && at < it.end && it.bars(&account, &spec, started_at))
+    {
+        return Ok(());
+    }
+    let message = alloc::format!(
+        "with that limit, {} would run into a reservation of another account",
+        job.id
+    );
+    Err(Fault::new(FaultCode::Forbidden, message)
+        .with_hint("choose a shorter one, or ask an operator"))
 }
 
 /// Checks that a job could run in the reservation that it names, if it names one.

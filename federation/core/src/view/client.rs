@@ -325,6 +325,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
     let (cpu_milli_free, memory_mib_free) = resources::left(state, node).numbers();
     NodeView {
         node: node.id.clone(),
+        hidden_jobs: 0,
         state: node_state(node),
         incarnation: node.incarnation,
         class: node.gpus.first().map(|gpu| gpu.info.class.clone()),

@@ -5,15 +5,17 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{JobId, ReservationName};
+use specs::job::JobSpec;
 use specs::wire::client::{
     GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteWhy,
 };
 
 use crate::rules::access::Principal;
-use crate::state::State;
+use crate::state::{Job, State};
 
 /// Stands for a job that the user may not see.
 const OTHER_JOB: &str = "another job";
@@ -48,6 +50,17 @@ impl<'a> Redaction<'a> {
         view
     }
 
+    /// Redacts the dependencies in the spec of a job that another user has submitted.
+    pub fn spec(self, job: &Job, spec: &mut Arc<JobSpec>) {
+        if self.principal.sees_all_accounts || self.principal.owns(job) || spec.after.all.is_empty()
+        {
+            return;
+        }
+        for dependency in &mut Arc::make_mut(spec).after.0.all {
+            self.text(&mut dependency.job);
+        }
+    }
+
     pub fn why(self, sites: &mut [SiteWhy], queue: &mut [QueueWhy]) {
         if self.principal.sees_all_accounts {
             return;
@@ -62,7 +75,7 @@ impl<'a> Redaction<'a> {
 
     #[must_use]
     pub fn node(self, mut view: NodeView) -> NodeView {
-        view.jobs.retain(|id| self.sees_job(*id));
+        view.hidden_jobs = self.remove_hidden(&mut view.jobs);
         view.reservations.retain(|name| self.sees_reservation(name));
         view
     }
@@ -93,9 +106,16 @@ impl<'a> Redaction<'a> {
     pub fn reservations(self, mut views: Vec<ReservationView>) -> Vec<ReservationView> {
         views.retain(|view| self.principal.sees_reservations_of(&view.account));
         for view in &mut views {
-            view.others.retain(|id| self.sees_job(*id));
+            view.hidden_others = self.remove_hidden(&mut view.others);
         }
         views
+    }
+
+    /// Returns the number of jobs that it has removed.
+    fn remove_hidden(self, jobs: &mut Vec<JobId>) -> u32 {
+        let count = jobs.len();
+        jobs.retain(|id| self.sees_job(*id));
+        u32::try_from(count - jobs.len()).unwrap_or(u32::MAX)
     }
 
     /// The account of an archived job is not known here, so such a job counts as hidden.

@@ -50,6 +50,7 @@ fn view(
     foreign.dedup();
     ReservationView {
         name: name.clone(),
+        hidden_others: 0,
         account: reservation.account.clone(),
         class: reservation.class.clone(),
         asked: reservation.gpus,

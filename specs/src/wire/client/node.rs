@@ -45,6 +45,8 @@ crate::message! {
         75 => reboot: Option<RebootView>,
         /// When its last requested reboot was completed; zero if none was.
         76 => rebooted_at: Timestamp,
+        /// The number of further jobs, which the user may not see.
+        80 => hidden_jobs: u32,
         /// The CPU that the agent reports, and the part that is neither allocated nor granted. Zero
         /// if the agent reports none.
         60 => cpu_milli: u32,

@@ -60,6 +60,8 @@ crate::message! {
         /// The number of occurrences after this one. The next field is the end of the last.
         16 => times_left: u32,
         17 => last_end: Timestamp,
+        /// The number of further jobs of other accounts, which the user may not see.
+        18 => hidden_others: u32,
     }
 
     pub struct ReservationViews {

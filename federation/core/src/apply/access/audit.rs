@@ -78,7 +78,7 @@ pub(crate) fn apply_audited(
         if !replies.is_empty() {
             next_revision(state);
         }
-        let reply = apply_one(state, fx, principal.as_ref(), command, &mut event.objects);
+        let reply = apply_one(state, fx, principal.as_ref(), command, &mut event);
         replies.push(Committed { reply, revision: state.revision });
     }
     audit.push(append(state, Event { outcome: outcome(&replies), ..event }));
@@ -90,10 +90,11 @@ fn apply_one(
     fx: &mut Effects,
     principal: Option<&Principal>,
     command: &Command,
-    objects: &mut Vec<AuditObject>,
+    event: &mut Event<'_>,
 ) -> Reply {
+    let objects = &mut event.objects;
     let capture = Capture::before(state, command);
-    let scope = principal.map_or(Ok(()), |it| super::check_scope(state, it, command));
+    let scope = principal.map_or(Ok(()), |it| super::check_scope(state, it, command, event.at));
     let reply = match scope {
         Ok(()) => dispatch(state, fx, command),
         Err(fault) => Reply::Refused(fault),
