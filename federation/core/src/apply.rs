@@ -4,6 +4,7 @@
 pub(crate) mod access;
 pub(crate) mod address;
 pub(crate) mod archive;
+mod attempt_end;
 pub(crate) mod breaker;
 pub(crate) mod burn_in;
 mod costs;
@@ -30,6 +31,7 @@ pub(crate) mod reservation;
 pub(crate) mod restore;
 mod retry;
 pub(crate) mod rollback;
+mod service;
 mod site;
 mod sized_classes;
 mod terms;

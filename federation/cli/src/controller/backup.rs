@@ -285,6 +285,7 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     note(&format!(
         "{again} jobs are placed again, {lost} are given up as lost, {guests} guests were ended"
     ));
+    note(&revocation_note(&done));
     note(
         "no controller of before may run again: save their `archive`, remove their directories, then run",
     );
@@ -341,6 +342,19 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
 }
 
+/// Says which removals since the backup the restored site knows.
+fn revocation_note(done: &RestoredSite) -> String {
+    match done.revocation_list {
+        Some(number) => format!("revocation list {number} from --authority is merged"),
+        None if done.has_users => "--authority has no revocation list: removals since the backup \
+                                   apply only once an agent or a peer shows its list"
+            .into(),
+        None => "the backup is from before users: every context of the site is an administrator, \
+                 even a revoked one, until `federation upgrade finalize`"
+            .into(),
+    }
+}
+
 /// A controller that refuses the probe's key is running too.
 fn describe_if_alive(server: &str, status: Outcome<ControllerStatus>) -> Option<String> {
     let refusals = [FaultCode::TokenInvalid, FaultCode::TokenExpired, FaultCode::Busy];
@@ -374,6 +388,7 @@ fn restored_json(done: &RestoredSite, dir: &Path) -> Value {
         "jobs_again": done.again,
         "jobs_lost": done.lost,
         "guests_ended": done.guests,
+        "revocation_list": done.revocation_list,
     })
 }
 

@@ -340,7 +340,7 @@ fn a_restore_does_not_bring_back_removed_keys_or_lowered_roles() {
 
     // Only the agent has the list.
     let old = site.controllers[0].dir.clone();
-    let _ = fs::remove_file(Path::new(&old).join("revocations"));
+    let _ = fs::remove_file(Path::new(&old).join("authority/revocations"));
     let dir = world.text("restored");
     let address = site.controllers[0].address.clone();
     world

@@ -21,7 +21,8 @@ use specs::wire::revocation::{HeldList, RevocationUpdate};
 use crate::data_dir::layout::write_durably;
 use crate::shared::Shared;
 
-/// The file in a data directory that holds the site's newest list.
+/// The file that holds the site's newest list. It lies with the signing key, so that a copy of that
+/// directory includes it.
 const LIST_FILE: &str = "revocations";
 const CHECK_INTERVAL: Millis = Millis(200);
 /// Connections are closed after this delay, so that the request that revoked their key is answered.
@@ -107,7 +108,8 @@ pub(crate) fn time_left(shared: &Shared, state: &State, id: &NodeId) -> Millis {
 /// Writes the signed list into the data directory whenever it has changed.
 pub(crate) async fn store_list(shared: Arc<Shared>) {
     let ca = shared.authority.certificate();
-    let mut stored = stored_list(&shared.env, &shared.local.dir, ca).map_or(0, |list| list.number);
+    let dir = shared.local.dir.join("authority");
+    let mut stored = stored_list(&shared.env, &dir, ca).map_or(0, |list| list.number);
     loop {
         shared.env.sleep(STORE_INTERVAL).await;
         let state = shared.group.state();
@@ -118,7 +120,7 @@ pub(crate) async fn store_list(shared: Arc<Shared>) {
         let Some(Ok(signed)) = signed else { continue };
         let mut held = HeldList::default();
         held.accept(&signed);
-        let path = shared.local.dir.join(LIST_FILE);
+        let path = dir.join(LIST_FILE);
         let written = shared.group.audit_log().off_thread(move |_| {
             write_durably(&path, &held.encode()).map_err(|it| std::io::Error::other(it.to_string()))
         });
@@ -129,7 +131,7 @@ pub(crate) async fn store_list(shared: Arc<Shared>) {
     }
 }
 
-/// The list in a data directory, if it has one that the authority `ca` has signed.
+/// The list in the directory of the signing key, if it has one that the authority `ca` has signed.
 pub(crate) fn stored_list(env: &Env, dir: &Path, ca: &[u8]) -> Option<RevocationUpdate> {
     let held = HeldList::decode(&fs::read(dir.join(LIST_FILE)).ok()?).ok()?;
     revocation::verify_whole(&env.crypto, ca, &held)

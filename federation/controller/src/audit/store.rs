@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::segment::{self, Frames};
 use crate::locks::lock;
-use crate::raft::Threads;
+use crate::raft::snapshot::Threads;
 
 /// The directory of the audit log within a data directory.
 pub(crate) const AUDIT_DIR: &str = "audit";

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
-use federation_core::{Command, MergeRevocations, RestorePlan, State, apply, restore};
+use federation_core::{Command, MergeRevocations, RestorePlan, SetVersion, State, apply, restore};
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
+use specs::wire::revocation::RevocationUpdate;
 
 use crate::access::removals::stored_list;
 use crate::audit::store::AuditStore;
@@ -63,6 +64,10 @@ pub struct RestoredSite {
     /// Jobs whose outcome can no longer be determined.
     pub lost: u32,
     pub guests: u32,
+    /// The number of the list that was found with the signing key.
+    pub revocation_list: Option<u64>,
+    /// False if the site's version makes every context an administrator.
+    pub has_users: bool,
 }
 
 impl PendingRestore {
@@ -130,28 +135,18 @@ impl PendingRestore {
         Ok(self.setup.stage(config, done))
     }
 
-    /// Merges the revocation list in the directory that the signing key came from. It may be newer
-    /// than the backup.
-    fn merge_stored_list(&self, env: &Env, state: &mut State) {
-        let list = stored_list(env, &self.options.authority, self.authority.certificate());
-        let Some(list) = list.filter(|_| state.version >= ClusterVersion::USERS) else { return };
-        let at = env.clock.wall();
-        let command = MergeRevocations {
-            number: list.number,
-            digest: list.digest,
-            entries: list.entries,
-            at,
-        };
-        apply(state, &Command::MergeRevocations(command));
-    }
-
     fn write_into(&self, env: &Env, dir: &Path) -> Result<RestoredSite, ControllerError> {
         let site = self.backup.meta.site.clone();
         let address = self.address.clone();
         let request = request_id(&format!("restore-{:032x}", env.random_u128()))?;
         let plan = RestorePlan { at: env.clock.wall(), address: address.clone(), request };
         let (mut state, done) = restore(&self.backup.state, &plan);
-        self.merge_stored_list(env, &mut state);
+        let list =
+            stored_list(env, &authority_dir(&self.options.authority), self.authority.certificate());
+        let revocation_list = list.as_ref().map(|list| list.number);
+        if let Some(list) = list {
+            merge_list(&mut state, list, plan.at);
+        }
         let id = done.controller;
         self.authority.save(&dir.join("authority")).map_err(|error| pki(&error))?;
         let admin = save_first_credentials(env, &self.authority, id, dir)?;
@@ -172,17 +167,61 @@ impl PendingRestore {
             again: done.again,
             lost: done.lost,
             guests: done.guests,
+            revocation_list,
+            has_users: state.version >= ClusterVersion::USERS,
         })
     }
 }
 
+/// Merges a revocation list that may be newer than the backup.
+fn merge_list(state: &mut State, list: RevocationUpdate, at: Timestamp) {
+    // The list shows that the site was upgraded after the backup. Below this version, every revoked
+    // key would be an administrator again.
+    for version in state.version.0 + 1..=ClusterVersion::USERS.0 {
+        apply(state, &Command::SetVersion(SetVersion { version: ClusterVersion(version) }));
+    }
+    let RevocationUpdate { number, digest, entries, .. } = list;
+    apply(state, &Command::MergeRevocations(MergeRevocations { number, digest, entries, at }));
+}
+
 fn load_authority(env: &Env, dir: &Path) -> Result<Authority, ControllerError> {
-    let within = dir.join("authority");
-    let dir = if within.is_dir() { within } else { dir.to_owned() };
-    Authority::load(env, &dir).map_err(|error| {
+    Authority::load(env, &authority_dir(dir)).map_err(|error| {
         ControllerError::because("there is no usable key of the site's authority", &error).hint(
             "a backup holds no keys: name the directory of any controller that the site had, or a \
              copy of its `authority` directory, with --authority DIR",
         )
     })
+}
+
+/// The directory with the signing key, given that directory or a controller's.
+fn authority_dir(dir: &Path) -> PathBuf {
+    let within = dir.join("authority");
+    if within.is_dir() { within } else { dir.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use federation_core::first_use;
+    use specs::id::KeyId;
+    use specs::wire::revocation::{RevocationEntry, Revoked, RevokedKey};
+
+    use super::*;
+
+    #[test]
+    fn a_list_revokes_keys_in_a_backup_from_before_users() {
+        let mut state = State::default();
+        let subject = Revoked::Key(RevokedKey { key: KeyId(1) });
+        let list = RevocationUpdate {
+            site: "berlin".parse().unwrap(),
+            number: 1,
+            digest: 2,
+            base: None,
+            is_whole: true,
+            entries: vec![RevocationEntry { revision: Revision(3), subject, call: None }],
+        };
+        merge_list(&mut state, list, Timestamp(4));
+        assert_eq!(state.version, ClusterVersion::USERS);
+        assert_eq!(first_use(&state, &admin_name(), KeyId(1), false), None);
+        assert!(first_use(&state, &admin_name(), KeyId(2), false).is_some());
+    }
 }

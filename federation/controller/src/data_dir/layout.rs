@@ -5,10 +5,9 @@
 //! DIR/controller.toml     identity, addresses, retention of ended jobs; written last
 //! DIR/unfinished-setup    replaces `controller.toml` until the directory is complete (`staging`)
 //! DIR/identity/           certificate and key of this controller
-//! DIR/authority/          the site's signing key, mode 0600
+//! DIR/authority/          the site's signing key, mode 0600, and its revocation list
 //! DIR/authority-sources   the controllers to fetch that key from, until it is fetched
 //! DIR/audit/              this controller's copy of the audit log
-//! DIR/revocations         the site's revocation list, signed, for a restore
 //! DIR/admin/              credentials of the first user (founding controller only)
 //! DIR/founding.pb         the site's settings until they are in the log
 //! DIR/agents              the last source addresses of agents

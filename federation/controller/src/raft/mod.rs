@@ -43,7 +43,7 @@ mod propose;
 mod raise_version;
 mod record;
 mod serve;
-mod snapshot;
+pub(crate) mod snapshot;
 mod snapshot_trigger;
 mod start;
 mod state_machine;

@@ -234,7 +234,12 @@ fn is_refusal(method: Method, code: FaultCode) -> bool {
     // These methods record their refusals with more detail.
     let is_recorded =
         [Method::StaleRead, Method::UserLogin, Method::CertificateRenew].contains(&method);
-    matches!(method.plane(), Plane::Client | Plane::Token) && codes.contains(&code) && !is_recorded
+    // A copy of a controller is refused each second. That is a fault of the setup, not of access.
+    let is_displaced = method == Method::ControllerMove;
+    matches!(method.plane(), Plane::Client | Plane::Token)
+        && codes.contains(&code)
+        && !is_recorded
+        && !is_displaced
 }
 
 #[allow(clippy::too_many_lines, reason = "a table with a line for each method")]

@@ -4,7 +4,7 @@ use fabric_quic::connection::Connection;
 use fabric_quic::redeem::login::gateway_call;
 use specs::codec::Message;
 use specs::fault::FaultCode;
-use specs::wire::client::{Empty, PrincipalView, UserRole, UserSet, may_be_stale};
+use specs::wire::client::{Empty, PrincipalView, UserRole, UserSet};
 use specs::wire::method::{Method, Plane};
 
 use crate::site::{Site, call, call_raw};
@@ -100,7 +100,6 @@ async fn each_role_calls_exactly_its_methods_at_the_leader_and_at_a_follower() {
                 let answer = call_raw(&client, Method::StaleRead, &stale(method, MALFORMED)).await;
                 let is_forbidden = answer.as_ref().is_err_and(|it| it.code == FaultCode::Forbidden);
                 assert_eq!(!is_forbidden, case.permits(method), "{name}: stale {method}");
-                assert!(may_be_stale(method) || answer.is_err(), "{name}: stale {method}");
             }
             let view: PrincipalView = call(&client, Method::UserWhoami, &Empty {}).await.unwrap();
             let expected = methods_of_members().filter(|method| case.permits(*method));

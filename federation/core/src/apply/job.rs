@@ -10,9 +10,10 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
+use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::retry::{self, RetryDecision};
-use super::{dependency, lease, quota, usage, yielding};
+use super::{dependency, lease, quota, service, usage};
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::index::EndKey;
@@ -191,17 +192,6 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
     });
 }
 
-/// Which attempt ended, how and when.
-pub(crate) struct AttemptEnd {
-    pub(crate) job: JobId,
-    pub(crate) epoch: Epoch,
-    pub(crate) outcome: Outcome,
-    /// The local node whose part decided the outcome; none for a loan.
-    pub(crate) place: Option<NodeId>,
-    pub(crate) started_at: Timestamp,
-    pub(crate) ended_at: Timestamp,
-}
-
 /// Releases the attempt's charge, and records its usage.
 fn count_end(state: &mut State, end: &AttemptEnd, at: Timestamp) {
     let Some(charge) = quota::discharge(state, end.job) else { return };
@@ -235,7 +225,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         end_job(state, fx, end.job, retry::last_state(&kept), *kept, at);
         return;
     }
-    yielding::record_service(job, end, at);
+    service::record_service(job, end, at);
     let preempted = job.attempt(end.epoch).is_some_and(Attempt::is_preempted);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {

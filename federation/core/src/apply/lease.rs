@@ -10,9 +10,10 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Outcome};
 use specs::wire::peer::GuestPhase;
 
+use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
-use super::job::{self, AttemptEnd};
-use super::{eviction, gang_driver, peering, ports, quota, retry, yielding};
+use super::job;
+use super::{eviction, gang_driver, peering, ports, quota, retry, service};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -71,7 +72,7 @@ fn assign_here(
     let Some(own) = state.own().cloned() else { return false };
     let nodes = plan.parts.iter().map(|part| part.node.clone()).collect();
     let id = LeaseId(state.last_lease.0 + 1);
-    yielding::record_placement(state, &mut job, at);
+    service::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, own.clone(), nodes, id);
     let key = job.queue_key();
     let class = class.filter(|_| state.version >= ClusterVersion::QUEUEING);

@@ -24,7 +24,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
-use super::job::AttemptEnd;
+use super::attempt_end::AttemptEnd;
 use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 

@@ -7,7 +7,7 @@ use specs::job::JobClass;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Ending;
 
-use super::job::AttemptEnd;
+use super::attempt_end::AttemptEnd;
 use crate::state::State;
 use crate::state::charge::Charge;
 use crate::state::usage::{RecentUsage, STEP, STEPS_MAX, faded};

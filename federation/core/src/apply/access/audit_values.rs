@@ -286,7 +286,9 @@ impl AuditAttributes {
 
     fn of_controller(&mut self, state: &State, id: ControllerId) -> Option<()> {
         self.set_keys(state, &KeyHolder::Controller(id));
-        self.set("address", &state.controllers.get(&id)?.address);
+        let controller = state.controllers.get(&id)?;
+        self.set("address", &controller.address);
+        self.set_some("replaces", controller.replaces);
         Some(())
     }
 

@@ -11,9 +11,10 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::peer::{GrantReport, GuestPhase, GuestReport, LoanSlot};
 
 use super::proofs;
+use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
-use crate::apply::job::{self, AttemptEnd};
-use crate::apply::{self, retry, yielding};
+use crate::apply::job;
+use crate::apply::{self, retry, service, yielding};
 use crate::command::{
     ClearPeerSuspicion, LoanPlan, ReclaimLoans, RecordPeer, Reply, ReturnGrant, SuspectPeer,
     WithdrawLoans,
@@ -42,7 +43,7 @@ pub(crate) fn assign_there(
         return false;
     }
     let nodes = cpu_memory::loan_nodes(&plan.slots).map(|(node, _)| node.clone()).collect();
-    yielding::record_placement(state, &mut job, at);
+    service::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, plan.peer.clone(), nodes, LeaseId(0));
     let key = job.queue_key();
     state.queue.remove(&key);
