@@ -222,7 +222,7 @@ fn token_from_environment(app: &App) -> Option<String> {
     if context.is_some() && *context != env::var("SPILLWAY_CONTEXT").ok() {
         return None;
     }
-    let token = env::var_os(login::TOKEN_VARIABLE)?;
+    let token = env::var_os(context::TOKEN_VARIABLE)?;
     Some(token.to_string_lossy().into_owned())
 }
 

@@ -15,15 +15,13 @@ use specs::unit::Millis;
 
 use crate::app::App;
 use crate::client::Target;
-use crate::context::{self, BUDGET, Config, Context};
+use crate::context::{self, BUDGET, Config, Context, TOKEN_VARIABLE};
 use crate::error::{Failure, Outcome, chain};
 use crate::input_file;
 use crate::options::{Format, FormatArgs};
 use crate::output::note;
 use crate::site::peering::TOKEN_BYTES_MAX;
 
-/// The variable that holds a reusable token.
-pub(crate) const TOKEN_VARIABLE: &str = "SPILLWAY_TOKEN";
 const RETRY_DELAY: Millis = Millis(200);
 
 #[derive(Debug, Args)]

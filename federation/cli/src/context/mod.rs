@@ -15,7 +15,6 @@ use specs::fault::FaultCode;
 use specs::site::each_address;
 use specs::unit::{Millis, Timestamp};
 
-use crate::access::login::TOKEN_VARIABLE;
 use crate::app::App;
 use crate::client::Target;
 use crate::error::{Failure, Outcome, chain, refused};
@@ -25,6 +24,8 @@ use config::beside;
 
 pub(crate) use config::{Config, Context, path};
 
+/// The variable that holds a reusable token, which replaces the context.
+pub(crate) const TOKEN_VARIABLE: &str = "SPILLWAY_TOKEN";
 /// The default of `--timeout`.
 pub(crate) const BUDGET: Millis = Millis(15_000);
 
