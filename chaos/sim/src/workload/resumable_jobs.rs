@@ -9,14 +9,8 @@ use specs::signals::Weights;
 use specs::unit::{GpuCount, Millis};
 use specs::wire::agent::Checkpoint;
 
-use super::time_limits;
 use crate::world::process::Process;
 use crate::world::rng::Rng;
-
-/// True if most of the seed's sites have the version with `spec.resume`.
-pub(crate) fn is_on(seed: u64) -> bool {
-    time_limits::is_on(seed) && Rng::of(seed, "resume").chance(300)
-}
 
 /// Draws a work rate at which a few GPU-seconds count, and a bound that fits into a run.
 pub(crate) fn work_rate(rng: &mut Rng) -> Command {

@@ -9,11 +9,6 @@ use specs::wire::agent::Cause;
 use crate::world::knobs::Knobs;
 use crate::world::rng::Rng;
 
-/// True if the seed's sites have the version that records why attempts ended.
-pub(crate) fn is_on(seed: u64) -> bool {
-    Rng::of(seed, "limits").chance(400)
-}
-
 /// Draws a shorter restart delay for some jobs, and for some a time limit that they may reach.
 pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec, knobs: &Knobs) {
     if rng.chance(250) && spec.on_partition == OnPartition::Restart {

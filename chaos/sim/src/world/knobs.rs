@@ -8,7 +8,7 @@ use specs::unit::Millis;
 use super::rng::Rng;
 use super::scenario_script::Script;
 use crate::machine::clock::Time;
-use crate::workload::{accounts, costs, proofs, reservations, resumable_jobs, time_limits};
+use crate::workload::{accounts, costs, proofs, reservations};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultKind {
@@ -213,10 +213,10 @@ impl Knobs {
             weighs_together: Rng::of(seed, "sites").chance(500),
             has_node_attributes: Rng::of(seed, "needs").chance(300),
             lends_cpu_and_memory: Rng::of(seed, "beside").chance(350),
-            records_causes: time_limits::is_on(seed),
-            has_drivers: time_limits::is_on(seed) && Rng::of(seed, "drivers").chance(400),
-            has_workflows: time_limits::is_on(seed) && Rng::of(seed, "workflows").chance(250),
-            has_resumable_jobs: resumable_jobs::is_on(seed),
+            records_causes: draw_records_causes(seed),
+            has_drivers: draw_records_causes(seed) && Rng::of(seed, "drivers").chance(400),
+            has_workflows: draw_records_causes(seed) && Rng::of(seed, "workflows").chance(250),
+            has_resumable_jobs: draw_resumable_jobs(seed),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -311,6 +311,16 @@ fn draw_slow_max(rng: &mut Rng, is_tight: bool) -> Millis {
 
 fn place_of(kind: FaultKind) -> usize {
     FaultKind::ALL.iter().position(|it| *it == kind).unwrap_or(0)
+}
+
+/// True if the seed's sites have the version that records why attempts ended.
+fn draw_records_causes(seed: u64) -> bool {
+    Rng::of(seed, "limits").chance(400)
+}
+
+/// True if most of the seed's sites have the version with `spec.resume`.
+fn draw_resumable_jobs(seed: u64) -> bool {
+    draw_records_causes(seed) && Rng::of(seed, "resume").chance(300)
 }
 
 /// Draws a background fault rate of at most `most` thousandths, often zero.
