@@ -9,42 +9,25 @@ use gpu_agent_core::{Action, Runner};
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{GpuIndex, Incarnation, JobId, KeyId, LeaseId, NodeId, Revision, TokenId};
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Ending, Inventory, NodeOrders, Outcome};
 use specs::wire::client::KeyKind;
 use specs::wire::revocation::HeldList;
 
-use super::lists::Holder;
-use super::model::KnownLosses;
-use super::network::{AgentReport, Payload};
-use super::site::Commit;
-use super::{AccessWorld, MAIN, REPORT_INTERVAL, name};
+use super::world::agent::{Agent, RunningAttempt};
+use super::world::model::KnownLosses;
+use super::world::proposal::Commit;
+use super::world::transit::{AgentReport, Holder, Payload};
+use super::world::{AccessWorld, MAIN, REPORT_INTERVAL};
 use crate::invariant::access::{one_copy, rollback};
 use crate::world::coverage::Mark;
-use crate::world::names::class;
+use crate::world::names::{class, name};
 
 const GPUS_PER_NODE: u16 = 2;
 const RUN_TIME_MAX: Millis = Millis(20_000);
 const RESPONSE_DELAY_MAX: Millis = Millis(200);
 /// The share of reports, in thousandths, that claim a revision which was never issued.
 const FALSE_CLAIMS: u64 = 5;
-
-pub(crate) struct Agent {
-    pub(crate) site: usize,
-    pub(crate) node: NodeId,
-    pub(crate) key: KeyId,
-    pub(crate) incarnation: Incarnation,
-    runner: Runner,
-    pub(crate) attempts: BTreeMap<LeaseId, RunningAttempt>,
-    pub(crate) list: HeldList,
-    /// The losses of rights that it has received with its list.
-    pub(crate) losses: KnownLosses,
-}
-
-pub(crate) struct RunningAttempt {
-    pub(crate) job: JobId,
-    exits_at: Instant,
-}
 
 impl AccessWorld {
     /// The commands that enrol another machine under that name.

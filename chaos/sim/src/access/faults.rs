@@ -1,17 +1,18 @@
 //! Partitions, and the three ways in which the main site's controller starts again: from its own
 //! disk, from a snapshot of that disk, and from a backup.
 
-use federation_core::{AuditRecord, RestorePlan, State, restore};
-use specs::id::KeyId;
+use federation_core::{RestorePlan, State, restore};
 use specs::unit::{Millis, Timestamp};
 
-use super::lists::Holder;
-use super::model::{AccessModel, Admission};
-use super::site::SingleSite;
-use super::{AccessWorld, MAIN, PEER, name};
+use super::world::backup::Backup;
+use super::world::model::Admission;
+use super::world::site::SingleSite;
+use super::world::transit::Holder;
+use super::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::access::revocations;
 use crate::invariant::agreed_state;
 use crate::world::coverage::Mark;
+use crate::world::names::name;
 
 /// The chances of each fault in a tick, in thousandths.
 const CUTS: u64 = 12;
@@ -23,16 +24,6 @@ const ROLLBACKS: u64 = 2;
 const CUT_MAX: Millis = Millis(35_000);
 /// The wall-clock time that a restore or a rollback takes. Eras are counted in minutes.
 const REPAIR_TIME: Millis = Millis(180_000);
-
-/// A copy of the controller's disk, and the model at that time.
-#[derive(Clone)]
-pub(super) struct Backup {
-    state: State,
-    term: u64,
-    audit: Vec<AuditRecord>,
-    model: AccessModel,
-    admin_key: KeyId,
-}
 
 impl AccessWorld {
     pub(super) fn inject_faults(&mut self) {

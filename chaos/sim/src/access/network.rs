@@ -1,18 +1,9 @@
-//! Messages and proposals in flight. Messages are lost, delayed and repeated.
+//! The delivery of messages and proposals. Messages are lost, delayed and repeated.
 
-use std::collections::BTreeMap;
+use specs::unit::Millis;
 
-use specs::fault::Fault;
-use specs::id::Revision;
-use specs::unit::{Instant, Millis};
-use specs::wire::agent::{NodeOrders, NodeReport};
-use specs::wire::peer::{PeerOrders, PeerReport};
-use specs::wire::revocation::{RevocationUpdate, SignedUpdate};
-
-use super::AccessWorld;
-use super::lists::Holder;
-use super::model::KnownLosses;
-use super::site::Proposal;
+use super::world::AccessWorld;
+use super::world::transit::{Holder, Payload};
 
 /// The shares of messages, in thousandths, that are lost, repeated and much delayed.
 const LOST: u64 = 50;
@@ -20,70 +11,6 @@ const REPEATED: u64 = 100;
 const LATE: u64 = 60;
 const DELAY_MAX: Millis = Millis(250);
 const LATE_DELAY_MAX: Millis = Millis(7_000);
-
-/// An agent's report, and the digest of its list.
-#[derive(Debug, Clone)]
-pub(super) struct AgentReport {
-    pub(super) agent: usize,
-    pub(super) report: Box<NodeReport>,
-    pub(super) digest: Option<u128>,
-}
-
-#[derive(Debug, Clone)]
-pub(super) enum Payload {
-    Proposal(Proposal),
-    NodeReport(AgentReport),
-    /// The leader has handled the report, and now reads the orders.
-    Respond(AgentReport),
-    NodeOrders {
-        agent: usize,
-        orders: Box<NodeOrders>,
-    },
-    PeerReport {
-        host: usize,
-        report: Box<PeerReport>,
-        digest: Option<u128>,
-    },
-    PeerAnswer {
-        host: usize,
-        reported: Revision,
-        answer: Result<Box<PeerOrders>, Fault>,
-    },
-    /// `losses` is for the oracle: the losses of rights that the list stands for.
-    ListUpdate {
-        holder: Holder,
-        update: SignedUpdate,
-        losses: KnownLosses,
-    },
-    ListRequest {
-        holder: Holder,
-    },
-    ListUpload {
-        list: RevocationUpdate,
-        losses: KnownLosses,
-    },
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Transit {
-    /// By the time of arrival, then by the order of sending.
-    in_flight: BTreeMap<(Instant, u64), Payload>,
-    sent: u64,
-    /// The end of each holder's partition from its site.
-    cut_until: BTreeMap<Holder, Instant>,
-}
-
-impl Transit {
-    pub(super) fn cut(&mut self, holder: Holder, until: Instant) {
-        self.cut_until.insert(holder, until);
-    }
-
-    /// Drops the calls and proposals of a controller that ends. Updates of lists stay in flight, so
-    /// that holders also receive lists from a history that was lost.
-    pub(super) fn close_connections(&mut self) {
-        self.in_flight.retain(|_, payload| matches!(payload, Payload::ListUpdate { .. }));
-    }
-}
 
 impl AccessWorld {
     /// Sends a message over the link between a holder and its site.

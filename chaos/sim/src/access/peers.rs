@@ -4,9 +4,8 @@ use specs::fault::Fault;
 use specs::id::Revision;
 use specs::wire::peer::{PeerOrders, PeerReport};
 
-use super::lists::Holder;
-use super::network::Payload;
-use super::{AccessWorld, MAIN};
+use super::world::transit::{Holder, Payload};
+use super::world::{AccessWorld, MAIN};
 use crate::invariant::access::rollback;
 use crate::world::coverage::Mark;
 use crate::world::names::site_name;

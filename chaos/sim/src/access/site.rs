@@ -1,98 +1,28 @@
 //! A site with one controller: its founding, its leader's loop and its log.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use federation_core::{
-    AddPeer, Alarm, Command, FoundSite, Leader, PeerRecord, RemoveNode, Reply, SetVersion, State,
-    apply_with_audit, reign,
+    AddPeer, Alarm, Command, FoundSite, PeerRecord, RemoveNode, Reply, SetVersion, State,
+    apply_with_audit,
 };
 use specs::codec::Blob;
-use specs::id::{NodeId, Revision};
 use specs::site::{LendRule, SiteSpec, Terms};
-use specs::unit::{GpuCount, Instant, Millis};
+use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 
-use super::model::KnownLosses;
-use super::network::Payload;
-use super::rights::Rights;
-use super::{AccessWorld, MAIN, PEER, name};
+use super::world::proposal::{Commit, Origin, Proposal};
+use super::world::site::{LOAN_TERM, NODE_LEASE, SingleSite};
+use super::world::transit::Payload;
+use super::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::access::{audit_chain, authorized, merges, revocations, rollback};
 use crate::invariant::agreed_state;
 use crate::world::coverage::Mark;
-use crate::world::names::{country, site_name};
+use crate::world::names::{country, name, site_name};
 
-pub(crate) const NODE_LEASE: Millis = Millis(3_000);
-pub(crate) const LOAN_TERM: Millis = Millis(6_000);
 /// The names under which the main site enrols machines.
 pub(super) const NODE_NAMES: [&str; 3] = ["n0", "n1", "n2"];
 const COMMIT_DELAY_MAX: Millis = Millis(300);
-
-pub(crate) struct SingleSite {
-    pub(crate) state: State,
-    pub(super) leader: Leader,
-    pub(super) term: u64,
-    /// The revision with which the controller started.
-    pub(crate) started_with: Revision,
-    /// The nodes of that state whose reports the controller has not received since.
-    pub(crate) unheard: BTreeSet<NodeId>,
-    /// The commands of the leader's last poll are not committed yet.
-    pub(super) is_proposing: bool,
-}
-
-/// Commands on their way into a site's log.
-#[derive(Debug, Clone)]
-pub(crate) struct Proposal {
-    pub(crate) site: usize,
-    pub(crate) commands: Vec<Command>,
-    pub(crate) origin: Origin,
-}
-
-/// The sender of a proposal, with the facts that the oracle needs about it.
-#[derive(Debug, Clone)]
-pub(crate) enum Origin {
-    Poll,
-    /// Any other process of the site.
-    Internal,
-    /// A user, which needs these rights.
-    User(Rights),
-    /// The holder of a list, which knows of these losses.
-    Holder(KnownLosses),
-}
-
-/// One applied command of the main site.
-pub(crate) struct Commit<'a> {
-    pub(crate) command: &'a Command,
-    pub(crate) origin: &'a Origin,
-    pub(crate) reply: &'a Reply,
-    pub(crate) before: &'a State,
-    pub(crate) after: &'a State,
-}
-
-impl Commit<'_> {
-    /// The commands that took effect, without their envelope.
-    pub(crate) fn effective(&self) -> Vec<&Command> {
-        if let (Command::Audited(envelope), Reply::Each(replies)) = (self.command, self.reply) {
-            let all = envelope.commands.iter().zip(replies);
-            return all.filter(|(_, it)| is_effective(&it.reply)).map(|(it, _)| it).collect();
-        }
-        Vec::from_iter(is_effective(self.reply).then_some(self.command))
-    }
-}
-
-impl SingleSite {
-    /// Starts a controller with this state.
-    pub(super) fn start(now: Instant, state: State, term: u64) -> Self {
-        Self {
-            leader: Leader::new(now, reign(&state, term)).watching_for_rollback(&state),
-            term,
-            started_with: state.revision,
-            unheard: state.nodes.keys().cloned().collect(),
-            is_proposing: false,
-            state,
-        }
-    }
-}
 
 impl AccessWorld {
     pub(super) fn found_sites(&mut self) {
@@ -217,10 +147,6 @@ impl AccessWorld {
             self.coverage.mark(mark);
         }
     }
-}
-
-fn is_effective(reply: &Reply) -> bool {
-    matches!(reply, Reply::Done | Reply::Jobs { repeated: false, .. })
 }
 
 fn site_spec(site: usize) -> SiteSpec {

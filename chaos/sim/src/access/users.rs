@@ -15,10 +15,12 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use super::network::Payload;
-use super::rights::{ACCOUNTS, Rights, RoleSetting};
-use super::site::{NODE_NAMES, Origin, Proposal};
-use super::{AccessWorld, MAIN, PEER, name};
+use super::site::NODE_NAMES;
+use super::world::proposal::{Origin, Proposal};
+use super::world::rights::{ACCOUNTS, Rights, RoleSetting};
+use super::world::transit::Payload;
+use super::world::{AccessWorld, MAIN, PEER};
+use crate::world::names::name;
 
 /// Few names, so that they are used again.
 const USER_NAMES: [&str; 3] = ["ada", "bob", "eva"];

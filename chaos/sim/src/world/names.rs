@@ -1,4 +1,4 @@
-//! Names of sites, countries and GPU classes.
+//! Names of sites, countries and GPU classes, and the parser of other constant names.
 
 use specs::gpu::GpuClass;
 use specs::id::{Country, SiteId};
@@ -26,4 +26,9 @@ pub(crate) fn countries() -> Vec<Country> {
 
 pub(crate) fn site_name(index: usize) -> SiteId {
     SiteId::new(NAMES[index]).expect("a constant that keeps the rules of names")
+}
+
+/// Parses a name that the simulator has chosen.
+pub(crate) fn name<T: std::str::FromStr>(text: &str) -> T {
+    text.parse().ok().expect("a constant that keeps the rules of names")
 }

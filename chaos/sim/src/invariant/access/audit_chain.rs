@@ -6,7 +6,7 @@ use federation_core::{AuditRecord, ChainHash, Command};
 use specs::codec::Message;
 use specs::wire::client::{AuditEntry, OUTCOME_DONE};
 
-use crate::access::site::Commit;
+use crate::access::world::proposal::Commit;
 use crate::invariant::BrokenProperties;
 
 const PROPERTY: &str = "the audit chain is complete";

@@ -3,8 +3,8 @@
 
 use federation_core::Command;
 
-use crate::access::AccessWorld;
-use crate::access::site::{Commit, Origin};
+use crate::access::world::AccessWorld;
+use crate::access::world::proposal::{Commit, Origin};
 use crate::invariant::BrokenProperties;
 
 const PROPERTY: &str = "a command needs the right when it is applied";

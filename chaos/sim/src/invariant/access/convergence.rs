@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use specs::codec::Message;
 
 use super::list_growth::entries;
-use crate::access::{AccessWorld, MAIN};
+use crate::access::world::{AccessWorld, MAIN};
 use crate::invariant::BrokenProperties;
 
 /// The conditions that are not met yet.

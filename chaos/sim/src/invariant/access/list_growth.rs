@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use specs::codec::Message;
 use specs::wire::revocation::HeldList;
 
-use crate::access::lists::Holder;
+use crate::access::world::transit::Holder;
 use crate::invariant::BrokenProperties;
 
 const PROPERTY: &str = "a holder's list only grows";

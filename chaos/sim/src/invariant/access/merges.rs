@@ -2,9 +2,9 @@
 
 use federation_core::Command;
 
-use crate::access::AccessWorld;
-use crate::access::rights::Rights;
-use crate::access::site::Commit;
+use crate::access::world::AccessWorld;
+use crate::access::world::proposal::Commit;
+use crate::access::world::rights::Rights;
 use crate::invariant::BrokenProperties;
 
 pub(crate) fn on_commit(world: &AccessWorld, commit: &Commit<'_>) -> BrokenProperties {

@@ -3,7 +3,7 @@
 
 use specs::id::JobId;
 
-use crate::access::AccessWorld;
+use crate::access::world::AccessWorld;
 use crate::invariant::BrokenProperties;
 
 pub(crate) fn on_start(world: &AccessWorld, agent: usize, job: JobId) -> BrokenProperties {

@@ -4,8 +4,8 @@
 
 use federation_core::{KeyCheck, check_node_key};
 
-use crate::access::rights::Rights;
-use crate::access::{AccessWorld, MAIN};
+use crate::access::world::rights::Rights;
+use crate::access::world::{AccessWorld, MAIN};
 use crate::invariant::BrokenProperties;
 
 const PROPERTY: &str = "revoked and lowered rights stay lost";

@@ -4,49 +4,17 @@
 
 use federation_core::{Alarm, Command};
 use specs::id::Revision;
-use specs::unit::{Instant, Millis};
+use specs::unit::Millis;
 
-use crate::access::site::{Commit, LOAN_TERM, NODE_LEASE};
-use crate::access::{AccessWorld, MAIN};
+use crate::access::world::proposal::Commit;
+use crate::access::world::site::{LOAN_TERM, NODE_LEASE};
+use crate::access::world::{AccessWorld, MAIN};
 use crate::invariant::{BrokenProperties, agreed_state};
 
 const NOTICED: &str = "a rollback is noticed";
 const GENUINE: &str = "only a rollback begins a recovery";
 /// Enough time for two polls of the leader and their commits.
 const REACTION_TIME: Millis = Millis(1_500);
-
-/// The real history of the main site's controller.
-#[derive(Debug, Default)]
-pub(crate) struct RollbackTruth {
-    /// It was rolled back, and no recovery has begun since.
-    pub(crate) is_rolled_back: bool,
-    /// When the running controller received a proof of that.
-    proven_at: Option<Instant>,
-    /// It was rolled back, and no later recovery has ended.
-    is_uncertain: bool,
-    recovery_began_at: Instant,
-}
-
-impl RollbackTruth {
-    pub(crate) fn begin_rollback(&mut self) {
-        self.is_rolled_back = true;
-        self.is_uncertain = true;
-    }
-
-    pub(crate) fn begin_recovery(&mut self, now: Instant) {
-        self.is_rolled_back = false;
-        self.proven_at = None;
-        self.recovery_began_at = now;
-    }
-
-    pub(crate) fn handle_restart(&mut self) {
-        self.proven_at = None;
-    }
-
-    pub(crate) fn may_run_two_copies(&self) -> bool {
-        self.is_uncertain
-    }
-}
 
 /// The controller receives the first report of a node since it started.
 pub(crate) fn on_first_report(world: &mut AccessWorld, site: usize, obeyed: Revision) {

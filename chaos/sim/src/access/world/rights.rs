@@ -10,7 +10,7 @@ use specs::unit::Timestamp;
 use specs::wire::client::UserRole;
 use specs::wire::method::Method;
 
-use super::name;
+use crate::world::names::name;
 
 /// All accounts of the world.
 pub(crate) const ACCOUNTS: [&str; 4] = ["acme", "acme/vision", "bolt", "core"];
