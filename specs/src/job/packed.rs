@@ -49,7 +49,15 @@ pub struct PackedSpec(Arc<Packed>);
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Packed {
     bytes: Box<[u8]>,
+    layout: FieldLayout,
+}
+
+/// What one pass over the bytes has found. The default knows nothing.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct FieldLayout {
     for_tasks: Range<usize>,
+    /// The [`tag_bit`] of each tag that is certainly absent. Most optional fields are.
+    absent: u64,
 }
 
 impl Deref for Packed {
@@ -62,32 +70,40 @@ impl Deref for Packed {
 
 impl Packed {
     fn new(bytes: &[u8]) -> Self {
-        Self { bytes: bytes.into(), for_tasks: for_tasks(bytes).unwrap_or_default() }
+        Self { bytes: bytes.into(), layout: layout(bytes).unwrap_or_default() }
     }
 
     /// The bytes before the fields for tasks, and those after them.
     fn beside_tasks(&self) -> [&[u8]; 2] {
-        let Range { start, end } = self.for_tasks.clone();
+        let Range { start, end } = self.layout.for_tasks.clone();
         [self.bytes.get(..start).unwrap_or_default(), self.bytes.get(end..).unwrap_or_default()]
     }
 }
 
-/// The range of the task fields; none if they are absent or not contiguous.
-fn for_tasks(bytes: &[u8]) -> Option<Range<usize>> {
+/// Tags that differ by a multiple of 64 share a bit.
+fn tag_bit(tag: u32) -> u64 {
+    1 << (tag % u64::BITS)
+}
+
+/// None if the bytes are malformed, or their fields are out of order.
+fn layout(bytes: &[u8]) -> Option<FieldLayout> {
     let mut reader = Reader::new(bytes);
-    let mut found = None;
+    let mut layout = FieldLayout { for_tasks: 0..0, absent: u64::MAX };
     let mut last = 0;
     loop {
         let start = bytes.len() - reader.rest().len();
-        let Some((tag, wire)) = reader.field().ok()? else { return found };
+        let Some((tag, wire)) = reader.field().ok()? else { return Some(layout) };
         reader.skip(wire).ok()?;
         if tag < last {
             return None;
         }
         last = tag;
+        layout.absent &= !tag_bit(tag);
         if FOR_TASKS.contains(&tag) {
-            let end = bytes.len() - reader.rest().len();
-            found = Some(found.map_or(start, |found: Range<usize>| found.start)..end);
+            if layout.for_tasks.is_empty() {
+                layout.for_tasks.start = start;
+            }
+            layout.for_tasks.end = bytes.len() - reader.rest().len();
         }
     }
 }
@@ -135,7 +151,7 @@ impl PackedSpec {
 
     /// The bytes without the given fields, which must include the task fields.
     fn without(&self, left_out: &[u32]) -> Result<Vec<u8>, DecodeError> {
-        let mut kept = Vec::new();
+        let mut kept = Vec::with_capacity(self.0.len() - self.0.layout.for_tasks.len());
         for part in self.0.beside_tasks() {
             let mut reader = Reader::new(part);
             loop {
@@ -256,6 +272,9 @@ impl PackedSpec {
 
     /// A reader at the value of such a field.
     fn find(&self, wanted: u32, wanted_wire: Wire) -> Option<Reader<'_>> {
+        if self.0.layout.absent & tag_bit(wanted) != 0 {
+            return None;
+        }
         for part in self.0.beside_tasks() {
             let mut reader = Reader::new(part);
             while let Ok(Some((tag, wire))) = reader.field() {

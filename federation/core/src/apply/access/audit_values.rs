@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
+use core::fmt::{self, Write};
 
 use specs::id::{
     AccountId, ControllerId, DataName, GpuIndex, JobId, KeyId, NodeId, ReservationName, SiteId,
@@ -21,6 +21,8 @@ use crate::state::access::KeyHolder;
 
 /// Most jobs that an entry lists for one command.
 const JOBS_MAX: usize = 10_000;
+/// The length of `job/job_…`.
+const JOB_NAME_BYTES: usize = 40;
 
 /// An object of the state.
 enum Subject<'a> {
@@ -90,7 +92,11 @@ fn admission(admit: &AdmitJobs, reply: &Reply) -> AuditObject {
             values.push(created("elements", jobs.len().to_string()));
         }
     }
-    let name = first.map(|id| format!("job/{id}")).unwrap_or_default();
+    let mut name = String::with_capacity(JOB_NAME_BYTES);
+    if let Some(id) = first {
+        // Writing to a string does not fail.
+        let _ = write!(name, "job/{id}");
+    }
     AuditObject { name, values, refusal: String::new() }
 }
 
