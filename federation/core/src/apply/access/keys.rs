@@ -89,7 +89,7 @@ pub(crate) fn add_token(state: &mut State, command: &AddUserToken) -> Reply {
 /// Removes expired login tokens, and expired reusable tokens too if the user has reached its limit.
 /// Until then, an expired reusable token is reported as expired instead of unknown.
 fn forget_expired_tokens(state: &mut State, holder: &KeyHolder, at: Timestamp) {
-    let is_full = state.keys_of(holder).count() >= KEYS_MAX;
+    let is_full = is_full(state, holder);
     let expired = state.keys_of(holder).filter(|(_, record)| {
         record.expires_at.is_some_and(|end| end <= at)
             && (is_full || record.kind == KeyKind::LoginToken)
@@ -99,8 +99,13 @@ fn forget_expired_tokens(state: &mut State, holder: &KeyHolder, at: Timestamp) {
     }
 }
 
+fn is_full(state: &State, holder: &KeyHolder) -> bool {
+    state.keys_of(holder).filter(|(_, record)| record.kind != KeyKind::Directory).count()
+        >= KEYS_MAX
+}
+
 fn check_key_count(state: &State, name: &UserId) -> Result<(), Fault> {
-    if state.keys_of(&KeyHolder::User(name.clone())).count() < KEYS_MAX {
+    if !is_full(state, &KeyHolder::User(name.clone())) {
         return Ok(());
     }
     let message = format!("{name} has {KEYS_MAX} keys and tokens, which is the limit");
