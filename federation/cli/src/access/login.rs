@@ -29,7 +29,7 @@ pub(crate) struct LoginArgs {
     /// `-` reads the token from stdin. A token given here is visible in the process list
     #[arg(value_name = "TOKEN", default_value = "-")]
     token: String,
-    /// The name of the new context [default: the site's name, or USER@SITE if that is taken]
+    /// The name of the new context; by default the site's name, or USER@SITE if that is taken
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     #[command(flatten)]
