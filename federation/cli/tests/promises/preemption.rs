@@ -73,3 +73,26 @@ fn a_checkpointed_job_is_preempted_before_a_younger_one() {
         site.await_state(job, "cancelled", PATIENCE);
     }
 }
+
+#[test]
+fn a_job_that_can_resume_is_called_back_when_its_home_has_room() {
+    let world = World::new();
+    let pair = world.federation(1, &[]);
+    let filler = pair.fill_home();
+    let work = Work { saves: true, ..Work::new("resumable", 4, FOR_EVER) };
+    let fields = "spec:\n  preemptible: true\n  resume: {scope: federation, minRun: 1s}\n";
+    let file = world.file(&work.text(&world.path("witness")).replacen("spec:\n", fields, 1));
+    let id = pair.home.run_with_retries(&["job", "run", &file, "-o", "name"]);
+    let id = id.trim();
+    assert_eq!(pair.home.await_state(id, "running", PATIENCE)["host"], "giga");
+
+    world.finish(&filler);
+    await_that("it runs at home", PATIENCE, || {
+        let job = pair.home.job(id);
+        job["state"] == "running" && job["nodes"][0] == "b1"
+    });
+    world.finish(id);
+    let job = pair.home.await_state(id, "finished", PATIENCE);
+    assert_eq!((&job["exit_code"], &job["preemptions"]), (&0.into(), &0.into()), "{job}");
+    world.witness().assert_no_overlap();
+}

@@ -179,7 +179,7 @@ async fn join(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
     if token.site == shared.site {
         let message = format!("the token was made by {} itself", shared.site);
         return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("run `federation join` at the other site"));
+            .with_hint("run `federation join -` at the other site"));
     }
     let state = shared.confirm().await?;
     let repeated = state.peers.contains(&token.site);
