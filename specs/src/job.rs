@@ -261,6 +261,9 @@ crate::message! {
         64 => reservation: Option<ReservationName>,
         /// Only the home reads this. Absent below [`ClusterVersion::USERS`].
         80 => resume: Option<ResumePolicy>,
+        /// The limit for the work folder and `/tmp` on each node; zero if unspecified. Absent below
+        /// [`ClusterVersion::ISOLATION`].
+        81 => disk_mib: u32,
     }
 }
 
@@ -483,6 +486,7 @@ impl JobSpec {
             output_files: OrDefault::default(),
             reservation: None,
             resume: None,
+            disk_mib: 0,
         };
         spec.set_name(name);
         spec
@@ -557,9 +561,13 @@ impl JobSpec {
     pub fn retries_on(&self, cause: Cause) -> bool {
         match cause {
             Cause::Exit | Cause::TimeLimit => self.retry_on & bit_of(cause) != 0,
+            Cause::MemoryLimit | Cause::DiskLimit | Cause::ProcessLimit => {
+                self.retries_on(Cause::Exit)
+            }
             Cause::Node | Cause::Lease => self.retry_on == 0 || self.retry_on & bit_of(cause) != 0,
             // Nothing ran, or not all of it.
             Cause::Directory
+            | Cause::User
             | Cause::Disk
             | Cause::Start
             | Cause::Site
@@ -573,6 +581,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.disk_mib > 0 {
+            return ClusterVersion::ISOLATION;
+        }
         if self.resume.is_some() {
             return ClusterVersion::USERS;
         }
@@ -637,6 +648,9 @@ impl JobSpec {
         }
         if version < ClusterVersion::USERS {
             self.resume = None;
+        }
+        if version < ClusterVersion::ISOLATION {
+            self.disk_mib = 0;
         }
     }
 

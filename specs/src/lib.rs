@@ -48,6 +48,7 @@ pub mod codec;
 pub mod fault;
 pub mod gpu;
 pub mod id;
+pub mod isolation;
 pub mod job;
 pub mod jobfile;
 pub mod node_names;

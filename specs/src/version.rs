@@ -41,6 +41,9 @@ impl ClusterVersion {
     pub const WORKFLOWS: Self = Self(11);
     /// Users, roles, recorded keys and the audit log: `specs/decisions/0055-users-and-keys.md`.
     pub const USERS: Self = Self(12);
+    /// Unix users and limits of jobs, and jobs without GPUs:
+    /// `specs/decisions/0059-isolation-of-jobs.md`.
+    pub const ISOLATION: Self = Self(13);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -37,13 +37,18 @@ specs::message! {
 
 fn outcome(cause: Cause) -> Outcome {
     let ending = match cause {
-        Cause::Exit => return Outcome::exited(3, 0).by(cause),
+        Cause::Exit | Cause::MemoryLimit | Cause::DiskLimit | Cause::ProcessLimit => {
+            return Outcome::exited(3, 0).by(cause);
+        }
         Cause::TimeLimit | Cause::Evicted | Cause::Dependency | Cause::Reservation => {
             Ending::Stopped
         }
-        Cause::Directory | Cause::Disk | Cause::Start | Cause::Site | Cause::Recalled => {
-            Ending::Refused
-        }
+        Cause::Directory
+        | Cause::User
+        | Cause::Disk
+        | Cause::Start
+        | Cause::Site
+        | Cause::Recalled => Ending::Refused,
         Cause::Node => Ending::Lost,
         Cause::Lease => Ending::Fenced,
     };

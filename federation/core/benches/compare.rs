@@ -113,6 +113,7 @@ fn report(n: u64, number: u64) -> NodeReport {
         machine: 0,
         reboot: None,
         follows_renames: false,
+        isolation: None,
         features: Vec::new(),
     }
 }

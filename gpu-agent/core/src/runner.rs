@@ -380,6 +380,7 @@ impl Runner {
             features: JobFeature::ALL.iter().map(|it| it.as_str().to_owned()).collect(),
             reboot: Some(self.rebooter.report()),
             follows_renames: true,
+            isolation: None,
         }
     }
 

@@ -107,6 +107,7 @@ fn spec(
         account: account(raw.account.as_deref())?,
         preemptible: raw.preemptible,
         resume: raw.resume.as_ref().map(resume).transpose()?,
+        disk_mib: 0,
         array_running_max: max_running(raw.array.max_running)?,
         data,
         deadline,

@@ -12,6 +12,7 @@ use crate::id::{
     ControllerId, Epoch, GpuIndex, HeartbeatSeq, Incarnation, JobId, LeaseId, NodeId, Revision,
     SiteId,
 };
+use crate::isolation::NodeIsolation;
 use crate::job::{ATTRIBUTES_MAX, JobSpec, is_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
@@ -63,6 +64,15 @@ crate::enumeration! {
         11 => Dependency = "dependency",
         /// The reservation that the job names ended while the job was queued.
         12 => Reservation = "reservation",
+        /// The job's: the kernel killed one of its processes for lack of memory. This cause and the
+        /// next two come with [`Ending::Exited`], which earlier releases treat as a failure.
+        13 => MemoryLimit = "memory-limit",
+        /// The job's: its work folder and `/tmp` exceeded its limit.
+        14 => DiskLimit = "disk-limit",
+        /// The job's: it tried to start more processes and threads than its limit allows.
+        15 => ProcessLimit = "process-limit",
+        /// The job's or the node's: the node has no Unix user that the job may run as.
+        16 => User = "user",
     }
 
     /// The phase of an attempt on a node.
@@ -204,6 +214,8 @@ crate::message! {
         25 => reboot: Option<RebootReport>,
         /// The agent adopts a new name when its node is renamed.
         26 => follows_renames: bool,
+        /// None from an agent of an earlier release, which runs all jobs as its own user.
+        27 => isolation: Option<NodeIsolation>,
     }
 
     /// How long an attempt may go on.
@@ -234,6 +246,12 @@ crate::message! {
         22 => hosts: Vec<String>,
         /// A secret that only the nodes of this attempt have. Empty where `hosts` is.
         23 => gang_key: Blob,
+        /// The site's default [`RunAs`](crate::isolation::RunAs). Empty below
+        /// [`ClusterVersion::ISOLATION`], which means `agent`.
+        24 => run_as: String,
+        /// The user id that the site has allocated to the job's account. Zero below
+        /// [`ClusterVersion::ISOLATION`], and if the site's range is used up.
+        25 => pool_uid: u32,
     }
 
     /// Where the programs of a job can be reached.

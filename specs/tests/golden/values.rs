@@ -116,6 +116,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         output_files: OrDefault(crate::workflows::output_files()),
         reservation: Some("demo".parse().unwrap()),
         resume: Some(crate::workflows::resume()),
+        disk_mib: 0,
     })
 }
 
@@ -408,6 +409,8 @@ pub(crate) fn launch() -> agent::Launch {
         ports: 16,
         hosts: vec!["n[01-16].berlin".to_owned()],
         gang_key: Blob(vec![7, 8, 9]),
+        run_as: String::new(),
+        pool_uid: 0,
     }
 }
 
@@ -458,6 +461,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             features: vec!["starts-on-first".to_owned()],
             reboot: Some(super::nodes::reboot_report()),
             follows_renames: true,
+            isolation: None,
         }),
         sample(&validity()),
         sample(&launch()),

@@ -281,6 +281,7 @@ pub(crate) fn report(node: &NodeId, question: u64) -> NodeReport {
         machine: 0,
         reboot: None,
         follows_renames: false,
+        isolation: None,
         features: Vec::new(),
     }
 }

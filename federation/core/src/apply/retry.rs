@@ -70,7 +70,13 @@ pub(crate) fn next(
     let is_spent = job.losses >= spec.retries;
     let by_retry = if is_spent { RetryDecision::End(last_state(&end.outcome)) } else { AGAIN };
     match cause {
-        Cause::Exit | Cause::TimeLimit | Cause::Node | Cause::Lease => {
+        Cause::Exit
+        | Cause::TimeLimit
+        | Cause::MemoryLimit
+        | Cause::DiskLimit
+        | Cause::ProcessLimit
+        | Cause::Node
+        | Cause::Lease => {
             if spec.retries_on(cause) {
                 by_retry
             } else {
@@ -91,7 +97,7 @@ pub(crate) fn next(
             RetryDecision::End(JobState::Refused)
         }
         // Other parts of a gang may have run, and a job without retries left must not run again.
-        Cause::Directory | Cause::Disk | Cause::Start | Cause::Site => {
+        Cause::Directory | Cause::User | Cause::Disk | Cause::Start | Cause::Site => {
             let has_run = end.started_at != Timestamp(0);
             let is_spared = tries.spared < SPARED_MAX && !(has_run && is_spent);
             if is_spared { RetryDecision::Again { is_loss: false } } else { by_retry }

@@ -160,6 +160,8 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         hosts: lease.hosts.clone(),
         // The controller derives it from the site's key.
         gang_key: Blob::default(),
+        run_as: String::new(),
+        pool_uid: 0,
     })
 }
 

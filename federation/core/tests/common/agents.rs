@@ -230,6 +230,7 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         machine: 0,
         reboot: None,
         follows_renames: false,
+        isolation: None,
         features: Vec::new(),
     }
 }

@@ -400,6 +400,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         machine: 0,
         reboot: None,
         follows_renames: false,
+        isolation: None,
         features: Vec::new(),
     }
 }

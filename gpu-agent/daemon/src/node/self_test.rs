@@ -150,6 +150,10 @@ impl SelfTest {
             Some(
                 Cause::Exit
                 | Cause::TimeLimit
+                | Cause::MemoryLimit
+                | Cause::DiskLimit
+                | Cause::ProcessLimit
+                | Cause::User
                 | Cause::Directory
                 | Cause::Site
                 | Cause::Recalled

@@ -80,6 +80,8 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         ports: 16,
         hosts: Vec::new(),
         gang_key: Default::default(),
+        run_as: String::new(),
+        pool_uid: 0,
         host: SiteId::new("giga").unwrap(),
     }
 }

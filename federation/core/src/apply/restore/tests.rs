@@ -122,6 +122,7 @@ impl World {
             machine: 0,
             reboot: None,
             follows_renames: false,
+            isolation: None,
             features: Vec::new(),
         };
         let commands = self.leader.handle_node_report(self.now, AT, &self.state, &report).unwrap();
