@@ -60,6 +60,8 @@ pub const LABEL_BYTES_MAX: usize = 256;
 pub const CPU_MILLI_MAX: u32 = 65_536_000;
 /// Most memory of a node that a job asks for, in MiB: one pebibyte.
 pub const MEMORY_MIB_MAX: u32 = 1 << 30;
+/// Largest disk limit of a job on one node, in MiB: one pebibyte.
+pub const DISK_MIB_MAX: u32 = 1 << 30;
 /// Thousandths of a GPU.
 pub const GPU_MILLI: u32 = 1_000;
 /// Most attributes that a node has or a job asks for.
@@ -669,6 +671,7 @@ impl JobSpec {
         within("spec.replicas.nodes", self.nodes, 1, NODES_MAX)?;
         within("spec.replicas.tasksPerNode", self.tasks_per_node, 1, TASKS_PER_NODE_MAX)?;
         within("spec.resources.gpus.count", self.gpus_per_node.0, 1, GPUS_PER_NODE_MAX)?;
+        within("spec.resources.disk", self.disk_mib, 0, DISK_MIB_MAX)?;
         within("spec.array.count", self.array, 1, ARRAY_MAX)?;
         within("spec.array.maxRunning", self.array_running_max, 0, ARRAY_MAX)?;
         within("spec.retry.max", self.retries, 0, RETRIES_MAX)?;

@@ -1,12 +1,17 @@
 //! Settings that must be equal on all controllers of a site. It enters the log once, at `federation
 //! init`.
 
+mod isolation;
+
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::codec::OrDefault;
 use crate::id::{Country, GpuClass, SiteId};
 use crate::unit::{GpuCount, Millis};
+
+pub use isolation::{GuestPolicy, IsolationChange, IsolationPolicy, IsolationSettings, UidRange};
 
 /// The clock rates of any two machines may differ by this many parts per thousand. The promise
 /// *never two copies* rests on this assumption alone. Commodity oscillators stay within 0.1; the
@@ -87,6 +92,8 @@ crate::message! {
         1 => terms: TermsChange,
         /// In place of all rules.
         2 => lend: Option<LendRules>,
+        /// Controllers of earlier releases ignore this.
+        100 => isolation: OrDefault<IsolationChange>,
     }
 
     pub struct LendRules {
@@ -100,6 +107,8 @@ crate::message! {
         /// Earlier, longer terms that may still be in effect on some nodes. Reclaims use them until
         /// they have expired.
         3 => before: Option<Terms>,
+        /// Absent from controllers of earlier releases.
+        100 => isolation: Option<IsolationSettings>,
     }
 
     /// A site as its operator set it up.
@@ -112,6 +121,9 @@ crate::message! {
         /// Absent below [`ClusterVersion::HEALTH`](crate::version::ClusterVersion::HEALTH), and
         /// then every GPU is trusted.
         5 => trust: Option<Trust>,
+        /// Absent below [`ClusterVersion::ISOLATION`](crate::version::ClusterVersion::ISOLATION),
+        /// and until an operator sets it.
+        100 => isolation: Option<IsolationPolicy>,
     }
 }
 

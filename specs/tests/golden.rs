@@ -19,6 +19,8 @@ mod controllers;
 mod enrolment;
 #[path = "golden/enumerations.rs"]
 mod enumerations;
+#[path = "golden/isolation.rs"]
+mod isolation;
 #[path = "golden/joins.rs"]
 mod joins;
 #[path = "golden/listing.rs"]
@@ -45,12 +47,14 @@ const SOURCES: &[&str] = &[
     "job/dependency",
     "fault",
     "gpu",
+    "isolation",
     "job",
     "gpu/measure",
     "job/output_files",
     "quota",
     "signals",
     "site",
+    "site/isolation",
     "wire/agent",
     "wire/client",
     "wire/client/audit",

@@ -14,7 +14,7 @@ cp -a /etc etc
 mkdir -p etc/spillway
 mount --bind etc /etc
 mount -t tmpfs none /run
-federation init --site berlin --trust declared --node-lease 20s --suspect-node-after 2s --listen 127.0.0.1:7101 \
+federation init --site berlin --trust declared --run-as agent --node-lease 20s --suspect-node-after 2s --listen 127.0.0.1:7101 \
     --metrics 127.0.0.1:7180 --dir controller
 federation serve --dir controller >controller.log 2>&1 &
 until federation --timeout 5s node enroll n1 >token; do sleep 0.2; done

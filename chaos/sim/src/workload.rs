@@ -4,6 +4,7 @@
 pub(crate) mod accounts;
 pub(crate) mod costs;
 pub(crate) mod driver_gangs;
+pub(crate) mod isolation;
 mod manual_fencing;
 pub(crate) mod node_attributes;
 mod node_removal;
@@ -83,6 +84,7 @@ impl World {
         }
         self.plan_fences();
         self.plan_reboots();
+        self.plan_isolation();
         for _ in 0..self.knobs.costs.map_or(0, |it| it.updates) {
             let site = self.rng_costs.index(self.sites.len());
             let at = self.rng_costs.range(1_000, until);
@@ -309,6 +311,7 @@ impl World {
                 | Operation::Quota
                 | Operation::Reserve
                 | Operation::Limit
+                | Operation::Isolation
                 | Operation::SwitchOff
                 | Operation::DeclareFenced { .. }
         );
@@ -317,6 +320,9 @@ impl World {
         }
         if operation == Operation::SwitchOff {
             self.switch_off(site);
+        }
+        if operation == Operation::Isolation {
+            self.change_isolation(site);
         }
         if let Operation::DeclareFenced { node, suspicion } = operation {
             self.declare_fenced(site, node, suspicion);
@@ -379,7 +385,7 @@ impl World {
                 }
                 None
             }
-            Operation::SwitchOff | Operation::DeclareFenced { .. } => None,
+            Operation::Isolation | Operation::SwitchOff | Operation::DeclareFenced { .. } => None,
             Operation::Limit => {
                 let state = self.sites[site].log.latest().clone();
                 let command = time_limits::change(&mut self.rng_limits, &state, &self.knobs)?;

@@ -30,6 +30,7 @@ use specs::wire::agent::Outcome;
 
 use crate::machine::clock::{Clock, Time};
 use crate::machine::log::Log;
+use crate::workload::isolation::Isolation;
 use crate::workload::reboots::{RebootEvent, Reboots};
 use address_changes::Moves;
 use client::{Client, Operation};
@@ -270,6 +271,7 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) moves: Moves,
     pub(crate) reboots: Reboots,
+    pub(crate) isolation: Isolation,
     pub(crate) machines: Vec<Machine>,
     pub(crate) sites: Vec<Site>,
     pub(crate) oracle: Oracle,
@@ -327,6 +329,7 @@ impl World {
             network: Network::new(seed),
             moves: Moves::new(seed),
             reboots: Reboots::new(seed),
+            isolation: Isolation::new(seed),
             machines: Vec::new(),
             sites: Vec::new(),
             oracle: Oracle::default(),

@@ -265,6 +265,7 @@ impl Site {
             },
             lend: vec![],
             trust: None,
+            isolation: None,
         };
         let mut site = Self {
             state: State::default(),

@@ -7,7 +7,8 @@ use specs::id::{AccountId, GpuClass};
 use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{
-    ClassCount, Empty, QuotaChanged, QuotaView, QuotaViews, RemoveQuotaRequest, SetQuotaRequest,
+    ClassCount, Empty, GuestUidView, QuotaChanged, QuotaListRequest, QuotaView, QuotaViews,
+    RemoveQuotaRequest, SetQuotaRequest,
 };
 use specs::wire::method::Method;
 
@@ -20,7 +21,14 @@ use crate::output::{Item, Listed, Output, note};
 
 pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
     match command {
-        QuotaCommand::Ls(format) => {
+        QuotaCommand::Ls { guests: true, format } => {
+            let mut client = app.client()?;
+            let request = QuotaListRequest { with_guests: true };
+            let views: QuotaViews = client.read(Method::QuotaList, &request).await?;
+            let stale = client.close().await;
+            app.output(format).as_of(stale).list(&views.guests, Some(views.revision))
+        }
+        QuotaCommand::Ls { guests: false, format } => {
             let mut client = app.client()?;
             let views: QuotaViews = client.read(Method::QuotaList, &Empty {}).await?;
             let stale = client.close().await;
@@ -33,7 +41,7 @@ pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
             let request = RemoveQuotaRequest { account: account.clone() };
             let Empty {} = client.change(Method::AccountRemove, &request).await?;
             client.close().await;
-            note(&format!("{account} is removed, with its recorded usage"));
+            note(&format!("{account} is removed, with its recorded usage and its Unix user id"));
             Ok(())
         }
         QuotaCommand::Rm { account, purge: false } => {
@@ -43,7 +51,7 @@ pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
             client.close().await;
             note(&format!(
                 "{account} has no quota of its own any more; those above it still count. Without any, its \
-                 waiting jobs start only once it is set up again. If it has run jobs, it stays listed until \
+                 waiting jobs start only once it is set up again. It keeps its recorded usage and its Unix user id until \
                  `federation quota rm {account} --purge`"
             ));
             Ok(())
@@ -70,6 +78,7 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
             ("Holds", counts(&view.used)),
             ("Held lately", counts(&view.lately)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
+            ("Unix user id", pool_uid(view).map(|uid| uid.to_string()).unwrap_or_default()),
         ]
     })
 }
@@ -169,6 +178,37 @@ fn weight(view: &QuotaView) -> u32 {
     view.quota.as_ref().map_or(Quota::WEIGHT, Quota::weight)
 }
 
+fn pool_uid(view: &QuotaView) -> Option<u32> {
+    (view.pool_uid != 0).then_some(view.pool_uid)
+}
+
+impl Listed for GuestUidView {
+    const KIND: &'static str = "GuestAccount";
+    const HEADERS: &'static [&'static str] = &["HOME", "ACCOUNT", "UID", "NOTE"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        vec![
+            Item::of(&self.home),
+            Item::of(&self.account),
+            Item::of(self.pool_uid),
+            Item::maybe(self.is_replaced.then_some("an earlier account of this name")),
+        ]
+    }
+
+    fn name(&self) -> String {
+        format!("{}:{}", self.home, self.account)
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "home": self.home.as_str(),
+            "account": self.account.as_str(),
+            "pool_uid": self.pool_uid,
+            "replaced": self.is_replaced,
+        })
+    }
+}
+
 impl Listed for QuotaView {
     const KIND: &'static str = "Quota";
     const HEADERS: &'static [&'static str] = &[
@@ -180,6 +220,7 @@ impl Listed for QuotaView {
         "LATELY",
         "PRIORITY MAX",
         "PRIORITY DEFAULT",
+        "UID",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
@@ -193,6 +234,7 @@ impl Listed for QuotaView {
             Item::of(counts(&self.lately)),
             Item::maybe(quota.and_then(|quota| quota.priority_max)),
             Item::maybe(quota.and_then(|quota| quota.priority_default)),
+            Item::maybe(pool_uid(self)),
         ]
     }
 
@@ -210,6 +252,7 @@ impl Listed for QuotaView {
             "weight": weight(self),
             "priority_max": self.quota.as_ref().and_then(|quota| quota.priority_max),
             "priority_default": self.quota.as_ref().and_then(|quota| quota.priority_default),
+            "pool_uid": pool_uid(self),
             "used": self.used.iter().map(count_json).collect::<Vec<_>>(),
             "lately": self.lately.iter().map(count_json).collect::<Vec<_>>(),
         })
@@ -232,7 +275,13 @@ fn count_json(count: &ClassCount) -> Value {
 pub(crate) enum QuotaCommand {
     /// List the accounts: what each may hold, holds and held lately
     #[command(visible_alias = "list")]
-    Ls(FormatArgs),
+    Ls {
+        /// List the Unix user ids that accounts of peers have here; for users who see all accounts
+        #[arg(long)]
+        guests: bool,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
     /// Show an account, with the priorities that accounts above it leave to its jobs
     Show {
         account: AccountId,
@@ -245,7 +294,7 @@ pub(crate) enum QuotaCommand {
     #[command(visible_alias = "remove")]
     Rm {
         account: AccountId,
-        /// Remove the account altogether, with the recorded usage of it and its subaccounts
+        /// Remove the account altogether, with the recorded usage and the Unix user ids of it and its subaccounts
         #[arg(long)]
         purge: bool,
     },

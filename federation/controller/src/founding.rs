@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fabric_quic::pki::{Credentials, key_facts};
-use federation_core::{Command, FoundSite, SetTrust, State, UpdateUser};
+use federation_core::{Command, FoundSite, SetIsolation, SetTrust, State, UpdateUser};
 use specs::site::SiteSpec;
 use specs::unit::Millis;
 use specs::wire::client::UserSet;
@@ -50,8 +50,8 @@ async fn found_once(
     address: &str,
 ) -> Result<(), String> {
     if shared.group.state().site.is_none() {
-        // The trust setting needs a later version than the one at which a log starts.
-        let spec = Arc::new(SiteSpec { trust: None, ..(**spec).clone() });
+        // Trust and isolation need a later version than the one at which a log starts.
+        let spec = Arc::new(SiteSpec { trust: None, isolation: None, ..(**spec).clone() });
         let command = FoundSite { spec, address: address.to_owned() };
         shared.propose(Command::FoundSite(command)).await.map_err(|fault| fault.to_string())?;
     }
@@ -66,6 +66,11 @@ async fn found_once(
     }
     if has_vouched_admin(shared) {
         let command = Command::UpdateUser(UpdateUser { change: known_keys_only() });
+        shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    }
+    // The trust comes last: it completes the founding, and no request is served before that.
+    if let Some(policy) = spec.isolation.clone() {
+        let command = Command::SetIsolation(SetIsolation { change: policy.into() });
         shared.propose(command).await.map_err(|fault| fault.to_string())?;
     }
     shared

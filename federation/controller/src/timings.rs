@@ -5,6 +5,7 @@ use federation_core::JobEvent;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
 use specs::unit::Millis;
+use specs::wire::agent::Cause;
 use specs::wire::client::JobState;
 
 /// From an idle site's milliseconds to a month in the queue.
@@ -38,6 +39,7 @@ pub(crate) struct Timings {
     start: HistogramVec,
     handover: HistogramVec,
     ended: IntCounterVec,
+    failed: IntCounterVec,
     commit: Histogram,
 }
 
@@ -77,6 +79,11 @@ impl Timings {
         for state in JobState::ALL.iter().filter(|state| state.is_terminal()) {
             ended.with_label_values(&[state.as_str(), result(false)]);
         }
+        let help = "Jobs of this home that ended without success, by cause; counted by the leader.";
+        let failed = IntCounterVec::new(Opts::new("spillway_jobs_failed_total", help), &["cause"])?;
+        for cause in Cause::ALL {
+            failed.with_label_values(&[cause.as_str()]);
+        }
         let help = "How long this controller, as the leader, took to agree on a command.";
         let commit = Histogram::with_opts(spans("spillway_commit_seconds", help, &COMMIT_SECONDS))?;
         let registry = Registry::new();
@@ -84,8 +91,9 @@ impl Timings {
         registry.register(Box::new(start.clone()))?;
         registry.register(Box::new(handover.clone()))?;
         registry.register(Box::new(ended.clone()))?;
+        registry.register(Box::new(failed.clone()))?;
         registry.register(Box::new(commit.clone()))?;
-        Ok(Self { registry, queue_wait, start, handover, ended, commit })
+        Ok(Self { registry, queue_wait, start, handover, ended, failed, commit })
     }
 
     pub(crate) fn count(&self, event: &JobEvent) {
@@ -103,6 +111,7 @@ impl Timings {
             JobEvent::Ended { state, succeeded } => {
                 self.ended.with_label_values(&[state.as_str(), result(*succeeded)]).inc();
             }
+            JobEvent::Failed { cause } => self.failed.with_label_values(&[cause.as_str()]).inc(),
         }
     }
 

@@ -24,7 +24,7 @@ use specs::fault::FaultCode;
 use specs::id::{Country, JobId, NodeId, RequestId, SiteId};
 use specs::job::JobSpec;
 use specs::jobfile::{self, Format};
-use specs::site::{Terms, Trust};
+use specs::site::{IsolationPolicy, Terms, Trust};
 use specs::unit::Millis;
 use specs::wire::client::{JobSubmit, JobSubmitted, NodeEnroll, TokenIssued};
 use specs::wire::method::Method;
@@ -57,6 +57,7 @@ async fn site() -> Site {
         terms: Terms::default(),
         lend: Vec::new(),
         trust: Trust::Declared,
+        isolation: IsolationPolicy::default(),
     };
     let founded = federation_controller::init(&env, &options).unwrap();
     let credentials = Credentials::load(&env, &founded.admin, ADMIN).unwrap();

@@ -210,6 +210,7 @@ fn founded(nodes: u64) -> State {
         terms: Terms::default(),
         lend: vec![],
         trust: None,
+        isolation: None,
     };
     let mut state = State::default();
     let found = FoundSite { spec: Arc::new(spec), address: "berlin:1".into() };

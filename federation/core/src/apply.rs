@@ -15,6 +15,7 @@ pub(crate) mod features;
 pub(crate) mod gang_driver;
 pub(crate) mod health;
 pub(crate) mod invariant;
+mod isolation;
 pub(crate) mod job;
 mod lease;
 #[cfg(feature = "next")]
@@ -36,6 +37,7 @@ mod site;
 mod sized_classes;
 mod terms;
 mod time_limit;
+pub(crate) mod uid_pool;
 mod usage;
 pub(crate) mod version;
 mod yielding;
@@ -113,6 +115,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::EnrolNode(it) => site::enrol_node(state, it),
         Command::RemoveToken(it) => site::remove_token(state, it),
         Command::SetSite(it) => terms::set(state, fx, it),
+        Command::SetIsolation(it) => isolation::set(state, fx, it),
+        Command::RecordIsolation(it) => isolation::record(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),
         Command::EndOldTerms(it) => terms::end_old(state, it),

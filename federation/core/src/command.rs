@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod isolation;
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -29,6 +30,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub use isolation::*;
 
 specs::message! {
     /// Founds the site. Only the first one counts.
@@ -775,6 +777,8 @@ specs::choice! {
         114 => EndReboot(EndReboot),
         115 => RenameNode(RenameNode),
         116 => RemoveAccount(RemoveAccount),
+        117 => SetIsolation(SetIsolation),
+        118 => RecordIsolation(RecordIsolation),
         130 => Audited(Audited),
         131 => RecordRefusals(RecordRefusals),
         132 => AddUser(AddUser),

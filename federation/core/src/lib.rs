@@ -66,8 +66,8 @@ pub use command::{
     RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
 };
 pub use command::{
-    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecoverFromRollback, RemoveAccount,
-    RenameNode, RequestReboots,
+    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordIsolation, RecoverFromRollback,
+    RemoveAccount, RenameNode, RequestReboots, SetIsolation,
 };
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
@@ -96,6 +96,7 @@ pub use state::lease_spec::LeaseSpec;
 pub use state::maintenance::{NodeHistory, Reboot};
 pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::table::{Index, Table};
+pub use state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
     AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, DrainNote, Gpu, GpuCondition,
@@ -108,6 +109,7 @@ pub use view::client::{
     job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
     resolve_jobs_for, site_views,
 };
+pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;

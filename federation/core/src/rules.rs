@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod capacity;
 pub(crate) mod fits;
 pub(crate) mod health;
+pub(crate) mod isolation;
 pub(crate) mod lend;
 pub(crate) mod peer_proofs;
 pub(crate) mod proofs;

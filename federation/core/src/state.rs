@@ -18,6 +18,7 @@ pub(crate) mod retry;
 mod site;
 pub(crate) mod snapshot_chunk;
 pub(crate) mod table;
+pub(crate) mod uid_pool;
 pub(crate) mod usage;
 pub(crate) mod yielding;
 
@@ -33,7 +34,7 @@ use specs::id::{
 use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
-use specs::site::{SiteSpec, Terms};
+use specs::site::{IsolationPolicy, SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::revocation::{HeldList, RevocationEntry};
@@ -46,6 +47,7 @@ use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 use lease_spec::LeaseSpec;
 use maintenance::Reboot;
 use table::{Index, Table};
+use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
 pub(crate) use job::{
@@ -135,6 +137,11 @@ specs::message! {
         95 => peer_revocations: Table<SiteId, HeldList>,
         /// Nodes whose keys were revoked while they had jobs, and that are removed afterwards.
         96 => revoked_nodes: Index<NodeId, Timestamp>,
+        /// Empty below [`ClusterVersion::ISOLATION`], like the next two fields.
+        100 => identities: Index<AccountId, AccountIdentity>,
+        /// The Unix user ids of the accounts of peers.
+        101 => guest_uids: Index<GuestAccount, u32>,
+        102 => spent_uids: OrDefault<SpentUids>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -230,6 +237,9 @@ impl Default for State {
             included_lists: Index::default(),
             peer_revocations: Table::default(),
             revoked_nodes: Index::default(),
+            identities: Index::default(),
+            guest_uids: Index::default(),
+            spent_uids: OrDefault::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })
@@ -332,6 +342,13 @@ impl State {
     #[must_use]
     pub fn terms(&self) -> Terms {
         self.site.as_ref().map_or_else(Terms::default, |spec| spec.terms.clone())
+    }
+
+    /// The site's settings for the isolation of jobs.
+    #[must_use]
+    pub fn isolation(&self) -> &IsolationPolicy {
+        static UNSET: IsolationPolicy = IsolationPolicy::UNSET;
+        self.site.as_ref().and_then(|spec| spec.isolation.as_ref()).unwrap_or(&UNSET)
     }
 
     /// The terms, with the longest lease and loan that may still be running. Reclaims use these.

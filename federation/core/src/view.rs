@@ -3,6 +3,7 @@
 pub(crate) mod client;
 mod deadline;
 mod dependency;
+pub(crate) mod isolation;
 mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;

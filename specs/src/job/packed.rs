@@ -34,9 +34,26 @@ const RESUME_TAG: u32 = 80;
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
 /// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
 /// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
-/// launch options, dependencies and output files.
-const FOR_NO_PLACE: [u32; 16] =
-    [1, 3, 5, 8, 13, 14, 17, 30, 31, ARRAY_RUNNING_TAG, 52, 53, 60, FULL_NAME_TAG, AFTER_TAG, 63];
+/// launch options, dependencies, output files and disk limit.
+const FOR_NO_PLACE: [u32; 17] = [
+    1,
+    3,
+    5,
+    8,
+    13,
+    14,
+    17,
+    30,
+    31,
+    ARRAY_RUNNING_TAG,
+    52,
+    53,
+    60,
+    FULL_NAME_TAG,
+    AFTER_TAG,
+    63,
+    81,
+];
 /// The fields that an outline leaves out, because they may be large.
 const NOT_IN_OUTLINE: [u32; 4] = [FOR_TASKS[0], FOR_TASKS[1], FOR_TASKS[2], AFTER_TAG];
 

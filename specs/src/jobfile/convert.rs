@@ -11,7 +11,7 @@ use core::str::FromStr;
 use super::data::{data, deadline};
 use super::error::{JobFileError, Path};
 use super::gpu_model::gpu_classes;
-use super::node_requirements::needs;
+use super::node_requirements::{disk_mib, needs};
 use super::quantity::DAY;
 use super::raw::{
     OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawResume, RawRun, RawSpec, RawTime,
@@ -76,6 +76,7 @@ fn spec(
 ) -> Result<JobSpec, JobFileError> {
     let name = named(&Path::of("metadata.name"), name)?;
     let needs = needs(&raw)?;
+    let disk_mib = disk_mib(&raw)?;
     let launch = launch_options(&raw)?;
     let data = data(&raw.data)?;
     let deadline = deadline(&raw.time)?;
@@ -107,7 +108,7 @@ fn spec(
         account: account(raw.account.as_deref())?,
         preemptible: raw.preemptible,
         resume: raw.resume.as_ref().map(resume).transpose()?,
-        disk_mib: 0,
+        disk_mib,
         array_running_max: max_running(raw.array.max_running)?,
         data,
         deadline,

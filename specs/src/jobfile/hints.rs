@@ -36,6 +36,7 @@ const SECTIONS: &[Section] = &[
             ),
             (&["cpus", "cpu"], "write `spec.resources.cpus`, which counts the cores of each node"),
             (&["memory", "mem"], "write `spec.resources.memory`, which is the memory of each node"),
+            (&["disk"], "write `spec.resources.disk`, which limits the work folder on each node"),
             (
                 &["partition"],
                 "write `spec.placement.attributes` for nodes of a kind, and `spec.account` for whom it is",

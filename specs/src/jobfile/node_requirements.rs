@@ -14,7 +14,7 @@ pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
     let placement = &raw.placement;
     Ok(NodeRequirements {
         cpu_milli: cpus(raw.resources.cpus)?,
-        memory_mib: memory(raw.resources.memory.as_deref())?,
+        memory_mib: size("spec.resources.memory", "memory", raw.resources.memory.as_deref())?,
         gpu_milli: stated("spec.resources.gpus.milli", raw.resources.gpus.milli)?,
         attributes: placement.attributes.clone(),
         exclusive: placement.exclusive.unwrap_or(false),
@@ -43,13 +43,17 @@ fn cpus(written: Option<u64>) -> Result<u32, JobFileError> {
     Ok(cores * 1_000)
 }
 
-fn memory(written: Option<&str>) -> Result<u32, JobFileError> {
-    let path = "spec.resources.memory";
+/// The disk limit in MiB. It is not a requirement: no node reserves the space.
+pub(super) fn disk_mib(raw: &RawSpec) -> Result<u32, JobFileError> {
+    size("spec.resources.disk", "disk space", raw.resources.disk.as_deref())
+}
+
+fn size(path: &str, resource: &str, written: Option<&str>) -> Result<u32, JobFileError> {
     let Some(written) = written else { return Ok(0) };
     match parse_mib(written) {
         Some(mib) => stated(path, Some(mib)),
         None => {
-            let reason = format!("`{}` is not an amount of memory", shown(written));
+            let reason = format!("`{}` is not an amount of {resource}", shown(written));
             Err(JobFileError::new(Path::of(path), reason).with_hint(size_hint(written)))
         }
     }

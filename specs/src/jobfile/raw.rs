@@ -165,13 +165,17 @@ pub struct RawReplicas {
 pub struct RawResources {
     #[serde(default)]
     pub gpus: RawGpus,
-    /// Cores of each node, for the job alone; not counted if absent.
+    /// Cores of each node, for the job alone; if absent, not counted and limited to its GPUs' share.
     #[cfg_attr(test, schemars(range(min = 1, max = job::CPU_MILLI_MAX / 1_000)))]
     pub cpus: Option<u64>,
-    /// Memory of each node, for the job alone, such as `64Gi` or `512Mi`; not counted if absent.
+    /// Memory of each node, for the job alone, such as `64Gi` or `512Mi`; if absent, not counted and limited to its GPUs' share.
     #[serde(default, deserialize_with = "number_or_text")]
     #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$")))]
     pub memory: Option<String>,
+    /// Limit for the work folder and `/tmp` on each node, such as `200Gi`. It reserves no space.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$")))]
+    pub disk: Option<String>,
 }
 
 /// GPUs of each node.

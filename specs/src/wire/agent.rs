@@ -402,6 +402,14 @@ impl NodeFacts {
     }
 }
 
+impl Cause {
+    /// True if the job exceeded its limit of memory, disk or processes.
+    #[must_use]
+    pub fn is_exceeded_limit(self) -> bool {
+        matches!(self, Self::MemoryLimit | Self::DiskLimit | Self::ProcessLimit)
+    }
+}
+
 impl Outcome {
     #[must_use]
     pub fn exited(exit_code: i32, signal: u32) -> Self {
@@ -431,13 +439,28 @@ impl Outcome {
     /// refusal whose cause this release does not know.
     #[must_use]
     pub fn cause(&self) -> Option<Cause> {
-        let implied = match self.ending {
+        Cause::from_number(self.cause_number).or(self.implied_cause())
+    }
+
+    /// The cause as every controller of a site of that version reads it. A controller of an earlier
+    /// release stores the number of a later cause, but uses the implied one.
+    #[must_use]
+    pub fn cause_at(&self, version: ClusterVersion) -> Option<Cause> {
+        let cause = self.cause()?;
+        let is_later = cause.is_exceeded_limit() || cause == Cause::User;
+        if is_later && version < ClusterVersion::ISOLATION {
+            return self.implied_cause();
+        }
+        Some(cause)
+    }
+
+    fn implied_cause(&self) -> Option<Cause> {
+        match self.ending {
             Ending::Exited => (!self.is_success()).then_some(Cause::Exit),
             Ending::Fenced => Some(Cause::Lease),
             Ending::Lost => Some(Cause::Node),
             Ending::Stopped | Ending::Refused => None,
-        };
-        Cause::from_number(self.cause_number).or(implied)
+        }
     }
 
     /// True if the job ended the attempt itself, by exiting or by reaching its time limit. Such an

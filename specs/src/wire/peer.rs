@@ -207,6 +207,9 @@ crate::message! {
         3 => array_index: u32,
         /// The submitter, at the home.
         4 => submitter: String,
+        /// Distinguishes the job's account from removed accounts of the same name. Zero for an
+        /// account that existed below `ClusterVersion::ISOLATION`, and from a home below it.
+        100 => account_generation: Revision,
     }
 
     /// The order for one loan.

@@ -3,9 +3,10 @@
 use specs::fault::FaultCode;
 use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{BoundUnit, BurnInEnd, BurnInTier, GpuState, InventorySource};
+use specs::isolation::{CgroupLayout, ResourceLimit};
 use specs::job::dependency::Condition;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
-use specs::site::Trust;
+use specs::site::{GuestPolicy, Trust};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, UserRole};
 use specs::wire::method::Method;
@@ -52,5 +53,8 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         UserRole,
         KeyKind,
         AuditDefectKind,
+        CgroupLayout,
+        GuestPolicy,
+        ResourceLimit,
     ]
 }

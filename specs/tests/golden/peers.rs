@@ -83,6 +83,7 @@ fn loan_body() -> peer::LoanBody {
         spec: PackedSpec::from(&*spec()),
         array_index: 4,
         submitter: "ada@berlin".to_owned(),
+        account_generation: Revision(58),
     }
 }
 

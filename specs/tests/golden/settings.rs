@@ -1,10 +1,11 @@
 //! Values of how a site is set up, of changes to that, and of what a job asks for before its limit.
 
+use specs::codec::OrDefault;
 use specs::job::LimitSignal;
 use specs::site::{LendRules, SiteSetRequest, SiteSettings, TermsChange};
 use specs::unit::Millis;
 
-use super::{Sample, sample, values};
+use super::{Sample, isolation, sample, values};
 use values::{lend_rule, terms};
 
 fn terms_change() -> TermsChange {
@@ -28,7 +29,13 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&SiteSetRequest {
             terms: terms_change(),
             lend: Some(LendRules { rules: vec![lend_rule()] }),
+            isolation: OrDefault(isolation::change()),
         }),
-        sample(&SiteSettings { terms: terms(), lend: vec![lend_rule()], before: Some(terms()) }),
+        sample(&SiteSettings {
+            terms: terms(),
+            lend: vec![lend_rule()],
+            before: Some(terms()),
+            isolation: Some(isolation::settings()),
+        }),
     ]
 }

@@ -28,8 +28,8 @@ use specs::wire::client::{self, JobState, NodeState};
 use specs::wire::peer;
 
 use super::{
-    Sample, controllers, enrolment, joins, listing, measures, output, peers, sample, settings,
-    signals,
+    Sample, controllers, enrolment, isolation, joins, listing, measures, output, peers, sample,
+    settings, signals,
 };
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -43,6 +43,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(output::all());
     all.extend(controllers::all());
     all.extend(reservations());
+    all.extend(isolation::all());
     all.extend(joins::all());
     all.extend(listing::all());
     all.extend(measures::all());
@@ -116,7 +117,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         output_files: OrDefault(crate::workflows::output_files()),
         reservation: Some("demo".parse().unwrap()),
         resume: Some(crate::workflows::resume()),
-        disk_mib: 0,
+        disk_mib: 204_800,
     })
 }
 
@@ -178,6 +179,7 @@ pub(crate) fn quota_view() -> client::QuotaView {
         quota: Some(quota()),
         used: vec![class_count()],
         lately: vec![class_count()],
+        pool_uid: 70_001,
     }
 }
 
@@ -249,6 +251,7 @@ pub(crate) fn vocabulary() -> Vec<Sample> {
             terms: terms(),
             lend: vec![lend_rule()],
             trust: Some(Trust::Declared),
+            isolation: Some(isolation::policy()),
         }),
         sample(&health_proof()),
         sample(&signed_proof()),
@@ -409,8 +412,8 @@ pub(crate) fn launch() -> agent::Launch {
         ports: 16,
         hosts: vec!["n[01-16].berlin".to_owned()],
         gang_key: Blob(vec![7, 8, 9]),
-        run_as: String::new(),
-        pool_uid: 0,
+        run_as: "pool".to_owned(),
+        pool_uid: 2_100_000_007,
     }
 }
 
@@ -461,7 +464,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             features: vec!["starts-on-first".to_owned()],
             reboot: Some(super::nodes::reboot_report()),
             follows_renames: true,
-            isolation: None,
+            isolation: Some(isolation::report()),
         }),
         sample(&validity()),
         sample(&launch()),
@@ -659,6 +662,7 @@ pub(crate) fn node_view() -> client::NodeView {
         cpu_milli_free: 0,
         memory_mib: 0,
         memory_mib_free: 0,
+        isolation: None,
     }
 }
 
@@ -669,6 +673,7 @@ pub(crate) fn telling_node_view() -> client::NodeView {
         memory_mib: 2_097_152,
         memory_mib_free: 786_432,
         hidden_jobs: 2,
+        isolation: Some(isolation::node_view()),
         ..node_view()
     }
 }
@@ -910,7 +915,11 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
         sample(&client::RemoveQuotaRequest { account: account() }),
         sample(&class_count()),
         sample(&quota_view()),
-        sample(&client::QuotaViews { revision: Revision(85), quotas: vec![quota_view()] }),
+        sample(&client::QuotaViews {
+            revision: Revision(85),
+            quotas: vec![quota_view()],
+            guests: vec![isolation::guest_uid()],
+        }),
         sample(&telling_node_view()),
         sample(&client::NodeViews {
             revision: Revision(81),

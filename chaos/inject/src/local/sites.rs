@@ -155,6 +155,9 @@ impl RunWorld {
             ("--loan-term", format!("{loan}ms")),
             ("--suspect-peer-after", format!("{}ms", loan / 6)),
             ("--trust", if shape.emulated { "proven" } else { "declared" }.to_owned()),
+            // The jobs write their heartbeats to the run's directory.
+            ("--run-as", "agent".to_owned()),
+            ("--guests", "any".to_owned()),
         ];
         let terms: Vec<&str> = terms.iter().flat_map(|(flag, value)| [*flag, value]).collect();
         for nth in 1..=shape.controllers {

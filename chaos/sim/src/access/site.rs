@@ -162,5 +162,12 @@ fn site_spec(site: usize) -> SiteSpec {
         spill_after: Millis::ZERO,
     };
     let lend = LendRule { to: None, class: None, gpus_max: GpuCount(2), keep_free: GpuCount(0) };
-    SiteSpec { site: site_name(site), country: country("DE"), terms, lend: vec![lend], trust: None }
+    SiteSpec {
+        site: site_name(site),
+        country: country("DE"),
+        terms,
+        lend: vec![lend],
+        trust: None,
+        isolation: None,
+    }
 }

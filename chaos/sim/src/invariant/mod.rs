@@ -9,6 +9,7 @@ pub(crate) mod capacity_index;
 mod dependencies;
 mod enrolment;
 mod evictions;
+pub(crate) mod isolation;
 mod l1_recovery;
 mod l3_cancel;
 pub(crate) mod launches;

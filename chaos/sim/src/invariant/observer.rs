@@ -292,6 +292,8 @@ impl World {
             Command::FoundSite(_)
             | Command::MarkNode(_)
             | Command::RecordFeatures(_)
+            | Command::SetIsolation(_)
+            | Command::RecordIsolation(_)
             | Command::CallBackJobs(_)
             | Command::AdmitJobs(_)
             | Command::AdmitDependentJobs(_)

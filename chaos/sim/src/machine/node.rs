@@ -9,7 +9,7 @@ use specs::wire::agent::{AttemptReport, NodeOrders};
 use specs::wire::method::Method;
 
 use super::gpu_health;
-use crate::invariant::{launches, s8_proven};
+use crate::invariant::{isolation, launches, s8_proven};
 use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
@@ -109,6 +109,7 @@ impl World {
         let controllers = self.sites[at.site].controllers.len();
         let call = CallId(self.rng.wide());
         let has_old_agents = self.knobs.has_drivers && !self.healing;
+        let isolation = self.isolation_of(at);
         let node = self.node_mut(at);
         node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);
         node.misses += 1;
@@ -119,6 +120,7 @@ impl World {
         let Some(runner) = &mut node.runner else { return };
         runner.handle_timeout(now);
         let mut report = runner.ask(now);
+        report.isolation = isolation;
         report.checkpoints = resumable_jobs::checkpoints(&node.processes);
         node.deadlines.record_report(report.question, now);
         if node.lacks_features {
@@ -244,6 +246,8 @@ impl World {
                     let found = s8_proven::on_start(self, at, &known, &launch);
                     self.violate_all(found);
                     self.violate_all(launches::on_launch(self, at, lease, &launch));
+                    let found = isolation::on_launch(self, at, &known, &launch);
+                    self.violate_all(found);
                     let demands = u64::from(launch.spec.needs.proof.is_some());
                     self.coverage.add(Mark::DemandingStarted, demands);
                     let is_guest = known.home != self.sites[at.site].name;

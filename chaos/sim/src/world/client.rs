@@ -30,6 +30,7 @@ pub(crate) enum Operation {
     Costs,
     Reserve,
     Limit,
+    Isolation,
     SwitchOff,
     DeclareFenced {
         node: usize,

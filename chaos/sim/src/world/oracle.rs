@@ -9,6 +9,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 
 use super::NodeRef;
+use crate::invariant::isolation::UidUse;
 use crate::machine::clock::Time;
 
 /// A part of an attempt whose processes execute.
@@ -53,6 +54,8 @@ impl Truth {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Oracle {
+    /// The distinct user ids that launches have carried.
+    pub(crate) uids: Vec<UidUse>,
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
     pub(crate) gpus: BTreeMap<(NodeRef, GpuIndex), (LeaseId, KnownAttempt)>,
     pub(crate) started: BTreeSet<(NodeRef, LeaseId)>,

@@ -225,14 +225,22 @@ fn raise_to(world: &mut World, site: usize, version: ClusterVersion) {
     }
 }
 
-fn found_site(world: &mut World, index: usize) {
-    let site = &world.sites[index];
-    let name = site.name.clone();
-    let home = site.country;
-    let nodes: Vec<NodeId> = site.nodes.iter().map(|node| node.id.clone()).collect();
+fn site_spec(world: &mut World, index: usize) -> SiteSpec {
     let lend = lend_rules(world, index);
-    let spec =
-        SiteSpec { site: name, country: home, terms: world.knobs.terms.clone(), lend, trust: None };
+    let site = &world.sites[index];
+    SiteSpec {
+        site: site.name.clone(),
+        country: site.country,
+        terms: world.knobs.terms.clone(),
+        lend,
+        trust: None,
+        isolation: None,
+    }
+}
+
+fn found_site(world: &mut World, index: usize) {
+    let nodes: Vec<NodeId> = world.sites[index].nodes.iter().map(|node| node.id.clone()).collect();
+    let spec = site_spec(world, index);
     let found = FoundSite { spec: Arc::new(spec), address: format!("{}:1", NAMES[index]) };
     world.append_directly(index, Command::FoundSite(found));
     if world.knobs.accounts.is_some() {
@@ -294,6 +302,7 @@ fn found_site(world: &mut World, index: usize) {
         raise_to(world, index, ClusterVersion::WORKFLOWS);
     }
     allow_resumable_jobs(world, index);
+    allow_isolation(world, index);
     for (nth, node) in nodes.into_iter().enumerate() {
         enrol(world, index, TokenId(nth as u128 + 1), node);
     }
@@ -308,6 +317,13 @@ fn allow_resumable_jobs(world: &mut World, index: usize) {
     if world.rng_resume.chance(500) {
         let work_rate = resumable_jobs::work_rate(&mut world.rng_resume);
         world.append_directly(index, work_rate);
+    }
+}
+
+fn allow_isolation(world: &mut World, index: usize) {
+    if let Some(settings) = world.first_isolation() {
+        raise_to(world, index, ClusterVersion::ISOLATION);
+        world.append_directly(index, settings);
     }
 }
 

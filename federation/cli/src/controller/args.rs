@@ -1,11 +1,12 @@
-//! Arguments that several commands share: listen addresses, terms and lending rules.
+//! Arguments that several commands share: listen addresses, terms, isolation and lending rules.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
 use specs::id::GpuClass;
-use specs::site::{LendRule, TermsChange};
+use specs::isolation::RunAs;
+use specs::site::{GuestPolicy, IsolationChange, LendRule, TermsChange, UidRange};
 use specs::unit::{GpuCount, Millis};
 
 use crate::options::parse_span;
@@ -71,6 +72,34 @@ pub(crate) struct TermsArgs {
     /// How long a job waits for its home before it may spill; a new site has 0s
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) spill_after: Option<Millis>,
+}
+
+/// The settings for the isolation of jobs.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Isolation")]
+pub(crate) struct IsolationArgs {
+    /// The Unix user of jobs on nodes whose agent names none: `pool`, `submitter`, `user:NAME` or `agent`; a new
+    /// site has `pool`
+    #[arg(long, value_name = "USER")]
+    run_as: Option<RunAs>,
+    /// The user ids that accounts get from the pool; a new site has 2100000000-2100999999
+    #[arg(long, value_name = "FIRST-LAST")]
+    uid_range: Option<UidRange>,
+    /// Lend GPUs of `any` node, or only of nodes on which jobs are `isolated`; a new site has `isolated`, or
+    /// `any` with `--trust declared`
+    #[arg(long, value_parser = parse_guests, value_name = "ANY|ISOLATED")]
+    guests: Option<GuestPolicy>,
+}
+
+impl IsolationArgs {
+    /// The settings that were set on the command line.
+    pub(crate) fn changes(&self) -> IsolationChange {
+        IsolationChange { run_as: self.run_as.clone(), uids: self.uid_range, guests: self.guests }
+    }
+}
+
+fn parse_guests(text: &str) -> Result<GuestPolicy, String> {
+    text.parse().map_err(|_| format!("`{text}` is neither `any` nor `isolated`"))
 }
 
 /// Parses a lending rule: `b200=8`, `b200=8:2`, `all=16`.

@@ -7,9 +7,10 @@ use fabric_daemon::flag_file;
 use federation_controller::InitOptions;
 use specs::fault::FaultCode;
 use specs::id::{Country, SiteId};
-use specs::site::{LendRule, Terms, Trust};
+use specs::isolation::RunAs;
+use specs::site::{GuestPolicy, IsolationPolicy, LendRule, Terms, Trust, UidRange};
 
-use super::args::{Listen, TermsArgs, parse_lend};
+use super::args::{IsolationArgs, Listen, TermsArgs, parse_lend};
 use super::{absolute, how_to_run};
 use crate::app::App;
 use crate::context::{self, Config, Context};
@@ -18,7 +19,9 @@ use crate::gpu::classes;
 use crate::output::{self, note};
 
 pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
-    let InitArgs { site, listen, country, lend, trust, no_context, terms, check, .. } = args;
+    let InitArgs {
+        site, listen, country, lend, trust, no_context, terms, isolation, check, ..
+    } = args;
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
     let terms = terms.changes().onto(&Terms::of_new_site());
@@ -32,12 +35,17 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         terms,
         lend,
         trust,
+        isolation: isolation.changes().onto(&default_isolation(trust)),
     };
     if !no_context {
         check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
     }
     classes::warn_of_unknown(&options.lend);
     classes::warn_of_shadowed(&options.lend);
+    let IsolationPolicy { run_as, guests, .. } = &options.isolation;
+    if *run_as == RunAs::Agent && *guests == GuestPolicy::Isolated && !options.lend.is_empty() {
+        note("note: nodes that run jobs as `agent` lend nothing; `--guests any` lets them lend");
+    }
     if check {
         federation_controller::check_init(&options).map_err(refused)?;
         let summary = format!("site {site}, its first controller in {}", options.dir.display());
@@ -58,6 +66,15 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         how_to_run(&options.dir)
     ));
     Ok(())
+}
+
+/// A site with declared GPUs is usually a trial, on machines that cannot isolate jobs.
+fn default_isolation(trust: Trust) -> IsolationPolicy {
+    let guests = match trust {
+        Trust::Proven => GuestPolicy::Isolated,
+        Trust::Declared => GuestPolicy::Any,
+    };
+    IsolationPolicy { run_as: RunAs::Pool, uids: UidRange::DEFAULT, guests }
 }
 
 /// Refuses to overwrite the context of an existing site with the same name.
@@ -103,6 +120,8 @@ pub(crate) struct InitArgs {
     pub(crate) no_context: bool,
     #[command(flatten)]
     pub(crate) terms: TermsArgs,
+    #[command(flatten)]
+    pub(crate) isolation: IsolationArgs,
 }
 
 fn parse_trust(text: &str) -> Result<Trust, String> {

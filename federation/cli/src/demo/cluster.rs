@@ -299,6 +299,8 @@ impl Workspace {
         }
         let mut args = vec!["init", "--site", plan.name, "--listen", &listen, "--dir", &data_dir];
         args.extend(["--country", plan.country]);
+        // The jobs write to the demo's directory, and the demo also runs without root.
+        args.extend(["--run-as", "agent", "--guests", "any"]);
         match plan.gpu_kind {
             Gpus::Declared => args.extend(["--trust", "declared"]),
             Gpus::Emulated { .. } => {}

@@ -39,6 +39,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
     };
     let cpus = f64::from(needs.cpu_milli) / 1_000.0;
     let memory = mebibytes(needs.memory_mib.into());
+    let disk = mebibytes(spec.disk_mib.into());
     let data: Vec<_> = spec.data.iter().map(|set| &set.name).collect();
     let finish = spec.deadline.map(|deadline| match deadline.by {
         Timestamp::ZERO => format!("within {}", span(deadline.within)),
@@ -63,6 +64,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
         ("Retries", Some(format!("{}{causes}", spec.retries))),
         ("CPUs", (needs.cpu_milli > 0).then(|| format!("{cpus} of each node"))),
         ("Memory", (needs.memory_mib > 0).then(|| format!("{memory} of each node"))),
+        ("Disk", (spec.disk_mib > 0).then(|| format!("up to {disk} on each node"))),
         ("Placement", Some(placement(spec))),
         ("Data", Some(joined(&data))),
         ("Finish", finish),

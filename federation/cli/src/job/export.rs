@@ -125,6 +125,7 @@ pub(crate) fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
                 },
                 "cpus": non_zero(needs.cpu_milli / 1_000),
                 "memory": non_zero(needs.memory_mib).map(|mib| mebibytes(mib.into())),
+                "disk": non_zero(spec.disk_mib).map(|mib| mebibytes(mib.into())),
             },
             "array": {
                 "count": (spec.array > 1).then_some(spec.array),

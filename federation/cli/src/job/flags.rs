@@ -47,6 +47,9 @@ pub(crate) struct JobFlags {
     /// Memory on each node, such as `64Gi`
     #[arg(long, visible_alias = "mem", value_name = "SIZE")]
     memory: Option<String>,
+    /// Limit for the work folder and /tmp on each node, such as `200Gi`
+    #[arg(long, value_name = "SIZE")]
+    disk: Option<String>,
     /// Share the job's nodes with no other job
     #[arg(long)]
     exclusive: bool,
@@ -167,6 +170,7 @@ impl JobFlags {
         set(&mut spec.replicas.tasks_per_node, self.tasks_per_node);
         set(&mut spec.resources.cpus, self.cpus);
         set(&mut spec.resources.memory, self.memory.clone());
+        set(&mut spec.resources.disk, self.disk.clone());
         if !self.model.is_empty() {
             spec.resources.gpus.model = Some(OneOrMany::Many(self.model.clone()));
         }
@@ -239,6 +243,7 @@ impl JobFlags {
             "spec.resources.gpus.model" => ("--model", !self.model.is_empty()),
             "spec.resources.cpus" => ("--cpus", self.cpus.is_some()),
             "spec.resources.memory" => ("--memory", self.memory.is_some()),
+            "spec.resources.disk" => ("--disk", self.disk.is_some()),
             "spec.replicas.nodes" => ("--nodes", self.nodes.is_some()),
             "spec.replicas.tasksPerNode" => ("--tasks-per-node", self.tasks_per_node.is_some()),
             "spec.time.limit" => ("--time", self.time.is_some()),

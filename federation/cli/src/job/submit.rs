@@ -103,9 +103,14 @@ fn for_one_job(flag: &str, count: usize) -> Failure {
         .with_hint("submit them one by one")
 }
 
-/// A controller of an earlier release would ignore `spec.after`, and start the job at once.
+/// A controller of an earlier release would ignore `spec.after` and start the job at once, or run it
+/// without its disk limit.
 async fn check_site_version(client: &mut Client, inputs: &[Input]) -> Outcome<()> {
-    let needed = ClusterVersion::WORKFLOWS;
+    let (needed, subject) = if inputs.iter().any(|input| input.spec.disk_mib > 0) {
+        (ClusterVersion::ISOLATION, "`spec.resources.disk` needs")
+    } else {
+        (ClusterVersion::WORKFLOWS, "dependencies, reservations and output files need")
+    };
     if inputs.iter().all(|input| input.spec.since() < needed) {
         return Ok(());
     }
@@ -114,10 +119,8 @@ async fn check_site_version(client: &mut Client, inputs: &[Input]) -> Outcome<()
     if status.version >= needed {
         return Ok(());
     }
-    let message = format!(
-        "dependencies, reservations and output files need version {needed} of the site, which has version {}",
-        status.version
-    );
+    let message =
+        format!("{subject} version {needed} of the site, which has version {}", status.version);
     let hint = "upgrade the controllers, then run `federation upgrade finalize`";
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
 }

@@ -4,6 +4,7 @@ pub(crate) mod burn_in;
 mod drain;
 mod enrol;
 mod fence;
+mod isolation;
 mod outages;
 mod reboot;
 mod rename;
@@ -14,6 +15,7 @@ use federation_controller::{Finding, Findings};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{NodeId, Revision};
+use specs::site::SiteSettings;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
     NO_DEADLINE, NodeDrain, NodeRemove, NodeRemoved, NodeState, NodeView, NodeViews,
@@ -30,6 +32,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, Mood, Output, heard, joined, note, texts};
 use crate::site::capacity::{cpus, memory};
+use crate::site::settings;
 use burn_in::BurnInCommand;
 use enrol::{Enrolled, TokenCommand, parse_enrolled};
 use fence::FenceArgs;
@@ -101,7 +104,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             "{} × {class}: {} leased, {} granted",
             view.gpus, view.gpus_leased, view.gpus_granted
         );
-        vec![
+        let mut rows = vec![
             ("Node", view.node.to_string()),
             ("State", state_text(view)),
             ("Heard", heard(view.heard)),
@@ -117,7 +120,9 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Reboot", reboot::text(view)),
             ("Jobs", jobs_text(&view.jobs, view.hidden_jobs)),
             ("Reserved", joined(&view.reservations)),
-        ]
+        ];
+        rows.extend(isolation::rows(view));
+        rows
     })
 }
 
@@ -187,7 +192,7 @@ fn service_text(view: &NodeView) -> String {
 /// How many silent nodes `federation doctor` lists by name.
 const SILENT_NAMED: usize = 8;
 
-/// Finds nodes that accept no new jobs, for `federation doctor`.
+/// Finds nodes that accept no new jobs or do not isolate them, for `federation doctor`.
 pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     let mut to = Findings::of("site");
     let Ok((views, _)) = all(app).await else { return Vec::new() };
@@ -216,7 +221,17 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
         to.warn("silent nodes", format!("{count} not heard: {some}{more}"), advice);
     }
     reboot::examine(&mut to, &views.nodes, app.env().clock.wall());
+    if let Ok(settings) = site_settings(app).await {
+        isolation::examine(&mut to, &views.nodes, &settings);
+    }
     to.found
+}
+
+async fn site_settings(app: &App) -> Outcome<SiteSettings> {
+    let mut client = app.client()?;
+    let settings = settings::current(&mut client).await;
+    client.close().await;
+    settings
 }
 
 impl Listed for NodeView {
@@ -291,6 +306,7 @@ impl Listed for NodeView {
             "reservations": texts(&self.reservations),
             "outage": self.outage.as_ref().map(outages::json),
             "reboot": self.reboot.as_ref().map(reboot::json),
+            "isolation": self.isolation.as_ref().map(isolation::json),
             "rebooted_ms": output::moment_ms(self.rebooted_at),
         })
     }

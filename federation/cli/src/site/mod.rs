@@ -9,7 +9,7 @@ mod link;
 pub(crate) mod peering;
 mod probe;
 mod requests;
-mod settings;
+pub(crate) mod settings;
 mod weights;
 
 use clap::Subcommand;
@@ -224,7 +224,7 @@ pub(crate) enum SiteCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Change the terms of this site and what it lends; without any, show them
+    /// Change the terms of this site, what it lends and how it isolates jobs; without any, show them
     Set(SiteSetArgs),
     /// Measure the way to a peer, both ways: is UDP let through, packets, rate, clocks
     Probe {

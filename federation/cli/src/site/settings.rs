@@ -2,12 +2,17 @@
 
 use clap::Args;
 use serde_json::json;
-use specs::site::{LendRule, LendRules, SiteSetRequest, SiteSettings, Terms};
+use specs::codec::OrDefault;
+use specs::fault::FaultCode;
+use specs::site::{
+    IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms, TermsChange,
+};
 use specs::wire::method::Method;
 
 use crate::app::App;
-use crate::controller::args::{TermsArgs, parse_lend};
-use crate::error::Outcome;
+use crate::client::Client;
+use crate::controller::args::{IsolationArgs, TermsArgs, parse_lend};
+use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, note, pairs};
@@ -25,11 +30,17 @@ pub(crate) struct SiteSetArgs {
     no_lend: bool,
     #[command(flatten)]
     format: FormatArgs,
+    #[command(flatten)]
+    isolation: IsolationArgs,
 }
 
 pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
-    let SiteSetArgs { terms, lend: mut rules, no_lend, format } = args;
+    let SiteSetArgs { terms, lend: mut rules, no_lend, format, isolation } = args;
+    let isolation = isolation.changes();
     let mut client = app.client()?;
+    if !isolation.is_empty() {
+        check_knows_isolation(&current(&mut client).await?)?;
+    }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
         for class in rules.iter_mut().filter_map(|rule| rule.class.as_mut()) {
@@ -38,14 +49,21 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         warn_of_shadowed(&rules);
     }
     let lend = (no_lend || !rules.is_empty()).then_some(LendRules { rules });
-    let request = SiteSetRequest { terms: terms.changes(), lend };
+    let request = SiteSetRequest { terms: terms.changes(), lend, isolation: OrDefault(isolation) };
     let settings: SiteSettings = client.change(Method::SiteSet, &request).await?;
     client.close().await;
+    if !request.isolation.is_empty() {
+        // Another controller may lead by now.
+        check_knows_isolation(&settings)?;
+    }
     let output = app.output(format);
     if output.format() == Format::Json {
         return output.document("SiteSettings", json(&settings));
     }
     pairs(&rows(&settings))?;
+    if request.isolation.uids.is_some() {
+        note("accounts that have a user id keep it; `federation quota ls` lists them");
+    }
     let SiteSettings { terms: new, before, .. } = &settings;
     let old = before.as_ref().unwrap_or(new);
     let pairs = [
@@ -66,6 +84,27 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     Ok(())
 }
 
+/// Reads the settings with a request that changes nothing.
+pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
+    let request = SiteSetRequest {
+        terms: TermsChange::default(),
+        lend: None,
+        isolation: OrDefault::default(),
+    };
+    client.read(Method::SiteSet, &request).await
+}
+
+/// A controller of an earlier release ignores the settings for isolation, and applies the others.
+fn check_knows_isolation(settings: &SiteSettings) -> Outcome<()> {
+    if settings.isolation.is_some() {
+        return Ok(());
+    }
+    let message = "the site's controllers are of an older release, which knows no --run-as, \
+                   --uid-range or --guests";
+    let hint = "upgrade the controllers, then run `federation upgrade finalize`";
+    Err(Failure::new(FaultCode::VersionMismatch, message).with_hint(hint))
+}
+
 fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
     let Terms {
         node_lease,
@@ -78,7 +117,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         spill_after,
     } = &settings.terms;
     let lends: Vec<String> = settings.lend.iter().map(lend_text).collect();
-    vec![
+    let mut rows = vec![
         ("Node lease", output::span(*node_lease)),
         ("Loan term", output::span(*loan_term)),
         ("Suspect node after", output::span(*suspect_node_after)),
@@ -88,6 +127,23 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         ("Heard percent min", heard_percent_min.to_string()),
         ("Spill after", output::span(*spill_after)),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
+    ];
+    rows.extend(settings.isolation.iter().flat_map(isolation_rows));
+    rows
+}
+
+fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 3] {
+    let policy = &settings.policy;
+    let guests = match settings.closed_nodes {
+        0 => policy.guests.to_string(),
+        1 => format!("{}; 1 node does not isolate jobs and lends nothing", policy.guests),
+        nodes => format!("{}; {nodes} nodes do not isolate jobs and lend nothing", policy.guests),
+    };
+    let used_up = if settings.is_range_used_up { ", used up" } else { "" };
+    [
+        ("Guests", guests),
+        ("Run as", policy.run_as.to_string()),
+        ("Uid range", format!("{}{used_up}", policy.uids)),
     ]
 }
 
@@ -100,6 +156,7 @@ fn lend_text(rule: &LendRule) -> String {
 
 fn json(settings: &SiteSettings) -> serde_json::Value {
     let terms = &settings.terms;
+    let isolation = settings.isolation.as_ref();
     json!({
         "node_lease_ms": terms.node_lease.0,
         "loan_term_ms": terms.loan_term.0,
@@ -111,5 +168,10 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "spill_after_ms": terms.spill_after.0,
         "lend": settings.lend.iter().map(lend_text).collect::<Vec<_>>(),
         "old_terms_count": settings.before.is_some(),
+        "run_as": isolation.map(|it| it.policy.run_as.to_string()),
+        "uid_range": isolation.map(|it| it.policy.uids.to_string()),
+        "uid_range_used_up": isolation.map(|it| it.is_range_used_up),
+        "guests": isolation.map(|it| it.policy.guests.as_str()),
+        "nodes_closed_to_guests": isolation.map(|it| it.closed_nodes),
     })
 }

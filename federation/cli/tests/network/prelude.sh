@@ -45,7 +45,7 @@ patiently() { f "$1" --timeout "${PATIENCE}s" "${@:2}"; }
 answers() { f "$1" --timeout 2s site ls; }
 # site HOST LISTEN [ARGUMENT...]: founds berlin on b, giga on g
 site() { local h=$1 s l=; shift; case $h in b*) s=berlin;; g*) s=giga; l='--lend all=64';; esac
-  on "$h" federation init --site $s --trust declared --dir "$D/$s" $l --suspect-peer-after 6s --listen "$@" >$s.init 2>&1 || cat $s.init
+  on "$h" federation init --site $s --trust declared --run-as agent --dir "$D/$s" $l --suspect-peer-after 6s --listen "$@" >$s.init 2>&1 || cat $s.init
   serve "$h" $s; SERVED=$LAST; eventually answers "$h" || cat $s.log; }
 is_ready() { f "$1" node ls --no-headers 2>/dev/null | grep -q "^$2 *ready"; }
 # agent HOST NODE GPUS [ARGUMENT...]

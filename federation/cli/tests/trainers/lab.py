@@ -68,7 +68,7 @@ class Lab:
             ip link set lo up
             ip address add 10.39.0.1/32 dev lo
             echo 1 >/proc/sys/net/ipv4/ip_forward
-            federation init --site lab --trust declared --listen 10.39.0.1:7000 --dir site >init.log 2>&1
+            federation init --site lab --trust declared --run-as agent --listen 10.39.0.1:7000 --dir site >init.log 2>&1
         """)
         serve = ["federation", "serve", "--dir", str(self.directory / "site")]
         self.controller = Daemon(serve, self.directory / "site.log")

@@ -75,7 +75,8 @@ def running_site(controller_settings: str = "") -> Iterator[Site]:
         os.environ["SPILLWAY_CONFIG"] = f"{directory}/config.toml"
         os.environ.pop("SPILLWAY_CONTEXT", None)
         addresses = ["--listen", free_address(), "--metrics", free_address()]
-        federation("init", "--site", "lab", "--trust", "declared", "--dir", f"{directory}/site", *addresses)
+        settings = ["--trust", "declared", "--run-as", "agent"]
+        federation("init", "--site", "lab", *settings, "--dir", f"{directory}/site", *addresses)
         with (site.directory / "site/controller.toml").open("a") as settings:
             settings.write(controller_settings)
         try:

@@ -34,7 +34,7 @@ use specs::address;
 use specs::codec::Message;
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Country, RequestId, SiteId, UserId};
-use specs::site::{LendRule, SiteSpec, Terms, Trust, each_address};
+use specs::site::{IsolationPolicy, LendRule, SiteSpec, Terms, Trust, each_address};
 use specs::wire::client::ControllerAdded;
 
 use crate::data_dir::staging::{Setup, Staged, check_unoccupied};
@@ -69,6 +69,7 @@ pub struct InitOptions {
     pub lend: Vec<LendRule>,
     /// Which GPUs jobs may run on.
     pub trust: Trust,
+    pub isolation: IsolationPolicy,
 }
 
 /// The result of founding a site.
@@ -103,9 +104,11 @@ pub fn init(env: &Env, options: &InitOptions) -> Result<Initialised, ControllerE
 /// Checks what [`init`] would refuse, and changes nothing. Returns the advertised address.
 ///
 /// # Errors
-/// An unusable address, or an occupied directory.
+/// An unusable address or range of user ids, or an occupied directory.
 pub fn check_init(options: &InitOptions) -> Result<String, ControllerError> {
     let address = address_of(options.listen, options.advertise.as_deref())?;
+    let uids = options.isolation.uids;
+    uids.check().map_err(|why| ControllerError::new(FaultCode::InvalidArgument, why))?;
     check_unoccupied(&options.dir)?;
     Ok(address)
 }
@@ -132,6 +135,7 @@ pub fn stage_init(
         terms: options.terms.clone(),
         lend: options.lend.clone(),
         trust: Some(options.trust),
+        isolation: Some(options.isolation.clone()),
     };
     write_durably(&options.dir.join(FOUNDING_FILE), &spec.encode())?;
     let config = config_text(&site, id, options.listen, &address, options.metrics)?;

@@ -219,8 +219,9 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
 /// Clients read the settings with a `site.set` that changes nothing, as earlier releases require.
 fn is_read_of_settings(request: &ClientRequest) -> bool {
     request.method == Method::SiteSet
-        && SiteSetRequest::decode(&request.body)
-            .is_ok_and(|it| it.terms == TermsChange::default() && it.lend.is_none())
+        && SiteSetRequest::decode(&request.body).is_ok_and(|it| {
+            it.terms == TermsChange::default() && it.lend.is_none() && it.isolation.is_empty()
+        })
 }
 
 /// True if a handler's fault denies access to a user or to the holder of a token.

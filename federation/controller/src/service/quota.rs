@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use federation_core::{
     Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota, State,
-    no_quota, quota_remarks, quota_views,
+    guest_uid_views, no_quota, quota_remarks, quota_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::AccountId;
 use specs::quota::Limit;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
-use specs::wire::client::{Empty, QuotaChanged, QuotaViews, SetQuotaRequest};
+use specs::wire::client::{Empty, QuotaChanged, QuotaListRequest, QuotaViews, SetQuotaRequest};
 use specs::wire::method::Method;
 
 use crate::access::audited;
@@ -25,8 +25,12 @@ pub(crate) fn list(
     state: &State,
 ) -> Result<Bytes, Fault> {
     let quotas = quota_views(state, shared.env.clock.wall());
-    let quotas = Redaction::new(state, request.principal()?).quotas(quotas);
-    Ok(encode(&QuotaViews { revision: state.revision, quotas }))
+    let principal = request.principal()?;
+    let quotas = Redaction::new(state, principal).quotas(quotas);
+    let QuotaListRequest { with_guests } = decode(request)?;
+    let lists_guests = with_guests && principal.sees_all_accounts;
+    let guests = if lists_guests { guest_uid_views(state) } else { Vec::new() };
+    Ok(encode(&QuotaViews { revision: state.revision, quotas, guests }))
 }
 
 /// Sets or removes a quota.

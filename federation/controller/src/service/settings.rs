@@ -1,9 +1,9 @@
-//! Shows and changes the site's terms and lend rules.
+//! Shows and changes the site's terms, lend rules and isolation of jobs.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{Command, SetSite, State};
+use federation_core::{Command, Reply, SetIsolation, SetSite, State, isolation_settings};
 use specs::fault::{Fault, FaultCode};
 use specs::site::{SiteSetRequest, SiteSettings};
 use specs::version::ClusterVersion;
@@ -19,14 +19,27 @@ pub(crate) async fn show(shared: &Shared) -> Result<Bytes, Fault> {
 
 /// Applies the requested changes, and returns the settings.
 pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteSetRequest { terms, lend } = decode(request)?;
+    let SiteSetRequest { terms, lend, isolation } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "changing a site's terms", ClusterVersion::ENDINGS)?;
     terms
         .onto(&state.terms())
         .check()
         .map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
-    audited::propose(shared, request, Command::SetSite(SetSite { terms, lend })).await?;
+    let mut commands = Vec::new();
+    if !isolation.is_empty() {
+        let feature = "setting --run-as, --uid-range or --guests";
+        check_version(&state, feature, ClusterVersion::ISOLATION)?;
+        let uids = isolation.onto(state.isolation()).uids;
+        uids.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
+        commands.push(Command::SetIsolation(SetIsolation { change: isolation.0 }));
+    }
+    commands.push(Command::SetSite(SetSite { terms, lend }));
+    for committed in audited::agree(shared, request, commands).await? {
+        if let Reply::Refused(fault) = committed.reply {
+            return Err(fault);
+        }
+    }
     Ok(encode(&settings(&shared.confirm().await?)))
 }
 
@@ -35,5 +48,5 @@ fn settings(state: &State) -> SiteSettings {
     let longest = state.longest_terms();
     let lend = state.site.as_ref().map(|site| site.lend.clone()).unwrap_or_default();
     let before = Some(longest).filter(|longest| *longest != terms);
-    SiteSettings { terms, lend, before }
+    SiteSettings { terms, lend, before, isolation: Some(isolation_settings(state)) }
 }

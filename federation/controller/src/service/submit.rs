@@ -345,7 +345,9 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let feature = if spec.resume.is_some() {
+    let feature = if spec.disk_mib > 0 {
+        "`spec.resources.disk`"
+    } else if spec.resume.is_some() {
         "`spec.resume`"
     } else if needed >= ClusterVersion::WORKFLOWS {
         "`spec.after`, `spec.reservation`, `spec.run.stdout` or `spec.run.stderr`"

@@ -132,6 +132,7 @@ fn effects_reach_every_member() {
         terms: Terms::default(),
         lend: Vec::new(),
         trust: None,
+        isolation: None,
     };
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };
     cluster.propose(&Command::FoundSite(found));

@@ -24,7 +24,7 @@ use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{GpuIndex, HeartbeatSeq, Incarnation, NodeId, RequestId, Revision, SiteId};
 use specs::job::JobSpec;
 use specs::jobfile::{self, Format};
-use specs::site::{Terms, Trust};
+use specs::site::{IsolationPolicy, Terms, Trust};
 use specs::unit::Millis;
 use specs::wire::agent::{Inventory, NodeFacts, NodeReport};
 use specs::wire::client::{
@@ -91,6 +91,7 @@ impl Site {
             terms: Terms::default(),
             lend: Vec::new(),
             trust: Trust::Declared,
+            isolation: IsolationPolicy::default(),
         };
         let founded = federation_controller::init(&env, &options).unwrap();
         let admin = Credentials::load(&env, &founded.admin, ADMIN).unwrap();

@@ -4,11 +4,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{GpuIndex, GrantId, LeaseId, NodeId, SiteId};
+use specs::id::{GpuIndex, GrantId, Incarnation, LeaseId, NodeId, SiteId};
 use specs::job::GPU_MILLI;
 use specs::wire::peer::{GuestPhase, ProofKey, Slot};
 
-use crate::rules::{fits, resources};
+use crate::rules::{fits, isolation, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{JobPhase, Lease, Node, State};
 
@@ -33,12 +33,39 @@ pub fn check(state: &State) -> Vec<Violation> {
     guests_match_leases(state, &mut found);
     proofs_match_slots(state, &mut found);
     blocked_jobs_await_active_jobs(state, &mut found);
+    uids_have_one_account(state, &mut found);
+    guest_bars_follow_the_policy(state, &mut found);
     indexes_match(state, &mut found);
     found
 }
 
 fn push(found: &mut Vec<Violation>, invariant: &'static str, detail: String) {
     found.push(Violation { invariant, detail });
+}
+
+fn uids_have_one_account(state: &State, found: &mut Vec<Violation>) {
+    let name = "a user id has one account";
+    let own = state.identities.values().map(|identity| identity.uid).filter(|uid| *uid != 0);
+    let mut seen = BTreeSet::new();
+    for uid in own.chain(state.guest_uids.values().copied()) {
+        if !seen.insert(uid) || !state.spent_uids.contains(uid) {
+            push(found, name, alloc::format!("{uid} is allocated twice, or can be"));
+        }
+    }
+    // Another site could join under the name of a removed peer, and would inherit its ids.
+    for guest in state.guest_uids.keys().filter(|guest| !state.peers.contains(&guest.home)) {
+        push(found, name, alloc::format!("{} has ids and is no peer", guest.home));
+    }
+}
+
+fn guest_bars_follow_the_policy(state: &State, found: &mut Vec<Violation>) {
+    for node in state.nodes.values().filter(|node| node.incarnation != Incarnation(0)) {
+        let expected = isolation::bars_guests(state.isolation(), node.isolation.as_deref());
+        if node.bars_guests() != expected {
+            let detail = alloc::format!("{}: bars guests: {}", node.id, node.bars_guests());
+            push(found, "nodes follow the policy for guests", detail);
+        }
+    }
 }
 
 type GpuKey = (NodeId, GpuIndex);

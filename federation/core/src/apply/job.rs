@@ -235,11 +235,11 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         Some(RetryDecision::Again { is_loss }) => is_loss,
         None => return,
     };
-    let records_retries = state.version >= ClusterVersion::ENDINGS;
+    let version = state.version;
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     job.losses += u32::from(is_loss);
-    if records_retries && !preempted {
-        retry::record_attempt(job, end, is_loss, at);
+    if version >= ClusterVersion::ENDINGS && !preempted {
+        retry::record_attempt(version, job, end, is_loss, at);
     }
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
@@ -254,12 +254,13 @@ pub(crate) fn record_late_result(
     end: &AttemptEnd,
     at: Timestamp,
 ) {
+    let cause = end.outcome.cause_at(state.version);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if job.has_ended() || !end.outcome.is_own() {
         return;
     }
     // The job is retried after such a result, and the retry is already under way.
-    let is_retried = end.outcome.cause().is_some_and(|cause| job.spec().retries_on(cause));
+    let is_retried = cause.is_some_and(|cause| job.spec().retries_on(cause));
     if is_retried {
         return;
     }

@@ -13,7 +13,7 @@ use specs::wire::peer::GuestPhase;
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::job;
-use super::{eviction, gang_driver, peering, ports, quota, retry, service};
+use super::{eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -89,6 +89,7 @@ fn assign_here(
         verdict: None,
         first_port: 0,
         hosts: Vec::new(),
+        pool_uid: uid_pool::for_job(state, &job.account()),
     };
     state.queue.remove(&key);
     quota::charge(state, &job);

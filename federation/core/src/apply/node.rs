@@ -12,7 +12,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::AttemptPhase;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{burn_in, health, lease, peering, reboot, rename_node};
+use super::{burn_in, health, isolation, lease, peering, reboot, rename_node};
 use crate::command::{
     ClearNodeSuspicion, DrainNode, FenceNode, MarkNode, ReclaimJobs, ReclaimNode, RecordParts,
     RegisterNode, Reply, SuspectNode,
@@ -35,6 +35,8 @@ pub(crate) fn register(state: &mut State, fx: &mut Effects, command: &RegisterNo
     node.version.clone_from(&command.inventory.version);
     node.source = Some(command.inventory.source);
     node.facts.clone_from(&command.inventory.facts);
+    node.isolation = None;
+    isolation::update_guest_bar(state, fx, &command.node);
     let detail = "its agent was restarted";
     lease::lose_parts(state, fx, &command.node, detail, command.at, |_, part| {
         part.incarnation < command.incarnation
@@ -259,6 +261,8 @@ impl Node {
             drained: None,
             before: Incarnation(0),
             history: OrDefault::default(),
+            isolation: None,
+            guests_barred_in: None,
         }
     }
 }

@@ -11,6 +11,7 @@ use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
+use super::uid_pool;
 use crate::command::{PartPlan, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota};
 use crate::state::charge::{ArrayLimit, Charge, GpuUse, add, charge_of, keys};
 use crate::state::{Job, JobPhase, State};
@@ -90,6 +91,7 @@ fn store(state: &mut State, fx: &mut Effects, account: &AccountId, quota: Quota)
         return refuse(alloc::format!("a site has at most {QUOTAS_MAX} accounts"));
     }
     state.agreed.quotas.insert(account.clone(), quota);
+    uid_pool::allocate(state, account);
     fx.insert(Effect::Plan);
     Reply::Done
 }
@@ -153,7 +155,8 @@ pub(crate) fn remove_account(
         .cloned()
         .collect();
     let had_quota = state.agreed.quotas.remove(&command.account);
-    if !had_quota && recorded.is_empty() {
+    let had_identity = uid_pool::retire(state, &command.account);
+    if !had_quota && !had_identity && recorded.is_empty() {
         return Reply::NoOp("there is no such account");
     }
     for account in &recorded {

@@ -18,6 +18,7 @@
 //! | revisions, ids of leases and grants | starts a new *era*: minutes since 1970, times 2^36 |
 //! | epochs of open jobs | skips to the next thousand beyond all that their retries allow |
 //! | ids of controllers | skips to the next thousand |
+//! | Unix user ids of accounts | skips a part of the pool's range |
 //! | a leader of a higher Raft term | numbers leaders by era and term |
 //! | attempts of `restart` jobs | names no lease, and places nothing until they have ended |
 //! | results of leases in the backup | keeps these leases as lapsed, so that a true result counts |
@@ -161,6 +162,7 @@ pub(super) fn restore_after(
     agreed.recovering = rules.placement_is_held.then_some(done.revision);
     let mut state = State::index(state.agreed);
     super::access::machines::handle_restore(&mut state);
+    super::uid_pool::skip_lost(&mut state);
     let fx = &mut Effects::default();
     for id in ended {
         super::dependency::handle_end(&mut state, fx, id, plan.at);

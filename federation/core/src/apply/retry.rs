@@ -3,10 +3,11 @@
 //! ```text
 //!   cause               attributed to    consequence
 //!   exit, time limit    the job          the job ends, unless `spec.retry.on` names the cause
+//!   exceeded limit      the job          as an exit
 //!   disk, start, site   a node or site   it is placed elsewhere, and loses no retry
 //!   recalled            no one           it is queued again, as if it had not been placed
 //!   evicted             an operator      likewise, unless it ran and allows no retry
-//!   directory           unknown          likewise, but after several places the job is refused
+//!   directory, user     unknown          likewise, but after several places the job is refused
 //!   node, lease         a loss           it costs a retry, unless `spec.retry.on` omits the cause
 //! ```
 //!
@@ -19,6 +20,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId, SiteId};
+use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
@@ -28,7 +30,7 @@ use super::attempt_end::AttemptEnd;
 use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 
-/// Maximum number of places in which a job's working directory is tried.
+/// Maximum number of places in which a job's working directory or Unix user is tried.
 pub(crate) const PLACES_MAX: u32 = 4;
 /// Maximum number of consecutive attempts that end through the fault of a node or a site without
 /// costing a retry.
@@ -61,7 +63,7 @@ pub(crate) fn next(
     is_preempted: bool,
 ) -> RetryDecision {
     let uses_causes = state.version >= ClusterVersion::ENDINGS;
-    let cause = cause_of(job, end).filter(|_| uses_causes && !job.cancel);
+    let cause = cause_of(state.version, job, end).filter(|_| uses_causes && !job.cancel);
     let Some(cause) = cause.filter(|_| !is_preempted || end.outcome.is_own()) else {
         return by_losses(job, end.outcome.ending, is_preempted);
     };
@@ -93,7 +95,10 @@ pub(crate) fn next(
             RetryDecision::End(last_state(&end.outcome))
         }
         Cause::Evicted => RetryDecision::Again { is_loss: false },
-        Cause::Directory if tries.missing_workdir + 1 >= PLACES_MAX => {
+        Cause::Directory | Cause::User if tries.missing_workdir + 1 >= PLACES_MAX => {
+            RetryDecision::End(JobState::Refused)
+        }
+        Cause::User if !has_other_place(state, &spec, &tries, end) => {
             RetryDecision::End(JobState::Refused)
         }
         // Other parts of a gang may have run, and a job without retries left must not run again.
@@ -106,6 +111,14 @@ pub(crate) fn next(
 }
 
 const AGAIN: RetryDecision = RetryDecision::Again { is_loss: true };
+
+/// True if the job may run at a peer, or on a node that has not refused it.
+fn has_other_place(state: &State, spec: &JobSpec, tries: &RetryState, end: &AttemptEnd) -> bool {
+    if spec.placement.spill && !state.peers.is_empty() {
+        return true;
+    }
+    state.nodes.keys().any(|node| end.place.as_ref() != Some(node) && !tries.avoided.contains(node))
+}
 
 /// The decision for an end without a cause.
 fn by_losses(job: &Job, ending: Ending, is_preempted: bool) -> RetryDecision {
@@ -128,8 +141,8 @@ fn by_losses(job: &Job, ending: Ending, is_preempted: bool) -> RetryDecision {
 }
 
 /// The reported cause. A refusal without one is attributed to the host site, or to a local node.
-fn cause_of(job: &Job, end: &AttemptEnd) -> Option<Cause> {
-    if let Some(cause) = end.outcome.cause() {
+fn cause_of(version: ClusterVersion, job: &Job, end: &AttemptEnd) -> Option<Cause> {
+    if let Some(cause) = end.outcome.cause_at(version) {
         return Some(cause);
     }
     if end.outcome.ending != Ending::Refused {
@@ -162,7 +175,13 @@ pub(crate) fn last_state(outcome: &Outcome) -> JobState {
 }
 
 /// Updates the backoff and the exclusions after an attempt that will be retried.
-pub(crate) fn record_attempt(job: &mut Job, end: &AttemptEnd, is_loss: bool, at: Timestamp) {
+pub(crate) fn record_attempt(
+    version: ClusterVersion,
+    job: &mut Job,
+    end: &AttemptEnd,
+    is_loss: bool,
+    at: Timestamp,
+) {
     // The host needs its GPUs or its node; the job is not at fault.
     if matches!(end.outcome.cause(), Some(Cause::Recalled | Cause::Evicted)) {
         return;
@@ -181,7 +200,7 @@ pub(crate) fn record_attempt(job: &mut Job, end: &AttemptEnd, is_loss: bool, at:
     }
     tries.in_a_row = tries.in_a_row.saturating_add(1);
     tries.spared = tries.spared.saturating_add(u32::from(!is_loss));
-    if end.outcome.cause() == Some(Cause::Directory) {
+    if matches!(end.outcome.cause_at(version), Some(Cause::Directory | Cause::User)) {
         tries.missing_workdir = tries.missing_workdir.saturating_add(1);
         let place = end.place.iter().filter(|node| !tries.avoided.contains(node));
         let place: Vec<NodeId> = place.cloned().collect();

@@ -14,7 +14,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::gpu::SIZED_SINCE;
 use specs::version::{ClusterVersion, Versions};
 
-use super::{access, quota, sized_classes};
+use super::{access, quota, sized_classes, uid_pool};
 use crate::command::{Command, Reply, SetVersion};
 use crate::state::State;
 
@@ -108,6 +108,7 @@ impl Command {
                 it.commands.iter().map(Self::since).fold(ClusterVersion::USERS, Ord::max)
             }
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
+            Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)
@@ -163,6 +164,9 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == ClusterVersion::USERS {
         access::users::begin(state);
+    }
+    if command.version == ClusterVersion::ISOLATION {
+        uid_pool::begin(state);
     }
     Reply::Done
 }

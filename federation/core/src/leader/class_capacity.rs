@@ -38,9 +38,9 @@ pub(crate) fn empty(class: &GpuClass) -> ClassCapacity {
 }
 
 /// A site's GPUs by class, without CPU and memory.
-fn gpus_by_class(state: &State) -> BTreeMap<GpuClass, ClassCapacity> {
+fn gpus_by_class(state: &State, counts: fn(&Node) -> bool) -> BTreeMap<GpuClass, ClassCapacity> {
     let mut classes: BTreeMap<GpuClass, ClassCapacity> = BTreeMap::new();
-    for node in state.nodes.values().filter(|node| node.is_usable()) {
+    for node in state.nodes.values().filter(|node| counts(node)) {
         let mut on_node: BTreeMap<&GpuClass, GpuCount> = BTreeMap::new();
         for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit()) {
             let name = &gpu.info.class;
@@ -74,12 +74,21 @@ fn gpus_by_class(state: &State) -> BTreeMap<GpuClass, ClassCapacity> {
     classes
 }
 
-/// A site's capacity, by class. Linear in the nodes; a leader maintains the sums incrementally.
+/// A site's capacity, by class. Linear in the nodes.
 #[must_use]
 pub fn capacity(state: &State) -> Vec<ClassCapacity> {
-    let mut classes = gpus_by_class(state);
+    capacity_of(state, Node::is_usable)
+}
+
+/// The part of [`capacity`] that is offered to peers. A leader maintains these sums incrementally.
+pub(crate) fn offered(state: &State) -> Vec<ClassCapacity> {
+    capacity_of(state, Node::takes_guests)
+}
+
+fn capacity_of(state: &State, counts: fn(&Node) -> bool) -> Vec<ClassCapacity> {
+    let mut classes = gpus_by_class(state, counts);
     let mut attributes: BTreeMap<&GpuClass, BTreeSet<String>> = BTreeMap::new();
-    for node in state.nodes.values().filter(|node| node.is_usable()) {
+    for node in state.nodes.values().filter(|node| counts(node)) {
         let gpus = node.gpus.iter().filter(|gpu| gpu.is_fit());
         let on_node: BTreeSet<&GpuClass> = gpus.map(|gpu| &gpu.info.class).collect();
         let all = CpuMemory::of_node(&node.facts);

@@ -107,9 +107,11 @@ impl Indexes {
         self.summary.classes(state.version)
     }
 
-    /// The free nodes of each class, without the reserved ones.
+    /// The free nodes of each class, without the reserved ones and the ones that bar guests.
     pub(crate) fn free_for_peers(&mut self, state: &State) -> Vec<(GpuClass, Vec<FreeNodes>)> {
-        self.current_capacity(state).plan_view(state).free_by_class()
+        let mut view = self.current_capacity(state).plan_view(state);
+        view.move_barred_nodes(state);
+        view.free_by_class()
     }
 
     /// The rule that excludes the job from this site's nodes even if all were usable and empty.

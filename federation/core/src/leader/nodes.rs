@@ -8,6 +8,7 @@ mod drain_deadlines;
 mod failed_gangs;
 pub(crate) mod features;
 mod health;
+pub(crate) mod isolation;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
 mod takeover;
@@ -101,6 +102,7 @@ impl Nodes {
             return Ok(commands);
         }
         commands.extend(features::update(state, report).map(Command::RecordFeatures));
+        commands.extend(isolation::update(state, report).map(Command::RecordIsolation));
         commands.extend(health::gpu_update(state, report, at).map(Command::RecordHealth));
         commands.extend(maintenance::reboot_step(state, report, at));
 
@@ -152,6 +154,9 @@ impl Nodes {
         // later.
         let is_current = !is_late && node.suspicion.is_none();
         let mut updates = attempt_updates::of(state, report, is_current);
+        for attempt in &mut updates {
+            isolation::name_refusal(state, report, attempt);
+        }
         // Nothing is deferred for a new incarnation: its registration discards unrecorded attempts.
         if node.incarnation >= report.incarnation {
             self.failed_gangs.attribute(clock, state, &self.tracked, &node.id, &mut updates);

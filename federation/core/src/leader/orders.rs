@@ -2,7 +2,7 @@
 //! knows.
 
 use alloc::collections::BTreeSet;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ use specs::wire::agent::{
     ValidityKind,
 };
 
-use super::nodes::{burn_in_permits, features, maintenance, reclaim};
+use super::nodes::{burn_in_permits, features, isolation, maintenance, reclaim};
 use crate::apply;
 use crate::apply::address::own_addresses;
 use crate::apply::gang_driver;
@@ -80,8 +80,11 @@ pub(crate) fn node_orders(
         let is_new = !known.contains(&lease.id) && lease.stop.is_none();
         // The agent was downgraded after the lease was granted.
         let is_unsupported = is_new && !features::are_reported(&lease.spec, report);
-        let stops = lease.stop.is_some() || is_unsupported;
-        let is_ready = is_new && !stops && !gang_driver::awaits_workers(lease, &node.id);
+        let is_barred = is_new && isolation::is_barred(state, lease, report);
+        let is_refused = is_barred && isolation::knows_bar(node, report);
+        let stops = lease.stop.is_some() || is_unsupported || is_refused;
+        let is_ready =
+            is_new && !stops && !is_barred && !gang_driver::awaits_workers(lease, &node.id);
         // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
         let spec = if is_ready && may_start { budget.take(&lease.spec) } else { None };
@@ -160,9 +163,16 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         hosts: lease.hosts.clone(),
         // The controller derives it from the site's key.
         gang_key: Blob::default(),
-        run_as: String::new(),
-        pool_uid: 0,
+        run_as: default_run_as(state),
+        pool_uid: lease.pool_uid,
     })
+}
+
+fn default_run_as(state: &State) -> String {
+    if state.version < ClusterVersion::ISOLATION {
+        return String::new();
+    }
+    state.isolation().run_as.to_string()
 }
 
 /// The address of the lease's first node, and its ports. Leases that were created before the site's

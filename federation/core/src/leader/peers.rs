@@ -27,6 +27,7 @@ use super::nodes::Nodes;
 use super::placement::sites::Sites;
 use super::rollback::OUTDATED_REPORT;
 use crate::apply::peering::host::in_use;
+use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
 use crate::rules::{peer_proofs, resources};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Lease, State};
@@ -70,7 +71,8 @@ impl Peers {
         Self { next_question: HeartbeatSeq(next_question), ..Self::new(0) }
     }
 
-    /// Returns borrowed grants that are idle, and expires the unused grants of silent homes.
+    /// Returns borrowed grants that are idle, expires the unused grants of silent homes, and
+    /// reclaims the idle granted GPUs of nodes that bar guests.
     pub(crate) fn poll_grants(
         &mut self,
         clock: LeaderClock,
@@ -86,6 +88,7 @@ impl Peers {
                 commands.push(Command::ExpireGrant(ExpireGrant { grant: grant.id }));
             }
         }
+        commands.extend(reclaim::on_barred_nodes(state).map(Command::ReclaimGpus));
     }
 
     pub(crate) fn host(&self, peer: &SiteId) -> Option<&TrackedHost> {

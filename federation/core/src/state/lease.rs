@@ -34,6 +34,9 @@ specs::message! {
         /// The addresses of its nodes by rank, as [`specs::job::host_list::fold`] writes them. Empty for
         /// one node without `startsOn: first`, and below [`ClusterVersion::FEATURES`].
         11 => hosts: Vec<String>,
+        /// The Unix user id of its job's account. Zero if no id was available, and below
+        /// [`ClusterVersion::ISOLATION`].
+        100 => pool_uid: u32,
     }
 
     /// The part of a lease that one node runs.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use specs::codec::OrDefault;
 use specs::gpu::{BurnInTier, GpuInfo, GpuState, InventorySource};
 use specs::id::{GrantId, Incarnation, LeaseId, NodeId, Revision};
+use specs::isolation::NodeIsolation;
 use specs::job::GPU_MILLI;
 use specs::unit::Timestamp;
 #[cfg(doc)]
@@ -46,6 +47,13 @@ specs::message! {
         22 => before: Incarnation,
         /// Empty below [`ClusterVersion::WORKFLOWS`].
         23 => history: OrDefault<NodeHistory>,
+        /// The agent's last report of what it can isolate. Absent for an agent of an earlier
+        /// release, and below [`ClusterVersion::ISOLATION`].
+        100 => isolation: Option<Box<NodeIsolation>>,
+        /// The revision since which the site's policy allows no new guests here. It is stored, so
+        /// that the leader's indexes see a new policy as a change of nodes. Invariant: its presence
+        /// follows from `isolation` and the policy once the agent has registered.
+        101 => guests_barred_in: Option<Revision>,
     }
 
     /// A GPU and its allocations.
@@ -140,6 +148,18 @@ impl Node {
             && self.suspicion.is_none()
             && !self.draining
             && self.trouble.is_none()
+    }
+
+    /// True if the node's GPUs may be granted, and a new guest may start here.
+    #[must_use]
+    pub fn takes_guests(&self) -> bool {
+        self.is_usable() && !self.bars_guests()
+    }
+
+    /// True if the site's policy allows no new guests here.
+    #[must_use]
+    pub fn bars_guests(&self) -> bool {
+        self.guests_barred_in.is_some()
     }
 
     /// GPUs that are healthy and neither leased nor granted; none while a lease has exclusive use

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId, SiteId};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Outcome};
 
 use super::job::Job;
 
@@ -29,9 +29,9 @@ specs::message! {
         2 => in_a_row: u32,
         /// How many of them ended through the fault of a node or a site, and cost no retry.
         3 => spared: u32,
-        /// How many of them found no working directory.
+        /// How many of them found no working directory, or no Unix user.
         4 => missing_workdir: u32,
-        /// Nodes of this site that lack the working directory, the latest last.
+        /// Nodes of this site that lack the working directory or the user, the latest last.
         5 => avoided: Vec<NodeId>,
         /// Sites that refused it, the latest last.
         6 => refusers: Vec<RefusingSite>,
@@ -59,17 +59,23 @@ impl Job {
         left(until, at)
     }
 
-    /// True if its checkpoint or its working directory may exist only at its home.
+    /// True if its checkpoint, its working directory or its Unix user may exist only at its home.
     pub(crate) fn is_homebound(&self) -> bool {
         if self.has_local_checkpoint() {
             return true;
         }
         let loans = self.attempts.iter().filter(|attempt| attempt.lease == LeaseId(0));
-        let mut outcomes = loans.filter_map(|attempt| attempt.outcome.as_ref());
-        self.tries.is_some() && outcomes.any(|outcome| outcome.cause() == Some(Cause::Directory))
+        let mut causes = loans.filter_map(|attempt| attempt.outcome.as_ref()?.cause());
+        self.tries.is_some() && causes.any(|cause| matches!(cause, Cause::Directory | Cause::User))
     }
 
-    /// Nodes here that lack its working directory.
+    /// True if a node has refused an attempt for lack of a Unix user.
+    pub(crate) fn lacked_user(&self) -> bool {
+        let outcomes = self.attempts.iter().filter_map(|attempt| attempt.outcome.as_ref());
+        outcomes.filter_map(Outcome::cause).any(|cause| cause == Cause::User)
+    }
+
+    /// Nodes here that lack its working directory or its Unix user.
     pub(crate) fn avoided(&self) -> &[NodeId] {
         self.tries.as_ref().map_or(&[], |tries| &tries.avoided)
     }

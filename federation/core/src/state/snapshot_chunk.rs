@@ -195,6 +195,8 @@ tables! {
     94 => included_lists: Plain,
     95 => peer_revocations: Plain,
     96 => revoked_nodes: Plain,
+    100 => identities: Plain,
+    101 => guest_uids: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

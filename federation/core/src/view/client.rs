@@ -171,6 +171,9 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
             let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
             if silent { alloc::format!("{} is not heard", loan.peer) } else { String::new() }
         }
+        JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(Cause::is_exceeded_limit) => {
+            in_words(&ended.outcome)
+        }
         JobPhase::Ended(ended) if ended.outcome.lacks_output => {
             "its output may be incomplete: a disk was full, or an output file could not be written"
                 .into()
@@ -356,6 +359,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
         cpu_milli_free,
         memory_mib: node.facts.memory_mib,
         memory_mib_free,
+        isolation: super::isolation::of_node(state, node),
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use specs::id::{Epoch, GpuClass, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::AttemptPhase;
+use specs::wire::agent::{AttemptPhase, Cause};
 use specs::wire::client::JobState;
 use specs::wire::peer::GuestPhase;
 
@@ -25,6 +25,8 @@ pub enum JobEvent {
     HandedOver { peer: SiteId, after: Millis },
     /// It ended. It has succeeded if its command exited with zero.
     Ended { state: JobState, succeeded: bool },
+    /// It ended without success, for this cause. Follows its [`JobEvent::Ended`].
+    Failed { cause: Cause },
 }
 
 /// Follows the jobs of a home.
@@ -84,6 +86,7 @@ impl JobProgress {
             {
                 let succeeded = ended.state == JobState::Finished && ended.outcome.is_success();
                 events.push(JobEvent::Ended { state: ended.state, succeeded });
+                events.extend(ended.outcome.cause().map(|cause| JobEvent::Failed { cause }));
             }
         }
         self.jobs = state.jobs.clone();

@@ -27,16 +27,22 @@ pub fn no_quota(state: &State, account: &AccountId, class: Option<&GpuClass>) ->
         );
         return Fault::new(FaultCode::NotFound, message).with_hint(hint);
     }
+    if !is_known && class.is_none() && state.identities.contains(account) {
+        let hint = alloc::format!(
+            "it is listed for its Unix user id; `federation quota rm {account} --purge` removes that"
+        );
+        return Fault::new(FaultCode::NotFound, message).with_hint(hint);
+    }
     let meant = if is_known { String::new() } else { meant_account(state, account) };
     let hint = alloc::format!("{meant}see `federation quota ls`");
     Fault::new(FaultCode::NotFound, message).with_hint(hint)
 }
 
-/// Every account that has a quota or uses GPUs.
+/// Every account that has a quota or a Unix user id, or uses GPUs.
 #[must_use]
 pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
     let mut views: BTreeMap<AccountId, QuotaView> = BTreeMap::new();
-    for account in state.quotas.keys() {
+    for account in state.quotas.keys().chain(state.identities.keys()) {
         view_of(&mut views, state, account);
     }
     for (UseKey { account, class }, used) in state.used.iter() {
@@ -65,5 +71,6 @@ fn view_of<'a>(
         quota: state.quotas.get(account).cloned(),
         used: Vec::new(),
         lately: Vec::new(),
+        pool_uid: state.identities.get(account).map_or(0, |identity| identity.uid),
     })
 }

@@ -99,6 +99,7 @@ impl SiteBuilder<'_> {
             terms: Terms::default(),
             lend: vec![lend],
             trust: None,
+            isolation: None,
         };
         let mut site = Site {
             state: State::default(),

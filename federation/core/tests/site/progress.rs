@@ -2,6 +2,8 @@
 
 use federation_core::{JobEvent, JobProgress};
 
+use specs::wire::agent::Cause;
+
 use super::*;
 
 fn later(millis: u64) -> Timestamp {
@@ -48,6 +50,7 @@ fn all_events_between_two_calls_are_reported() {
         JobEvent::Placed { class, .. },
         JobEvent::Started { .. },
         JobEvent::Ended { succeeded, .. },
+        JobEvent::Failed { cause: Cause::Exit },
     ] = &events[..]
     else {
         panic!("{events:?}")

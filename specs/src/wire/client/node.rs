@@ -53,6 +53,25 @@ crate::message! {
         61 => cpu_milli_free: u32,
         62 => memory_mib: u32,
         63 => memory_mib_free: u32,
+        /// Absent before the agent's first report, and below `ClusterVersion::ISOLATION`.
+        100 => isolation: Option<NodeIsolationView>,
+    }
+
+    /// How a node isolates jobs under the site's current settings.
+    pub struct NodeIsolationView {
+        /// The [`RunAs`](crate::isolation::RunAs) in effect.
+        1 => run_as: String,
+        /// True if `run_as` follows the site's default.
+        2 => is_site_default: bool,
+        /// Empty if the agent reports none.
+        3 => cgroups: String,
+        /// The limits that are enforced.
+        4 => limits: Vec<String>,
+        5 => missing_limits: Vec<String>,
+        /// Why the node does not isolate jobs; empty if it does.
+        6 => obstacle: String,
+        /// The node lends nothing, because the site runs guests only on nodes that isolate.
+        7 => bars_guests: bool,
     }
 
     pub struct NodeViews {

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::id::{AccountId, GpuClass, Revision};
+use crate::id::{AccountId, GpuClass, Revision, SiteId};
 use crate::quota::{Limit, Quota};
 use crate::unit::GpuCount;
 
@@ -48,10 +48,29 @@ crate::message! {
         3 => used: Vec<ClassCount>,
         /// Recent usage in GPUs, as an average that gives recent usage more weight.
         4 => lately: Vec<ClassCount>,
+        /// The account's Unix user id from the site's pool; zero if it has none.
+        100 => pool_uid: u32,
+    }
+
+    /// The Unix user id that a peer's account has at this site.
+    pub struct GuestUidView {
+        1 => home: SiteId,
+        2 => account: AccountId,
+        3 => pool_uid: u32,
+        /// The home has removed the account, and created another of the same name.
+        4 => is_replaced: bool,
+    }
+
+    /// Lists the accounts. Earlier releases send an empty message.
+    pub struct QuotaListRequest {
+        /// Also lists the accounts of peers that have run jobs here.
+        100 => with_guests: bool,
     }
 
     pub struct QuotaViews {
         1 => revision: Revision,
         2 => quotas: Vec<QuotaView>,
+        /// Empty unless the request asks for them, and the user sees all accounts.
+        100 => guests: Vec<GuestUidView>,
     }
 }

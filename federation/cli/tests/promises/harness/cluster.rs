@@ -237,11 +237,36 @@ pub(crate) struct SitePlan {
     pub(crate) racks: usize,
     pub(crate) extra: &'static [&'static str],
     pub(crate) terms: &'static [&'static str],
+    /// True for the isolation that `federation init` sets by default. Otherwise jobs run as
+    /// `agent`, because they write to the world's directory, and any node takes guests.
+    pub(crate) isolates: bool,
 }
 
 impl SitePlan {
     pub(crate) fn small(name: &'static str) -> Self {
-        Self { name, controllers: 1, nodes: 1, gpus: 2, racks: 0, extra: &[], terms: &[] }
+        Self {
+            name,
+            controllers: 1,
+            nodes: 1,
+            gpus: 2,
+            racks: 0,
+            extra: &[],
+            terms: &[],
+            isolates: false,
+        }
+    }
+
+    /// The flags of `federation init`. A flag in `extra` replaces the harness's default.
+    fn init_flags(&self) -> Vec<&'static str> {
+        let mut flags = vec!["--trust=declared"];
+        if !self.isolates {
+            flags.extend(["--run-as=agent", "--guests=any"]);
+        }
+        flags.retain(|default| {
+            let name = default.split('=').next();
+            !self.extra.iter().any(|flag| flag.split('=').next() == name)
+        });
+        [&flags, self.extra, self.terms].concat()
     }
 }
 
@@ -285,10 +310,7 @@ impl Site<'_> {
         let metrics = free_address();
         let rest = ["--listen", &address, "--dir", &dir, "--metrics", &metrics];
         if nth == 1 {
-            let has_trust = self.plan.extra.iter().any(|it| it.starts_with("--trust="));
-            let trust: &[&str] = if has_trust { &[] } else { &["--trust=declared"] };
-            let args =
-                [&["init", "--site", name], &rest[..], trust, self.plan.extra, self.plan.terms];
+            let args = [&["init", "--site", name], &rest[..], &self.plan.init_flags()];
             world.run(&args.concat()).success();
         } else {
             self.run_with_retries(&[&["controller", "add"], &rest[..]].concat());

@@ -132,6 +132,7 @@ fn state(jobs: u64) -> State {
         terms: Terms::default(),
         lend: Vec::new(),
         trust: None,
+        isolation: None,
     };
     let mut state = State::default();
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };

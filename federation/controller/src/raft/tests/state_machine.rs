@@ -24,6 +24,7 @@ fn command(index: u64) -> Entry {
         terms: Terms::default(),
         lend: Vec::new(),
         trust: None,
+        isolation: None,
     };
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };
     let payload = EntryPayload::Normal(Payload::of(&Command::FoundSite(found)));

@@ -13,6 +13,7 @@ use specs::id::{
     AccountId, ControllerId, DataName, GpuIndex, JobId, KeyId, NodeId, ReservationName, SiteId,
     TokenId, UserId,
 };
+use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
 use crate::command::{AdmitJobs, Command, Reply};
@@ -299,6 +300,8 @@ impl AuditAttributes {
     }
 
     fn of_account(&mut self, state: &State, id: &AccountId) -> Option<()> {
+        let uid = state.identities.get(id).map(|identity| identity.uid);
+        self.set_some("pool_uid", uid.filter(|uid| *uid != 0));
         let quota = state.quotas.get(id)?;
         self.set("weight", quota.weight);
         self.set_some("priority_max", quota.priority_max);
@@ -374,10 +377,21 @@ impl AuditAttributes {
             let class = rule.class.as_ref().map_or("all", |class| class.as_str());
             self.set_list(&format!("lend.{peer}.{class}"), [rule.gpus_max, rule.keep_free]);
         }
+        self.of_isolation(state);
         self.of_health_limits(state);
         self.of_costs(state);
         self.of_weights(state);
         Some(())
+    }
+
+    fn of_isolation(&mut self, state: &State) {
+        if state.version < ClusterVersion::ISOLATION {
+            return;
+        }
+        let policy = state.isolation();
+        self.set("run_as", &policy.run_as);
+        self.set("uid_range", policy.uids);
+        self.set("guests", policy.guests);
     }
 
     fn of_health_limits(&mut self, state: &State) {

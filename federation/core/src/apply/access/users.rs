@@ -16,7 +16,7 @@ use specs::wire::revocation::{LoweredUser, Revoked, RevokedKey};
 
 use super::{keys, revocations};
 use crate::apply::effect::Effects;
-use crate::apply::{job, quota};
+use crate::apply::{job, quota, uid_pool};
 use crate::command::{AddUser, RemoveUser, Reply, SetQuota, UpdateUser};
 use crate::rules::access::is_lowered;
 use crate::state::State;
@@ -122,10 +122,14 @@ pub fn unknown_accounts(state: &State, accounts: &[AccountId]) -> Vec<AccountId>
     unknown.cloned().collect()
 }
 
-/// Creates the unknown accounts without a limit, so that the user can submit jobs.
+/// Creates the unknown accounts without a limit, so that the user can submit jobs, and allocates
+/// the Unix user ids of all.
 fn create_accounts(state: &mut State, fx: &mut Effects, accounts: &[AccountId]) {
     for account in unknown_accounts(state, accounts) {
         quota::set(state, fx, &SetQuota { account, limit: None, weight: 0 });
+    }
+    for account in accounts {
+        uid_pool::allocate(state, account);
     }
 }
 

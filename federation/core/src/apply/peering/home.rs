@@ -14,7 +14,7 @@ use super::proofs;
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job;
-use crate::apply::{self, retry, service, yielding};
+use crate::apply::{self, retry, service, uid_pool, yielding};
 use crate::command::{
     ClearPeerSuspicion, LoanPlan, ReclaimLoans, RecordPeer, Reply, ReturnGrant, SuspectPeer,
     WithdrawLoans,
@@ -57,6 +57,8 @@ pub(crate) fn assign_there(
         endpoint: None,
     });
     apply::quota::charge(state, &job);
+    // The loan carries the generation of the account's identity.
+    uid_pool::for_job(state, &job.account());
     state.agreed.jobs.insert(job.id, job);
     fx.insert(Effect::SyncPeer(plan.peer.clone()));
     true

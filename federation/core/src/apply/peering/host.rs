@@ -15,7 +15,7 @@ use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 
 use super::reclaim::recalled;
 use crate::apply::effect::{Effect, Effects};
-use crate::apply::{job, lease, restore, time_limit};
+use crate::apply::{job, lease, restore, time_limit, uid_pool};
 use crate::command::{
     ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply,
 };
@@ -54,7 +54,7 @@ pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, command: &Create
 }
 
 fn is_free(state: &State, slot: &GrantSlot) -> bool {
-    let Some(node) = state.nodes.get(&slot.node).filter(|node| node.is_usable()) else {
+    let Some(node) = state.nodes.get(&slot.node).filter(|node| node.takes_guests()) else {
         return false;
     };
     !slot.gpus.is_empty()
@@ -311,6 +311,10 @@ fn pick_all(
         if !state.nodes.get(&slot.node).is_some_and(Node::is_usable) {
             return refuse(alloc::format!("node {} takes nothing new", slot.node));
         }
+        if state.nodes.get(&slot.node).is_some_and(|node| node.bars_guests()) {
+            let detail = alloc::format!("node {} does not isolate jobs", slot.node);
+            return Admission::Refuse(recalled(state, slot.grant, &detail));
+        }
         match pick(state, slot, &spec.needs, at) {
             Pick::Some(gpus) => parts.entry(slot.node.clone()).or_default().extend(gpus),
             Pick::Busy => return Admission::Later,
@@ -440,6 +444,7 @@ fn admit(
                 verdict: None,
                 first_port: 0,
                 hosts: Vec::new(),
+                pool_uid: uid_pool::for_guest(state, home, body),
             };
             lease::open(state, fx, lease, &parts);
         }

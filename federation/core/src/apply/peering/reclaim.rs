@@ -9,6 +9,7 @@
 use alloc::vec::Vec;
 
 use specs::id::{GpuIndex, GrantId, NodeId};
+use specs::site::GuestPolicy;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 
@@ -88,6 +89,17 @@ pub(crate) fn recalled(state: &State, grant: GrantId, detail: &str) -> Outcome {
     let outcome = Outcome::of(Ending::Refused, detail);
     let was_granted = grant != GrantId(0) && grant <= state.last_grant;
     if was_granted && state.version >= SINCE { outcome.by(Cause::Recalled) } else { outcome }
+}
+
+/// The command that reclaims all that can be reclaimed on nodes that bar guests, if there is any.
+pub(crate) fn on_barred_nodes(state: &State) -> Option<ReclaimGpus> {
+    if state.isolation().guests == GuestPolicy::Any {
+        return None;
+    }
+    let mut command =
+        idle(state, |_, node, _| state.nodes.get(node).is_some_and(|node| node.bars_guests()));
+    command.parts.retain(|part| !reclaimable(state, part).is_empty());
+    (!command.parts.is_empty()).then_some(command)
 }
 
 /// A copy of the state in which all idle granted GPUs are reclaimed.

@@ -46,6 +46,7 @@ impl World {
             terms: Terms::default(),
             lend: vec![lend],
             trust: None,
+            isolation: None,
         });
         let mut world = Self::of(State::default());
         world.apply(Command::FoundSite(FoundSite { spec, address: "berlin:1".into() }));
@@ -331,7 +332,13 @@ fn a_loan_from_before_the_restore_never_runs_again() {
         let node = "n1".parse().unwrap();
         let class = "b200".parse().unwrap();
         let slots = vec![LoanSlot { grant, node, class, gpus: GpuCount(8), which: vec![] }];
-        let body = Some(LoanBody { slots, spec, array_index: 0, submitter: "eva".into() });
+        let body = Some(LoanBody {
+            slots,
+            spec,
+            array_index: 0,
+            submitter: "eva".into(),
+            account_generation: Revision(0),
+        });
         let order = LoanOrder {
             job: JobId(9),
             epoch: Epoch(1),

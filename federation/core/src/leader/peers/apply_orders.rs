@@ -142,6 +142,9 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
             body.slots.clear();
         }
     }
+    if state.version < ClusterVersion::ISOLATION {
+        body.account_generation = Revision(0);
+    }
     if state.version < peer_proofs::SINCE {
         body.slots.iter_mut().for_each(|slot| slot.which.clear());
     }

@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use specs::id::{Epoch, HeartbeatSeq, JobId, SiteId};
+use specs::id::{Epoch, HeartbeatSeq, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
@@ -79,7 +79,7 @@ fn grant_report(state: &State, grant: &Grant) -> GrantReport {
 
 fn slot_report(state: &State, slot: &GrantSlot) -> Slot {
     let node = state.nodes.get(&slot.node);
-    let usable = node.filter(|node| node.is_usable());
+    let usable = node.filter(|node| node.takes_guests());
     let gpus = usable.into_iter().flat_map(|node| &node.gpus).filter(|gpu| is_offered(slot, gpu));
     let carried = usable.map(|node| resources::carried(node, |gpu| is_offered(slot, gpu)));
     let (cpu_milli, memory_mib) = carried.unwrap_or_default().numbers();
@@ -175,11 +175,13 @@ pub(super) fn add_specs(
             break;
         }
         bytes_left = bytes_left.saturating_sub(bytes);
+        let identity = state.identities.get(&job.account());
         order.body = Some(LoanBody {
             slots: loan.slots.clone(),
             spec: spec.clone(),
             array_index: job.array_index,
             submitter: job.submitter.clone(),
+            account_generation: identity.map_or(Revision(0), |identity| identity.generation),
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

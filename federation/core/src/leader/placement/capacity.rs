@@ -6,7 +6,7 @@
 pub(crate) mod plan_view;
 pub(crate) mod proof_filter;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -47,6 +47,8 @@ pub(crate) struct Capacity {
     interner: Interner,
     /// The number of nodes that are unusable or have unfit GPUs.
     degraded: usize,
+    /// The nodes that the site's policy closes to guests.
+    barring_guests: BTreeSet<NodeId>,
     job_mix: JobMix,
     /// The site's version; none before the first `follow`.
     version: Option<ClusterVersion>,
@@ -76,6 +78,11 @@ impl Capacity {
         let before = self.entries.remove(id);
         self.degraded -= usize::from(before.as_ref().is_some_and(|entry| !entry.is_whole));
         let before = before.unwrap_or_default();
+        if seen.get(id).is_some_and(|node| node.bars_guests()) {
+            self.barring_guests.insert(id.clone());
+        } else {
+            self.barring_guests.remove(id);
+        }
         let Some(node) = seen.get(id) else {
             for (at, _) in before.shapes {
                 self.index.remove(at);

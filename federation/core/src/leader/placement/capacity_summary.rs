@@ -3,7 +3,7 @@
 //! here, but not in the forecasts that peers receive.
 //!
 //! # Invariant
-//! Equal to [`crate::leader::class_capacity::capacity`] of the same state, which walks all nodes.
+//! Equal to [`crate::leader::class_capacity::offered`] of the same state, which walks all nodes.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -21,7 +21,7 @@ use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Node, State};
 
-/// Sums over all usable nodes.
+/// Sums over all nodes that take guests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Summary {
     /// The nodes as of the last `follow`.
@@ -164,7 +164,7 @@ impl Summary {
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
         let actual = self.classes(state.version);
-        let expected = class_capacity::capacity(state);
+        let expected = class_capacity::offered(state);
         if actual == expected {
             return Vec::new();
         }
@@ -207,10 +207,10 @@ fn largest<K: Ord + Copy + Default>(counts: &BTreeMap<K, u32>) -> K {
     counts.last_key_value().map_or_else(K::default, |(key, _)| *key)
 }
 
-/// The node's contribution to the sums; empty if the node is not usable.
+/// The node's contribution to the sums; empty if the node takes no guests.
 fn of_node(node: &Node) -> BTreeMap<&GpuClass, GpuSums> {
     let mut classes: BTreeMap<&GpuClass, GpuSums> = BTreeMap::new();
-    if !node.is_usable() {
+    if !node.takes_guests() {
         return classes;
     }
     let one = GpuCount(1);

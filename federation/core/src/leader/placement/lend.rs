@@ -9,7 +9,7 @@ use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::Demand;
 
-use super::capacity::plan_view::PlanView;
+use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use crate::command::CreateGrant;
 use crate::rules::lend::{LendBudget, count};
@@ -44,6 +44,8 @@ pub(crate) fn cover(
         LendBudget::of(state, home, |class| free.get(class).copied().unwrap_or_default());
     let no_needs = NodeRequirements::default();
     let mut unmet = Vec::new();
+    // Free GPUs of these nodes count among the GPUs that the lend rules keep free.
+    capacity.move_barred_nodes(state);
     for demand in demands {
         let needs = demand.needs.as_deref().unwrap_or(&no_needs);
         if !fits::loans_carry(state, needs) {
@@ -77,6 +79,7 @@ pub(crate) fn cover(
         }
     }
     capacity.clear_proof_filter();
+    capacity.dissolve(&Pool::BarsGuests);
     GrantProposal { grant: create_grant(home, granted), unmet }
 }
 
@@ -110,7 +113,7 @@ fn idle(state: &State, home: &SiteId, needs: &NodeRequirements, at: Timestamp) -
     let mut counts = Counts::new();
     for grant in state.grants.values().filter(|grant| grant.home == *home && !grant.recalled) {
         for slot in &grant.slots {
-            let Some(node) = state.nodes.get(&slot.node).filter(|node| node.is_usable()) else {
+            let Some(node) = state.nodes.get(&slot.node).filter(|node| node.takes_guests()) else {
                 continue;
             };
             let idle = node

@@ -113,8 +113,9 @@ fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Opt
         HomeBlocker::Resources => no_resources(state, leader, now, job, &closed),
         HomeBlocker::AvoidedNodes => {
             let mut hint = node_shortage::why(state, at, spec, job.avoided(), &closed);
+            let missing = if job.lacked_user() { "Unix user" } else { "working directory" };
             hint.reason.constraint =
-                format!("its free nodes lack its working directory: {}", list(job.avoided()));
+                format!("its free nodes lack its {missing}: {}", list(job.avoided()));
             hint
         }
         HomeBlocker::Proofs(unproven) => missing_proofs(state, at, spec, unproven),

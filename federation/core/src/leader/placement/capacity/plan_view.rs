@@ -44,11 +44,13 @@ pub(crate) enum Pool {
     Backfill,
     /// Nodes that no job may use.
     Withheld,
+    /// Nodes that take no guests. The pool exists only while GPUs are offered to peers.
+    BarsGuests,
 }
 
 #[derive(Debug, Clone, Default)]
 struct PoolNodes {
-    /// Empty for [`Pool::Withheld`], where nothing is allocated.
+    /// Empty for [`Pool::Withheld`] and [`Pool::BarsGuests`], where nothing is allocated.
     index: CapacityIndex,
     /// Maps a node's number in `index` to its number in the site's index.
     members: Vec<NodeIndex>,
@@ -105,7 +107,7 @@ impl PlanView<'_> {
     /// Moves nodes from the shared pool to `pool`. Nodes in other pools stay there. The pool sees
     /// the allocations in `state`, not those of this view.
     pub(crate) fn move_to(&mut self, state: &State, pool: Pool, nodes: &[NodeId]) {
-        let is_indexed = pool != Pool::Withheld;
+        let is_indexed = !matches!(pool, Pool::Withheld | Pool::BarsGuests);
         let target = self.pools.entry(pool).or_default();
         let Capacity { index, entries, seen, classes, .. } = &mut *self.capacity;
         for id in nodes {
@@ -126,6 +128,15 @@ impl PlanView<'_> {
                 }
             }
         }
+    }
+
+    /// Moves the shared nodes that take no guests to [`Pool::BarsGuests`]. Linear in these nodes.
+    pub(crate) fn move_barred_nodes(&mut self, state: &State) {
+        if self.barring_guests.is_empty() {
+            return;
+        }
+        let nodes: Vec<NodeId> = self.barring_guests.iter().cloned().collect();
+        self.move_to(state, Pool::BarsGuests, &nodes);
     }
 
     /// Returns the nodes of `pool` to the shared pool.

@@ -40,7 +40,14 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
     let own: SiteId = "berlin".parse().unwrap();
     let country = "DE".parse().unwrap();
     let terms = Terms::default();
-    let site = SiteSpec { site: own.clone(), country, terms, lend: Vec::new(), trust: None };
+    let site = SiteSpec {
+        site: own.clone(),
+        country,
+        terms,
+        lend: Vec::new(),
+        trust: None,
+        isolation: None,
+    };
     apply(&mut state, &Command::FoundSite(FoundSite { spec: site.into(), address: "a:1".into() }));
     let request = "request-1".parse().unwrap();
     let submitter = "ada".into();
@@ -63,6 +70,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 stop: None,
                 verdict: None,
                 first_port: 0,
+                pool_uid: 0,
                 hosts: Vec::new(),
             };
             state.agreed.leases.insert(id, lease);

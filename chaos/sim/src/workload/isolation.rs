@@ -1,0 +1,92 @@
+//! Sites that isolate jobs: their operators change the settings, and their agents restart with other
+//! configurations.
+
+use federation_core::{Command, SetIsolation};
+use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
+use specs::site::{GuestPolicy, IsolationChange, UidRange};
+
+use crate::world::client::Operation;
+use crate::world::rng::Rng;
+use crate::world::{Event, NodeRef, World};
+
+/// They overlap, and each has room for all accounts of a run.
+const RANGES: [UidRange; 3] = [
+    UidRange { first: 5_000, last: 5_999 },
+    UidRange { first: 5_002, last: 6_999 },
+    UidRange { first: 4_998, last: 5_999 },
+];
+
+/// The workload's part of the world.
+pub(crate) struct Isolation {
+    is_on: bool,
+    rng: Rng,
+}
+
+impl Isolation {
+    pub(crate) fn new(seed: u64) -> Self {
+        let mut rng = Rng::of(seed, "isolation");
+        Self { is_on: rng.chance(300), rng }
+    }
+}
+
+impl World {
+    fn isolates_jobs(&self) -> bool {
+        self.isolation.is_on && self.knobs.records_causes
+    }
+
+    /// The settings of a new site. None for a site that keeps an earlier version. The policy for
+    /// guests never changes, so that it is known for every launch.
+    pub(crate) fn first_isolation(&mut self) -> Option<Command> {
+        if !self.isolates_jobs() || self.isolation.rng.chance(150) {
+            return None;
+        }
+        let is_strict = self.isolation.rng.chance(800);
+        let change = IsolationChange {
+            run_as: Some(RunAs::Pool),
+            uids: Some(RANGES[0]),
+            guests: Some(if is_strict { GuestPolicy::Isolated } else { GuestPolicy::Any }),
+        };
+        Some(Command::SetIsolation(SetIsolation { change }))
+    }
+
+    pub(crate) fn plan_isolation(&mut self) {
+        if !self.isolates_jobs() {
+            return;
+        }
+        for _ in 0..self.isolation.rng.range(4, 24) {
+            let site = self.isolation.rng.index(self.sites.len());
+            let at = self.isolation.rng.range(1_000, self.knobs.heal_at.0);
+            self.schedule_in(at, Event::Operate { site, operation: Operation::Isolation });
+        }
+    }
+
+    /// Proposes another range and another default user.
+    pub(crate) fn change_isolation(&mut self, site: usize) {
+        let rng = &mut self.isolation.rng;
+        let change = IsolationChange {
+            run_as: Some(if rng.chance(400) { RunAs::Agent } else { RunAs::Pool }),
+            uids: Some(RANGES[rng.index(RANGES.len())]),
+            guests: None,
+        };
+        if self.sites[site].log.latest().site.as_ref().is_some_and(|it| it.isolation.is_some()) {
+            self.propose_at_leader(site, Command::SetIsolation(SetIsolation { change }));
+        }
+    }
+
+    /// What the node's current agent process can isolate. Healing makes every node isolate.
+    pub(crate) fn isolation_of(&self, at: NodeRef) -> Option<NodeIsolation> {
+        if !self.isolates_jobs() {
+            return None;
+        }
+        let limits = ResourceLimit::ALL.iter().map(ToString::to_string).collect();
+        let complete = NodeIsolation { limits, ..NodeIsolation::default() };
+        if self.healing {
+            return Some(NodeIsolation { run_as: RunAs::Pool.to_string(), ..complete });
+        }
+        match (self.node(at).generation + at.node as u64) % 7 {
+            3 => None,
+            5 => Some(NodeIsolation { limits: Vec::new(), ..complete }),
+            _ => Some(complete),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The isolation of jobs in `federation node show` and `federation doctor`.
+
+use std::collections::BTreeMap;
+
+use federation_controller::Findings;
+use serde_json::{Value, json};
+use specs::isolation::RunAs;
+use specs::site::{GuestPolicy, SiteSettings};
+use specs::version::ClusterVersion;
+use specs::wire::client::{NodeIsolationView, NodeState, NodeView};
+
+/// How many nodes, and how many of their reasons, a finding names.
+const NAMED_MAX: usize = 4;
+
+/// The rows of `node show`.
+pub(super) fn rows(node: &NodeView) -> Vec<(&'static str, String)> {
+    let Some(view) = &node.isolation else {
+        let why = if node.state == NodeState::Awaited {
+            "its agent has not reported".to_owned()
+        } else {
+            format!("the site's version is below {}", ClusterVersion::ISOLATION)
+        };
+        return vec![("Runs jobs as", format!("not known: {why}"))];
+    };
+    let origin = if view.is_site_default { " (the site's default)" } else { "" };
+    let limits = if view.limits.is_empty() { "none".into() } else { view.limits.join(", ") };
+    let mut rows = vec![
+        ("Runs jobs as", format!("{}{origin}", view.run_as)),
+        ("Cgroups", view.cgroups.clone()),
+        ("Limits", limits),
+    ];
+    if !view.obstacle.is_empty() {
+        let missing = view.missing_limits.join(", ");
+        rows.push(("Not enforced", format!("{missing}: {}", view.obstacle)));
+    }
+    if view.bars_guests {
+        let text = "none: it does not isolate jobs, and the site has `--guests isolated`";
+        rows.push(("Guests", text.into()));
+    }
+    rows
+}
+
+pub(super) fn json(view: &NodeIsolationView) -> Value {
+    json!({
+        "isolates": view.obstacle.is_empty(),
+        "run_as": view.run_as,
+        "run_as_is_site_default": view.is_site_default,
+        "cgroups": Some(&view.cgroups).filter(|layout| !layout.is_empty()),
+        "limits": view.limits,
+        "missing_limits": view.missing_limits,
+        "obstacle": view.obstacle,
+        "bars_guests": view.bars_guests,
+    })
+}
+
+/// Adds the findings of `doctor`. None is bad: a site works without isolation.
+pub(super) fn examine(findings: &mut Findings, nodes: &[NodeView], settings: &SiteSettings) {
+    let reported = nodes.iter().filter(|node| node.state != NodeState::Awaited);
+    if reported.clone().any(|node| node.isolation.is_none()) {
+        let detail = format!(
+            "below version {} the site runs jobs as `agent`, and lends on any node",
+            ClusterVersion::ISOLATION
+        );
+        let advice = "upgrade, run `federation upgrade finalize`, then `federation site set --run-as \
+                      pool --guests isolated`";
+        findings.warn("isolation", detail, advice);
+        return;
+    }
+    examine_nodes(findings, nodes);
+    let Some(site) = &settings.isolation else { return };
+    if site.is_range_used_up {
+        let detail = format!("no id of {} is left for a further account", site.policy.uids);
+        findings.warn(
+            "user ids",
+            detail,
+            "extend it: `federation site set --uid-range FIRST-LAST`",
+        );
+    }
+    if !settings.lend.iter().any(|rule| rule.gpus_max.0 > 0) {
+        return;
+    }
+    match site.policy.guests {
+        GuestPolicy::Any => {
+            let detail = "jobs of peers may run on nodes that do not isolate them";
+            findings.warn("guests", detail, "run `federation site set --guests isolated`");
+        }
+        GuestPolicy::Isolated if site.closed_nodes == 0 => {
+            findings.ok("guests", "they run only on nodes that isolate jobs");
+        }
+        GuestPolicy::Isolated => {
+            let detail = format!(
+                "{} of {} nodes lend nothing, because they do not isolate jobs",
+                site.closed_nodes,
+                reported.count()
+            );
+            findings.warn("guests", detail, "`federation node show NODE` says what a node lacks");
+        }
+    }
+}
+
+/// The names of nodes, by the reason why they do not isolate jobs.
+type NodesByReason<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+
+fn examine_nodes(findings: &mut Findings, nodes: &[NodeView]) {
+    let mut as_agent = NodesByReason::new();
+    let mut unlimited = NodesByReason::new();
+    for node in nodes {
+        let Some(view) = node.isolation.as_ref().filter(|view| !view.obstacle.is_empty()) else {
+            continue;
+        };
+        let is_agent = view.run_as.parse() == Ok(RunAs::Agent);
+        let group = if is_agent { &mut as_agent } else { &mut unlimited };
+        group.entry(&view.obstacle).or_default().push(node.node.as_str());
+    }
+    if as_agent.is_empty() {
+        findings.ok("isolation", "no node runs jobs as `agent`");
+    } else {
+        let detail = format!("jobs run as `agent` on {}", summary(&as_agent));
+        let advice = "such jobs can read the agent's key and each other's files; run this release's \
+                      agents as root, and `federation site set --run-as pool`";
+        findings.warn("isolation", detail, advice);
+    }
+    if !unlimited.is_empty() {
+        let detail = format!("not all limits are enforced on {}", summary(&unlimited));
+        findings.warn("limits", detail, "`federation node show NODE` lists the missing limits");
+    }
+}
+
+fn summary(groups: &NodesByReason<'_>) -> String {
+    let mut parts = Vec::new();
+    for (reason, nodes) in groups.iter().take(NAMED_MAX) {
+        let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
+        let more =
+            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        parts.push(format!("{}{more}: {reason}", named.join(", ")));
+    }
+    if groups.len() > NAMED_MAX {
+        parts.push("…".into());
+    }
+    parts.join("; ")
+}
