@@ -9,6 +9,7 @@ use specs::gpu::{BurnInPermit, GpuReport, GpuState};
 use specs::id::{
     Epoch, GpuIndex, HeartbeatSeq, Incarnation, JobId, LeaseId, NodeId, Revision, SiteId,
 };
+use specs::isolation::NodeIsolation;
 use specs::job::JobFeature;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{
@@ -150,6 +151,7 @@ pub struct Runner {
     inventory: Inventory,
     process: u64,
     machine: u64,
+    isolation: Option<NodeIsolation>,
     last_question: HeartbeatSeq,
     asked: BTreeMap<HeartbeatSeq, PendingReport>,
     answered: HeartbeatSeq,
@@ -200,6 +202,7 @@ impl Runner {
             inventory,
             process: 0,
             machine: 0,
+            isolation: None,
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
             answered: HeartbeatSeq(0),
@@ -380,7 +383,7 @@ impl Runner {
             features: JobFeature::ALL.iter().map(|it| it.as_str().to_owned()).collect(),
             reboot: Some(self.rebooter.report()),
             follows_renames: true,
-            isolation: None,
+            isolation: self.isolation.clone(),
         }
     }
 
@@ -389,6 +392,12 @@ impl Runner {
     #[must_use]
     pub fn of_process(self, process: u64, machine: u64) -> Self {
         Self { process, machine, ..self }
+    }
+
+    /// Sets what the reports state about the isolation of jobs.
+    #[must_use]
+    pub fn with_isolation(self, isolation: NodeIsolation) -> Self {
+        Self { isolation: Some(isolation), ..self }
     }
 
     /// Handles the answer to a report.

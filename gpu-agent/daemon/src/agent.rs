@@ -123,6 +123,11 @@ impl Agent {
         }
     }
 
+    /// Releases what only running attempts need, if there are none.
+    pub(crate) fn release_if_idle(&self) {
+        self.running.release_if_empty();
+    }
+
     /// Does the work that is due in each part, and carries out the runner's actions.
     async fn handle_timeout(&mut self, now: Instant) {
         self.runner.handle_timeout(now);
@@ -302,6 +307,7 @@ impl Agent {
             outlives_agent: true,
             awaits_next: true,
             cuda_devices: Vec::new(),
+            isolation: None,
         };
         self.store.handle_start(&assignment);
         self.running.start(assignment);

@@ -2,11 +2,15 @@
 
 pub(crate) mod adopt;
 pub(crate) mod checkpoints;
+pub(crate) mod cleanup;
+pub(crate) mod directory_tree;
 pub(crate) mod engine;
 pub(crate) mod files;
+pub(crate) mod isolation;
 pub(crate) mod mount_wait;
 pub(crate) mod namespace;
 pub(crate) mod process_table;
 pub mod protocol;
+pub(crate) mod refusal;
 pub(crate) mod supervisor;
 pub(crate) mod unreported_ends;

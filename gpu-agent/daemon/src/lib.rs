@@ -19,8 +19,7 @@
 //! A service manager must signal only the agent (`KillMode=process`): a task that is killed by
 //! anything but its supervisor counts as having exited by itself.
 //!
-//! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers), containers, and
-//! cgroups.
+//! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers), and containers.
 
 mod agent;
 mod attempt;

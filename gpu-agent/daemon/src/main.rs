@@ -31,6 +31,7 @@ use gpu_agent_daemon::{
 use indicatif::{ProgressBar, ProgressStyle};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
+use specs::isolation::RunAs;
 use specs::unit::Millis;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -162,6 +163,13 @@ struct RunArgs {
     /// Removes the GPUs that were declared before, and asks the driver; `declare = []` in the file.
     #[arg(long, conflicts_with = "declare")]
     no_declare: bool,
+    /// Offers only CPUs and memory. Not needed on a machine that has neither an NVIDIA GPU nor its driver.
+    #[arg(long, conflicts_with = "declare")]
+    no_gpus: bool,
+    /// The Unix user of jobs: `pool` (an id for each account), `submitter`, `user:NAME`, or `agent` (this agent's
+    /// user, without isolation). The site's default if left out.
+    #[arg(long, value_name = "USER")]
+    run_as: Option<RunAs>,
     /// Where metrics are served, over HTTP. Port 0 is 7190, or the next one that is free.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
     metrics: SocketAddr,
@@ -384,6 +392,8 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
         attributes: args.attributes,
         clears_attributes: args.no_attribute,
         clears_declared: args.no_declare,
+        has_no_gpus: args.no_gpus,
+        run_as: args.run_as,
         metrics: args.metrics,
         listen: args.listen,
         health: HealthOptions {

@@ -27,6 +27,6 @@ pub(crate) use server::RemoteShellServer;
 pub(crate) use session::CommandContext;
 
 /// The name under which the agent's program acts as the remote shell.
-pub const PROGRAM: &str = "spillway-rsh";
+pub const PROGRAM: &str = crate::attempt::files::REMOTE_SHELL;
 /// The variable of a task that holds the path of the remote shell.
 pub(crate) const PATH_VARIABLE: &str = "SPILLWAY_RSH";

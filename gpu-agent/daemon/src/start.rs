@@ -10,6 +10,7 @@ use fabric_quic::env::Env;
 use fabric_quic::token::Token;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
+use specs::isolation::RunAs;
 use specs::wire::join::ADDRESSES_MAX;
 
 use crate::agent::Agent;
@@ -48,6 +49,10 @@ pub struct AgentOptions {
     pub clears_attributes: bool,
     /// An empty `declared` replaces the stored list.
     pub clears_declared: bool,
+    /// The node offers no GPUs, whatever the machine has.
+    pub has_no_gpus: bool,
+    /// None for the site's default.
+    pub run_as: Option<RunAs>,
     pub metrics: SocketAddr,
     pub listen: SocketAddr,
     pub health: HealthOptions,
@@ -105,6 +110,7 @@ pub async fn run(
     };
     systemd::ready(&env, &status);
     let ended = agent.run(&data_dir, shutdown).await;
+    agent.release_if_idle();
     if ended.is_err() {
         // The site knows a later incarnation, or another machine with this name.
         data_dir.end_lifetime();
@@ -172,8 +178,8 @@ async fn configure(env: &Env, data_dir: &DataDir, options: &AgentOptions) -> Res
             config
         }
         (None, Some(token)) => {
-            // Fail before the token is spent if there are no GPUs.
-            inventory::find(&options.declared)?;
+            // Fail before the token is spent if the driver does not work.
+            inventory::of_node(&options.declared, options.has_no_gpus)?;
             let address = options.address.clone().unwrap_or_else(host_name);
             let node = enrol::node_of(token, options.node.as_ref(), &host_name())?;
             enrol::enrol(env, data_dir, token, node, address, options.declared.clone()).await?

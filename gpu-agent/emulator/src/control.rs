@@ -29,6 +29,8 @@ pub struct Gpu {
     pub name: String,
     /// If empty, it is derived from the index.
     pub uuid: String,
+    /// `N` in `/dev/nvidiaN`; the index if absent.
+    pub minor: Option<u32>,
     pub memory_kib: u64,
     pub sms: u32,
     /// Major and minor compute capability.
@@ -48,6 +50,7 @@ impl Default for Gpu {
         Self {
             name: "NVIDIA RTX PRO 6000 Blackwell Server Edition (emulated)".to_owned(),
             uuid: String::new(),
+            minor: None,
             memory_kib: 64 << 10,
             sms: 8,
             compute: (12, 0),

@@ -239,6 +239,15 @@ pub unsafe extern "C" fn nvmlDeviceGetUUID(
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn nvmlDeviceGetMinorNumber(device: *mut c_void, out: *mut c_uint) -> c_uint {
+    with_gpu(device, |gpu, index| {
+        let minor = gpu.minor.or(c_uint::try_from(index).ok()).ok_or(UNKNOWN)?;
+        // SAFETY: the library's contract.
+        unsafe { put(out, minor) }
+    })
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn nvmlDeviceGetVbiosVersion(
     device: *mut c_void,
     out: *mut c_char,

@@ -7,6 +7,7 @@ use specs::unit::{Instant, Timestamp};
 use specs::wire::agent::Checkpoint;
 
 use crate::attempt::checkpoints::Checkpoints;
+use crate::attempt::cleanup::Cleaner;
 use crate::attempt::files::Attempts;
 use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::attempt::unreported_ends::UnreportedEnds;
@@ -22,6 +23,7 @@ pub(super) struct AttemptStore {
     uploads: Uploader,
     unreported: UnreportedEnds,
     sweeper: Sweeper,
+    cleaner: Cleaner,
 }
 
 impl AttemptStore {
@@ -31,6 +33,7 @@ impl AttemptStore {
         files: Attempts,
         log_index: LogIndex,
         uploads: Uploader,
+        cleaner: Cleaner,
         unreported: impl Iterator<Item = LeaseId>,
     ) -> Self {
         Self {
@@ -40,6 +43,7 @@ impl AttemptStore {
             uploads,
             unreported: UnreportedEnds::of(now, unreported),
             sweeper: Sweeper::new(now),
+            cleaner,
         }
     }
 
@@ -48,9 +52,10 @@ impl AttemptStore {
         self.log_index.begin(assignment);
     }
 
-    /// Marks the attempt's output as complete, and uploads it.
+    /// Marks the attempt's output as complete, uploads it, and deletes its temporary files.
     pub(super) fn handle_exit(&mut self, lease: LeaseId, exit: &ExitRecord) {
         self.log_index.end(lease);
+        self.cleaner.clean(lease);
         if !exit.is_silent {
             self.uploads.send(lease);
         }

@@ -7,6 +7,7 @@ use gpu_agent_core::Runner;
 use specs::codec::OrDefault;
 use specs::fault::Fault;
 use specs::id::{GpuIndex, Incarnation, NodeId};
+use specs::isolation::NodeIsolation;
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts, NodeTrouble};
 
@@ -23,6 +24,7 @@ pub(super) struct LocalNode {
     data_dir: PathBuf,
     incarnation: Incarnation,
     inventory: Inventory,
+    isolation: NodeIsolation,
     registration: Registration,
 }
 
@@ -33,6 +35,7 @@ impl LocalNode {
         takeover: &Takeover,
         gpus: Gpus,
         facts: NodeFacts,
+        isolation: NodeIsolation,
     ) -> Self {
         let inventory = Inventory {
             source: gpus.source,
@@ -44,7 +47,14 @@ impl LocalNode {
         let registration =
             Registration::for_lifetime(takeover.adopted.is_empty(), data_dir, &inventory);
         let incarnation = Incarnation(takeover.lifetime.incarnation);
-        Self { config, data_dir: data_dir.to_owned(), incarnation, inventory, registration }
+        Self {
+            config,
+            data_dir: data_dir.to_owned(),
+            incarnation,
+            inventory,
+            isolation,
+            registration,
+        }
     }
 
     pub(super) fn name(&self) -> &NodeId {
@@ -72,6 +82,7 @@ impl LocalNode {
         let incarnation = Incarnation(lifetime.incarnation);
         Runner::new(self.name().clone(), incarnation, self.inventory.clone(), left_behind)
             .of_process(lifetime.process, agent_lifetime::machine())
+            .with_isolation(self.isolation.clone())
     }
 
     /// Stores the controllers' addresses for the next start, if they have changed.

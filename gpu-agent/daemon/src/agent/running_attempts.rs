@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
 
@@ -22,6 +23,7 @@ const PROGRESS_QUEUE: usize = 64;
 
 pub(super) struct RunningAttempts {
     engine: Engine,
+    isolator: Isolator,
     attempts: BTreeMap<LeaseId, RunningAttempt>,
     progress: mpsc::Receiver<AttemptProgress>,
 }
@@ -43,13 +45,15 @@ impl RunningAttempts {
         files: Attempts,
         marks: Marks,
         gpus: &[GpuInfo],
+        isolator: Isolator,
     ) -> io::Result<Self> {
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
         let engine = Engine::new(env, launcher, files, marks, gpus, sender)?;
-        Ok(Self { engine, attempts: BTreeMap::new(), progress })
+        Ok(Self { engine, isolator, attempts: BTreeMap::new(), progress })
     }
 
-    pub(super) fn start(&mut self, assignment: Assignment) {
+    pub(super) fn start(&mut self, mut assignment: Assignment) {
+        assignment.isolation = self.isolator.plan(&assignment);
         let lease = assignment.lease;
         let grace = assignment.launch.spec.grace;
         let gpus = assignment.launch.gpus.clone();
@@ -137,6 +141,12 @@ impl RunningAttempts {
 
     pub(super) fn leases(&self) -> impl Iterator<Item = LeaseId> {
         self.attempts.keys().copied()
+    }
+
+    pub(super) fn release_if_empty(&self) {
+        if self.is_empty() {
+            self.isolator.release();
+        }
     }
 
     pub(super) fn len(&self) -> usize {

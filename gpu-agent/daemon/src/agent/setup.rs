@@ -19,12 +19,16 @@ use super::local_node::LocalNode;
 use super::reporter::Reporter;
 use super::running_attempts::RunningAttempts;
 use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
+use crate::attempt::cleanup::Cleaner;
 use crate::attempt::engine::Launcher;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::isolator::{Isolator, IsolatorSetup};
 use crate::attempt::process_table::Marks;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::Config;
+use crate::data_dir::other_agents;
 use crate::error;
+use crate::gpu::device_files;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::Link;
@@ -53,13 +57,14 @@ impl Agent {
     ) -> Result<(Self, Endpoint), Fault> {
         let path = data_dir.path.as_path();
         let credentials = certificate_renewal::at_start(env, path, &config).await?;
-        let gpus = inventory::find(&config.declared)?;
+        let gpus = inventory::of_node(&config.declared, options.has_no_gpus)?;
         let facts = facts::of_machine(&config.topology, &config.attributes)
             .map_err(error::invalid_argument)?;
 
         let files = Attempts::below(path);
         files.create_all().map_err(error::disk("create", path))?;
         let adopted = takeover.adopted.iter().map(|supervisor| supervisor.lease).collect();
+        let cleaner = Cleaner::start(&files, &adopted).map_err(error::disk("read", path))?;
         let left_behind =
             files.left_behind(env.clock.wall(), &adopted).map_err(error::disk("read", path))?;
 
@@ -68,9 +73,18 @@ impl Agent {
         metrics.set_node(&config.node, incarnation, &gpus);
         let metrics_at = metrics.serve(env, options.metrics).await?;
 
+        let isolator = Isolator::new(IsolatorSetup {
+            run_as: options.run_as.clone(),
+            node_mark: &other_agents::mark(env, data_dir, &config)?,
+            has_namespaces: launcher.has_namespaces(),
+            facts: &facts,
+            gpu_minors: device_files::minors(&gpus),
+        });
+        let isolation = isolator.report().clone();
         let marks = Marks::of_directory(path);
-        let mut running = RunningAttempts::new(env, launcher, files.clone(), marks, &gpus.gpus)
-            .map_err(error::disk("take back orphans of", path))?;
+        let mut running =
+            RunningAttempts::new(env, launcher, files.clone(), marks, &gpus.gpus, isolator)
+                .map_err(error::disk("take back orphans of", path))?;
         let log_index = LogIndex::of(files.records().map_err(error::disk("read", path))?);
 
         let wake = Arc::new(Notify::new());
@@ -84,7 +98,7 @@ impl Agent {
         let health = options.health.clone();
         let gpu_health =
             GpuHealthTask::new(env, path, &config.node, &gpus, credentials, health, &metrics);
-        let node = LocalNode::new(path, config, &takeover, gpus, facts);
+        let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let runner = resume(env, runner, &takeover.adopted);
         for supervisor in takeover.adopted {
@@ -98,7 +112,7 @@ impl Agent {
             env: env.clone(),
             node,
             self_test: SelfTest::new(files.clone(), log_index.clone(), wake.clone()),
-            store: AttemptStore::new(now, files, log_index, uploads, runner.ended()),
+            store: AttemptStore::new(now, files, log_index, uploads, cleaner, runner.ended()),
             runner,
             metrics,
             gpu_health,

@@ -67,7 +67,9 @@ impl Checkpoints {
 
 /// When the file was last written or touched; none if it is not there.
 pub(crate) fn saved_at(attempts: &Attempts, lease: LeaseId) -> Option<Timestamp> {
-    let metadata = fs::metadata(attempts.checkpoint(lease)).ok()?;
+    let metadata = fs::metadata(attempts.checkpoint(lease))
+        .or_else(|_| fs::symlink_metadata(attempts.private_checkpoint(lease)))
+        .ok()?;
     let since = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok().map(Timestamp)
 }

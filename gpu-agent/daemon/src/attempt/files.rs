@@ -8,6 +8,8 @@
 //!                   /supervisor   the socket by which the agent's next process adopts the attempt
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
+//!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
+//!                   /cgroups      the paths of its cgroups, while they exist
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
 //!                   /sent         the controllers have the end of the output
@@ -31,6 +33,7 @@ use specs::id::{Epoch, Incarnation, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome};
 
+use crate::attempt::directory_tree;
 use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::data_dir::atomic_file;
 
@@ -47,13 +50,24 @@ const EXIT_RECORD_BYTES: u16 = 4_096;
 const FREE_BYTES_MIN: u64 = 4 << 20;
 /// With less free space than this, a write may fail.
 const FULL_BYTES: u64 = 64 << 10;
+/// The target for free space: the disk's size divided by this, but at most [`FREE_BYTES`].
+const FREE_SHARE: u64 = 10;
+const FREE_BYTES: u64 = 2 << 30;
 
 const PROBE: &str = "probe";
 const SUPERVISOR: &str = "supervisor";
-const GANG: &str = "gang";
+pub(crate) const GANG: &str = "gang";
+pub(crate) const HOSTS: &str = "hosts";
+pub(crate) const MPICH_HOSTS: &str = "hosts.mpich";
+pub(crate) const REMOTE_SHELL: &str = "spillway-rsh";
 const RECORD: &str = "record";
-const WORK: &str = "work";
+pub(crate) const WORK: &str = "work";
 const CHECKPOINT: &str = "checkpoint";
+pub(crate) const PRIVATE: &str = "private";
+pub(crate) const PRIVATE_TMP: &str = "private/tmp";
+pub(crate) const PRIVATE_VAR_TMP: &str = "private/var-tmp";
+pub(crate) const PRIVATE_CHECKPOINTS: &str = "private/saved";
+const CGROUPS: &str = "cgroups";
 const EXIT: &str = "exit";
 const FORGOTTEN: &str = "forgotten";
 const SENT: &str = "sent";
@@ -113,6 +127,25 @@ impl Attempts {
         self.path(lease).join(CHECKPOINT)
     }
 
+    /// The same for an isolated attempt, which cannot write to the attempt's directory.
+    pub(crate) fn private_checkpoint(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join(PRIVATE_CHECKPOINTS).join(CHECKPOINT)
+    }
+
+    /// The directories of an isolated attempt that are deleted when it ends.
+    pub(crate) fn private(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join(PRIVATE)
+    }
+
+    pub(crate) fn cgroup_record(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join(CGROUPS)
+    }
+
+    /// Deletes all files of an attempt.
+    pub(crate) fn remove(&self, lease: LeaseId) -> io::Result<()> {
+        directory_tree::remove(&self.path(lease))
+    }
+
     pub(crate) fn create_all(&self) -> io::Result<()> {
         directory_builder().recursive(true).create(&self.directory)?;
         self.directory.parent().map_or(Ok(()), atomic_file::sync)
@@ -141,6 +174,14 @@ impl Attempts {
         let blocks = if is_root { disk.f_bfree } else { disk.f_bavail };
         let is_locked = disk.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
         is_locked || blocks.saturating_mul(disk.f_frsize) < FULL_BYTES
+    }
+
+    /// True if less space is free than the agent tries to keep.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return false };
+        let total = disk.f_blocks.saturating_mul(disk.f_frsize);
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        free < (total / FREE_SHARE).min(FREE_BYTES)
     }
 
     /// Creates the directory of an attempt that is about to start. Its existence prevents a second
@@ -280,7 +321,7 @@ impl Attempts {
             let Some(record) = self.record(lease) else {
                 // The record is written first, so nothing was started, or a power loss took the
                 // output too.
-                fs::remove_dir_all(path)?;
+                self.remove(lease)?;
                 continue;
             };
             let exit = self.exit(lease).unwrap_or_else(|| {
@@ -361,7 +402,7 @@ impl Attempts {
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    fn leases(&self) -> io::Result<Vec<LeaseId>> {
+    pub(crate) fn leases(&self) -> io::Result<Vec<LeaseId>> {
         let mut leases = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let name = entry?.file_name();

@@ -36,6 +36,46 @@ specs::message! {
         /// The launch's GPUs as `CUDA_VISIBLE_DEVICES` has to name them. Empty for declared GPUs,
         /// which keep their indexes.
         11 => cuda_devices: Vec<String>,
+        /// None if the tasks run as the supervisor's user, without limits.
+        12 => isolation: Option<IsolationPlan>,
+    }
+
+    /// How a supervisor is to isolate the tasks of an attempt.
+    #[derive(Default)]
+    pub struct IsolationPlan {
+        /// The Unix user of the tasks; none for `pool_uid`.
+        1 => user_name: Option<String>,
+        /// The lowest id that the named user may have.
+        2 => uid_min: u32,
+        3 => pool_uid: u32,
+        4 => limits: AttemptLimits,
+        5 => has_gpus: bool,
+        /// The minor numbers of the device files of the attempt's GPUs.
+        6 => gpu_minors: Vec<u32>,
+        /// The same for the node's other GPUs.
+        7 => other_gpu_minors: Vec<u32>,
+        8 => cgroup_parents: Vec<CgroupParent>,
+        /// The name of the attempt's cgroup below each parent.
+        9 => cgroup_name: String,
+    }
+
+    /// The limits of an attempt on this node.
+    #[derive(Default, Copy)]
+    pub struct AttemptLimits {
+        1 => cpu_milli: u64,
+        2 => memory_mib: u64,
+        /// Processes and threads.
+        3 => processes: u64,
+        /// Its share of the node, in millionths.
+        4 => share_ppm: u64,
+    }
+
+    /// The cgroup of one hierarchy below which attempts get their own.
+    pub struct CgroupParent {
+        1 => path: String,
+        2 => is_v2: bool,
+        /// The controllers that its children have.
+        3 => controllers: Vec<String>,
     }
 
     /// The agent's complete orders for an attempt.

@@ -25,10 +25,12 @@ use std::path::PathBuf;
 use fabric_quic::env::Env;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::Outcome;
+use specs::wire::agent::{Ending, Outcome};
 
 use crate::attempt::checkpoints::saved_at;
+use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::{
     Assignment, Attendance, ExitRecord, Inbox, Notice, Started, SupervisorOrders,
     SupervisorRequest, frame,
@@ -88,6 +90,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             connection,
             listener: None,
             output_copy: None,
+            sandbox: None,
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
@@ -180,6 +183,8 @@ struct Supervisor {
     /// The socket for the agent's next process; none if the attempt ends with its agent.
     listener: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
+    /// None if the attempt is not isolated.
+    sandbox: Option<Sandbox>,
     disk_watch: DiskFullWatch,
     /// Zero until all tasks were started.
     started_at: Timestamp,
@@ -196,6 +201,7 @@ impl Supervisor {
             }
         };
         self.output_copy = plan.output_copy.take();
+        self.sandbox = plan.sandbox.take();
         if self.assignment.outlives_agent {
             // Without it the attempt ends with its agent.
             self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
@@ -220,9 +226,16 @@ impl Supervisor {
         let outcome = Outcome {
             lacks_output: self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
-            ..attempt.into_outcome()
+            ..self.prefer_violation(attempt.into_outcome())
         };
         self.finish(&attempts, outcome, started_at, reaper.notes())
+    }
+
+    /// A task that hits a limit often exits before the supervisor notices the reason.
+    fn prefer_violation(&self, outcome: Outcome) -> Outcome {
+        let is_plain_exit = outcome.ending == Ending::Exited && outcome.cause_number == 0;
+        let sandbox = self.sandbox.as_ref().filter(|_| is_plain_exit);
+        sandbox.and_then(Sandbox::final_violation).unwrap_or(outcome)
     }
 
     /// Returns when every task has ended; on a node without tasks, when the attempt is stopped.
@@ -239,6 +252,9 @@ impl Supervisor {
                 attempt.handle_started(now);
                 self.started_at = self.env.clock.wall();
                 self.connection.send(&Notice::Started(Started { at: self.started_at }));
+            }
+            if let Some(outcome) = self.sandbox.as_ref().and_then(Sandbox::violation) {
+                attempt.handle_violation(now, outcome);
             }
             self.receive(attempt);
             attempt.handle_timeout(self.env.clock.now());
@@ -395,9 +411,15 @@ impl Supervisor {
         notes: &[task::LogNote],
     ) -> SupervisorSocket {
         let lease = self.assignment.lease;
+        // No cgroup is left when the end is reported.
+        self.sandbox = None;
         for note in notes {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);
+        }
+        if outcome.ending == Ending::Exited && outcome.cause_number != 0 {
+            let _ = task::LogNote::general(&format!("killed: {}", outcome.detail))
+                .write(attempts, lease);
         }
         if let Err(why) = self.complete_output_files() {
             let _ = task::LogNote::general(&why).write(attempts, lease);
@@ -415,6 +437,7 @@ impl Supervisor {
         if !self.connection.send(&Notice::Ended(exit)) {
             // The record is the only copy, and the agent may be down for long.
             let _ = attempts.sync(lease);
+            let _ = directory_tree::remove(&attempts.private(lease));
         }
         self.connection
     }

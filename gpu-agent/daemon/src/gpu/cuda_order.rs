@@ -35,7 +35,7 @@ impl CudaOrder {
     /// # Errors
     /// CUDA does not list one of them.
     pub(crate) async fn devices(&self, gpus: &[GpuIndex]) -> Result<Vec<String>, String> {
-        if self.uuids.is_empty() {
+        if self.uuids.is_empty() || gpus.is_empty() {
             return Ok(Vec::new());
         }
         let listed = self.enumerate().await;

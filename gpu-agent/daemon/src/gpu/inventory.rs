@@ -1,5 +1,6 @@
 //! The GPUs of this machine, as the driver lists them or the operator declares them.
 
+use std::fs;
 use std::io::{self, Write};
 use std::sync::mpsc;
 use std::thread;
@@ -17,6 +18,7 @@ use crate::data_dir::config::Declared;
 
 /// The version of the JSON format.
 const API_VERSION: &str = "spillway/v1";
+const NO_DRIVER: &str = "there is no NVIDIA driver";
 
 /// The GPUs of this machine and how they are known.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +47,36 @@ pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
     }
 }
 
+/// The GPUs that an agent offers. A machine without an NVIDIA GPU and without the driver has none.
+///
+/// # Errors
+/// The machine has a GPU or a driver, but the driver lists no GPU.
+pub(crate) fn of_node(declared: &[Declared], has_no_gpus: bool) -> Result<Gpus, Fault> {
+    let none = Gpus { source: InventorySource::Declared, gpus: Vec::new() };
+    if has_no_gpus {
+        return Ok(none);
+    }
+    match find(declared) {
+        Err(fault) if fault.message.contains(NO_DRIVER) && !has_nvidia_gpu_on_bus() => {
+            tracing::info!("this machine has no NVIDIA GPU; it runs only jobs without GPUs");
+            Ok(none)
+        }
+        found => found.map_err(|fault| {
+            fault.with_hint("repair the driver, or pass --declare b200:8 or --no-gpus")
+        }),
+    }
+}
+
+fn has_nvidia_gpu_on_bus() -> bool {
+    const NVIDIA: &str = "0x10de";
+    const DISPLAY_CONTROLLER: &str = "0x03";
+    fs::read_dir("/sys/bus/pci/devices").into_iter().flatten().flatten().any(|device| {
+        let vendor = fs::read_to_string(device.path().join("vendor")).unwrap_or_default();
+        let class = fs::read_to_string(device.path().join("class")).unwrap_or_default();
+        vendor.trim() == NVIDIA && class.starts_with(DISPLAY_CONTROLLER)
+    })
+}
+
 fn from_declaration(declared: &[Declared]) -> Vec<GpuInfo> {
     let classes = declared.iter().flat_map(|it| (0..it.count).map(|_| it.class.clone()));
     classes
@@ -59,7 +91,7 @@ fn from_declaration(declared: &[Declared]) -> Vec<GpuInfo> {
 }
 
 /// The timeout for NVML, which a failing GPU can block indefinitely.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Queries the driver, with a timeout.
 fn from_driver() -> Result<Vec<GpuInfo>, String> {
@@ -72,7 +104,7 @@ fn from_driver() -> Result<Vec<GpuInfo>, String> {
 }
 
 /// Runs a query on a separate thread, which may hang. Sending fails if the caller has timed out.
-fn spawn_query<T: Send + 'static>(
+pub(super) fn spawn_query<T: Send + 'static>(
     query: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
 ) -> io::Result<mpsc::Receiver<T>> {
     let (sender, receiver) = mpsc::channel();
@@ -136,7 +168,7 @@ fn site_class(source: InventorySource, gpu: &GpuInfo) -> GpuClass {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library has 30 errors that say it well")]
 fn explain(error: &NvmlError) -> String {
     match error {
-        NvmlError::LibloadingError(error) => format!("there is no NVIDIA driver ({error})"),
+        NvmlError::LibloadingError(error) => format!("{NO_DRIVER} ({error})"),
         NvmlError::FailedToLoadSymbol(_) | NvmlError::FunctionNotFound => {
             "the NVIDIA driver is too old (its library lacks a function)".into()
         }

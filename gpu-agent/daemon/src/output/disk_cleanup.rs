@@ -22,9 +22,6 @@ use crate::output::logs::LogIndex;
 const SWEEP_SPAN: Millis = Millis(600_000);
 /// With less free space than this, a warning is logged.
 const DISK_LOW_BYTES: u64 = 256 << 20;
-/// The target for free space: the disk's size divided by this, but at most [`FREE_BYTES`].
-const FREE_SHARE: u64 = 10;
-const FREE_BYTES: u64 = 2 << 30;
 /// The longest output of one task that is stored in full.
 const OUTPUT_BYTES_MAX: u64 = 16 << 30;
 /// How much of the end of an output remains when it is shortened on a full disk.
@@ -83,7 +80,7 @@ fn sweep(attempts: &Attempts, log_index: &LogIndex, metrics: &Metrics, wall: Tim
     });
     for lease in expired {
         log_index.remove(lease);
-        if let Err(error) = fs::remove_dir_all(attempts.path(lease)) {
+        if let Err(error) = attempts.remove(lease) {
             tracing::warn!(%lease, %error, "cannot delete old output");
         }
     }
@@ -100,15 +97,15 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
     for path in outputs(directory) {
         shorten(&path, OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX / 2);
     }
-    if !is_short(directory) {
+    if !attempts.is_nearly_full() {
         return;
     }
     for lease in attempts.reported(now).unwrap_or_default() {
-        if !is_short(directory) {
+        if !attempts.is_nearly_full() {
             return;
         }
         log_index.remove(lease);
-        match fs::remove_dir_all(attempts.path(lease)) {
+        match attempts.remove(lease) {
             Ok(()) => tracing::info!(%lease, "its output is deleted: the disk is nearly full"),
             Err(error) => tracing::warn!(%lease, %error, "cannot delete old output"),
         }
@@ -116,18 +113,11 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
     let total = statvfs(directory).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
     let last = LAST_BYTES.min(total / 32);
     for path in outputs(directory) {
-        if !is_short(directory) {
+        if !attempts.is_nearly_full() {
             return;
         }
         shorten(&path, last.saturating_mul(2), last);
     }
-}
-
-fn is_short(directory: &Path) -> bool {
-    let Ok(disk) = statvfs(directory) else { return false };
-    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    free < (total / FREE_SHARE).min(FREE_BYTES)
 }
 
 /// The output files of all tasks, including running ones.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Child, Command};
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,7 +34,10 @@ impl SessionChildren {
         }
         table.spawning += 1;
         drop(table);
-        let spawned = command.spawn();
+        // The standard library waits for a forked child whose exec has failed, and panics if the
+        // main thread has reaped it first.
+        let spawned = catch_unwind(AssertUnwindSafe(|| command.spawn()))
+            .unwrap_or_else(|_| Err(io::Error::other("its shell cannot be started")));
         let mut table = self.lock();
         table.spawning -= 1;
         if let Ok(child) = &spawned {

@@ -20,6 +20,7 @@ use super::channel::{
     Variable,
 };
 use super::children::SessionChildren;
+use crate::attempt::isolation::entry::SandboxEntry;
 use crate::attempt::process_table;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,6 +31,7 @@ const LOGGED_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct CommandContext {
     pub(crate) env: BTreeMap<OsString, OsString>,
     pub(crate) workdir: PathBuf,
+    pub(crate) sandbox: Option<Arc<SandboxEntry>>,
     pub(crate) stdout: File,
     pub(crate) stderr: File,
 }
@@ -42,7 +44,11 @@ impl CommandContext {
             login_shell.filter(|it| process_table::is_shell_program(it) && it.is_absolute());
         let mut command = Command::new(shell.unwrap_or(Path::new("/bin/sh")));
         command.arg("-c").arg(self.localize(&request.line.0, request));
-        command.env_clear().envs(&self.env).current_dir(&self.workdir).process_group(0);
+        command.env_clear().envs(&self.env).process_group(0);
+        match &self.sandbox {
+            Some(sandbox) => sandbox.confine(&mut command),
+            None => command.current_dir(&self.workdir),
+        };
         for Variable { name, value } in &request.variables {
             command.env(OsStr::from_bytes(&name.0), self.localize(&value.0, request));
         }

@@ -9,6 +9,7 @@ mod enrolment;
 mod environment;
 mod fencing;
 mod gpu_health;
+mod isolation;
 mod output;
 mod output_files;
 mod remote_shell;

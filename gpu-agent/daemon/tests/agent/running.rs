@@ -45,9 +45,19 @@ impl Agent {
         args: &[&str],
         environment: &[(&str, PathBuf)],
     ) -> Self {
+        Self::start_by(Command::new(AGENT), directory, token, args, environment)
+    }
+
+    /// `command` is the agent's program, or a wrapper that executes it.
+    pub(crate) fn start_by(
+        mut command: Command,
+        directory: &Path,
+        token: Option<&Token>,
+        args: &[&str],
+        environment: &[(&str, PathBuf)],
+    ) -> Self {
         let log = directory.join("agent.log");
         let options = fs::File::options().append(true).create(true).open(&log).unwrap();
-        let mut command = Command::new(AGENT);
         command.arg("run").arg("--dir").arg(directory).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(options);
         command.env_remove("RUST_LOG").env("NO_COLOR", "1");

@@ -50,6 +50,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         outlives_agent: false,
         awaits_next: false,
         cuda_devices: Vec::new(),
+        isolation: None,
     }
 }
 

@@ -6,8 +6,8 @@ use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 
 use super::signal_order::GracePeriod;
-use super::task::Refusal;
 use crate::attempt::protocol::{End, SupervisorOrders};
+use crate::attempt::refusal::Refusal;
 
 /// The next action on the tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,6 +109,11 @@ impl AttemptState {
     /// The tasks cannot be started.
     pub(super) fn handle_refusal(&mut self, now: Instant, why: Refusal) {
         self.end(now, why.outcome(), Millis::ZERO);
+    }
+
+    /// The attempt has exceeded a limit. It gets no grace period, in which it would use more.
+    pub(super) fn handle_violation(&mut self, now: Instant, outcome: Outcome) {
+        self.end(now, outcome, Millis::ZERO);
     }
 
     /// Applies the agent's latest orders.

@@ -15,6 +15,7 @@ use nix::unistd::{User, geteuid};
 use super::launcher_files::LauncherFiles;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
 use crate::attempt::protocol::Assignment;
 use crate::remote_shell;
@@ -30,6 +31,7 @@ pub(super) struct Environment<'a> {
     pub(super) assignment: &'a Assignment,
     pub(super) attempts: &'a Attempts,
     pub(super) files: &'a LauncherFiles,
+    pub(super) sandbox: Option<&'a Sandbox>,
 }
 
 /// The tasks that `RANK` and `WORLD_SIZE` count.
@@ -92,7 +94,10 @@ impl Environment<'_> {
         let spec = &self.assignment.launch.spec;
         let world = World::of(self.assignment);
         let mut variables = Variables(inherited());
-        self.set_user(&mut variables);
+        match self.sandbox {
+            Some(sandbox) => set_job_user(&mut variables, sandbox),
+            None => self.set_agent_user(&mut variables),
+        }
         self.set_defaults(&mut variables, &world);
         self.set_jax_defaults(&mut variables, local_rank);
         self.set_mpi_defaults(&mut variables);
@@ -104,7 +109,7 @@ impl Environment<'_> {
     }
 
     /// systemd sets these variables only for services with `User=`.
-    fn set_user(&self, variables: &mut Variables) {
+    fn set_agent_user(&self, variables: &mut Variables) {
         if !["HOME", "USER", "LOGNAME", "SHELL"].iter().any(|name| variables.lacks(name)) {
             return;
         }
@@ -157,7 +162,7 @@ impl Environment<'_> {
 
     /// Open MPI 4 reads `OMPI_MCA_`, Open MPI 5 `PRTE_MCA_`, and MPICH `HYDRA_`.
     fn set_mpi_defaults(&self, variables: &mut Variables) {
-        if geteuid().is_root() {
+        if self.sandbox.is_none() && geteuid().is_root() {
             variables.set("OMPI_ALLOW_RUN_AS_ROOT", 1);
             variables.set("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", 1);
         }
@@ -213,9 +218,13 @@ impl Environment<'_> {
         let tasks = if spec.binds_gpus() { spec.tasks_per_node } else { 1 };
         let visible = gpu_share(gpus.len(), tasks, local_rank);
         let indexes = list(&gpus[visible.clone()]);
-        let cuda_devices = self.assignment.cuda_devices.get(visible);
         variables.set("SPILLWAY_GPUS", &indexes);
-        variables.set("CUDA_VISIBLE_DEVICES", cuda_devices.map_or(indexes, list));
+        let cuda_devices = match self.sandbox {
+            // CUDA counts only the GPUs whose device files it can open.
+            Some(_) => list(visible),
+            None => self.assignment.cuda_devices.get(visible).map_or(indexes, list),
+        };
+        variables.set("CUDA_VISIBLE_DEVICES", cuda_devices);
         // The driver counts GPUs by their place on the bus, and so must CUDA.
         variables.set("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
         if spec.needs.gpu_milli > 0 {
@@ -235,7 +244,15 @@ impl Environment<'_> {
         variables.set("SPILLWAY_NODE", &assignment.node);
         variables.set(LEASE_MARK, assignment.lease);
         variables.set_path("SPILLWAY_ATTEMPT_DIR", self.attempts.work(assignment.lease));
-        variables.set_path(checkpoints::FILE_VARIABLE, self.attempts.checkpoint(assignment.lease));
+        let checkpoint = match self.sandbox {
+            Some(_) => self.attempts.private_checkpoint(assignment.lease),
+            None => self.attempts.checkpoint(assignment.lease),
+        };
+        variables.set_path(checkpoints::FILE_VARIABLE, checkpoint);
+        if let Some(plan) = &assignment.isolation {
+            variables.set("SPILLWAY_CPUS", plan.limits.cpu_milli.div_ceil(1_000));
+            variables.set("SPILLWAY_MEMORY_MIB", plan.limits.memory_mib);
+        }
         if let Some(hostfile) = &self.files.hostfile {
             variables.set_path("SPILLWAY_HOSTFILE", hostfile);
         }
@@ -244,6 +261,19 @@ impl Environment<'_> {
         }
         let agent = self.attempts.directory().parent().map_or(OsStr::new(""), Path::as_os_str);
         variables.set_path(DIRECTORY_MARK, agent);
+    }
+}
+
+/// Replaces what was inherited from the agent's user.
+fn set_job_user(variables: &mut Variables, sandbox: &Sandbox) {
+    let user = sandbox.user();
+    variables.set_path("HOME", sandbox.home());
+    variables.set("USER", &user.name);
+    variables.set("LOGNAME", &user.name);
+    variables.set_path("SHELL", &user.shell);
+    variables.0.remove(OsStr::new("TMPDIR"));
+    if let Some(path) = variables.0.get_mut(OsStr::new("PATH")) {
+        *path = sandbox.usable_search_path(path);
     }
 }
 

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use specs::job::host_list;
 use specs::wire::agent::Launch;
 
-use crate::attempt::process_table;
-use crate::remote_shell;
+use crate::attempt::{files, process_table};
 
 #[derive(Default)]
 pub(super) struct LauncherFiles {
@@ -33,16 +32,16 @@ impl LauncherFiles {
             return Ok(Self::default());
         }
         let slots = launch.gpus.len().max(1);
-        let hostfile = directory.join("hosts");
+        let hostfile = directory.join(files::HOSTS);
         fs::write(&hostfile, lines(&hosts, &format!(" slots={slots}\n")))?;
         if launch.gang_key.0.is_empty() {
             return Ok(Self { hostfile: Some(hostfile), gang: None });
         }
-        let mpich_hostfile = directory.join("hosts.mpich");
+        let mpich_hostfile = directory.join(files::MPICH_HOSTS);
         fs::write(&mpich_hostfile, lines(&hosts, &format!(":{slots}\n")))?;
-        let remote_shell = directory.join(remote_shell::PROGRAM);
+        let remote_shell = directory.join(files::REMOTE_SHELL);
         // This link also works after an upgrade has replaced the program, and on a disk mounted
-        // with `noexec`.
+        // with `noexec`. A sandbox has the program itself at this path.
         symlink(format!("/proc/{}/exe", process_table::own_pid()), &remote_shell)?;
         let gang = GangFiles { mpich_hostfile, remote_shell };
         Ok(Self { hostfile: Some(hostfile), gang: Some(gang) })

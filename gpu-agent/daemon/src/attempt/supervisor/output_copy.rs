@@ -4,24 +4,26 @@
 //! must block neither the tasks nor the supervisor's deadline.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use rustix::fs::OFlags;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, open, openat2};
+use rustix::io::Errno;
 use specs::id::Epoch;
 use specs::job::JobSpec;
 use specs::job::output_files::{Placeholders, placeholders};
 use specs::wire::agent::{Cause, LogStream};
 
-use super::task::Refusal;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::user::JobUser;
 use crate::attempt::protocol::Assignment;
+use crate::attempt::refusal::Refusal;
 use crate::output::disk_cleanup::next_data;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,19 +60,27 @@ struct Source {
 
 impl OutputCopy {
     /// Opens the files and starts to copy. None if the job names no file. The logs have to exist.
+    /// The files are opened and written with the rights of `user`, if there is one.
     pub(super) fn start(
         attempts: &Attempts,
         assignment: &Assignment,
         workdir: &Path,
+        user: Option<&JobUser>,
     ) -> Result<Option<Self>, Refusal> {
-        let destinations = open_destinations(attempts, assignment, workdir)?;
+        let destinations = open_destinations(attempts, assignment, workdir, user)?;
         if destinations.is_empty() {
             return Ok(None);
         }
         let control = Arc::new(Control::default());
         let shared = control.clone();
         let builder = thread::Builder::new().name("output-copy".into());
-        let thread = builder.spawn(move || follow(destinations, &shared)).map_err(|error| {
+        let user = user.cloned();
+        let spawned = builder.spawn(move || {
+            let rights = user.as_ref().map(JobUser::assume_rights).transpose();
+            let _rights = rights.map_err(|error| format!("cannot write output files: {error}"))?;
+            follow(destinations, &shared)
+        });
+        let thread = spawned.map_err(|error| {
             Refusal::new(Cause::Start, format!("cannot start to copy the output: {error}"))
         })?;
         Ok(Some(Self { thread, control }))
@@ -110,6 +120,7 @@ fn open_destinations(
     attempts: &Attempts,
     assignment: &Assignment,
     workdir: &Path,
+    user: Option<&JobUser>,
 ) -> Result<Vec<Destination>, Refusal> {
     let launch = &assignment.launch;
     let spec = &launch.spec;
@@ -143,14 +154,15 @@ fn open_destinations(
                 known.sources.push(source);
                 continue;
             }
-            let file = open_file(&path).map_err(|error| unwritable(&path, assignment, &error))?;
+            let file =
+                open_file(&path, user).map_err(|error| unwritable(&path, assignment, &error))?;
             by_path
                 .insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
         }
     }
     // Only now is it certain that the attempt is not refused because of another file.
     for Destination { path, file, .. } in by_path.values().filter(|it| it.truncates) {
-        file.set_len(0).map_err(|error| unwritable(path, assignment, &error))?;
+        truncate(file, user).map_err(|error| unwritable(path, assignment, &error))?;
     }
     Ok(by_path.into_values().collect())
 }
@@ -167,10 +179,23 @@ fn has_one_writer(spec: &JobSpec, pattern: &str) -> bool {
     is_per_node && is_per_element
 }
 
-fn open_file(path: &Path) -> io::Result<File> {
-    // Opening a named pipe would block without the first flag.
-    let flags = (OFlags::NONBLOCK | OFlags::NOCTTY).bits().cast_signed();
-    let file = OpenOptions::new().append(true).create(true).custom_flags(flags).open(path)?;
+fn truncate(file: &File, user: Option<&JobUser>) -> io::Result<()> {
+    let _rights = user.map(JobUser::assume_rights).transpose()?;
+    file.set_len(0)
+}
+
+fn open_file(path: &Path, user: Option<&JobUser>) -> io::Result<File> {
+    let _rights = user.map(JobUser::assume_rights).transpose()?;
+    // Opening a named pipe would block without `NONBLOCK`.
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::CLOEXEC;
+    let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
+    let mode = Mode::from_raw_mode(0o666);
+    // Links in `/proc/self/fd` would lead to the supervisor's own files.
+    let file = File::from(match openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS) {
+        // The call exists since Linux 5.6, and containers may filter it.
+        Err(Errno::NOSYS | Errno::PERM) => open(path, flags, mode)?,
+        other => other?,
+    });
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

@@ -20,12 +20,13 @@ use specs::wire::agent::{Cause, Outcome};
 use super::attempt_state::AttemptState;
 use super::output_drain::OutputDrain;
 use super::signal_order::{GracePeriod, ProcessTraits, Role, Signals, Termination, above};
-use super::task::{LogNote, Plan, Refusal, SpawnResult, Task};
+use super::task::{LogNote, Plan, SpawnResult, Task};
 use super::worker_processes;
 use super::wrapper_processes;
 use crate::attempt::namespace;
 use crate::attempt::process_table::{self, Marks, Process};
 use crate::attempt::protocol::Assignment;
+use crate::attempt::refusal::Refusal;
 use crate::remote_shell::RemoteShellServer;
 
 /// How long the output of a failed task may take before the other tasks are stopped.

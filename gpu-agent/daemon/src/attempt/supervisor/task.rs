@@ -5,17 +5,21 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use fabric_quic::env::Env;
 use rustix::fs::{Access, access};
 use rustix::process::Pid;
 use specs::id::LeaseId;
-use specs::wire::agent::{Cause, Ending, LogStream, Outcome};
+use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::entry::SandboxEntry;
+use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::Assignment;
+use crate::attempt::refusal::Refusal;
 use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
@@ -35,6 +39,7 @@ pub(super) struct Plan {
     pub(super) output_drain: OutputDrain,
     pub(super) output_copy: Option<OutputCopy>,
     pub(super) remote_shell: Option<RemoteShellServer>,
+    pub(super) sandbox: Option<Sandbox>,
 }
 
 /// One task that is ready to start.
@@ -43,6 +48,7 @@ pub(super) struct Task {
     command: Vec<String>,
     env: BTreeMap<OsString, OsString>,
     workdir: PathBuf,
+    sandbox: Option<Arc<SandboxEntry>>,
     stdout: File,
     stderr: File,
 }
@@ -55,28 +61,6 @@ pub(super) enum SpawnResult {
     Failed(Outcome, LogNote),
     /// The failure is not the job's fault.
     Refused(Refusal),
-}
-
-/// Why an attempt cannot be started, and whose fault that is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
-    /// None if it is neither the node's nor the job's.
-    pub(super) cause: Option<Cause>,
-    pub(super) why: String,
-}
-
-impl Refusal {
-    pub(super) fn new(cause: impl Into<Option<Cause>>, why: impl Into<String>) -> Self {
-        Self { cause: cause.into(), why: why.into() }
-    }
-
-    pub(super) fn outcome(self) -> Outcome {
-        let outcome = Outcome::of(Ending::Refused, self.why);
-        match self.cause {
-            Some(cause) => outcome.by(cause),
-            None => outcome,
-        }
-    }
 }
 
 /// A line for the stderr of a task that could not be run.
@@ -113,17 +97,21 @@ pub(super) fn prepare(
     })?;
     let own = attempts.work(assignment.lease);
     let workdir = if spec.workdir.is_empty() { own.clone() } else { PathBuf::from(&spec.workdir) };
-    if !workdir.is_dir() {
-        let why = format!("there is no directory `{}` on {}", workdir.display(), assignment.node);
-        return Err(Refusal::new(Cause::Directory, why));
-    }
-    access(&workdir, Access::EXEC_OK).map_err(|error| {
-        let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), assignment.node);
-        Refusal::new(Cause::Directory, why)
-    })?;
     let files = LauncherFiles::write(&attempts.path(assignment.lease), &assignment.launch)
         .map_err(|error| Refusal::new(Cause::Disk, format!("cannot write host files: {error}")))?;
-    let environment = Environment { assignment, attempts, files: &files };
+    let listener = files.gang.as_ref().map(|_| attempts.listen_for_gang(assignment.lease));
+    let listener = listener.transpose().map_err(|error| {
+        Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
+    })?;
+    let sandbox = match &assignment.isolation {
+        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan)?),
+        None => {
+            check_workdir(&workdir, assignment)?;
+            None
+        }
+    };
+    let environment =
+        Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref() };
     let mut tasks = Vec::new();
     for rank in 0..spec.tasks_per_node {
         tasks.push(Task {
@@ -131,6 +119,7 @@ pub(super) fn prepare(
             command: spec.command.clone(),
             env: environment.of_task(rank),
             workdir: workdir.clone(),
+            sandbox: sandbox.as_ref().map(Sandbox::entry),
             stdout: open_log(attempts, assignment.lease, rank, LogStream::Stdout)?,
             stderr: open_log(attempts, assignment.lease, rank, LogStream::Stderr)?,
         });
@@ -140,20 +129,30 @@ pub(super) fn prepare(
     }
     let output_drain = OutputDrain::new(attempts.path(assignment.lease));
     let mut remote_shell = None;
-    if files.gang.is_some() {
-        let listener = attempts.listen_for_gang(assignment.lease).map_err(|error| {
-            Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
-        })?;
+    if let Some(listener) = listener {
         let context = CommandContext {
             env: environment.of_task(0),
             workdir: workdir.clone(),
+            sandbox: sandbox.as_ref().map(Sandbox::entry),
             stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
             stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
         };
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
-    let output_copy = OutputCopy::start(attempts, assignment, &workdir)?;
-    Ok(Plan { tasks, output_drain, output_copy, remote_shell })
+    let user = sandbox.as_ref().map(Sandbox::user);
+    let output_copy = OutputCopy::start(attempts, assignment, &workdir, user)?;
+    Ok(Plan { tasks, output_drain, output_copy, remote_shell, sandbox })
+}
+
+fn check_workdir(workdir: &Path, assignment: &Assignment) -> Result<(), Refusal> {
+    if !workdir.is_dir() {
+        let why = format!("there is no directory `{}` on {}", workdir.display(), assignment.node);
+        return Err(Refusal::new(Cause::Directory, why));
+    }
+    access(workdir, Access::EXEC_OK).map_err(|error| {
+        let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), assignment.node);
+        Refusal::new(Cause::Directory, why)
+    })
 }
 
 fn open_log(
@@ -175,26 +174,24 @@ impl Task {
         let Some((program, arguments)) = self.command.split_first() else {
             return SpawnResult::Refused(Refusal::new(None, "the job names no program"));
         };
-        let spawned = Command::new(program)
-            .args(arguments)
-            .env_clear()
-            .envs(&self.env)
-            .current_dir(&self.workdir)
-            .stdin(Stdio::null())
-            .stdout(self.stdout)
-            .stderr(self.stderr)
-            .process_group(0)
-            .spawn();
-        let error = match spawned {
+        let mut command = Command::new(program);
+        command.args(arguments).env_clear().envs(&self.env).process_group(0);
+        command.stdin(Stdio::null()).stdout(self.stdout).stderr(self.stderr);
+        match &self.sandbox {
+            Some(sandbox) => sandbox.confine(&mut command),
+            None => command.current_dir(&self.workdir),
+        };
+        let error = match command.spawn() {
             // The supervisor waits for all its children itself.
             Ok(child) => return SpawnResult::Started(self.rank, Pid::from_child(&child)),
             Err(error) => error,
         };
+        let is_over_limit = self.sandbox.is_some() && error.kind() == io::ErrorKind::OutOfMemory;
         let (code, what) = if error.kind() == io::ErrorKind::NotFound {
             (NOT_FOUND, "command not found".to_owned())
         } else if error.kind() == io::ErrorKind::PermissionDenied {
             (NOT_EXECUTABLE, "permission denied".to_owned())
-        } else if is_programs_fault(&error) {
+        } else if is_programs_fault(&error) || is_over_limit {
             (NOT_EXECUTABLE, error.to_string())
         } else {
             let why = format!("cannot start `{program}`: {error}");

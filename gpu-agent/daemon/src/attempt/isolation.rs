@@ -1,0 +1,27 @@
+//! Isolates the tasks of an attempt from the node and from other attempts. Decision 0059 has the
+//! reasons, and the manual's page `operate/isolation.md` has the behaviour.
+//!
+//! ```text
+//!   agent:       Isolator ── IsolationPlan ─┐   which user, limits, GPUs and cgroups
+//!   supervisor:  Sandbox ◀──────────────────┘   creates cgroups, a mount and an IPC namespace
+//!   each task:   SandboxEntry                   joins them and switches user, before its exec
+//! ```
+//!
+//! # Invariants
+//! * The supervisor remains root, and never joins the cgroups or namespaces that it creates. So it
+//!   is outside the limits, and nothing of one attempt remains in it for the next.
+//! * A path that a job names is resolved with the rights of the job's user.
+//! * Root never follows a link in a directory that a job can write.
+
+pub(crate) mod cgroup;
+mod devices;
+mod disk_limit;
+pub(crate) mod entry;
+mod hierarchies;
+pub(crate) mod isolator;
+mod limits;
+mod mount_calls;
+mod mounts;
+pub(crate) mod sandbox;
+mod systemd_unit;
+pub(crate) mod user;

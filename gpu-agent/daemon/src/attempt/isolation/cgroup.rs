@@ -1,0 +1,237 @@
+//! The cgroups of one attempt, one in each hierarchy: creates them with their limits, detects that
+//! a limit was exceeded, and removes them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+use specs::wire::agent::{Cause, Outcome};
+
+use super::devices::GPU_MAJOR;
+use super::hierarchies::{CPU, DEVICES, MEMORY, PIDS};
+use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
+
+const CPU_PERIOD_MICROS: u64 = 100_000;
+/// The smallest quota that the kernel accepts.
+const CPU_QUOTA_MICROS_MIN: u64 = 1_000;
+/// When CPUs are contended, jobs without GPUs get their weight divided by this.
+const WEIGHT_DIVISOR_WITHOUT_GPUS: u64 = 4;
+const SIGKILL: u32 = 9;
+
+/// The cgroups are removed when this is dropped, if they have no processes.
+pub(super) struct AttemptCgroups {
+    cgroups: Vec<Cgroup>,
+    limits: AttemptLimits,
+    /// The file that lists the cgroups, for an agent whose supervisor was killed.
+    record: PathBuf,
+}
+
+struct Cgroup {
+    path: PathBuf,
+    parent: CgroupParent,
+}
+
+impl AttemptCgroups {
+    pub(super) fn create(plan: &IsolationPlan, record: PathBuf) -> io::Result<Self> {
+        let cgroups = plan.cgroup_parents.iter().map(|parent| Cgroup {
+            path: Path::new(&parent.path).join(&plan.cgroup_name),
+            parent: parent.clone(),
+        });
+        let created = Self { cgroups: cgroups.collect(), limits: plan.limits, record };
+        let paths: Vec<String> =
+            created.cgroups.iter().map(|cgroup| cgroup.path.display().to_string()).collect();
+        fs::write(&created.record, paths.join("\n"))?;
+        for cgroup in &created.cgroups {
+            cgroup.create(plan).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", cgroup.path.display()))
+            })?;
+        }
+        Ok(created)
+    }
+
+    /// The files to which a process writes `0` to join the cgroups.
+    pub(super) fn membership_files(&self) -> io::Result<Vec<File>> {
+        let files = self.cgroups.iter().map(|cgroup| {
+            // Moving a single thread avoids a global lock, which takes milliseconds.
+            let name = if cgroup.parent.is_v2 { "cgroup.procs" } else { "tasks" };
+            OpenOptions::new().write(true).open(cgroup.path.join(name))
+        });
+        files.collect()
+    }
+
+    /// The outcome of an attempt that has exceeded a limit. Never blocks.
+    pub(super) fn violation(&self) -> Option<Outcome> {
+        self.process_violation().or_else(|| self.memory_violation())
+    }
+
+    fn process_violation(&self) -> Option<Outcome> {
+        self.with(PIDS)?.counter("pids.events", "max").filter(|refused| *refused > 0)?;
+        let limit = self.limits.processes;
+        let detail = format!(
+            "it had {limit} processes and threads, which is its limit, and tried to start more"
+        );
+        Some(exceeded(Cause::ProcessLimit, detail))
+    }
+
+    fn memory_violation(&self) -> Option<Outcome> {
+        let cgroup = self.with(MEMORY)?;
+        let is_v2 = cgroup.parent.is_v2;
+        let events = if is_v2 { "memory.events" } else { "memory.oom_control" };
+        cgroup.counter(events, "oom_kill").filter(|kills| *kills > 0)?;
+        let limit = self.limits.memory_mib;
+        let peak = cgroup.read(if is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" });
+        // Linux reports the peak on version 2 since 5.19.
+        let used = peak.trim().parse().map_or(limit, |bytes: u64| bytes.div_ceil(1 << 20));
+        let detail = if used < limit - limit / 100 {
+            format!("its node ran out of memory; it used {used} MiB of its limit of {limit} MiB")
+        } else {
+            format!(
+                "it used {used} MiB of memory and needed more, but its limit is {limit} MiB; \
+                 raise `spec.resources.memory`"
+            )
+        };
+        Some(exceeded(Cause::MemoryLimit, detail))
+    }
+
+    fn with(&self, controller: &str) -> Option<&Cgroup> {
+        self.cgroups.iter().find(|cgroup| cgroup.has(controller))
+    }
+}
+
+impl Drop for AttemptCgroups {
+    fn drop(&mut self) {
+        // The agent tries again.
+        let _ = remove(&self.record);
+    }
+}
+
+/// Removes the cgroups that a record lists, and then the record.
+///
+/// # Errors
+/// A cgroup still has a process.
+pub(crate) fn remove(record: &Path) -> io::Result<()> {
+    let Ok(paths) = fs::read_to_string(record) else { return Ok(()) };
+    // After a power loss the record may hold anything.
+    for path in paths.lines().filter(|path| path.starts_with("/sys/fs/cgroup/")) {
+        ignore_missing(fs::remove_dir(path))?;
+    }
+    ignore_missing(fs::remove_file(record))
+}
+
+/// The outcome of an attempt that was killed for exceeding a limit.
+pub(super) fn exceeded(cause: Cause, detail: String) -> Outcome {
+    Outcome { detail, ..Outcome::exited(128 + SIGKILL.cast_signed(), SIGKILL) }.by(cause)
+}
+
+impl Cgroup {
+    fn create(&self, plan: &IsolationPlan) -> io::Result<()> {
+        if fs::create_dir(&self.path).is_err() {
+            // An agent whose directory was deleted may have left it, with its counters.
+            ignore_missing(fs::remove_dir(&self.path))?;
+            fs::create_dir(&self.path)?;
+        }
+        if self.has(CPU) {
+            self.limit_cpu(plan)?;
+        }
+        if self.has(MEMORY) {
+            self.limit_memory(plan.limits.memory_mib << 20)?;
+        }
+        if self.has(PIDS) {
+            self.write("pids.max", plan.limits.processes)?;
+        }
+        if self.has(DEVICES) {
+            // This also covers device files outside `/dev`. Version 2 has no such file.
+            for minor in &plan.other_gpu_minors {
+                self.write("devices.deny", format!("c {GPU_MAJOR}:{minor} rwm"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn limit_cpu(&self, plan: &IsolationPlan) -> io::Result<()> {
+        let milli = plan.limits.cpu_milli;
+        let quota = (milli * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MICROS_MIN);
+        let weight = if plan.has_gpus { milli } else { milli / WEIGHT_DIVISOR_WITHOUT_GPUS };
+        if self.parent.is_v2 {
+            self.write("cpu.weight", (weight / 100).clamp(1, 10_000))?;
+            return self.write("cpu.max", format!("{quota} {CPU_PERIOD_MICROS}"));
+        }
+        self.write("cpu.shares", weight.clamp(2, 262_144))?;
+        match self.write("cpu.cfs_quota_us", quota) {
+            // The parent has a lower quota, which applies instead.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(()),
+            other => other,
+        }
+    }
+
+    /// The files for swap exist only if the kernel accounts for it.
+    fn limit_memory(&self, bytes: u64) -> io::Result<()> {
+        if self.parent.is_v2 {
+            self.write("memory.max", bytes)?;
+            return ignore_missing(self.write("memory.swap.max", 0));
+        }
+        self.write("memory.limit_in_bytes", bytes)?;
+        ignore_missing(self.write("memory.memsw.limit_in_bytes", bytes))
+    }
+
+    fn has(&self, controller: &str) -> bool {
+        self.parent.controllers.iter().any(|name| name == controller)
+    }
+
+    fn write(&self, name: &str, value: impl ToString) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).open(self.path.join(name))?;
+        file.write_all(value.to_string().as_bytes())
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path.join(name)).unwrap_or_default()
+    }
+
+    fn counter(&self, file: &str, key: &str) -> Option<u64> {
+        let text = self.read(file);
+        text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok())
+    }
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: AttemptLimits =
+        AttemptLimits { cpu_milli: 1_500, memory_mib: 64, processes: 1_024, share_ppm: 0 };
+
+    /// Plain files stand in for version 2 controllers, which a hybrid machine cannot provide.
+    #[test]
+    fn version_2_files_get_the_limits_and_report_violations() {
+        let folder = tempfile::tempdir().unwrap();
+        let controllers = [CPU, MEMORY, PIDS].map(str::to_owned).into();
+        let parent = CgroupParent { path: String::new(), is_v2: true, controllers };
+        let cgroup = Cgroup { path: folder.path().to_owned(), parent };
+        for name in ["cpu.max", "cpu.weight", "memory.max"] {
+            File::create(folder.path().join(name)).unwrap();
+        }
+        let plan = IsolationPlan { limits: LIMITS, has_gpus: true, ..IsolationPlan::default() };
+        cgroup.limit_cpu(&plan).unwrap();
+        cgroup.limit_memory(64 << 20).unwrap();
+        let written = ["cpu.max", "cpu.weight", "memory.max"].map(|name| cgroup.read(name));
+        assert_eq!(written, ["150000 100000", "15", "67108864"]);
+
+        let record = folder.path().join("record");
+        let cgroups = AttemptCgroups { cgroups: vec![cgroup], limits: LIMITS, record };
+        let events = folder.path().join("memory.events");
+        fs::write(&events, "max 9\noom 0\noom_kill 0\noom_group_kill 0\n").unwrap();
+        assert_eq!(cgroups.violation(), None);
+        fs::write(&events, "max 9\noom 1\noom_kill 1\noom_group_kill 0\n").unwrap();
+        assert!(cgroups.violation().unwrap().detail.contains("its limit is 64 MiB"));
+        fs::write(folder.path().join("memory.peak"), "1048576\n").unwrap();
+        assert!(cgroups.violation().unwrap().detail.contains("its node ran out of memory"));
+    }
+}

@@ -1,0 +1,85 @@
+//! The private `/dev` of an attempt. It has only the devices that are listed here.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
+use std::path::Path;
+
+use nix::mount::MsFlags;
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+use super::mount_calls::{PathHandle, bind, mount_new};
+use crate::attempt::protocol::IsolationPlan;
+
+/// The major number of `/dev/nvidiaN`.
+pub(super) const GPU_MAJOR: u32 = 195;
+
+const DEV: &str = "/dev";
+const COMMON_DEVICES: [&str; 7] = ["null", "zero", "full", "random", "urandom", "tty", "fuse"];
+/// Devices of the driver that belong to no single GPU.
+const DRIVER_DEVICES: [&str; 5] =
+    ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "gdrdrv"];
+/// GPUDirect Storage has `nvidia-fs0`, `nvidia-fs1` and so on.
+const STORAGE_PREFIX: &str = "nvidia-fs";
+/// These are shown with the node's permissions.
+const COMMON_PATHS: [&str; 2] = ["infiniband", "log"];
+const DRIVER_PATHS: [&str; 1] = ["nvidia-caps-imex-channels"];
+const LINKS: [[&str; 2]; 5] = [
+    ["fd", "/proc/self/fd"],
+    ["stdin", "/proc/self/fd/0"],
+    ["stdout", "/proc/self/fd/1"],
+    ["stderr", "/proc/self/fd/2"],
+    ["ptmx", "pts/ptmx"],
+];
+
+/// Replaces `/dev` in the calling thread's mount namespace.
+pub(super) fn replace(plan: &IsolationPlan) -> io::Result<()> {
+    let dev = Path::new(DEV);
+    let node_dev = PathHandle::open(dev)?;
+    let node_path = node_dev.path();
+    mount_new("tmpfs", dev, MsFlags::MS_NOEXEC, "mode=755")?;
+    for name in device_names(plan, &node_path) {
+        copy_device(&node_path.join(&name), &dev.join(&name))?;
+    }
+    let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
+    for name in COMMON_PATHS.into_iter().chain(driver_paths) {
+        if node_path.join(name).exists() {
+            bind(&node_path.join(name), &dev.join(name))?;
+        }
+    }
+    for [name, target] in LINKS {
+        symlink(target, dev.join(name))?;
+    }
+    fs::create_dir(dev.join("pts"))?;
+    mount_new("devpts", &dev.join("pts"), MsFlags::MS_NOEXEC, "newinstance,ptmxmode=666,mode=600")?;
+    fs::create_dir(dev.join("shm"))?;
+    let options = format!("mode=1777,size={}m", plan.limits.memory_mib);
+    mount_new("tmpfs", &dev.join("shm"), MsFlags::MS_NODEV, &options)
+}
+
+fn device_names(plan: &IsolationPlan, node_dev: &Path) -> Vec<String> {
+    let mut names: Vec<String> = COMMON_DEVICES.map(str::to_owned).into();
+    if !plan.has_gpus {
+        return names;
+    }
+    names.extend(DRIVER_DEVICES.map(str::to_owned));
+    names.extend(plan.gpu_minors.iter().map(|minor| format!("nvidia{minor}")));
+    let storage = (0..).map(|number: u32| format!("{STORAGE_PREFIX}{number}"));
+    names.extend(storage.take_while(|name| node_dev.join(name).exists()));
+    names
+}
+
+/// Does nothing if the node lacks the device.
+fn copy_device(source: &Path, target: &Path) -> io::Result<()> {
+    let Some(device) = fs::metadata(source).ok().filter(|it| it.file_type().is_char_device())
+    else {
+        return Ok(());
+    };
+    // The node may restrict its GPUs to a group, in which users from the pool are not.
+    let mode = Mode::from_raw_mode(0o666);
+    match mknodat(CWD, target, FileType::CharacterDevice, mode, device.rdev()) {
+        Ok(()) => Ok(()),
+        // A container may forbid new device files.
+        Err(_) => bind(source, target),
+    }
+}

@@ -1,0 +1,156 @@
+//! Enforces the disk limit of an attempt by measuring its work folder and temporary directories.
+//!
+//! An attempt without `spec.resources.disk` is measured only while the disk is nearly full. Its
+//! limit is its share of the space that was free when it started.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use fabric_quic::env::Env;
+use specs::id::LeaseId;
+use specs::unit::Millis;
+use specs::wire::agent::{Cause, Outcome};
+
+use super::cgroup::exceeded;
+use super::limits::MILLION;
+use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table;
+
+const POLL_INTERVAL: Millis = Millis(250);
+/// The pause after a measurement is this many times its duration.
+const PAUSE_FACTOR: u64 = 10;
+/// The lower limit of a share. Smaller users are not the reason for a full disk.
+const SHARE_BYTES_MIN: u64 = 16 << 20;
+
+/// Measures on a thread, because a disk may hang. The thread ends when this is dropped.
+pub(super) struct DiskLimit {
+    meter: Arc<DiskMeter>,
+    thread: Thread,
+}
+
+struct DiskMeter {
+    attempts: Attempts,
+    lease: LeaseId,
+    limit_bytes: u64,
+    is_requested: bool,
+    violation: OnceLock<Outcome>,
+    is_stopped: AtomicBool,
+}
+
+impl DiskLimit {
+    /// `requested_mib` is zero if the job names no limit.
+    pub(super) fn watch(
+        env: &Env,
+        attempts: &Attempts,
+        lease: LeaseId,
+        requested_mib: u32,
+        share_ppm: u64,
+    ) -> io::Result<Self> {
+        let is_requested = requested_mib > 0;
+        let share = attempts.disk_free().unwrap_or(u64::MAX) / MILLION * share_ppm;
+        // A job with the whole node has to reach its share before the disk is full.
+        let share = (share / 10 * 9).max(SHARE_BYTES_MIN);
+        let meter = Arc::new(DiskMeter {
+            attempts: attempts.clone(),
+            lease,
+            limit_bytes: if is_requested { u64::from(requested_mib) << 20 } else { share },
+            is_requested,
+            violation: OnceLock::new(),
+            is_stopped: AtomicBool::new(false),
+        });
+        let shared = meter.clone();
+        let env = env.clone();
+        let thread = thread::Builder::new().name("disk-limit".into());
+        let thread = thread.spawn(move || shared.run(&env))?.thread().clone();
+        Ok(Self { meter, thread })
+    }
+
+    /// The result of the measurements so far. Never blocks.
+    pub(super) fn violation(&self) -> Option<Outcome> {
+        self.meter.violation.get().cloned()
+    }
+
+    /// Measures once more, for a job that has ended between two measurements.
+    pub(super) fn final_violation(&self) -> Option<Outcome> {
+        self.violation().or_else(|| self.meter.measure())
+    }
+}
+
+impl Drop for DiskLimit {
+    fn drop(&mut self) {
+        self.meter.is_stopped.store(true, Ordering::Relaxed);
+        self.thread.unpark();
+    }
+}
+
+impl DiskMeter {
+    fn run(&self, env: &Env) {
+        let mut pause = POLL_INTERVAL;
+        loop {
+            thread::park_timeout(Duration::from_millis(pause.0));
+            if self.is_stopped.load(Ordering::Relaxed) {
+                return;
+            }
+            let begun = env.clock.now();
+            if let Some(outcome) = self.measure() {
+                self.violation.get_or_init(|| outcome);
+                return;
+            }
+            pause = Millis(env.clock.now().since(begun).0 * PAUSE_FACTOR).max(POLL_INTERVAL);
+        }
+    }
+
+    fn measure(&self) -> Option<Outcome> {
+        if !self.is_requested && !self.attempts.is_nearly_full() {
+            return None;
+        }
+        let work = self.attempts.work(self.lease);
+        let mut usage = DiskUsage::default();
+        usage.add_tree(&work);
+        usage.add_tree(&self.attempts.private(self.lease));
+        add_deleted_files(&mut usage, &work);
+        if usage.is_too_deep {
+            let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
+            return Some(exceeded(Cause::DiskLimit, detail));
+        }
+        if usage.bytes <= self.limit_bytes {
+            return None;
+        }
+        let used = usage.bytes.div_ceil(1 << 20);
+        let limit = self.limit_bytes >> 20;
+        let reason = if self.is_requested {
+            format!("its limit is {limit} MiB; raise `spec.resources.disk`")
+        } else {
+            format!("its limit is {limit} MiB, its share of a disk that is nearly full")
+        };
+        let detail = format!("its work folder and /tmp used {used} MiB, but {reason}");
+        Some(exceeded(Cause::DiskLimit, detail))
+    }
+}
+
+/// Adds the deleted files that tasks hold open, as `tmpfile` does. Other file systems are not
+/// queried, because they may hang.
+fn add_deleted_files(usage: &mut DiskUsage, work: &Path) {
+    let Ok(disk) = rustix::fs::stat(work) else { return };
+    let roots = [work, Path::new("/tmp"), Path::new("/var/tmp")];
+    for process in process_table::own_descendants(&process_table::processes()) {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", process.pid)).into_iter().flatten();
+        for descriptor in descriptors.flatten().map(|entry| entry.path()) {
+            let target: PathBuf = fs::read_link(&descriptor).unwrap_or_default();
+            if target.to_string_lossy().ends_with(" (deleted)")
+                && roots.iter().any(|root| target.starts_with(root))
+                && let Ok(file) = rustix::fs::stat(&descriptor)
+                && file.st_dev == disk.st_dev
+                && file.st_nlink == 0
+            {
+                usage.add_file(&file);
+            }
+        }
+    }
+}

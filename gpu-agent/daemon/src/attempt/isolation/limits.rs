@@ -1,0 +1,140 @@
+//! Computes the limits of an attempt: what its job requests, or else its share of the node.
+
+use std::fs;
+
+use specs::job::{GPU_MILLI, JobSpec};
+use specs::wire::agent::NodeFacts;
+
+use crate::attempt::protocol::AttemptLimits;
+
+/// The lower limits of a share. A thousandth of a GPU could otherwise not start a shell.
+const SHARE_CPU_MILLI_MIN: u64 = 100;
+const SHARE_MEMORY_MIB_MIN: u64 = 256;
+const PROCESSES_MIN: u64 = 1_024;
+/// The lower limit of requested memory. With less, the kernel cannot execute a program.
+const MEMORY_MIB_MIN: u64 = 16;
+/// The most processes and threads for each GPU.
+const PROCESSES_PER_GPU_MAX: u64 = 32_768;
+/// No share includes the node's memory divided by this, up to [`SYSTEM_MEMORY_MIB_MAX`].
+const SYSTEM_MEMORY_DIVISOR: u64 = 16;
+const SYSTEM_MEMORY_MIB_MAX: u64 = 8_192;
+/// The number of process ids that Linux has by default.
+const PIDS_DEFAULT: u64 = 32_768;
+pub(super) const MILLION: u64 = 1_000_000;
+
+/// The resources that the attempts of a node share.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeResources {
+    gpus: u64,
+    cpu_milli: u64,
+    memory_mib: u64,
+    processes: u64,
+}
+
+impl NodeResources {
+    pub(super) fn of_machine(facts: &NodeFacts, gpus: usize) -> Self {
+        let kernel_limits = ["pid_max", "threads-max"].into_iter().filter_map(kernel_setting);
+        Self {
+            gpus: gpus as u64,
+            cpu_milli: facts.cpu_milli.into(),
+            memory_mib: facts.memory_mib.into(),
+            // A quarter remains for the system.
+            processes: kernel_limits.min().unwrap_or(PIDS_DEFAULT) / 4 * 3,
+        }
+    }
+
+    pub(super) fn limits_of(&self, spec: &JobSpec) -> AttemptLimits {
+        let share_ppm = self.share_ppm(spec);
+        let cpu_milli = match spec.needs.cpu_milli {
+            0 => part(self.cpu_milli, share_ppm).max(SHARE_CPU_MILLI_MIN),
+            requested => requested.into(),
+        };
+        let system_mib = (self.memory_mib / SYSTEM_MEMORY_DIVISOR).min(SYSTEM_MEMORY_MIB_MAX);
+        let share_mib = part(self.memory_mib, share_ppm).min(self.memory_mib - system_mib);
+        let memory_mib = match spec.needs.memory_mib {
+            0 => share_mib.max(SHARE_MEMORY_MIB_MIN),
+            requested => u64::from(requested).max(MEMORY_MIB_MIN),
+        };
+        let processes_max = PROCESSES_PER_GPU_MAX * u64::from(spec.gpus_per_node.0.max(1));
+        let processes = part(self.processes, share_ppm).clamp(PROCESSES_MIN, processes_max);
+        AttemptLimits { cpu_milli, memory_mib, processes, share_ppm }
+    }
+
+    /// The job's share of the node, in millionths: by its GPUs, or by its CPUs if it has no GPU.
+    fn share_ppm(&self, spec: &JobSpec) -> u64 {
+        if spec.needs.exclusive {
+            return MILLION;
+        }
+        if spec.gpus_per_node.0 == 0 {
+            return ratio_ppm(spec.needs.cpu_milli.into(), self.cpu_milli);
+        }
+        let gpu_milli = match spec.needs.gpu_milli {
+            0 => u64::from(spec.gpus_per_node.0) * u64::from(GPU_MILLI),
+            fraction => fraction.into(),
+        };
+        ratio_ppm(gpu_milli, self.gpus * u64::from(GPU_MILLI))
+    }
+}
+
+fn ratio_ppm(own: u64, all: u64) -> u64 {
+    (own * MILLION).div_ceil(all.max(1)).min(MILLION)
+}
+
+fn part(all: u64, share_ppm: u64) -> u64 {
+    all.saturating_mul(share_ppm) / MILLION
+}
+
+fn kernel_setting(name: &str) -> Option<u64> {
+    fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::unit::GpuCount;
+
+    use super::*;
+
+    const NODE: NodeResources =
+        NodeResources { gpus: 8, cpu_milli: 224_000, memory_mib: 2 << 20, processes: 3_000_000 };
+
+    fn job(gpus: u32) -> JobSpec {
+        JobSpec { gpus_per_node: GpuCount(gpus), ..JobSpec::sample() }
+    }
+
+    #[test]
+    fn job_without_requests_gets_the_share_of_its_gpus() {
+        let expected = AttemptLimits {
+            cpu_milli: 56_000,
+            memory_mib: 512 << 10,
+            processes: 65_536,
+            share_ppm: 250_000,
+        };
+        assert_eq!(NODE.limits_of(&job(2)), expected);
+    }
+
+    #[test]
+    fn whole_node_leaves_memory_for_the_system() {
+        let mut exclusive = job(1);
+        exclusive.needs.0.exclusive = true;
+        for spec in [job(8), exclusive] {
+            assert_eq!(NODE.limits_of(&spec).memory_mib, (2 << 20) - 8_192);
+        }
+    }
+
+    #[test]
+    fn requests_replace_the_share() {
+        let mut spec = job(0);
+        spec.needs.0.cpu_milli = 2_240;
+        spec.needs.0.memory_mib = 100;
+        let limits = NODE.limits_of(&spec);
+        assert_eq!((limits.cpu_milli, limits.memory_mib, limits.processes), (2_240, 100, 30_000));
+    }
+
+    #[test]
+    fn smallest_fraction_can_start_a_shell() {
+        let mut spec = job(1);
+        spec.needs.0.gpu_milli = 1;
+        let limits = NodeResources { memory_mib: 16_384, ..NODE }.limits_of(&spec);
+        assert_eq!((limits.cpu_milli, limits.memory_mib, limits.processes), (100, 256, 1_024));
+    }
+}

@@ -1,0 +1,80 @@
+//! The mount operations from which a sandbox's file system is built.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+use rustix::fs::{Mode, OFlags, open};
+
+/// An open file or directory. It stays reachable when a mount covers its path.
+pub(super) struct PathHandle(OwnedFd);
+
+impl PathHandle {
+    pub(super) fn open(path: impl AsRef<Path>) -> io::Result<Self> {
+        Ok(Self(open(path.as_ref(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?))
+    }
+
+    /// Fails unless the calling thread may enter the directory.
+    pub(super) fn enter(directory: &Path) -> io::Result<Self> {
+        Self::open(directory.join("."))
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/thread-self/fd/{}", self.0.as_raw_fd()).into()
+    }
+
+    /// The path without symbolic links.
+    pub(super) fn resolved(&self) -> io::Result<PathBuf> {
+        fs::read_link(self.path())
+    }
+
+    pub(super) fn into_fd(self) -> OwnedFd {
+        self.0
+    }
+}
+
+/// Covers a directory with an empty one that only root can write.
+pub(super) fn cover(target: &Path) -> io::Result<()> {
+    mount_new("tmpfs", target, MsFlags::MS_NODEV, "mode=755")
+}
+
+pub(super) fn mount_new(
+    kind: &str,
+    target: &Path,
+    flags: MsFlags,
+    options: &str,
+) -> io::Result<()> {
+    mount(Some(kind), target, Some(kind), flags | MsFlags::MS_NOSUID, Some(options))
+        .map_err(|error| failed(target, error.into()))
+}
+
+/// Mounts `source`, with the mounts below it, on `target`. Creates `target` if it is missing.
+pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    if !target.exists() {
+        create_like(source, target).map_err(|error| failed(target, error))?;
+    }
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
+    mount(Some(source), target, None::<&str>, flags, None::<&str>)
+        .map_err(|error| failed(target, error.into()))
+}
+
+/// Later mounts of the node still appear, such as automounted homes. No mount leaves the namespace.
+pub(super) fn stop_propagation_to_node() -> io::Result<()> {
+    let flags = MsFlags::MS_SLAVE | MsFlags::MS_REC;
+    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
+        .map_err(|error| failed(Path::new("/"), error.into()))
+}
+
+fn create_like(source: &Path, target: &Path) -> io::Result<()> {
+    if source.is_dir() {
+        return fs::create_dir_all(target);
+    }
+    fs::create_dir_all(target.parent().unwrap_or(target))?;
+    File::create_new(target).map(drop)
+}
+
+fn failed(target: &Path, error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot mount `{}`: {error}", target.display()))
+}

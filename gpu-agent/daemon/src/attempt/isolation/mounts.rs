@@ -1,0 +1,245 @@
+//! The mount and IPC namespaces of an attempt. Tasks see the node's file systems, except:
+//!
+//! | path | content |
+//! | --- | --- |
+//! | `/dev` | see [`devices`] |
+//! | `/tmp`, `/var/tmp` | the attempt's own, on the agent's disk |
+//! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
+//! | [`HIDDEN_DIRECTORIES`] | empty |
+//! | the agent's directory | only the attempt's work folder and the files for launchers |
+//! | `/etc/passwd`, `/etc/group` | with a line for a user from the pool |
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use nix::sched::{CloneFlags, unshare};
+use rustix::fs::Mode;
+use specs::id::LeaseId;
+
+use super::devices;
+use super::entry::Namespaces;
+use super::mount_calls::{PathHandle, bind, cover, stop_propagation_to_node};
+use super::user::JobUser;
+use crate::THIS_PROGRAM;
+use crate::attempt::files::{self, Attempts};
+use crate::attempt::protocol::IsolationPlan;
+
+const TEMPORARY_DIRECTORIES: [[&str; 2]; 2] =
+    [[files::PRIVATE_TMP, "/tmp"], [files::PRIVATE_VAR_TMP, "/var/tmp"]];
+/// What name resolution, logging and the GPU driver need below `/run`.
+const RUN_PATHS: [&str; 14] = [
+    "NetworkManager",
+    "netconfig",
+    "resolvconf",
+    "nslcd",
+    "samba/winbindd",
+    "systemd/journal",
+    "systemd/resolve",
+    "systemd/userdb",
+    "udev/data",
+    "nvidia",
+    "nvidia-fabricmanager",
+    "nvidia-persistenced",
+    "nvidia-topologyd",
+    "opengl-driver",
+];
+/// The name service cache would deny that a user from the pool exists.
+const RUN_PATH_OF_NAMED_USERS: &str = "nscd";
+/// Sockets and spool directories outside `/run` of services that start processes.
+const HIDDEN_DIRECTORIES: [&str; 7] = [
+    "/var/run",
+    "/var/spool/at",
+    "/var/spool/atjobs",
+    "/var/spool/cron",
+    "/var/lib/incus",
+    "/var/lib/lxd",
+    "/var/snap/lxd",
+];
+
+/// Describes the namespaces of one attempt.
+pub(super) struct MountPlan<'a> {
+    pub(super) plan: &'a IsolationPlan,
+    pub(super) user: &'a JobUser,
+    pub(super) attempts: &'a Attempts,
+    pub(super) lease: LeaseId,
+    /// Resolved directories that stay visible even if they are below a temporary directory.
+    pub(super) shared: Vec<PathBuf>,
+    pub(super) workdir: &'a Path,
+}
+
+pub(super) enum MountError {
+    /// The job's user cannot enter its working directory in the namespace.
+    Workdir(io::Error),
+    Node(io::Error),
+}
+
+/// A directory of the node that is mounted at its own path.
+struct SharedDirectory {
+    handle: PathHandle,
+    path: PathBuf,
+}
+
+/// True for a path of the node that the attempt's own temporary directories cover.
+pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
+    TEMPORARY_DIRECTORIES.iter().any(|[_, target]| path.starts_with(target) && path != *target)
+}
+
+impl MountPlan<'_> {
+    /// Builds the namespaces on a thread of their own, which is the only one that enters them.
+    pub(super) fn create(&self) -> Result<Namespaces, MountError> {
+        thread::scope(|scope| {
+            let builder = thread::Builder::new().name("mounts".into());
+            let thread = builder.spawn_scoped(scope, || self.build()).map_err(MountError::Node)?;
+            let panicked = MountError::Node(io::Error::other("a thread panicked"));
+            thread.join().unwrap_or(Err(panicked))
+        })
+    }
+
+    fn build(&self) -> Result<Namespaces, MountError> {
+        let namespaces = self.mount_all().map_err(MountError::Node)?;
+        let _rights = self.user.assume_rights().map_err(MountError::Node)?;
+        PathHandle::enter(self.workdir).map_err(MountError::Workdir)?;
+        Ok(namespaces)
+    }
+
+    fn mount_all(&self) -> io::Result<Namespaces> {
+        unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
+        stop_propagation_to_node()?;
+        // The sources of mounts are opened before anything covers them.
+        let attempt = PathHandle::open(self.attempts.path(self.lease))?;
+        let shared = self.open_shared()?;
+        let program = open_program();
+
+        // The thread has a mask of its own.
+        rustix::process::umask(Mode::empty());
+        devices::replace(self.plan)?;
+        rustix::process::umask(Mode::from_raw_mode(0o022));
+        for [name, target] in TEMPORARY_DIRECTORIES {
+            if Path::new(target).is_dir() {
+                bind(&attempt.path().join(name), Path::new(target))?;
+            }
+        }
+        for directory in shared {
+            bind(&directory.handle.path(), &directory.path)?;
+        }
+        self.replace_run()?;
+        for directory in HIDDEN_DIRECTORIES {
+            if fs::symlink_metadata(directory).is_ok_and(|it| it.is_dir()) {
+                cover(Path::new(directory))?;
+            }
+        }
+        self.cover_agent_directory()?;
+        self.show_attempt(&attempt.path(), program.as_ref())?;
+        if self.user.home.is_none() {
+            self.add_pool_user()?;
+        }
+        Ok(Namespaces {
+            mount: File::open("/proc/thread-self/ns/mnt")?.into(),
+            ipc: File::open("/proc/thread-self/ns/ipc")?.into(),
+            root: PathHandle::open("/")?.into_fd(),
+        })
+    }
+
+    /// Opens the shared directories as the job's user. One that was replaced by a link since it was
+    /// resolved is left out.
+    fn open_shared(&self) -> io::Result<Vec<SharedDirectory>> {
+        let mut opened: Vec<SharedDirectory> = Vec::new();
+        let mut paths = self.shared.clone();
+        paths.sort();
+        for path in paths {
+            if opened.iter().any(|outer| path.starts_with(&outer.path)) {
+                continue;
+            }
+            let rights = self.user.assume_rights()?;
+            let handle = PathHandle::enter(&path);
+            drop(rights);
+            if let Ok(handle) = handle
+                && handle.resolved()? == path
+            {
+                opened.push(SharedDirectory { handle, path });
+            }
+        }
+        Ok(opened)
+    }
+
+    fn replace_run(&self) -> io::Result<()> {
+        let run = Path::new("/run");
+        let node_run = PathHandle::open(run)?;
+        cover(run)?;
+        let for_named_user = self.user.home.is_some().then_some(RUN_PATH_OF_NAMED_USERS);
+        for name in RUN_PATHS.into_iter().chain(for_named_user) {
+            let source = node_run.path().join(name);
+            if source.exists() {
+                bind(&source, &run.join(name))?;
+            }
+        }
+        let lock = run.join("lock");
+        DirBuilder::new().mode(0o700).create(&lock)?;
+        std::os::unix::fs::chown(lock, Some(self.user.uid.as_raw()), None)
+    }
+
+    /// Covers the agent's directory, or the first directory above it that the user cannot enter. So
+    /// the work folder has the same path inside and outside.
+    fn cover_agent_directory(&self) -> io::Result<()> {
+        let agent_directory = self.attempts.directory().parent().unwrap_or(Path::new("/"));
+        // It is missing if it is below a directory that is covered already.
+        fs::create_dir_all(agent_directory)?;
+        let rights = self.user.assume_rights()?;
+        let closed = agent_directory.ancestors().filter(|it| PathHandle::enter(it).is_err()).last();
+        drop(rights);
+        cover(closed.unwrap_or(agent_directory))
+    }
+
+    fn show_attempt(&self, source: &Path, program: Option<&PathHandle>) -> io::Result<()> {
+        let target = self.attempts.path(self.lease);
+        for name in [files::WORK, files::PRIVATE_CHECKPOINTS] {
+            bind(&source.join(name), &target.join(name))?;
+        }
+        for name in [files::HOSTS, files::MPICH_HOSTS] {
+            if let Ok(hosts) = fs::read(source.join(name)) {
+                fs::write(target.join(name), hosts)?;
+            }
+        }
+        if !source.join(files::GANG).exists() {
+            return Ok(());
+        }
+        bind(&source.join(files::GANG), &target.join(files::GANG))?;
+        let remote_shell = target.join(files::REMOTE_SHELL);
+        if let Some(program) = program {
+            return bind(&program.path(), &remote_shell);
+        }
+        fs::copy(THIS_PROGRAM, &remote_shell)?;
+        Ok(rustix::fs::chmod(&remote_shell, Mode::from_raw_mode(0o755))?)
+    }
+
+    /// Programs such as `whoami`, `ssh` and PyTorch look up their user.
+    fn add_pool_user(&self) -> io::Result<()> {
+        let JobUser { name, shell, .. } = self.user;
+        let id = self.user.uid.as_raw();
+        let home = self.attempts.work(self.lease);
+        let user = format!("{name}:x:{id}:{id}::{}:{}\n", home.display(), shell.display());
+        prepend_line("passwd", &user)?;
+        prepend_line("group", &format!("{name}:x:{id}:\n"))
+    }
+}
+
+/// Covers a file in `/etc` with a copy that begins with the line.
+fn prepend_line(name: &str, line: &str) -> io::Result<()> {
+    let original = Path::new("/etc").join(name);
+    let Ok(content) = fs::read(&original) else { return Ok(()) };
+    let copy = Path::new("/run").join(name);
+    fs::write(&copy, [line.as_bytes(), &content].concat())?;
+    bind(&copy, &original)
+}
+
+/// This program's file, or the later release that has replaced it. None if there is no such file
+/// that all users may execute.
+fn open_program() -> Option<PathHandle> {
+    let link = fs::read_link(THIS_PROGRAM).ok()?;
+    let path = link.to_str()?.trim_end_matches(" (deleted)");
+    fs::metadata(path).ok().filter(|file| file.mode() & 0o001 != 0)?;
+    PathHandle::open(path).ok()
+}

@@ -1,0 +1,193 @@
+//! The sandbox of one attempt, as its supervisor creates and watches it.
+
+use std::ffi::{CString, OsStr, OsString};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fabric_quic::env::Env;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use specs::wire::agent::{Cause, Outcome};
+
+use super::cgroup::AttemptCgroups;
+use super::disk_limit::DiskLimit;
+use super::entry::SandboxEntry;
+use super::mount_calls::PathHandle;
+use super::mounts::{MountError, MountPlan, is_below_temporary_directory};
+use super::user::JobUser;
+use crate::attempt::files::{self, Attempts};
+use crate::attempt::protocol::{Assignment, IsolationPlan};
+use crate::attempt::refusal::Refusal;
+
+/// Without memory, the kernel kills jobs without GPUs first, and the node's services last.
+const OOM_SCORE_WITH_GPUS: &str = "500";
+const OOM_SCORE_WITHOUT_GPUS: &str = "900";
+
+/// Dropping it removes the cgroups. The agent deletes the temporary directories.
+pub(crate) struct Sandbox {
+    entry: Arc<SandboxEntry>,
+    cgroups: AttemptCgroups,
+    disk: DiskLimit,
+    home: PathBuf,
+}
+
+/// The directories of the node that a job starts with.
+struct JobDirectories {
+    home: PathBuf,
+    workdir: PathBuf,
+    /// See [`MountPlan::shared`].
+    shared: Vec<PathBuf>,
+}
+
+impl Sandbox {
+    /// May block on disks and on the name service. The attempt's directory has to be complete.
+    pub(crate) fn create(
+        env: &Env,
+        attempts: &Attempts,
+        assignment: &Assignment,
+        plan: &IsolationPlan,
+    ) -> Result<Self, Refusal> {
+        let lease = assignment.lease;
+        let node = &assignment.node;
+        let user = JobUser::resolve(plan)
+            .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
+        create_directories(&attempts.path(lease), &user).map_err(|error| {
+            if error.kind() != io::ErrorKind::InvalidInput {
+                return Refusal::new(Cause::Disk, format!("cannot create `/tmp`: {error}"));
+            }
+            let why = format!("the agent's container on {node} has no user id {}", user.uid);
+            Refusal::new(Cause::User, why)
+        })?;
+        let JobDirectories { home, workdir, shared } =
+            JobDirectories::find(attempts, assignment, &user)?;
+        let mounts = MountPlan { plan, user: &user, attempts, lease, shared, workdir: &workdir };
+        let namespaces = mounts.create().map_err(|error| match error {
+            MountError::Workdir(error) => closed_workdir(assignment, &user, &error),
+            MountError::Node(error) => cannot_isolate(error),
+        })?;
+        let cgroups =
+            AttemptCgroups::create(plan, attempts.cgroup_record(lease)).map_err(cannot_isolate)?;
+        let entry = SandboxEntry {
+            cgroups: cgroups.membership_files().map_err(cannot_isolate)?,
+            namespaces,
+            user,
+            workdir: CString::new(workdir.as_os_str().as_bytes())
+                .map_err(|error| cannot_isolate(error.into()))?,
+            oom_score_adjustment: if plan.has_gpus {
+                OOM_SCORE_WITH_GPUS
+            } else {
+                OOM_SCORE_WITHOUT_GPUS
+            },
+        };
+        let disk_mib = assignment.launch.spec.disk_mib;
+        let disk = DiskLimit::watch(env, attempts, lease, disk_mib, plan.limits.share_ppm)
+            .map_err(cannot_isolate)?;
+        Ok(Self { entry: Arc::new(entry), cgroups, disk, home })
+    }
+
+    pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
+        self.entry.clone()
+    }
+
+    pub(crate) fn user(&self) -> &JobUser {
+        &self.entry.user
+    }
+
+    pub(crate) fn home(&self) -> &Path {
+        &self.home
+    }
+
+    /// A search path without the directories that are closed to the job's user. With them, a
+    /// missing program would be reported as "permission denied".
+    pub(crate) fn usable_search_path(&self, path: &OsStr) -> OsString {
+        let Ok(_rights) = self.user().assume_rights() else { return path.to_owned() };
+        let usable = std::env::split_paths(path).filter(|directory| {
+            !PathHandle::enter(directory)
+                .is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
+        });
+        std::env::join_paths(usable).unwrap_or_else(|_| path.to_owned())
+    }
+
+    /// The outcome of an attempt that has exceeded a limit. Never blocks.
+    pub(crate) fn violation(&self) -> Option<Outcome> {
+        self.cgroups.violation().or_else(|| self.disk.violation())
+    }
+
+    /// The same when all processes have ended. May block on the disk.
+    pub(crate) fn final_violation(&self) -> Option<Outcome> {
+        self.cgroups.violation().or_else(|| self.disk.final_violation())
+    }
+}
+
+impl JobDirectories {
+    fn find(attempts: &Attempts, assignment: &Assignment, user: &JobUser) -> Result<Self, Refusal> {
+        let work = attempts.work(assignment.lease);
+        let mut found = Self { home: work.clone(), workdir: work, shared: Vec::new() };
+        let _rights = user.assume_rights().map_err(cannot_isolate)?;
+        if let Some(home) = &user.home
+            && accessat(CWD, home, Access::WRITE_OK, AtFlags::EACCESS).is_ok()
+            && let Ok(home) = found.share(home)
+        {
+            found.home = home;
+        }
+        let workdir = &assignment.launch.spec.workdir;
+        if !workdir.is_empty() {
+            found.workdir = found
+                .share(Path::new(workdir))
+                .map_err(|error| closed_workdir(assignment, user, &error))?;
+        }
+        Ok(found)
+    }
+
+    /// Keeps a directory visible in the sandbox, and returns its path there.
+    fn share(&mut self, directory: &Path) -> io::Result<PathBuf> {
+        let resolved = PathHandle::enter(directory)?.resolved()?;
+        if is_below_temporary_directory(&resolved) {
+            self.shared.push(resolved.clone());
+            return Ok(resolved);
+        }
+        // A link below `/tmp` does not exist in the sandbox.
+        Ok(if is_below_temporary_directory(directory) { resolved } else { directory.to_owned() })
+    }
+}
+
+/// Creates the private directories of an attempt, and transfers to the user what it may write.
+fn create_directories(attempt: &Path, user: &JobUser) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder.create(attempt.join(files::PRIVATE))?;
+    builder.create(attempt.join(files::PRIVATE_CHECKPOINTS))?;
+    for name in [files::PRIVATE_TMP, files::PRIVATE_VAR_TMP] {
+        builder.create(attempt.join(name))?;
+        fs::set_permissions(attempt.join(name), Permissions::from_mode(0o1777))?;
+    }
+    for name in [files::WORK, files::PRIVATE_CHECKPOINTS, files::GANG] {
+        match chown(attempt.join(name), Some(user.uid.as_raw()), Some(user.gid.as_raw())) {
+            // Only gangs have the socket.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+fn closed_workdir(assignment: &Assignment, user: &JobUser, error: &io::Error) -> Refusal {
+    let workdir = &assignment.launch.spec.workdir;
+    let node = &assignment.node;
+    if workdir.is_empty() {
+        return Refusal::new(Cause::Start, format!("cannot enter the work folder: {error}"));
+    }
+    let why = if error.kind() == io::ErrorKind::NotFound {
+        format!("there is no directory `{workdir}` on {node}")
+    } else {
+        format!("the Unix user `{}` cannot enter `{workdir}` on {node}: {error}", user.name)
+    };
+    Refusal::new(Cause::Directory, why)
+}
+
+fn cannot_isolate(error: io::Error) -> Refusal {
+    Refusal::new(Cause::Start, format!("cannot isolate the job: {error}"))
+}

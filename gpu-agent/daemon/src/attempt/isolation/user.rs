@@ -1,0 +1,131 @@
+//! The Unix user of an attempt, and file access with that user's rights.
+
+use std::ffi::CString;
+use std::io;
+use std::path::PathBuf;
+
+use nix::unistd::{User, getgrouplist, setfsgid, setfsuid};
+use rustix::process::{DumpableBehavior, Gid, Uid, getgroups, set_dumpable_behavior};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_thread_groups,
+};
+
+use crate::attempt::protocol::IsolationPlan;
+
+/// The beginning of the names of users from the pool.
+const POOL_NAME_PREFIX: &str = "spillway-";
+const SHELL_DEFAULT: &str = "/bin/sh";
+
+#[derive(Debug, Clone)]
+pub(crate) struct JobUser {
+    pub(crate) name: String,
+    pub(crate) uid: Uid,
+    pub(crate) gid: Gid,
+    pub(super) groups: Vec<Gid>,
+    /// None for a user from the pool, which the name service does not know.
+    pub(super) home: Option<PathBuf>,
+    pub(crate) shell: PathBuf,
+}
+
+impl JobUser {
+    /// Queries the name service, which may block.
+    ///
+    /// # Errors
+    /// Why the job must not run as the planned user.
+    pub(super) fn resolve(plan: &IsolationPlan) -> Result<Self, String> {
+        match &plan.user_name {
+            Some(name) => Self::named(name, plan.uid_min),
+            None => Self::from_pool(plan.pool_uid),
+        }
+    }
+
+    fn named(name: &str, uid_min: u32) -> Result<Self, String> {
+        let found = User::from_name(name)
+            .map_err(|error| format!("cannot look up the Unix user `{name}`: {error}"))?;
+        let Some(user) = found else {
+            return Err(format!("there is no Unix user `{name}`"));
+        };
+        if user.uid.as_raw() < uid_min {
+            let uid = user.uid;
+            return Err(format!(
+                "the Unix user `{name}` has the id {uid}, which is below {uid_min}"
+            ));
+        }
+        let c_name = CString::new(user.name.clone()).map_err(|error| error.to_string())?;
+        let groups = getgrouplist(&c_name, user.gid)
+            .map_err(|error| format!("cannot look up the groups of `{name}`: {error}"))?;
+        let has_shell = user.shell.is_absolute();
+        Ok(Self {
+            name: user.name,
+            uid: Uid::from_raw(user.uid.as_raw()),
+            gid: Gid::from_raw(user.gid.as_raw()),
+            groups: groups.into_iter().map(|gid| Gid::from_raw(gid.as_raw())).collect(),
+            home: Some(user.dir),
+            shell: if has_shell { user.shell } else { SHELL_DEFAULT.into() },
+        })
+    }
+
+    fn from_pool(id: u32) -> Result<Self, String> {
+        if id == 0 || id == u32::MAX {
+            return Err(
+                "the site has allocated no user id to the job's account, because its range \
+                        is used up or its upgrade is not finalized"
+                    .into(),
+            );
+        }
+        let name = format!("{POOL_NAME_PREFIX}{id}");
+        // An operator may add users of this name, for example for NFSv4.
+        if let Ok(Some(other)) = User::from_uid(id.into())
+            && other.name != name
+        {
+            return Err(format!(
+                "the id {id} from the site's pool belongs to the Unix user `{}`",
+                other.name
+            ));
+        }
+        let gid = Gid::from_raw(id);
+        let shell = SHELL_DEFAULT.into();
+        Ok(Self { name, uid: Uid::from_raw(id), gid, groups: vec![gid], home: None, shell })
+    }
+
+    /// Gives the calling thread the file access rights of this user until the result is dropped.
+    /// The thread's real id remains root, so the user cannot signal it.
+    pub(crate) fn assume_rights(&self) -> io::Result<UserRights> {
+        let own = UserRights { groups: getgroups()?, capabilities: capabilities(None)? };
+        set_thread_groups(&self.groups)?;
+        setfsgid(self.gid.as_raw().into());
+        setfsuid(self.uid.as_raw().into());
+        // The call returns the previous id and no error, so only a second call shows a failure.
+        if setfsuid(self.uid.as_raw().into()).as_raw() != self.uid.as_raw() {
+            return Err(io::Error::other(format!("cannot act as the Unix user `{}`", self.name)));
+        }
+        let effective = CapabilitySet::empty();
+        set_capabilities(None, CapabilitySets { effective, ..own.capabilities })?;
+        allow_inspection();
+        Ok(own)
+    }
+}
+
+/// Restores the thread's own rights when it is dropped.
+#[must_use]
+pub(crate) struct UserRights {
+    groups: Vec<Gid>,
+    capabilities: CapabilitySets,
+}
+
+impl Drop for UserRights {
+    fn drop(&mut self) {
+        // After a failure the thread has fewer rights, and its next operation fails.
+        let _ = set_capabilities(None, self.capabilities);
+        setfsuid(nix::unistd::geteuid());
+        setfsgid(nix::unistd::getegid());
+        let _ = set_thread_groups(&self.groups);
+        allow_inspection();
+    }
+}
+
+/// A change of ids hides a process's environment from an agent without `CAP_SYS_PTRACE`. The agent
+/// needs it to find its supervisors.
+fn allow_inspection() {
+    let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
+}

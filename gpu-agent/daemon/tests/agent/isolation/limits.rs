@@ -1,0 +1,124 @@
+//! The limits of an isolated attempt, and the removal of its cgroups.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process};
+use specs::job::JobSpec;
+use specs::wire::agent::{Cause, Ending};
+
+use super::machine::{FOUR_GPUS, Finished, Machine, own};
+use crate::support::{eventually, is_alive, script};
+
+fn with_memory(mib: u32, text: &str) -> JobSpec {
+    let mut spec = script(text);
+    spec.needs.0.memory_mib = mib;
+    spec
+}
+
+#[track_caller]
+fn assert_exceeded(done: &Finished, cause: Cause, text: &str) {
+    let outcome = &done.outcome;
+    assert_eq!(outcome.cause(), Some(cause), "{outcome:?}\n{}", done.stderr);
+    assert_eq!((outcome.ending, outcome.exit_code), (Ending::Exited, 137));
+    assert!(outcome.detail.contains(text), "{}", outcome.detail);
+    assert!(done.stderr.contains(&outcome.detail), "its log has the reason");
+}
+
+#[test]
+fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else() {
+    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
+    machine.start_neighbour("true");
+    let mut before = machine.agent.processes();
+    before.push(machine.agent.pid().as_raw_pid());
+
+    for text in ["tail /dev/zero", "tail /dev/zero; sleep 1000", "tail /dev/zero; true"] {
+        let done = machine.run(own(with_memory(64, text)));
+        assert_exceeded(&done, Cause::MemoryLimit, "its limit is 64 MiB");
+    }
+    for text in [
+        "head -c 20M /dev/zero >file",
+        "head -c 6M /dev/zero | tee file /tmp/file >/var/tmp/file; sleep 1000",
+        "exec 3>/tmp/file; rm /tmp/file; head -c 20M /dev/zero >&3; sleep 1000",
+    ] {
+        let done = machine.run(own(JobSpec { disk_mib: 16, ..script(text) }));
+        assert_exceeded(&done, Cause::DiskLimit, "its limit is 16 MiB");
+    }
+    // The smallest share has the lowest limit of processes.
+    let mut forks = with_memory(2_048, "while :; do sleep 1000 & done");
+    forks.needs.0.gpu_milli = 1;
+    forks.needs.0.cpu_milli = 1_000;
+    assert_exceeded(&machine.run(own(forks)), Cause::ProcessLimit, "processes and threads");
+
+    assert!(before.iter().all(|pid| is_alive(*pid)));
+    let within = with_memory(64, "head -c 8M /dev/zero >file");
+    machine.output(own(JobSpec { disk_mib: 16, ..within }));
+}
+
+#[test]
+fn job_without_a_disk_limit_ends_when_it_fills_the_disk() {
+    let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
+    let Some(machine) = Machine::start_after(small_disk, &FOUR_GPUS) else { return };
+    let above_its_share = machine.run(own(script("head -c 100M /dev/zero >/tmp/file; sleep 1")));
+    assert!(above_its_share.outcome.is_success(), "{:?}", above_its_share.outcome);
+    let done = machine.run(own(script("cat /dev/zero >/tmp/file; sleep 1000")));
+    assert_eq!(done.outcome.cause(), Some(Cause::DiskLimit), "{:?}", done.outcome);
+    assert!(done.outcome.detail.contains("nearly full"), "{}", done.outcome.detail);
+}
+
+#[test]
+fn cgroups_have_the_share_of_the_job_and_not_the_supervisor() {
+    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
+    let facts = machine.controller.wait("a report", |report| Some(report.inventory.facts.clone()));
+    let cgroups = machine.cgroups(machine.start_neighbour("true"));
+    let values: Vec<String> =
+        ["cpu.cfs_quota_us", "cpu.max", "memory.limit_in_bytes", "memory.max"]
+            .iter()
+            .flat_map(|name| {
+                cgroups.iter().filter_map(move |it| fs::read_to_string(it.join(name)).ok())
+            })
+            .map(|text| text.split_whitespace().next().unwrap().to_owned())
+            .collect();
+    let share = [u64::from(facts.cpu_milli) / 4 * 100, (u64::from(facts.memory_mib) / 4) << 20];
+    assert_eq!(values, share.map(|value| value.to_string()));
+    for cgroup in &cgroups {
+        let members = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap();
+        assert_eq!(members.lines().count(), 1, "{}", cgroup.display());
+    }
+}
+
+#[test]
+fn adopted_job_keeps_its_processes_and_its_limits() {
+    let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
+    let text = "echo ready; until test -e /mnt/go; do sleep 0.05; done; tail /dev/zero";
+    let lease = machine.order(own(with_memory(64, text)));
+    eventually("its start", || machine.stdout(lease).contains("ready").then_some(()));
+    let cgroups = machine.cgroups(lease);
+    machine.agent.signal(Signal::KILL);
+    machine.restart_agent();
+    assert!(cgroups.iter().all(|cgroup| cgroup.exists()));
+    fs::write(machine.root.join("mnt/go"), "").unwrap();
+    assert_exceeded(&machine.wait(lease), Cause::MemoryLimit, "64 MiB");
+    assert!(!cgroups.iter().any(|cgroup| cgroup.exists()));
+}
+
+#[test]
+fn nothing_is_left_after_agent_and_supervisor_are_killed_at_once() {
+    let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
+    let lease = machine.start_neighbour("touch /tmp/file; (setsid sleep 1000 &)");
+    let cgroups = machine.cgroups(lease);
+    let processes = machine.agent.processes();
+    machine.agent.signal(Signal::KILL);
+    for pid in &processes {
+        if fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|it| it.contains("supervise"))
+        {
+            kill_process(Pid::from_raw(*pid).unwrap(), Signal::KILL).unwrap();
+        }
+    }
+    machine.controller.withdraw(lease);
+    machine.restart_agent();
+    assert!(!processes.iter().any(|pid| is_alive(*pid)));
+    assert!(!cgroups.is_empty() && !cgroups.iter().any(|cgroup| cgroup.exists()));
+    let private = machine.attempt(lease).join("private");
+    eventually("the removal of /tmp", || (!private.exists()).then_some(()));
+}

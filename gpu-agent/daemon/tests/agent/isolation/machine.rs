@@ -1,0 +1,184 @@
+//! A made-up machine with an agent and a fake controller.
+
+use std::cell::Cell;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::process::Signal;
+use specs::id::{GpuIndex, LeaseId};
+use specs::isolation::{NodeIsolation, RunAs};
+use specs::job::JobSpec;
+use specs::wire::agent::{AttemptPhase, Launch, LogStream, Outcome};
+
+use crate::controller::Controller;
+use crate::running::Agent;
+use crate::support::{AGENT, directory, eventually, launch, output, script, site};
+
+pub(super) const POOL_UID: u32 = 2_100_000_007;
+pub(super) const FOUR_GPUS: [&str; 2] = ["--declare", "b200:4"];
+
+/// Runs in the test's directory. `/mnt` stands for shared storage.
+const SETUP: &str = "
+mkdir -p dev mnt/dev mnt/home/ada mnt/team mnt/closed spool/cron/crontabs
+mount -t tmpfs -o mode=755 tmpfs dev
+cp -a /dev/null /dev/zero /dev/urandom dev/
+mknod dev/nvidiactl c 195 255
+for minor in 0 1 2 3; do mknod dev/nvidia$minor c 195 $minor; done
+mount --bind dev mnt/dev
+mount --rbind mnt /mnt
+mount --bind dev /dev
+mount --bind run /run
+mount --bind spool /var/spool
+chmod 1777 /var/spool/cron/crontabs
+chown 61001:61001 /mnt/home/ada
+chown 0:61002 /mnt/team
+chmod 700 /mnt/home/ada /mnt/closed
+chmod 770 /mnt/team
+{ cat /etc/passwd; echo ada:x:61001:61001::/mnt/home/ada:/bin/bash; } >passwd
+{ cat /etc/group; echo ada:x:61001:; echo team:x:61002:ada; } >group
+mount --bind passwd /etc/passwd
+mount --bind group /etc/group
+";
+
+pub(super) struct Machine {
+    pub(super) controller: Controller,
+    pub(super) agent: Agent,
+    pub(super) root: PathBuf,
+    last_lease: Cell<u64>,
+    _sockets: Vec<UnixListener>,
+    _guard: tempfile::TempDir,
+}
+
+pub(super) struct Finished {
+    pub(super) outcome: Outcome,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+impl Machine {
+    /// None where jobs cannot be isolated.
+    pub(super) fn start(args: &[&str]) -> Option<Self> {
+        let machine = Self::start_after("", args)?;
+        let isolation = machine.isolation();
+        if !isolation.isolates(&RunAs::Pool) {
+            report_skip(&format!("{}{}", isolation.obstacle, isolation.limits_obstacle));
+            return None;
+        }
+        Some(machine)
+    }
+
+    /// Runs further shell commands before the agent. None without the right to mount.
+    pub(super) fn start_after(commands: &str, args: &[&str]) -> Option<Self> {
+        let probe = Command::new("unshare").args(["--mount", "true"]).output();
+        if !probe.is_ok_and(|it| it.status.success()) {
+            report_skip("it needs root");
+            return None;
+        }
+        let controller = Controller::start();
+        let (guard, root) = directory();
+        fs::create_dir_all(root.join("run/dbus")).unwrap();
+        fs::create_dir(root.join("agent")).unwrap();
+        let sockets = ["run/dbus/system_bus_socket", "run/docker.sock"]
+            .map(|name| UnixListener::bind(root.join(name)).unwrap());
+        let token = controller.mint();
+        let agent =
+            Agent::start_by(wrapper(&root, commands), &root.join("agent"), Some(&token), args, &[]);
+        let last_lease = Cell::new(0);
+        Some(Self { controller, agent, root, last_lease, _sockets: sockets.into(), _guard: guard })
+    }
+
+    /// Starts another agent, after the previous one has exited.
+    pub(super) fn restart_agent(&mut self) {
+        self.agent.wait();
+        self.controller.state().last = None;
+        let directory = self.root.join("agent");
+        self.agent = Agent::start_by(wrapper(&self.root, ""), &directory, None, &FOUR_GPUS, &[]);
+        self.isolation();
+    }
+
+    pub(super) fn isolation(&self) -> NodeIsolation {
+        self.controller.wait("a report", |report| report.isolation.clone())
+    }
+
+    pub(super) fn attempt(&self, lease: LeaseId) -> PathBuf {
+        self.agent.directory.join(format!("attempts/{lease}"))
+    }
+
+    pub(super) fn order(&self, launch: Launch) -> LeaseId {
+        self.last_lease.set(self.last_lease.get() + 1);
+        let lease = LeaseId(self.last_lease.get());
+        self.controller.order_launch(lease, launch);
+        lease
+    }
+
+    /// Starts a job on GPU 3 that runs `commands` and then sleeps.
+    pub(super) fn start_neighbour(&self, commands: &str) -> LeaseId {
+        let spec = script(&format!("{commands}; echo secret output; exec sleep 1000"));
+        let gpus = vec![GpuIndex(3)];
+        let lease = self.order(Launch { pool_uid: POOL_UID + 1, gpus, ..own(spec) });
+        eventually("the neighbour", || self.stdout(lease).contains("secret").then_some(()));
+        lease
+    }
+
+    pub(super) fn wait(&self, lease: LeaseId) -> Finished {
+        let outcome = self.controller.wait_for_phase(lease, AttemptPhase::Ended).outcome.unwrap();
+        let stderr = output(&self.agent.directory, &lease.to_string(), 0, LogStream::Stderr);
+        Finished { outcome, stdout: self.stdout(lease), stderr }
+    }
+
+    pub(super) fn run(&self, launch: Launch) -> Finished {
+        self.wait(self.order(launch))
+    }
+
+    /// The output of a job that has to succeed.
+    #[track_caller]
+    pub(super) fn output(&self, launch: Launch) -> String {
+        let Finished { outcome, stdout, stderr } = self.run(launch);
+        assert!(outcome.is_success(), "{outcome:?}\n{stdout}\n{stderr}");
+        stdout
+    }
+
+    pub(super) fn stdout(&self, lease: LeaseId) -> String {
+        output(&self.agent.directory, &lease.to_string(), 0, LogStream::Stdout)
+    }
+
+    pub(super) fn cgroups(&self, lease: LeaseId) -> Vec<PathBuf> {
+        let record = fs::read_to_string(self.attempt(lease).join("cgroups")).unwrap();
+        record.lines().map(PathBuf::from).collect()
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // The agent ends its jobs, so that no cgroup is left.
+        if !std::thread::panicking() {
+            self.agent.signal(Signal::INT);
+            self.agent.wait();
+        }
+    }
+}
+
+/// The launch of a job of the node's own site, whose default is the pool.
+pub(super) fn own(spec: JobSpec) -> Launch {
+    let run_as = "pool".into();
+    Launch { run_as, pool_uid: POOL_UID, host: site(), submitter: "ada".into(), ..launch(spec) }
+}
+
+pub(super) fn guest(spec: JobSpec) -> Launch {
+    Launch { host: "giga".parse().unwrap(), ..own(spec) }
+}
+
+/// Bypasses the capture of output, so that the line shows for a test that passes.
+fn report_skip(why: &str) {
+    writeln!(io::stderr(), "skipped: {why}").unwrap();
+}
+
+fn wrapper(root: &Path, commands: &str) -> Command {
+    let mut command = Command::new("unshare");
+    let text = format!("{SETUP}\n{commands}\nexec $WRAPPER \"$@\"");
+    command.args(["--mount", "sh", "-ec", &text, "sh", AGENT]).current_dir(root);
+    command
+}
