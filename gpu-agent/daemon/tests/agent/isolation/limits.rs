@@ -24,8 +24,8 @@ fn assert_exceeded(done: &Finished, cause: Cause, text: &str) {
     assert!(done.stderr.contains(&outcome.detail), "its log has the reason");
 }
 
-#[test]
-fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else() {
+#[tokio::test(flavor = "multi_thread")]
+async fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     machine.start_neighbour("true");
     let mut before = machine.agent.processes();
@@ -54,8 +54,8 @@ fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else() {
     machine.output(own(JobSpec { disk_mib: 16, ..within }));
 }
 
-#[test]
-fn job_without_a_disk_limit_ends_when_it_fills_the_disk() {
+#[tokio::test(flavor = "multi_thread")]
+async fn job_without_a_disk_limit_ends_when_it_fills_the_disk() {
     let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
     let Some(machine) = Machine::start_after(small_disk, &FOUR_GPUS) else { return };
     let above_its_share = machine.run(own(script("head -c 100M /dev/zero >/tmp/file; sleep 1")));
@@ -65,8 +65,8 @@ fn job_without_a_disk_limit_ends_when_it_fills_the_disk() {
     assert!(done.outcome.detail.contains("nearly full"), "{}", done.outcome.detail);
 }
 
-#[test]
-fn cgroups_have_the_share_of_the_job_and_not_the_supervisor() {
+#[tokio::test(flavor = "multi_thread")]
+async fn cgroups_have_the_share_of_the_job_and_not_the_supervisor() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let facts = machine.controller.wait("a report", |report| Some(report.inventory.facts.clone()));
     let cgroups = machine.cgroups(machine.start_neighbour("true"));
@@ -86,8 +86,8 @@ fn cgroups_have_the_share_of_the_job_and_not_the_supervisor() {
     }
 }
 
-#[test]
-fn adopted_job_keeps_its_processes_and_its_limits() {
+#[tokio::test(flavor = "multi_thread")]
+async fn adopted_job_keeps_its_processes_and_its_limits() {
     let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
     let text = "echo ready; until test -e /mnt/go; do sleep 0.05; done; tail /dev/zero";
     let lease = machine.order(own(with_memory(64, text)));
@@ -101,8 +101,8 @@ fn adopted_job_keeps_its_processes_and_its_limits() {
     assert!(!cgroups.iter().any(|cgroup| cgroup.exists()));
 }
 
-#[test]
-fn nothing_is_left_after_agent_and_supervisor_are_killed_at_once() {
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_left_after_agent_and_supervisor_are_killed_at_once() {
     let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
     let lease = machine.start_neighbour("touch /tmp/file; (setsid sleep 1000 &)");
     let cgroups = machine.cgroups(lease);

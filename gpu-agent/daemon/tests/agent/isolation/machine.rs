@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use specs::id::{GpuIndex, LeaseId};
 use specs::isolation::{NodeIsolation, RunAs};
 use specs::job::JobSpec;
+use specs::unit::Millis;
 use specs::wire::agent::{AttemptPhase, Launch, LogStream, Outcome};
 
 use crate::controller::Controller;
@@ -78,6 +79,7 @@ impl Machine {
             return None;
         }
         let controller = Controller::start();
+        controller.state().report_after = Millis(100);
         let (guard, root) = directory();
         fs::create_dir_all(root.join("run/dbus")).unwrap();
         fs::create_dir(root.join("agent")).unwrap();

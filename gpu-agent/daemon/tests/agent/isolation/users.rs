@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
+use specs::id::LeaseId;
 use specs::isolation::RunAs;
 use specs::job::JobSpec;
 use specs::wire::agent::{Cause, Ending, Launch, Outcome};
@@ -26,8 +27,8 @@ fn assert_refused(outcome: &Outcome, cause: Cause, text: &str) {
     assert!(outcome.detail.contains(text), "{}", outcome.detail);
 }
 
-#[test]
-fn submitter_writes_to_its_home_and_to_the_folder_of_its_second_group() {
+#[tokio::test(flavor = "multi_thread")]
+async fn submitter_writes_to_its_home_and_to_the_folder_of_its_second_group() {
     let Some(machine) = start_as("submitter") else { return };
     let spec = script("touch ~/mine ours; echo $USER $HOME $SHELL $(id -Gn)");
     let spec = JobSpec { workdir: "/mnt/team".into(), ..spec };
@@ -39,8 +40,8 @@ fn submitter_writes_to_its_home_and_to_the_folder_of_its_second_group() {
     assert_eq!(fs::read_to_string(machine.root.join("mnt/home/ada/log")).unwrap(), seen);
 }
 
-#[test]
-fn system_users_and_unknown_names_are_refused() {
+#[tokio::test(flavor = "multi_thread")]
+async fn system_users_and_unknown_names_are_refused() {
     let Some(machine) = start_as("submitter") else { return };
     for (name, text) in
         [("root", "below 1000"), ("nobody-knows", "no Unix user"), ("", "no Unix user")]
@@ -51,8 +52,8 @@ fn system_users_and_unknown_names_are_refused() {
     assert_eq!(machine.output(own(script("whoami"))), "ada\n", "the node stays in service");
 }
 
-#[test]
-fn guests_never_run_as_a_named_user() {
+#[tokio::test(flavor = "multi_thread")]
+async fn guests_never_run_as_a_named_user() {
     for run_as in ["submitter", "user:ada"] {
         let Some(machine) = start_as(run_as) else { return };
         assert_eq!(machine.output(own(script("id -u"))), "61001\n");
@@ -60,8 +61,8 @@ fn guests_never_run_as_a_named_user() {
     }
 }
 
-#[test]
-fn pool_id_that_is_missing_or_belongs_to_a_person_is_refused() {
+#[tokio::test(flavor = "multi_thread")]
+async fn pool_id_that_is_missing_or_belongs_to_a_person_is_refused() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     for (pool_uid, text) in [(0, "no user id"), (61_001, "belongs to the Unix user `ada`")] {
         let done = machine.run(Launch { pool_uid, ..own(script("true")) });
@@ -69,8 +70,8 @@ fn pool_id_that_is_missing_or_belongs_to_a_person_is_refused() {
     }
 }
 
-#[test]
-fn site_default_applies_unless_the_agent_has_its_own() {
+#[tokio::test(flavor = "multi_thread")]
+async fn site_default_applies_unless_the_agent_has_its_own() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     for (run_as, uid) in [("", 0), ("agent", 0), ("submitter", 61_001), ("later", POOL_UID)] {
         let launch = Launch { run_as: run_as.into(), ..own(script("id -u")) };
@@ -81,8 +82,8 @@ fn site_default_applies_unless_the_agent_has_its_own() {
     assert_eq!(machine.output(own(script("id -u"))), "0\n");
 }
 
-#[test]
-fn paths_of_a_job_are_opened_with_the_rights_of_its_user() {
+#[tokio::test(flavor = "multi_thread")]
+async fn paths_of_a_job_are_opened_with_the_rights_of_its_user() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let precious = machine.root.join("mnt/precious");
     fs::write(&precious, "unchanged").unwrap();
@@ -93,8 +94,8 @@ fn paths_of_a_job_are_opened_with_the_rights_of_its_user() {
         assert_refused(&done.outcome, Cause::Directory, "cannot write");
     }
     assert_eq!(fs::read_to_string(precious).unwrap(), "unchanged");
-    let agent = machine.agent.directory.display().to_string();
-    for workdir in ["/mnt/closed", "/mnt/home/ada", &agent] {
+    let other = machine.attempt(LeaseId(1)).join("work").display().to_string();
+    for workdir in ["/mnt/closed", "/mnt/home/ada", &other] {
         let done = machine.run(own(JobSpec { workdir: workdir.into(), ..script("true") }));
         assert_refused(&done.outcome, Cause::Directory, "cannot enter");
     }
@@ -102,8 +103,8 @@ fn paths_of_a_job_are_opened_with_the_rights_of_its_user() {
     assert_refused(&done.outcome, Cause::Directory, "no directory");
 }
 
-#[test]
-fn working_directory_below_tmp_stays_visible() {
+#[tokio::test(flavor = "multi_thread")]
+async fn working_directory_below_tmp_stays_visible() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let (_guard, project) = directory();
     fs::set_permissions(&project, fs::Permissions::from_mode(0o777)).unwrap();
@@ -112,15 +113,15 @@ fn working_directory_below_tmp_stays_visible() {
     assert_eq!(fs::metadata(project.join("result")).unwrap().uid(), POOL_UID);
 }
 
-#[test]
-fn missing_program_is_not_found_despite_a_closed_directory_in_the_search_path() {
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_program_is_not_found_despite_a_closed_directory_in_the_search_path() {
     let Some(machine) = Machine::start_after("PATH=/mnt/closed:$PATH", &FOUR_GPUS) else { return };
     let spec = JobSpec { command: vec!["no-such-program".into()], ..script("") };
     assert_eq!(machine.run(own(spec)).outcome.exit_code, 127);
 }
 
-#[test]
-fn agent_without_privileges_runs_jobs_as_before_and_reports_why() {
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_without_privileges_runs_jobs_as_before_and_reports_why() {
     let without = "WRAPPER='setpriv --bounding-set -sys_admin'";
     let Some(machine) = Machine::start_after(without, &FOUR_GPUS) else { return };
     let isolation = machine.isolation();
@@ -129,8 +130,8 @@ fn agent_without_privileges_runs_jobs_as_before_and_reports_why() {
     assert_eq!(machine.output(own(script("id -u"))), "0\n");
 }
 
-#[test]
-fn agent_without_cgroups_runs_jobs_without_limits_and_reports_why() {
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_without_cgroups_runs_jobs_without_limits_and_reports_why() {
     let hide = "mount -t tmpfs tmpfs /sys/fs/cgroup";
     let Some(machine) = Machine::start_after(hide, &FOUR_GPUS) else { return };
     let isolation = machine.isolation();

@@ -4,7 +4,7 @@ use std::fs;
 
 use gpu_agent_emulator::control::{Control, Gpu, VARIABLE};
 use specs::codec::Blob;
-use specs::id::GpuIndex;
+use specs::id::{GpuIndex, LeaseId};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::agent::Launch;
@@ -33,8 +33,8 @@ mount -t tmpfs tmpfs /tmp
 for file in /sys/fs/cgroup/*/cgroup.procs /sys/fs/cgroup/cgroup.procs; do echo 0 >$file && break; done
 "#;
 
-#[test]
-fn own_jobs_and_guests_reach_neither_the_agent_nor_a_neighbour() {
+#[tokio::test(flavor = "multi_thread")]
+async fn own_jobs_and_guests_reach_neither_the_agent_nor_a_neighbour() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     machine.start_neighbour(
         "export NEIGHBOURS=1; touch /tmp/neighbour /var/tmp/neighbour /dev/shm/neighbour; ipcmk -M 1",
@@ -51,8 +51,8 @@ fn own_jobs_and_guests_reach_neither_the_agent_nor_a_neighbour() {
     assert_eq!(machine.output(guest(spec)), "checked\n");
 }
 
-#[test]
-fn pool_user_has_a_name_a_home_and_no_privileges() {
+#[tokio::test(flavor = "multi_thread")]
+async fn pool_user_has_a_name_a_home_and_no_privileges() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let done = machine.run(own(script(
         r#"set -e; id -u; whoami; id -Gn; test "$HOME" = "$SPILLWAY_ATTEMPT_DIR" -a "$HOME" = "$PWD"
@@ -64,11 +64,11 @@ fn pool_user_has_a_name_a_home_and_no_privileges() {
     assert_eq!(done.stderr, "x\n");
     assert_eq!(done.stdout, format!("{POOL_UID}\n{name}\n{name}\n0000000000000000\n1\n"));
     assert!(done.outcome.saved_at > Timestamp(0));
-    assert!(machine.attempt(specs::id::LeaseId(1)).join("work/result").exists());
+    assert!(machine.attempt(LeaseId(1)).join("work/result").exists());
 }
 
-#[test]
-fn reused_supervisor_passes_nothing_to_the_next_tenant() {
+#[tokio::test(flavor = "multi_thread")]
+async fn reused_supervisor_passes_nothing_to_the_next_tenant() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let mut first = script(
         "readlink /proc/self/ns/pid; touch /tmp/x /var/tmp/x /dev/shm/x /run/lock/x; ipcmk -Q >&2; \
@@ -92,8 +92,8 @@ fn reused_supervisor_passes_nothing_to_the_next_tenant() {
     });
 }
 
-#[test]
-fn task_opens_only_the_device_files_of_its_gpus() {
+#[tokio::test(flavor = "multi_thread")]
+async fn task_opens_only_the_device_files_of_its_gpus() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let spec = script(
         "echo /dev/nvidia* $CUDA_VISIBLE_DEVICES $SPILLWAY_GPUS; \
@@ -118,16 +118,16 @@ fn without_gpus(mut spec: JobSpec) -> JobSpec {
     spec
 }
 
-#[test]
-fn machine_without_gpus_enrols_and_runs_jobs() {
+#[tokio::test(flavor = "multi_thread")]
+async fn machine_without_gpus_enrols_and_runs_jobs() {
     let Some(machine) = Machine::start(&["--no-gpus"]) else { return };
     assert_eq!(machine.controller.wait("a report", |it| Some(it.inventory.gpus.len())), 0);
     let spec = JobSpec { gpus_per_node: GpuCount(0), ..script("echo $SPILLWAY_MEMORY_MIB") };
     assert_eq!(machine.output(own(without_gpus(spec))), "256\n");
 }
 
-#[test]
-fn bound_tasks_count_their_share_among_the_gpus_of_the_job() {
+#[tokio::test(flavor = "multi_thread")]
+async fn bound_tasks_count_their_share_among_the_gpus_of_the_job() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let spec = script("echo $CUDA_VISIBLE_DEVICES $SPILLWAY_GPUS");
     let spec = JobSpec { tasks_per_node: 2, gpus_per_node: GpuCount(2), ..spec };
@@ -137,8 +137,8 @@ fn bound_tasks_count_their_share_among_the_gpus_of_the_job() {
     assert_eq!(second, "1 3\n");
 }
 
-#[test]
-fn device_file_follows_the_minor_number_and_not_the_index() {
+#[tokio::test(flavor = "multi_thread")]
+async fn device_file_follows_the_minor_number_and_not_the_index() {
     let (_guard, driver) = directory();
     let library = gpu_agent_emulator::library().unwrap();
     gpu_agent_emulator::stage(&library, &driver).unwrap();
@@ -153,8 +153,8 @@ fn device_file_follows_the_minor_number_and_not_the_index() {
     assert_eq!(seen, "/dev/nvidia3 0 0\n");
 }
 
-#[test]
-fn remote_commands_run_in_the_sandbox() {
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_commands_run_in_the_sandbox() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let [second, third, ..] = fabric_quic::env::Env::system().random_u64().to_le_bytes();
     let address = format!("127.{second}.{third}.9");
@@ -175,8 +175,8 @@ fn remote_commands_run_in_the_sandbox() {
     assert_eq!(done.stdout, format!("{address} slots=1\n{POOL_UID}\nlocal\n"));
 }
 
-#[test]
-fn work_folder_is_reachable_below_a_directory_that_only_root_can_enter() {
+#[tokio::test(flavor = "multi_thread")]
+async fn work_folder_is_reachable_below_a_directory_that_only_root_can_enter() {
     let moved =
         "mkdir /mnt/closed/agent; set -- \"$1\" run --dir /mnt/closed/agent --declare b200:4";
     let Some(machine) = Machine::start_after(moved, &[]) else { return };
