@@ -18,13 +18,17 @@ make_image() {
     tar -C "$rootfs" -c . | docker import - "$image" >/dev/null
 }
 
-machine() { # name, arguments for `docker run`…
+# Docker mounts the container's cgroups read-only.
+readonly writable_cgroups='for point in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "$point"; done; exec /sbin/init'
+
+machine() { # name, arguments for `docker run`…; BOOT replaces the shell command that starts systemd
     local cgroup=/sys/fs/cgroup/systemd
     container=$1
     containers+=("$container")
-    docker run -d --name "$container" --cap-add SYS_ADMIN --security-opt seccomp=unconfined \
+    docker run -d --name "$container" --cap-add SYS_ADMIN --cap-add SYS_PTRACE --security-opt seccomp=unconfined \
         --security-opt apparmor=unconfined --ulimit nofile=1024:4096 --tmpfs /run --tmpfs /run/lock --tmpfs /tmp \
-        -v "$cgroup:$cgroup:rw" -e container=docker --stop-signal SIGRTMIN+3 "${@:2}" "$image" /sbin/init >/dev/null
+        -v "$cgroup:$cgroup:rw" -e container=docker --stop-signal SIGRTMIN+3 "${@:2}" "$image" \
+        sh -c "${BOOT:-$writable_cgroups}" >/dev/null
     within 120 "systemd runs at $container" "systemctl is-system-running" running
 }
 

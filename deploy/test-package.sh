@@ -41,12 +41,13 @@ submit() { # name, working directory, command
         "$@" | docker exec -i "$container" federation job run - >/dev/null 2>&1 || fail "$1 is not accepted"
 }
 
-# Starts a job that takes two seconds to save when it is stopped, and then creates /root/NAME.saved.
+# Starts a job that takes two seconds to save when it is stopped, and then creates /srv/jobs/NAME.saved.
 start_trainer() { # name
     # Earlier ones are retried and would hold the GPUs.
     inside 'for job in $(federation job ls -o name); do federation job cancel "$job"; done' >/dev/null || true
-    submit "$1" /root "trap 'sleep 2; touch $1.saved; exit' TERM; touch $1.runs; sleep 100000 & wait"
-    within 120 "$1 runs" "ls /root" "$1.runs"
+    inside "install -d -m 1777 /srv/jobs"
+    submit "$1" /srv/jobs "trap 'sleep 2; touch $1.saved; exit' TERM; touch $1.runs; sleep 100000 & wait"
+    within 120 "$1 runs" "ls /srv/jobs" "$1.runs"
 }
 
 test_installation() {
@@ -132,7 +133,7 @@ test_reboot() {
     submit below /scratch/project "test -e data"
     submit at /scratch "test -e data"
     docker restart --time 120 "$container" >/dev/null
-    expect "a job saves at shutdown" "ls /root" rebooted.saved
+    expect "a job saves at shutdown" "ls /srv/jobs" rebooted.saved
     within 120 "the node is back in service" 'federation node drain n1 --undo && echo returned' returned
     within 120 "jobs wait for the mount" "cat /var/log/spillway/agent/agent.log" "waiting for a mount"
     local job
@@ -147,9 +148,9 @@ test_removal() { # name of a job, command to run before
     inside "$2"
     [[ $(inside "$count_processes") != "0 processes" ]] || fail "processes are not counted"
     expect "it is removed" "$remove; echo code \$?" "code 0"
-    expect "the job has saved" "ls /root" "$1.saved"
+    expect "the job has saved" "ls /srv/jobs" "$1.saved"
     [[ $(inside "$count_processes") == "0 processes" ]] || fail "processes are left"
-    expect "nothing runs" "systemctl is-active spillway-{controller,agent}.service spillway-backup.timer | grep -x active ||
+    expect "nothing runs" "systemctl is-active spillway-{controller,agent}.service spillway-backup.timer 'spillway-jobs-*' | grep -x active ||
         echo none" none
 }
 

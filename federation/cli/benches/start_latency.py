@@ -1,0 +1,117 @@
+"""Compares the time from submission to start under `run_as = pool` and `agent`, on one node.
+
+Usage, as root: python3 start_latency.py BIN_DIR [--jobs N] [--rounds N] [--wait]
+"""
+
+import argparse
+import json
+import os
+import signal
+import statistics
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from pathlib import Path
+
+SUBMITTERS = 20
+ADDRESS = "127.0.0.1:17601"
+JOB = """
+apiVersion: spillway/v1
+kind: Job
+metadata: {name: short}
+spec: {run: {command: "exit 0"}}
+"""
+
+
+class Site:
+    """One controller, one node with eight declared GPUs, and submitters with an account each."""
+
+    def __init__(self, programs: Path, directory: Path) -> None:
+        self.programs = programs
+        self.directory = directory
+        self.daemons: list[subprocess.Popen[bytes]] = []
+
+    def start(self) -> None:
+        site = str(self.directory / "site")
+        self.run("admin", "init", "--site=lab", "--trust=declared", "--listen", ADDRESS, "--dir", site)
+        self.start_daemon("federation", "serve", "--dir", site)
+        token = self.directory / "token"
+        token.write_text(self.run("admin", "node", "enroll", "n1"))
+        agent = ["--dir", str(self.directory / "n1"), "--token-file", str(token)]
+        self.start_daemon("gpu-agent", "run", *agent, "--declare=b200:8", "--listen=127.0.0.1:0")
+        for user in submitters():
+            login = self.run("admin", "user", "add", user, "--role=submitter", "--account", user)
+            self.run(user, "login", "-", stdin=login)
+        self.run("admin", "job", "run", "-", "--wait", stdin=JOB)
+
+    def start_daemon(self, program: str, *arguments: str) -> None:
+        command = [str(self.programs / program), *arguments]
+        self.daemons.append(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+
+    def stop(self) -> None:
+        for daemon in reversed(self.daemons):
+            daemon.send_signal(signal.SIGINT)
+            daemon.wait()
+
+    def run(self, user: str, *arguments: str, stdin: str = "") -> str:
+        command = [str(self.programs / "federation"), "--timeout=10m", *arguments]
+        environment = os.environ | {"SPILLWAY_CONFIG": str(self.directory / f"{user}.toml")}
+        done = subprocess.run(command, input=stdin, env=environment, capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            raise RuntimeError(f"{arguments}: {done.stderr}")
+        return done.stdout
+
+    def submit(self, user: str, jobs: int, waits: bool) -> list[str]:
+        arguments = ["job", "run", "-", "-o", "name", *(["--wait"] if waits else [])]
+        return [self.run(user, *arguments, stdin=JOB).split()[0] for _ in range(jobs)]
+
+    def median_millis(self, run_as: str, jobs: int, waits: bool) -> float:
+        self.run("admin", "site", "set", "--run-as", run_as)
+        with ThreadPoolExecutor(SUBMITTERS) as threads:
+            batches = threads.map(lambda user: self.submit(user, jobs // SUBMITTERS, waits), submitters())
+            ids = [job for batch in batches for job in batch]
+        while " finished " not in self.run("admin", "job", "ls", "--all") or self.run("admin", "job", "ls", "-o", "name"):
+            time.sleep(0.2)
+        listed = json.loads(self.run("admin", "job", "ls", "--all", "-o", "json"))["items"]
+        measured = [job for job in listed if job["id"] in set(ids)]
+        if [job["exit_code"] for job in measured] != [0] * len(ids):
+            raise RuntimeError("some jobs have failed")
+        return statistics.median(millis(job["attempts"][0]["started_at"]) - millis(job["submitted_at"]) for job in measured)
+
+    def leftovers(self) -> int:
+        cgroups = Path("/sys/fs/cgroup").rglob("spillway-jobs-lab-n1-*-lease-*")
+        return len([*cgroups, *self.directory.glob("n1/attempts/*/private")])
+
+
+def submitters() -> list[str]:
+    return [f"user{number}" for number in range(SUBMITTERS)]
+
+
+def millis(timestamp: str) -> float:
+    return datetime.fromisoformat(timestamp).timestamp() * 1000
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
+    parser.add_argument("--jobs", type=int, default=1000, help="jobs for each mode and round")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--wait", action="store_true", help="each submitter waits for its job's end")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
+        site = Site(options.programs.resolve(), Path(directory))
+        try:
+            site.start()
+            for _ in range(options.rounds):
+                agent = site.median_millis("agent", options.jobs, options.wait)
+                pool = site.median_millis("pool", options.jobs, options.wait)
+                print(f"agent_ms={agent:.0f} pool_ms={pool:.0f} ratio={pool / agent:.2f}", flush=True)
+            print(f"leftovers={site.leftovers()}")
+        finally:
+            site.stop()
+
+
+if __name__ == "__main__":
+    main()
