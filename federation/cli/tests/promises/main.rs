@@ -25,6 +25,7 @@ mod enrolment;
 mod fleet;
 mod harness;
 mod health;
+mod isolated_jobs;
 mod isolation_settings;
 mod launchers;
 mod listings;

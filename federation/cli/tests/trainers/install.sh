@@ -2,6 +2,8 @@
 # Installs CPU builds of the frameworks that the examples use. Needs micromamba.
 #
 #   install.sh DIR
+#
+# Jobs run as users from the pool, so DIR has to be readable by all and not below /tmp.
 set -euo pipefail
 readonly prefix="${1:?usage: install.sh DIR}"
 micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge \

@@ -53,22 +53,23 @@ class Daemon:
 
 
 class Lab:
-    def __init__(self, nodes: int, gpus: int) -> None:
+    def __init__(self, nodes: int, gpus: int, run_as: str = "pool") -> None:
         if os.getppid() != 1:
             raise RuntimeError("start this with run.sh")
         self.temporary = tempfile.TemporaryDirectory(prefix="spillway-", ignore_cleanup_errors=True)
         self.directory = Path(self.temporary.name)
+        self.directory.chmod(0o755)
         os.environ["SPILLWAY_CONFIG"] = str(self.directory / "config.toml")
         numbers = range(1, nodes + 1)
         hosts = "".join(f"10.39.{number}.2 n{number}\n" for number in numbers)
         (self.directory / "hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
-        self.shell("""
+        self.shell(f"""
             mount --bind hosts /etc/hosts
             mount --bind /dev/null /etc/resolv.conf
             ip link set lo up
             ip address add 10.39.0.1/32 dev lo
             echo 1 >/proc/sys/net/ipv4/ip_forward
-            federation init --site lab --trust declared --run-as agent --listen 10.39.0.1:7000 --dir site >init.log 2>&1
+            federation init --site lab --trust declared --run-as {run_as} --listen 10.39.0.1:7000 --dir site >init.log 2>&1
         """)
         serve = ["federation", "serve", "--dir", str(self.directory / "site")]
         self.controller = Daemon(serve, self.directory / "site.log")
@@ -77,6 +78,12 @@ class Lab:
 
     def shell(self, script: str) -> None:
         subprocess.run(["sh", "-ec", script], cwd=self.directory, check=True)
+
+    def new_workdir(self) -> Path:
+        """A directory that the jobs of any account can write."""
+        path = Path(tempfile.mkdtemp(dir=self.directory))
+        path.chmod(0o777)
+        return path
 
     def add_node(self, number: int, gpus: int) -> Daemon:
         name = f"n{number}"
@@ -93,7 +100,10 @@ class Lab:
                 hostname {name}
                 mount -t tmpfs tmpfs /dev/shm
                 mount -t tmpfs -o mode=700 tmpfs {self.directory / name}
+                mkdir {self.directory / name}/cgroup
+                mount --rbind /sys/fs/cgroup {self.directory / name}/cgroup
                 mount -t sysfs sysfs /sys
+                mount --move {self.directory / name}/cgroup /sys/fs/cgroup
                 ip link set lo up
                 ip link set eth0 addrgenmode none
                 ip link set eth0 up

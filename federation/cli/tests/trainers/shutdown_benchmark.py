@@ -2,10 +2,8 @@
 
 import argparse
 import sys
-import tempfile
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
 from lab import Job, Lab, federation, wait_until
 
@@ -42,7 +40,7 @@ class Shutdown:
 
 
 def stop_gang(lab: Lab, nodes: int, cause: str, save_seconds: float) -> Shutdown:
-    directory = Path(tempfile.mkdtemp(dir=lab.directory))
+    directory = lab.new_workdir()
     (directory / "train.py").write_text(TRAINER)
     run = {"command": SCRIPT, "workdir": str(directory), "env": {"SAVE_SECONDS": str(save_seconds)}}
     job = Job.of(run, nodes, 1, time={"grace": "2m"}, priority=10, preemptible=True)

@@ -3,7 +3,6 @@
 import http.client
 import os
 import re
-import tempfile
 import time
 import unittest
 from pathlib import Path
@@ -20,7 +19,7 @@ from mpi4py import MPI
 world = MPI.COMM_WORLD
 signals = []
 signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
-names = ["SPILLWAY_NODE", "CUDA_VISIBLE_DEVICES", "EXPORTED"]
+names = ["SPILLWAY_NODE", "SPILLWAY_GPUS", "CUDA_VISIBLE_DEVICES", "EXPORTED"]
 pathlib.Path(f"running-{world.rank}").write_text(" ".join(os.environ.get(name, "") for name in names))
 while not world.allreduce(len(signals) + os.path.exists("finish")):
     time.sleep(0.3)
@@ -182,7 +181,7 @@ class Trainers(unittest.TestCase):
         programs = Path(os.environ["TRAINERS"], environment, "bin")
         if not programs.exists():
             self.skipTest(f"{programs} is missing")
-        self.workdir = Path(tempfile.mkdtemp(dir=self.lab.directory))
+        self.workdir = self.lab.new_workdir()
         (self.workdir / "train.py").write_text(program)
         run = {
             "command": f"export PATH={programs}:$PATH EXPORTED=yes; mpirun -n 8 {rank} && touch next-step",
@@ -228,7 +227,7 @@ class Trainers(unittest.TestCase):
                     node = nodes[rank // 2]
                     gpus = "2,3" if node in neighbour.show()["nodes"] else "0,1"
                     seen = (self.workdir / f"running-{rank}").read_text().split()
-                    self.assertEqual(seen, [node, gpus, "yes"])
+                    self.assertEqual(seen, [node, gpus, "0,1", "yes"])
 
     def test_mpi_waits_for_the_only_rank_that_saves(self) -> None:
         for environment in MPI_ENVIRONMENTS:
@@ -246,7 +245,7 @@ class Trainers(unittest.TestCase):
                 self.cancel_within_grace(job)
 
     def test_ranks_that_lightning_starts_get_one_signal(self) -> None:
-        self.workdir = Path(tempfile.mkdtemp(dir=self.lab.directory))
+        self.workdir = self.lab.new_workdir()
         (self.workdir / "train.py").write_text(ENDLESS_LIGHTNING)
         job = Job.of({"command": "python train.py", "workdir": str(self.workdir)}, 1, 2, time={"grace": "1m"})
         wait_until("training", lambda: self.count("running-*") == 2)
@@ -266,7 +265,7 @@ class Trainers(unittest.TestCase):
         wait_until("three full nodes", lambda: blocker.show()["state"] == "running")
         client = Job.of({"command": HOLD_CONNECTIONS}, 1, 1)
         wait_until("connections", lambda: "connected" in client.logs())
-        self.workdir = Path(tempfile.mkdtemp(dir=self.lab.directory))
+        self.workdir = self.lab.new_workdir()
         run = {"command": LISTEN_ON_ALL_PORTS, "workdir": str(self.workdir)}
         Job.of(run, 1, 1, array={"count": 200}, resources={"gpus": {"milli": 10}})
         node = client.show()["nodes"][0]

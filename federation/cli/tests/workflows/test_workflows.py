@@ -49,7 +49,7 @@ class Workflows(unittest.TestCase):
         executors = ",".join(f"spillway:{launcher}" for launcher in ["single", "multiple", "mpirun"])
         plugins = [EXAMPLES / "psij", source / "tests/plugins1", source / "tests/plugins2"]
         # MPI needs nodes with host names and addresses of their own.
-        lab = Lab(nodes=2, gpus=8)
+        lab = Lab(nodes=2, gpus=8, run_as="agent")
         self.addCleanup(lab.temporary.cleanup)
         (lab.directory / ".psij/test").mkdir(parents=True)
         environment = os.environ | {"HOME": str(lab.directory), "PYTHONPATH": ":".join(map(str, plugins))}
