@@ -196,7 +196,9 @@ fn defined() -> (BTreeMap<String, BTreeSet<u64>>, BTreeSet<String>) {
     let mut messages = BTreeMap::new();
     let mut enumerations = BTreeSet::new();
     for source in SOURCES {
-        let text = fs::read_to_string(here("src").join(format!("{source}.rs"))).unwrap();
+        let text = fs::read_to_string(here("src").join(format!("{source}.rs")))
+            .or_else(|_| fs::read_to_string(here("src").join(source).join("mod.rs")))
+            .unwrap();
         let module = module_of(source);
         let mut block = "";
         let mut open: Option<String> = None;

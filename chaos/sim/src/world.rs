@@ -30,7 +30,6 @@ use specs::wire::agent::Outcome;
 
 use crate::machine::clock::{Clock, Time};
 use crate::machine::log::Log;
-use crate::workload::isolation::Isolation;
 use crate::workload::reboots::{RebootEvent, Reboots};
 use address_changes::Moves;
 use client::{Client, Operation};
@@ -271,7 +270,6 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) moves: Moves,
     pub(crate) reboots: Reboots,
-    pub(crate) isolation: Isolation,
     pub(crate) machines: Vec<Machine>,
     pub(crate) sites: Vec<Site>,
     pub(crate) oracle: Oracle,
@@ -304,6 +302,7 @@ pub(crate) struct World {
     pub(crate) rng_drivers: Rng,
     pub(crate) rng_workflows: Rng,
     pub(crate) rng_resume: Rng,
+    pub(crate) rng_isolation: Rng,
     pub(crate) rng_fences: Rng,
     /// Draws site costs.
     pub(crate) rng_costs: Rng,
@@ -329,7 +328,6 @@ impl World {
             network: Network::new(seed),
             moves: Moves::new(seed),
             reboots: Reboots::new(seed),
-            isolation: Isolation::new(seed),
             machines: Vec::new(),
             sites: Vec::new(),
             oracle: Oracle::default(),
@@ -356,6 +354,7 @@ impl World {
             rng_drivers: Rng::of(seed, "gangs with drivers"),
             rng_workflows: Rng::of(seed, "dependencies of jobs"),
             rng_resume: Rng::of(seed, "jobs that resume"),
+            rng_isolation: Rng::of(seed, "settings for isolation"),
             rng_fences: Rng::of(seed, "machines that are switched off"),
             rng_costs: Rng::of(seed, "what sites cost"),
             rng_reservations: Rng::of(seed, "what is reserved"),

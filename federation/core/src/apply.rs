@@ -10,6 +10,7 @@ pub(crate) mod burn_in;
 mod costs;
 mod dependency;
 pub(crate) mod effect;
+mod era;
 pub(crate) mod eviction;
 pub(crate) mod features;
 pub(crate) mod gang_driver;

@@ -2,7 +2,6 @@
 //! isolated`, no guest starts on a node that does not isolate it. Source: decision 0059.
 
 use gpu_agent_core::KnownAttempt;
-use specs::id::{AccountId, SiteId};
 use specs::isolation::RunAs;
 use specs::site::GuestPolicy;
 use specs::wire::agent::Launch;
@@ -10,16 +9,8 @@ use specs::wire::agent::Launch;
 use super::BrokenProperties;
 use crate::workload::accounts;
 use crate::world::coverage::Mark;
+use crate::world::oracle::UidUse;
 use crate::world::{NodeRef, World};
-
-/// A Unix user id that a launch at a site has carried for an account.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UidUse {
-    site: usize,
-    home: SiteId,
-    account: AccountId,
-    uid: u32,
-}
 
 pub(crate) fn on_launch(
     world: &mut World,

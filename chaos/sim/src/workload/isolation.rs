@@ -6,7 +6,6 @@ use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
 use specs::site::{GuestPolicy, IsolationChange, UidRange};
 
 use crate::world::client::Operation;
-use crate::world::rng::Rng;
 use crate::world::{Event, NodeRef, World};
 
 /// They overlap, and each has room for all accounts of a run.
@@ -16,31 +15,14 @@ const RANGES: [UidRange; 3] = [
     UidRange { first: 4_998, last: 5_999 },
 ];
 
-/// The workload's part of the world.
-pub(crate) struct Isolation {
-    is_on: bool,
-    rng: Rng,
-}
-
-impl Isolation {
-    pub(crate) fn new(seed: u64) -> Self {
-        let mut rng = Rng::of(seed, "isolation");
-        Self { is_on: rng.chance(300), rng }
-    }
-}
-
 impl World {
-    fn isolates_jobs(&self) -> bool {
-        self.isolation.is_on && self.knobs.records_causes
-    }
-
     /// The settings of a new site. None for a site that keeps an earlier version. The policy for
     /// guests never changes, so that it is known for every launch.
     pub(crate) fn first_isolation(&mut self) -> Option<Command> {
-        if !self.isolates_jobs() || self.isolation.rng.chance(150) {
+        if !self.knobs.isolates_jobs || self.rng_isolation.chance(150) {
             return None;
         }
-        let is_strict = self.isolation.rng.chance(800);
+        let is_strict = self.rng_isolation.chance(800);
         let change = IsolationChange {
             run_as: Some(RunAs::Pool),
             uids: Some(RANGES[0]),
@@ -50,19 +32,19 @@ impl World {
     }
 
     pub(crate) fn plan_isolation(&mut self) {
-        if !self.isolates_jobs() {
+        if !self.knobs.isolates_jobs {
             return;
         }
-        for _ in 0..self.isolation.rng.range(4, 24) {
-            let site = self.isolation.rng.index(self.sites.len());
-            let at = self.isolation.rng.range(1_000, self.knobs.heal_at.0);
+        for _ in 0..self.rng_isolation.range(4, 24) {
+            let site = self.rng_isolation.index(self.sites.len());
+            let at = self.rng_isolation.range(1_000, self.knobs.heal_at.0);
             self.schedule_in(at, Event::Operate { site, operation: Operation::Isolation });
         }
     }
 
     /// Proposes another range and another default user.
     pub(crate) fn change_isolation(&mut self, site: usize) {
-        let rng = &mut self.isolation.rng;
+        let rng = &mut self.rng_isolation;
         let change = IsolationChange {
             run_as: Some(if rng.chance(400) { RunAs::Agent } else { RunAs::Pool }),
             uids: Some(RANGES[rng.index(RANGES.len())]),
@@ -75,7 +57,7 @@ impl World {
 
     /// What the node's current agent process can isolate. Healing makes every node isolate.
     pub(crate) fn isolation_of(&self, at: NodeRef) -> Option<NodeIsolation> {
-        if !self.isolates_jobs() {
+        if !self.knobs.isolates_jobs {
             return None;
         }
         let limits = ResourceLimit::ALL.iter().map(ToString::to_string).collect();

@@ -118,6 +118,8 @@ pub(crate) struct Knobs {
     pub(crate) records_causes: bool,
     /// Most sites support job features, and some gangs have a driver.
     pub(crate) has_drivers: bool,
+    /// Most sites allocate user ids, and run guests only on nodes that isolate jobs.
+    pub(crate) isolates_jobs: bool,
     /// Jobs depend on earlier jobs and name reservations.
     pub(crate) has_workflows: bool,
     /// Jobs declare `spec.resume`, so they are displaced and called back.
@@ -215,6 +217,7 @@ impl Knobs {
             lends_cpu_and_memory: Rng::of(seed, "beside").chance(350),
             records_causes: draw_records_causes(seed),
             has_drivers: draw_records_causes(seed) && Rng::of(seed, "drivers").chance(400),
+            isolates_jobs: draw_records_causes(seed) && Rng::of(seed, "isolation").chance(300),
             has_workflows: draw_records_causes(seed) && Rng::of(seed, "workflows").chance(250),
             has_resumable_jobs: draw_resumable_jobs(seed),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
@@ -277,6 +280,7 @@ impl Knobs {
             lends_cpu_and_memory: false,
             records_causes: false,
             has_drivers: false,
+            isolates_jobs: false,
             has_workflows: false,
             has_resumable_jobs: false,
             shares_specs: true,

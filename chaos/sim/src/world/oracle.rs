@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gpu_agent_core::KnownAttempt;
-use specs::id::{Epoch, GpuIndex, HeartbeatSeq, JobId, LeaseId, NodeId, Revision, SiteId};
+use specs::id::{
+    AccountId, Epoch, GpuIndex, HeartbeatSeq, JobId, LeaseId, NodeId, Revision, SiteId,
+};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 
 use super::NodeRef;
-use crate::invariant::isolation::UidUse;
 use crate::machine::clock::Time;
 
 /// A part of an attempt whose processes execute.
@@ -101,4 +102,13 @@ pub(crate) struct Burning {
     /// The permit's number. None for an agent without support for permits.
     pub(crate) number: Option<Revision>,
     pub(crate) since: Time,
+}
+
+/// A Unix user id that a launch at a site has carried for an account.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UidUse {
+    pub(crate) site: usize,
+    pub(crate) home: SiteId,
+    pub(crate) account: AccountId,
+    pub(crate) uid: u32,
 }

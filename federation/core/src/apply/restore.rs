@@ -43,9 +43,8 @@ use crate::command::{EndRecovery, Reply};
 use crate::state::table::Table;
 use crate::state::{Controller, Ended, JobPhase, LAPSED_MAX, Queued, State};
 
-/// An era is a range of ids and revisions; each restore begins one. It has room for 2^36 of each
-/// kind: 100,000 per second for a week, for each minute between two restores.
-const ERA_BITS: u32 = 36;
+pub(crate) use super::era::{era, first_of_era};
+
 /// Eras are counted in minutes since 1970, so that two restores from one backup begin different
 /// eras.
 const ERA_MILLIS: u64 = 60_000;
@@ -171,17 +170,8 @@ pub(super) fn restore_after(
     (state, done)
 }
 
-/// The era of a revision or an id.
-pub(crate) fn era(number: u64) -> u64 {
-    number >> ERA_BITS
-}
-
 pub(super) fn era_at(at: Timestamp) -> u64 {
     at.0 / ERA_MILLIS
-}
-
-pub(crate) fn first_of_era(era: u64) -> u64 {
-    era << ERA_BITS
 }
 
 fn round_up(number: u64) -> u64 {

@@ -14,7 +14,7 @@ use specs::id::{AccountId, LeaseId, Revision, SiteId};
 use specs::version::ClusterVersion;
 use specs::wire::peer::LoanBody;
 
-use super::restore::era;
+use super::era::era;
 use crate::state::charge::account_of;
 use crate::state::uid_pool::{AccountIdentity, GuestAccount};
 use crate::state::{Lease, State};
