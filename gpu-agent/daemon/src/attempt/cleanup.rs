@@ -1,5 +1,5 @@
-//! Removes what isolated attempts leave behind: their temporary directories, and the cgroups of a
-//! supervisor that was killed.
+//! Removes what isolated attempts leave behind: their temporary directories, the work folder of one
+//! that exceeded its disk limit, and the cgroups of a supervisor that was killed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use specs::id::LeaseId;
+use specs::wire::agent::Cause;
 
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
@@ -35,8 +36,8 @@ impl Cleaner {
         thread::Builder::new().name("cleaner".into()).spawn(move || {
             for lease in queue {
                 remove_cgroups(&attempts, lease);
-                if let Err(error) = directory_tree::remove(&attempts.private(lease)) {
-                    tracing::warn!(%lease, %error, "cannot delete the /tmp of an attempt");
+                if let Err(error) = remove_files(&attempts, lease) {
+                    tracing::warn!(%lease, %error, "cannot delete the files of an attempt");
                 }
             }
         })?;
@@ -48,6 +49,15 @@ impl Cleaner {
         // The thread ends only after this value is dropped.
         let _ = self.ended.send(lease);
     }
+}
+
+fn remove_files(attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
+    directory_tree::remove(&attempts.private(lease))?;
+    // Otherwise the agent would free a full disk by deleting the older output of other jobs.
+    if attempts.exit(lease).is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
+        directory_tree::remove(&attempts.work(lease))?;
+    }
+    Ok(())
 }
 
 fn remove_cgroups(attempts: &Attempts, lease: LeaseId) {

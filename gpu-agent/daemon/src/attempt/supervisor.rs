@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use fabric_quic::env::Env;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::{Ending, Outcome};
+use specs::wire::agent::{Cause, Outcome};
 
 use crate::attempt::checkpoints::saved_at;
 use crate::attempt::directory_tree;
@@ -233,7 +233,7 @@ impl Supervisor {
 
     /// A task that hits a limit often exits before the supervisor notices the reason.
     fn prefer_violation(&self, outcome: Outcome) -> Outcome {
-        let is_plain_exit = outcome.ending == Ending::Exited && outcome.cause_number == 0;
+        let is_plain_exit = outcome.is_success() || outcome.cause() == Some(Cause::Exit);
         let sandbox = self.sandbox.as_ref().filter(|_| is_plain_exit);
         sandbox.and_then(Sandbox::final_violation).unwrap_or(outcome)
     }
@@ -417,7 +417,7 @@ impl Supervisor {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);
         }
-        if outcome.ending == Ending::Exited && outcome.cause_number != 0 {
+        if outcome.cause().is_some_and(Cause::is_exceeded_limit) {
             let _ = task::LogNote::general(&format!("killed: {}", outcome.detail))
                 .write(attempts, lease);
         }

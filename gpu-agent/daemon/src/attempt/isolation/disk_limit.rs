@@ -1,10 +1,11 @@
 //! Enforces the disk limit of an attempt by measuring its work folder and temporary directories.
 //!
-//! An attempt without `spec.resources.disk` is measured only while the disk is nearly full. Its
-//! limit is its share of the space that was free when it started.
+//! While the disk is nearly full, an attempt is also limited to its share of the space that was free
+//! when it started. That holds whatever it has requested, because no space is reserved.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,13 +15,14 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use specs::id::LeaseId;
 use specs::unit::Millis;
-use specs::wire::agent::{Cause, Outcome};
+use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use super::cgroup::exceeded;
 use super::limits::MILLION;
-use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
+use crate::attempt::directory_tree::{BLOCK_BYTES, DEPTH_MAX, DiskUsage};
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
+use crate::attempt::protocol::Assignment;
 
 const POLL_INTERVAL: Millis = Millis(250);
 /// The pause after a measurement is this many times its duration.
@@ -37,30 +39,29 @@ pub(super) struct DiskLimit {
 struct DiskMeter {
     attempts: Attempts,
     lease: LeaseId,
-    limit_bytes: u64,
-    is_requested: bool,
+    tasks: u32,
+    requested_bytes: Option<u64>,
+    share_bytes: u64,
     violation: OnceLock<Outcome>,
     is_stopped: AtomicBool,
 }
 
 impl DiskLimit {
-    /// `requested_mib` is zero if the job names no limit.
     pub(super) fn watch(
         env: &Env,
         attempts: &Attempts,
-        lease: LeaseId,
-        requested_mib: u32,
+        assignment: &Assignment,
         share_ppm: u64,
     ) -> io::Result<Self> {
-        let is_requested = requested_mib > 0;
+        let spec = &assignment.launch.spec;
         let share = attempts.disk_free().unwrap_or(u64::MAX) / MILLION * share_ppm;
-        // A job with the whole node has to reach its share before the disk is full.
-        let share = (share / 10 * 9).max(SHARE_BYTES_MIN);
         let meter = Arc::new(DiskMeter {
             attempts: attempts.clone(),
-            lease,
-            limit_bytes: if is_requested { u64::from(requested_mib) << 20 } else { share },
-            is_requested,
+            lease: assignment.lease,
+            tasks: spec.tasks_per_node,
+            requested_bytes: (spec.disk_mib > 0).then_some(u64::from(spec.disk_mib) << 20),
+            // A job with the whole node has to reach its share before the disk is full.
+            share_bytes: (share / 10 * 9).max(SHARE_BYTES_MIN),
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
@@ -107,7 +108,8 @@ impl DiskMeter {
     }
 
     fn measure(&self) -> Option<Outcome> {
-        if !self.is_requested && !self.attempts.is_nearly_full() {
+        let is_nearly_full = self.attempts.is_nearly_full();
+        if self.requested_bytes.is_none() && !is_nearly_full {
             return None;
         }
         let work = self.attempts.work(self.lease);
@@ -119,19 +121,35 @@ impl DiskMeter {
             let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
             return Some(exceeded(Cause::DiskLimit, detail));
         }
-        if usage.bytes <= self.limit_bytes {
-            return None;
+        if let Some(limit) = self.requested_bytes.filter(|limit| usage.bytes > *limit) {
+            return Some(over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
         }
-        let used = usage.bytes.div_ceil(1 << 20);
-        let limit = self.limit_bytes >> 20;
-        let reason = if self.is_requested {
-            format!("its limit is {limit} MiB; raise `spec.resources.disk`")
-        } else {
-            format!("its limit is {limit} MiB, its share of a disk that is nearly full")
-        };
-        let detail = format!("its work folder and /tmp used {used} MiB, but {reason}");
-        Some(exceeded(Cause::DiskLimit, detail))
+        let used = usage.bytes.saturating_add(self.preallocated_log_bytes());
+        let reason = ", its share of a disk that is nearly full";
+        (is_nearly_full && used > self.share_bytes)
+            .then(|| over_limit(used, self.share_bytes, reason))
     }
+
+    /// The space beyond the ends of the logs. The agent frees only the space before them.
+    fn preallocated_log_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        for task in 0..self.tasks {
+            for stream in [LogStream::Stdout, LogStream::Stderr] {
+                if let Ok(log) = fs::metadata(self.attempts.output(self.lease, task, stream)) {
+                    bytes += (log.blocks() * BLOCK_BYTES).saturating_sub(log.len());
+                }
+            }
+        }
+        bytes
+    }
+}
+
+fn over_limit(used_bytes: u64, limit_bytes: u64, remark: &str) -> Outcome {
+    let used = used_bytes.div_ceil(1 << 20);
+    let limit = limit_bytes >> 20;
+    let detail =
+        format!("its work folder and /tmp used {used} MiB, but its limit is {limit} MiB{remark}");
+    exceeded(Cause::DiskLimit, detail)
 }
 
 /// Adds the deleted files that tasks hold open, as `tmpfile` does. Other file systems are not

@@ -30,7 +30,7 @@ use crate::attempt::protocol::IsolationPlan;
 const TEMPORARY_DIRECTORIES: [[&str; 2]; 2] =
     [[files::PRIVATE_TMP, "/tmp"], [files::PRIVATE_VAR_TMP, "/var/tmp"]];
 /// What name resolution, logging and the GPU driver need below `/run`.
-const RUN_PATHS: [&str; 14] = [
+const RUN_PATHS: [&str; 13] = [
     "NetworkManager",
     "netconfig",
     "resolvconf",
@@ -40,7 +40,6 @@ const RUN_PATHS: [&str; 14] = [
     "systemd/resolve",
     "systemd/userdb",
     "udev/data",
-    "nvidia",
     "nvidia-fabricmanager",
     "nvidia-persistenced",
     "nvidia-topologyd",

@@ -82,8 +82,7 @@ impl Sandbox {
                 OOM_SCORE_WITHOUT_GPUS
             },
         };
-        let disk_mib = assignment.launch.spec.disk_mib;
-        let disk = DiskLimit::watch(env, attempts, lease, disk_mib, plan.limits.share_ppm)
+        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)
             .map_err(cannot_isolate)?;
         Ok(Self { entry: Arc::new(entry), cgroups, disk, home })
     }

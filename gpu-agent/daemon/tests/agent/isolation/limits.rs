@@ -55,14 +55,22 @@ async fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_without_a_disk_limit_ends_when_it_fills_the_disk() {
+async fn job_that_fills_the_disk_ends_whatever_it_has_requested() {
     let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
     let Some(machine) = Machine::start_after(small_disk, &FOUR_GPUS) else { return };
     let above_its_share = machine.run(own(script("head -c 100M /dev/zero >/tmp/file; sleep 1")));
     assert!(above_its_share.outcome.is_success(), "{:?}", above_its_share.outcome);
-    let done = machine.run(own(script("cat /dev/zero >/tmp/file; sleep 1000")));
-    assert_eq!(done.outcome.cause(), Some(Cause::DiskLimit), "{:?}", done.outcome);
-    assert!(done.outcome.detail.contains("nearly full"), "{}", done.outcome.detail);
+    for disk_mib in [0, 1 << 20] {
+        let spec = JobSpec { disk_mib, ..script("cat /dev/zero >file; sleep 1000") };
+        let lease = machine.order(own(spec));
+        let outcome = machine.wait(lease).outcome;
+        assert_eq!(outcome.cause(), Some(Cause::DiskLimit), "{outcome:?}");
+        assert!(outcome.detail.contains("nearly full"), "{}", outcome.detail);
+        let seen_by_agent = format!("/proc/{}/root", machine.agent.pid().as_raw_pid());
+        let file = format!("{seen_by_agent}{}/work/file", machine.attempt(lease).display());
+        eventually("the removal of its files", || fs::metadata(&file).is_err().then_some(()));
+        machine.controller.wait("a sound node", |it| it.trouble.is_none().then_some(()));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
