@@ -26,6 +26,7 @@ fn job(world: &World, command: &str, more: &str) -> String {
 
 /// The user id of a job of that account at that site.
 fn uid(home: &Site<'_>, account: &str, site: &str) -> String {
+    home.run_with_retries(&["quota", "set", account, "--weight=1"]);
     let more = format!("account: {account}\n  placement: {{sites: [{site}]}}");
     let file = job(home.world, "id -u", &more);
     let id = home.run(&["job", "run", &file, "-o", "name"]).success();
