@@ -12,7 +12,6 @@ import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
 from pathlib import Path
 
 SUBMITTERS = 20
@@ -71,14 +70,14 @@ class Site:
         self.run("admin", "site", "set", "--run-as", run_as)
         with ThreadPoolExecutor(SUBMITTERS) as threads:
             batches = threads.map(lambda user: self.submit(user, jobs // SUBMITTERS, waits), submitters())
-            ids = [job for batch in batches for job in batch]
-        while " finished " not in self.run("admin", "job", "ls", "--all") or self.run("admin", "job", "ls", "-o", "name"):
+            ids = {job for batch in batches for job in batch}
+        while self.run("admin", "job", "ls", "-o", "name"):
             time.sleep(0.2)
         listed = json.loads(self.run("admin", "job", "ls", "--all", "-o", "json"))["items"]
-        measured = [job for job in listed if job["id"] in set(ids)]
+        measured = [job for job in listed if job["id"] in ids]
         if [job["exit_code"] for job in measured] != [0] * len(ids):
             raise RuntimeError("some jobs have failed")
-        return statistics.median(millis(job["attempts"][0]["started_at"]) - millis(job["submitted_at"]) for job in measured)
+        return statistics.median(float(job["started_ms"] - job["submitted_ms"]) for job in measured)
 
     def leftovers(self) -> int:
         cgroups = Path("/sys/fs/cgroup").rglob("spillway-jobs-lab-n1-*-lease-*")
@@ -87,10 +86,6 @@ class Site:
 
 def submitters() -> list[str]:
     return [f"user{number}" for number in range(SUBMITTERS)]
-
-
-def millis(timestamp: str) -> float:
-    return datetime.fromisoformat(timestamp).timestamp() * 1000
 
 
 def main() -> None:
