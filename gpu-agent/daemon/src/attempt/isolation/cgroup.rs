@@ -15,8 +15,8 @@ use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The smallest quota that the kernel accepts.
 const CPU_QUOTA_MICROS_MIN: u64 = 1_000;
-/// When CPUs are contended, jobs without GPUs get their weight divided by this.
-const WEIGHT_DIVISOR_WITHOUT_GPUS: u64 = 4;
+/// When CPUs are contended, jobs without GPUs get this part of their weight.
+const WEIGHT_PERCENT_WITHOUT_GPUS: u64 = 25;
 const SIGKILL: u32 = 9;
 
 /// The cgroups are removed when this is dropped, if they have no processes.
@@ -152,12 +152,14 @@ impl Cgroup {
     fn limit_cpu(&self, plan: &IsolationPlan) -> io::Result<()> {
         let milli = plan.limits.cpu_milli;
         let quota = (milli * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MICROS_MIN);
-        let weight = if plan.has_gpus { milli } else { milli / WEIGHT_DIVISOR_WITHOUT_GPUS };
+        // For each CPU, a job has the weight of an ordinary process.
+        let percent = if plan.has_gpus { 100 } else { WEIGHT_PERCENT_WITHOUT_GPUS };
+        let weight = milli.max(1_000) * percent / 1_000;
         if self.parent.is_v2 {
-            self.write("cpu.weight", (weight / 100).clamp(1, 10_000))?;
+            self.write("cpu.weight", weight.min(10_000))?;
             return self.write("cpu.max", format!("{quota} {CPU_PERIOD_MICROS}"));
         }
-        self.write("cpu.shares", weight.clamp(2, 262_144))?;
+        self.write("cpu.shares", (weight * 1_024 / 100).min(262_144))?;
         match self.write("cpu.cfs_quota_us", quota) {
             // The parent has a lower quota, which applies instead.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(()),
@@ -222,7 +224,7 @@ mod tests {
         cgroup.limit_cpu(&plan).unwrap();
         cgroup.limit_memory(64 << 20).unwrap();
         let written = ["cpu.max", "cpu.weight", "memory.max"].map(|name| cgroup.read(name));
-        assert_eq!(written, ["150000 100000", "15", "67108864"]);
+        assert_eq!(written, ["150000 100000", "150", "67108864"]);
 
         let record = folder.path().join("record");
         let cgroups = AttemptCgroups { cgroups: vec![cgroup], limits: LIMITS, record };
