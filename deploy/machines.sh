@@ -19,6 +19,7 @@ make_image() {
 }
 
 # Docker mounts the container's cgroups read-only.
+# shellcheck disable=SC2016 # The container expands it.
 readonly writable_cgroups='for point in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "$point"; done; exec /sbin/init'
 
 machine() { # name, arguments for `docker run`…; BOOT replaces the shell command that starts systemd

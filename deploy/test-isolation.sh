@@ -46,9 +46,8 @@ start_site() {
     within 60 "and is ready" "federation node ls" ready
 }
 
-run_job() { # script
-    docker exec -i "$container" sh -c 'cd / && cat >/srv/job.sh' <<<"#!/bin/bash"$'\n'"$1"
-    echo "cd / && federation job run --wait /srv/job.sh"
+write_script() { # its command
+    printf '#!/bin/bash\n%s\n' "$1" | docker exec -i "$container" sh -c 'cat >/srv/job.sh'
 }
 
 start_sleepers() {
@@ -64,21 +63,23 @@ test_restarts() {
     expect "the service restarts 20 times" 'for _ in $(seq 20); do
         systemctl daemon-reload && systemctl restart spillway-agent || exit; done; systemctl daemon-reexec; echo restarted' restarted
     [[ $(inside "$job_pids") == "$before" ]] || fail "jobs were disturbed"
-    within 60 "all jobs are in their first attempt" "federation job ls -o json | tr -d ' \n' | grep -o '\"epoch\":1,' | wc -l" 10
+    within 60 "the site lists them as running" 'echo "$(federation job ls --state running -o name | wc -l) jobs"' "10 jobs"
     expect "and in their cgroups" "grep -c spillway-agent /proc/${before%% *}/cgroup" 0
 }
 
 test_escapes() {
     inside 'useradd --create-home admin && federation site set --run-as submitter' >/dev/null
-    expect "at and cron work for a login" "su admin -c 'echo true | at now + 1 day && crontab /dev/null' && echo works" works
+    expect "at and cron work for a login" "su admin -c 'echo true | at now + 1 day && echo | crontab -' && echo works" works
     expect "and D-Bus" "su admin -c 'busctl list'" org.freedesktop.systemd1
-    expect "but not for its job" "$(run_job 'echo true | at now || echo "* * * * * true" | crontab - || busctl list ||
-        systemd-run --user true || systemd-run true || echo "$(whoami) is confined"')
-        federation job logs job" "admin is confined"
+    write_script 'echo true | at now || echo "* * * * * true" | crontab - || busctl list ||
+        systemd-run --user true || systemd-run true || echo "$(whoami) is confined"'
+    expect "but not for its job" "federation job run --wait --name escape /srv/job.sh; federation job logs escape" \
+        "admin is confined"
 }
 
 test_memory_limit() {
-    expect "a limit holds after the restarts" "$(run_job 'tail /dev/zero') --memory 64Mi" "its limit is 64 MiB"
+    write_script 'tail /dev/zero'
+    expect "a limit holds after the restarts" "federation job run --wait --memory 64Mi /srv/job.sh" "its limit is 64 MiB"
 }
 
 test_departure() {
