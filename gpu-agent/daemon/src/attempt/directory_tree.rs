@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 /// The most directories that a walk holds open.
 pub(crate) const DEPTH_MAX: usize = 256;
-pub(crate) const BLOCK_BYTES: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 /// An empty file occupies an inode, and a file system has a limited number of them.
 const ENTRY_BYTES_MIN: u64 = 1_024;
 

@@ -42,6 +42,7 @@ mod environment;
 mod launcher_files;
 mod output_copy;
 mod output_drain;
+mod output_pipes;
 mod reaper;
 mod signal_order;
 mod task;
@@ -51,6 +52,7 @@ mod wrapper_processes;
 use attempt_state::{AttemptState, Step};
 use disk_full::DiskFullWatch;
 use output_copy::OutputCopy;
+use output_pipes::PipeThread;
 use reaper::Reaper;
 
 /// The longest sleep between checks. Timers stop while a machine is suspended, but the deadline
@@ -202,6 +204,7 @@ impl Supervisor {
         };
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
+        let pipe_thread = plan.pipe_thread.take();
         if self.assignment.outlives_agent {
             // Without it the attempt ends with its agent.
             self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
@@ -223,8 +226,9 @@ impl Supervisor {
         self.watch(&mut attempt, &mut reaper);
         self.kill_remaining(&mut reaper);
         self.drain_sessions(&reaper);
+        let has_all_output = pipe_thread.is_none_or(PipeThread::finish);
         let outcome = Outcome {
-            lacks_output: self.disk_watch.was_full(),
+            lacks_output: !has_all_output || self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
             ..self.prefer_violation(attempt.into_outcome())
         };

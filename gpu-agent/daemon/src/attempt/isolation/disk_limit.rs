@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,11 +14,11 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use specs::id::LeaseId;
 use specs::unit::Millis;
-use specs::wire::agent::{Cause, LogStream, Outcome};
+use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::exceeded;
 use super::limits::MILLION;
-use crate::attempt::directory_tree::{BLOCK_BYTES, DEPTH_MAX, DiskUsage};
+use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::attempt::protocol::Assignment;
@@ -39,7 +38,6 @@ pub(super) struct DiskLimit {
 struct DiskMeter {
     attempts: Attempts,
     lease: LeaseId,
-    tasks: u32,
     requested_bytes: Option<u64>,
     share_bytes: u64,
     violation: OnceLock<Outcome>,
@@ -58,7 +56,6 @@ impl DiskLimit {
         let meter = Arc::new(DiskMeter {
             attempts: attempts.clone(),
             lease: assignment.lease,
-            tasks: spec.tasks_per_node,
             requested_bytes: (spec.disk_mib > 0).then_some(u64::from(spec.disk_mib) << 20),
             // A job with the whole node has to reach its share before the disk is full.
             share_bytes: (share / 10 * 9).max(SHARE_BYTES_MIN),
@@ -124,23 +121,9 @@ impl DiskMeter {
         if let Some(limit) = self.requested_bytes.filter(|limit| usage.bytes > *limit) {
             return Some(over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
         }
-        let used = usage.bytes.saturating_add(self.preallocated_log_bytes());
         let reason = ", its share of a disk that is nearly full";
-        (is_nearly_full && used > self.share_bytes)
-            .then(|| over_limit(used, self.share_bytes, reason))
-    }
-
-    /// The space beyond the ends of the logs. The agent frees only the space before them.
-    fn preallocated_log_bytes(&self) -> u64 {
-        let mut bytes = 0;
-        for task in 0..self.tasks {
-            for stream in [LogStream::Stdout, LogStream::Stderr] {
-                if let Ok(log) = fs::metadata(self.attempts.output(self.lease, task, stream)) {
-                    bytes += (log.blocks() * BLOCK_BYTES).saturating_sub(log.len());
-                }
-            }
-        }
-        bytes
+        (is_nearly_full && usage.bytes > self.share_bytes)
+            .then(|| over_limit(usage.bytes, self.share_bytes, reason))
     }
 }
 

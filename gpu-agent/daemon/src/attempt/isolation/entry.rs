@@ -66,13 +66,12 @@ impl SandboxEntry {
         Ok(chdir(&*self.workdir)?)
     }
 
-    /// Opening `/dev/stderr` opens the log or pipe again, which requires permission for it.
+    /// Opening `/dev/stderr` opens the pipe again, which requires permission for it.
     fn hand_over_streams(&self) -> io::Result<()> {
         for number in 0..=2 {
             // SAFETY: the standard streams are open in a child that is about to execute.
             let stream = unsafe { BorrowedFd::borrow_raw(number) };
-            let kind = FileType::from_raw_mode(fstat(stream)?.st_mode);
-            if kind == FileType::RegularFile || kind == FileType::Fifo {
+            if FileType::from_raw_mode(fstat(stream)?.st_mode) == FileType::Fifo {
                 fchown(stream, Some(self.user.uid), Some(self.user.gid))?;
             }
         }

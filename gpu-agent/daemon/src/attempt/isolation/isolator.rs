@@ -112,8 +112,11 @@ impl Isolator {
 
     /// Stops the systemd unit. To be called when the agent exits and no attempt runs.
     pub(crate) fn release(&self) {
-        if let Some(unit) = &self.unit {
-            unit.stop();
+        let Some(unit) = &self.unit else { return };
+        unit.stop();
+        for parent in &self.hierarchies.parents {
+            // In a container, systemd removes the cgroup only from the hierarchies that it manages.
+            let _ = std::fs::remove_dir(&parent.path);
         }
     }
 

@@ -219,7 +219,7 @@ impl MountPlan<'_> {
         let JobUser { name, shell, .. } = self.user;
         let id = self.user.uid.as_raw();
         let home = self.attempts.work(self.lease);
-        let user = format!("{name}:x:{id}:{id}::{}:{}\n", home.display(), shell.display());
+        let user = format!("{name}:x:{id}:{id}:{name}:{}:{}\n", home.display(), shell.display());
         prepend_line("passwd", &user)?;
         prepend_line("group", &format!("{name}:x:{id}:\n"))
     }

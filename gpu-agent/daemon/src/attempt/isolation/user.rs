@@ -79,7 +79,8 @@ impl JobUser {
             && other.name != name
         {
             return Err(format!(
-                "the id {id} from the site's pool belongs to the Unix user `{}`",
+                "the id {id} from the site's pool belongs to the Unix user `{}`; change the range \
+                 with `site set --uid-range`, and renew the account with `quota rm --purge`",
                 other.name
             ));
         }

@@ -1,5 +1,5 @@
-//! Detects whether the disk was full while the tasks ran. Tasks write to their logs directly, so a
-//! full disk truncates their output, and only their supervisor can notice.
+//! Detects whether the disk was full while the tasks ran. Tasks that are not isolated write to
+//! their logs directly, so a full disk truncates their output, and only their supervisor can notice.
 
 use std::path::Path;
 use std::sync::Arc;

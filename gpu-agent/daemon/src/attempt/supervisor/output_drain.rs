@@ -19,12 +19,14 @@ const FILTERS_SPAN: Millis = Millis(10_000);
 pub(super) struct OutputDrain {
     /// The directory with the tasks' logs.
     directory: PathBuf,
+    /// The pipes that lead to the logs, if the tasks are isolated.
+    pipes: Vec<PathBuf>,
     since: Option<Instant>,
 }
 
 impl OutputDrain {
-    pub(super) fn new(directory: PathBuf) -> Self {
-        Self { directory: directory.canonicalize().unwrap_or(directory), since: None }
+    pub(super) fn new(directory: PathBuf, pipes: Vec<PathBuf>) -> Self {
+        Self { directory: directory.canonicalize().unwrap_or(directory), pipes, since: None }
     }
 
     /// True while output may still be written. To be called repeatedly once all tasks have exited.
@@ -55,7 +57,7 @@ impl OutputDrain {
 
     fn writes_log(&self, pid: i32) -> bool {
         let mut files = [1, 2].into_iter().filter_map(|number| open_file(pid, number));
-        files.any(|file| file.parent() == Some(&self.directory))
+        files.any(|file| file.parent() == Some(&self.directory) || self.pipes.contains(&file))
     }
 }
 

@@ -24,6 +24,7 @@ use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
+use crate::attempt::supervisor::output_pipes::{OutputPipes, PipeThread};
 use crate::data_dir::atomic_file;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
 
@@ -38,6 +39,7 @@ pub(super) struct Plan {
     pub(super) tasks: Vec<Task>,
     pub(super) output_drain: OutputDrain,
     pub(super) output_copy: Option<OutputCopy>,
+    pub(super) pipe_thread: Option<PipeThread>,
     pub(super) remote_shell: Option<RemoteShellServer>,
     pub(super) sandbox: Option<Sandbox>,
 }
@@ -88,13 +90,7 @@ pub(super) fn prepare(
     assignment: &Assignment,
 ) -> Result<Plan, Refusal> {
     let spec = &assignment.launch.spec;
-    spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
-    attempts.create(assignment, env.clock.wall()).map_err(|error| {
-        if error.kind() == io::ErrorKind::AlreadyExists {
-            return Refusal::new(None, format!("{} was started here before", assignment.lease));
-        }
-        Refusal::new(Cause::Disk, format!("cannot make the attempt's directory: {error}"))
-    })?;
+    create_directory(env, attempts, assignment)?;
     let own = attempts.work(assignment.lease);
     let workdir = if spec.workdir.is_empty() { own.clone() } else { PathBuf::from(&spec.workdir) };
     let files = LauncherFiles::write(&attempts.path(assignment.lease), &assignment.launch)
@@ -112,22 +108,31 @@ pub(super) fn prepare(
     };
     let environment =
         Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref() };
+    let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
     for rank in 0..spec.tasks_per_node {
+        let mut stdout = open_log(attempts, assignment.lease, rank, LogStream::Stdout)?;
+        let mut stderr = open_log(attempts, assignment.lease, rank, LogStream::Stderr)?;
+        if !assignment.launch.has_tasks() {
+            continue;
+        }
+        if sandbox.is_some() {
+            stdout = pipes.add(stdout).map_err(no_pipes)?;
+            stderr = pipes.add(stderr).map_err(no_pipes)?;
+        }
         tasks.push(Task {
             rank,
             command: spec.command.clone(),
             env: environment.of_task(rank),
             workdir: workdir.clone(),
             sandbox: sandbox.as_ref().map(Sandbox::entry),
-            stdout: open_log(attempts, assignment.lease, rank, LogStream::Stdout)?,
-            stderr: open_log(attempts, assignment.lease, rank, LogStream::Stderr)?,
+            stdout,
+            stderr,
         });
     }
-    if !assignment.launch.has_tasks() {
-        tasks.clear();
-    }
-    let output_drain = OutputDrain::new(attempts.path(assignment.lease));
+    let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
+    // After a refusal the tasks are dropped, which ends the thread.
+    let pipe_thread = pipes.start().map_err(no_pipes)?;
     let mut remote_shell = None;
     if let Some(listener) = listener {
         let context = CommandContext {
@@ -141,7 +146,26 @@ pub(super) fn prepare(
     }
     let user = sandbox.as_ref().map(Sandbox::user);
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, user)?;
-    Ok(Plan { tasks, output_drain, output_copy, remote_shell, sandbox })
+    Ok(Plan { tasks, output_drain, output_copy, pipe_thread, remote_shell, sandbox })
+}
+
+fn create_directory(
+    env: &Env,
+    attempts: &Attempts,
+    assignment: &Assignment,
+) -> Result<(), Refusal> {
+    let spec = &assignment.launch.spec;
+    spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
+    attempts.create(assignment, env.clock.wall()).map_err(|error| {
+        if error.kind() == io::ErrorKind::AlreadyExists {
+            return Refusal::new(None, format!("{} was started here before", assignment.lease));
+        }
+        Refusal::new(Cause::Disk, format!("cannot make the attempt's directory: {error}"))
+    })
+}
+
+fn no_pipes(error: io::Error) -> Refusal {
+    Refusal::new(Cause::Start, format!("cannot create pipes for the output: {error}"))
 }
 
 fn check_workdir(workdir: &Path, assignment: &Assignment) -> Result<(), Refusal> {

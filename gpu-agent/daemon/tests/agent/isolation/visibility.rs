@@ -57,14 +57,24 @@ async fn pool_user_has_a_name_a_home_and_no_privileges() {
     let done = machine.run(own(script(
         r#"set -e; id -u; whoami; id -Gn; test "$HOME" = "$SPILLWAY_ATTEMPT_DIR" -a "$HOME" = "$PWD"
         touch ~/result "$SPILLWAY_CHECKPOINT_FILE" /tmp/a /var/tmp/a /dev/shm/a
-        echo x >/dev/stderr
+        echo before >&2; echo x >/dev/stderr
         grep -E '^(Cap|NoNewPrivs)' /proc/self/status | cut -f2 | uniq"#,
     )));
     let name = format!("spillway-{POOL_UID}");
-    assert_eq!(done.stderr, "x\n");
+    assert_eq!(done.stderr, "before\nx\n");
     assert_eq!(done.stdout, format!("{POOL_UID}\n{name}\n{name}\n0000000000000000\n1\n"));
     assert!(done.outcome.saved_at > Timestamp(0));
     assert!(machine.attempt(LeaseId(1)).join("work/result").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn output_is_complete_behind_filters_and_background_writers() {
+    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
+    let text = "exec > >(sleep 0.5; tee log); seq 300000";
+    let spec =
+        JobSpec { command: ["/bin/bash", "-c", text].map(String::from).into(), ..script("") };
+    assert_eq!(machine.output(own(spec)).lines().count(), 300_000);
+    assert_eq!(machine.output(own(script("(sleep 0.5; echo late) &"))), "late\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
