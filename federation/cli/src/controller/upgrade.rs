@@ -87,6 +87,9 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
     let done: UpgradeFinalized = client.change(Method::UpgradeFinalize, &request).await?;
     client.close().await;
     note(&format!("the site has version {}; older releases can no longer be used", done.version));
+    if before.controllers.iter().all(|controller| controller.newest > done.version) {
+        note(&format!("all controllers know version {}, too; finalize again", done.version.next()));
+    }
     print_version(output, done.version)
 }
 

@@ -79,7 +79,8 @@ fn not_considered(
         return Some(Reason::new(constraint, "the link to it"));
     }
     let has_reported = !leader.peer_capacity(&peer.site).is_empty();
-    (!has_reported).then(|| Reason::new("has not said yet what it has", "its first report"))
+    (!has_reported)
+        .then(|| Reason::new("has reported no node that takes guests", "its next report"))
 }
 
 /// The quota that excludes all of the job's classes, or the class of the peer's best candidate.
