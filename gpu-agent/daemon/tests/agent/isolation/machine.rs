@@ -175,7 +175,7 @@ pub(super) fn guest(spec: JobSpec) -> Launch {
 
 /// Bypasses the capture of output, so that the line shows for a test that passes.
 fn report_skip(why: &str) {
-    writeln!(io::stderr(), "skipped: {why}").unwrap();
+    let _ = writeln!(io::stderr(), "skipped: {why}");
 }
 
 fn wrapper(root: &Path, commands: &str) -> Command {
