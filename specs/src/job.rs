@@ -1,6 +1,7 @@
 //! The request of a tenant. A [`JobSpec`] comes from [`crate::jobfile`] or off the wire, and in
 //! both cases has passed [`JobSpec::check`].
 
+mod cpu_only;
 pub mod dependency;
 pub mod first_exit;
 pub mod host_list;
@@ -62,6 +63,10 @@ pub const CPU_MILLI_MAX: u32 = 65_536_000;
 pub const MEMORY_MIB_MAX: u32 = 1 << 30;
 /// Largest disk limit of a job on one node, in MiB: one pebibyte.
 pub const DISK_MIB_MAX: u32 = 1 << 30;
+/// The CPU on each node of a job without GPUs that names none, in thousandths of a core.
+pub const CPU_MILLI_DEFAULT: u32 = 1_000;
+/// The memory on each node of a job without GPUs that names none.
+pub const MEMORY_MIB_DEFAULT: u32 = 1_024;
 /// Thousandths of a GPU.
 pub const GPU_MILLI: u32 = 1_000;
 /// Most attributes that a node has or a job asks for.
@@ -210,7 +215,7 @@ crate::message! {
         /// Nodes of the gang, all or nothing.
         4 => nodes: u32,
         5 => tasks_per_node: u32,
-        /// GPUs on each node.
+        /// GPUs on each node. Never zero below [`ClusterVersion::ISOLATION`].
         6 => gpus_per_node: GpuCount,
         /// The accepted classes, in order of preference; empty for any. All nodes of a gang have
         /// one class.
@@ -276,6 +281,7 @@ crate::enumeration! {
         1 => StartsOnFirst = "starts-on-first",
         2 => EndsWithFirst = "ends-with-first",
         3 => OutputFiles = "output-files",
+        4 => NoGpus = "no-gpus",
     }
 }
 
@@ -299,6 +305,7 @@ impl JobFeature {
             Self::StartsOnFirst => "`spec.run.startsOn: first`",
             Self::EndsWithFirst => "`spec.run.endsWith: first`",
             Self::OutputFiles => "`spec.run.stdout` or `stderr`",
+            Self::NoGpus => "`spec.resources.gpus.count: 0`",
         }
     }
 
@@ -308,6 +315,7 @@ impl JobFeature {
         match self {
             Self::StartsOnFirst | Self::EndsWithFirst => ClusterVersion::FEATURES,
             Self::OutputFiles => ClusterVersion::WORKFLOWS,
+            Self::NoGpus => ClusterVersion::ISOLATION,
         }
     }
 }
@@ -531,12 +539,19 @@ impl JobSpec {
         self.gpus_per_node.times(self.nodes)
     }
 
+    /// True for a job without GPUs.
+    #[must_use]
+    pub fn is_cpu_only(&self) -> bool {
+        self.gpus_per_node == GpuCount::ZERO
+    }
+
     /// The features that each node of the job has to support.
     pub fn features(&self) -> impl Iterator<Item = JobFeature> {
         let starts = self.launch.starts_on_first.then_some(JobFeature::StartsOnFirst);
         let ends = self.launch.ends_with_first.then_some(JobFeature::EndsWithFirst);
         let files = (!self.output_files.is_empty()).then_some(JobFeature::OutputFiles);
-        starts.into_iter().chain(ends).chain(files)
+        let no_gpus = self.is_cpu_only().then_some(JobFeature::NoGpus);
+        starts.into_iter().chain(ends).chain(files).chain(no_gpus)
     }
 
     /// Adds the node attributes that the job's features require.
@@ -549,7 +564,7 @@ impl JobSpec {
     /// True if each of several tasks on a node sees only its share of the job's GPUs.
     #[must_use]
     pub fn binds_gpus(&self) -> bool {
-        self.tasks_per_node > 1 && !self.launch.shows_all_gpus
+        self.tasks_per_node > 1 && !self.launch.shows_all_gpus && !self.is_cpu_only()
     }
 
     /// True if the job ends when the tasks of its first node have ended.
@@ -583,7 +598,7 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
-        if self.disk_mib > 0 {
+        if self.disk_mib > 0 || self.is_cpu_only() {
             return ClusterVersion::ISOLATION;
         }
         if self.resume.is_some() {
@@ -670,7 +685,11 @@ impl JobSpec {
         within("spec.priority", self.priority, 0, PRIORITY_MAX)?;
         within("spec.replicas.nodes", self.nodes, 1, NODES_MAX)?;
         within("spec.replicas.tasksPerNode", self.tasks_per_node, 1, TASKS_PER_NODE_MAX)?;
-        within("spec.resources.gpus.count", self.gpus_per_node.0, 1, GPUS_PER_NODE_MAX)?;
+        if self.is_cpu_only() {
+            cpu_only::check(self)?;
+        } else {
+            within("spec.resources.gpus.count", self.gpus_per_node.0, 1, GPUS_PER_NODE_MAX)?;
+        }
         within("spec.resources.disk", self.disk_mib, 0, DISK_MIB_MAX)?;
         within("spec.array.count", self.array, 1, ARRAY_MAX)?;
         within("spec.array.maxRunning", self.array_running_max, 0, ARRAY_MAX)?;

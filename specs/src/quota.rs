@@ -1,4 +1,4 @@
-//! The GPU limits of an account. A job's home counts its leases and loans together, so quotas hold
+//! The limits of an account. A job's home counts its leases and loans together, so quotas hold
 //! while sites are disconnected.
 
 use alloc::vec::Vec;
@@ -12,6 +12,8 @@ use crate::version::ClusterVersion;
 pub const LIMITS_MAX: usize = 32;
 /// Largest weight of an account.
 pub const WEIGHT_MAX: u32 = 1_000_000;
+/// In fair share, this many CPUs of jobs without GPUs count as one GPU.
+pub const CPUS_PER_GPU: u32 = 16;
 
 crate::message! {
     /// How many GPUs of a class the jobs of an account, and of those below it, may hold.
@@ -36,6 +38,9 @@ crate::message! {
         10 => priority_max: Option<u32>,
         /// Priority of its jobs that name none; none for that of the account above.
         11 => priority_default: Option<u32>,
+        /// Most CPUs that its jobs without GPUs, and those of the accounts below it, may hold; none
+        /// for no limit. Absent below [`ClusterVersion::ISOLATION`].
+        120 => cpus_max: Option<u32>,
     }
 }
 

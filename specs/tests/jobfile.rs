@@ -265,7 +265,7 @@ fn a_mistake_is_told_with_its_path_and_place() {
         ("replicas: {nodes: two}", "spec.replicas.nodes", "two", "found the text `two`"),
         ("replicas: {nodes: 99999999999}", "spec.replicas.nodes", "999", "far too large"),
         ("replicas: [1]", "spec.replicas", "replicas", "expected a mapping, found a list"),
-        ("resources:\n    gpus:\n      count: 0", "spec.resources.gpus.count", "0", "0 is not"),
+        ("resources:\n    gpus:\n      count: 73", "spec.resources.gpus.count", "73", "73 is not"),
         ("resources: {gpus: {model: H_1}}", "spec.resources.gpus.model", "H_1", "`H_1` is not"),
         ("resources: {gpus: {model: []}}", "spec.resources.gpus.model", "model", "empty list"),
         ("resources: {gpus: {model: [l4, '?']}}", "spec.resources.gpus.model[1]", "'?'", "`?`"),
@@ -659,5 +659,31 @@ fn output_of_other_programs_is_parsed_or_refused() {
     for (text, name) in [(nomad, "Nomad"), (condor, "HTCondor"), (armada, "Armada")] {
         let error = yaml(text).expect_err(name);
         assert!(error.reason().contains(name), "{error}");
+    }
+}
+
+#[test]
+fn job_without_gpus_has_default_cpu_and_memory_and_needs_its_feature() {
+    let spec = with("  resources: {gpus: {count: 0}}").unwrap();
+    assert_eq!((spec.needs.cpu_milli, spec.needs.memory_mib), (1_000, 1_024));
+    assert!(spec.needs.attributes.contains_key("spillway/no-gpus"));
+    assert_eq!(spec.since(), ClusterVersion::ISOLATION);
+    assert!(specs::job::packed::PackedSpec::from(&spec).is_cpu_only());
+    let spec = with("  resources: {gpus: {count: 0}, cpus: 4, memory: 64Mi}").unwrap();
+    assert_eq!((spec.needs.cpu_milli, spec.needs.memory_mib), (4_000, 64));
+}
+
+#[test]
+fn job_without_gpus_refuses_fields_for_gpus() {
+    for (fields, path) in [
+        ("resources: {gpus: {count: 0, model: h100}}", "spec.resources.gpus.model"),
+        ("resources: {gpus: {count: 0, milli: 5}}", "spec.resources.gpus.milli"),
+        ("resources: {gpus: {count: 0, bind: task}}", "spec.resources.gpus.bind"),
+        ("resources: {gpus: {count: 0}}\n  health: {tier: t3}", "spec.health"),
+        ("resources: {gpus: {count: 0}}\n  placement: {fill: spread}", "spec.placement.fill"),
+    ] {
+        let error = with(&format!("  {fields}")).unwrap_err();
+        assert_eq!(error.path().to_string(), path);
+        assert!(error.reason().contains("the job asks for none"), "{error}");
     }
 }

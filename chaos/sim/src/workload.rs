@@ -3,6 +3,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod costs;
+pub(crate) mod cpu_jobs;
 pub(crate) mod driver_gangs;
 pub(crate) mod isolation;
 mod manual_fencing;
@@ -179,8 +180,22 @@ impl World {
         spec
     }
 
+    fn has_cpu_jobs(&self, site: usize) -> bool {
+        self.knobs.has_cpu_jobs
+            && self.sites[site].log.latest().version >= ClusterVersion::ISOLATION
+    }
+
     pub(crate) fn client_submits(&mut self, site: usize) {
-        let spec = Arc::new(self.draw_spec(site));
+        let mut spec = self.draw_spec(site);
+        if self.has_cpu_jobs(site) {
+            cpu_jobs::draw(&mut self.rng_cpu_jobs, &mut spec);
+            // Plans in flight must be checked against the new limit.
+            if self.rng_cpu_jobs.chance(200) && !self.healing {
+                let quota = cpu_jobs::quota(&mut self.rng_cpu_jobs);
+                self.propose_at_leader(site, quota);
+            }
+        }
+        let spec = Arc::new(spec);
         let request = format!("{site}-{}", self.sites[site].client.last_request);
         let request = RequestId::new(&request).expect("digits and a dash");
         self.submit(site, JobSubmit { request, spec });

@@ -303,6 +303,7 @@ pub(crate) struct World {
     pub(crate) rng_workflows: Rng,
     pub(crate) rng_resume: Rng,
     pub(crate) rng_isolation: Rng,
+    pub(crate) rng_cpu_jobs: Rng,
     pub(crate) rng_fences: Rng,
     /// Draws site costs.
     pub(crate) rng_costs: Rng,
@@ -355,6 +356,7 @@ impl World {
             rng_workflows: Rng::of(seed, "dependencies of jobs"),
             rng_resume: Rng::of(seed, "jobs that resume"),
             rng_isolation: Rng::of(seed, "settings for isolation"),
+            rng_cpu_jobs: Rng::of(seed, "jobs without GPUs"),
             rng_fences: Rng::of(seed, "machines that are switched off"),
             rng_costs: Rng::of(seed, "what sites cost"),
             rng_reservations: Rng::of(seed, "what is reserved"),

@@ -6,9 +6,10 @@ use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
 use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::{GpuCount, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::client::{
-    ClassCount, Empty, GuestUidView, QuotaChanged, QuotaListRequest, QuotaView, QuotaViews,
-    RemoveQuotaRequest, SetQuotaRequest,
+    ClassCount, CpuLimit, Empty, GuestUidView, QuotaChanged, QuotaListRequest, QuotaView,
+    QuotaViews, RemoveQuotaRequest, SetQuotaRequest,
 };
 use specs::wire::method::Method;
 
@@ -75,8 +76,8 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
             ("May hold", max_text(view).unwrap_or_else(|| "-".into())),
             ("Guaranteed", guaranteed_text(view).unwrap_or_else(|| "-".into())),
             ("Weight", weight(view).to_string()),
-            ("Holds", counts(&view.used)),
-            ("Held lately", counts(&view.lately)),
+            ("Holds", counts(&view.used, view.used_cpu_milli)),
+            ("Held lately", counts(&view.lately, view.lately_cpu_milli)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
             ("Unix user id", pool_uid(view).map(|uid| uid.to_string()).unwrap_or_default()),
         ]
@@ -94,19 +95,25 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         max,
         guaranteed,
         no_limit,
+        cpus,
+        no_cpu_limit,
         weight,
         priority_max,
         priority_default,
     } = args;
     let has_priority = priority_max.is_some() || priority_default.is_some();
     let has_limit = max.is_some() || guaranteed.is_some() || no_limit;
-    if !has_limit && weight.is_none() && !has_priority {
+    let cpus = (cpus.is_some() || no_cpu_limit).then_some(CpuLimit { max: cpus });
+    if !has_limit && weight.is_none() && !has_priority && cpus.is_none() {
         let failure = Failure::new(FaultCode::InvalidArgument, "nothing is to be set");
-        let hint =
-            "give --max, --guaranteed, --no-limit, --weight, --priority-max or --priority-default";
+        let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --weight, --priority-max or \
+             --priority-default";
         return Err(failure.with_hint(hint));
     }
     let mut client = app.client()?;
+    if cpus.is_some() {
+        client.require_version(ClusterVersion::ISOLATION, "quotas of CPUs").await?;
+    }
     let class = match class {
         Some(name) => Some(limit_class(&mut client, &account, name).await?),
         None => None,
@@ -118,6 +125,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         weight: weight.unwrap_or(0),
         priority_max,
         priority_default,
+        cpus,
     };
     let changed: QuotaChanged = client.change(Method::QuotaSet, &request).await?;
     client.close().await;
@@ -149,9 +157,16 @@ fn class_text(class: Option<&GpuClass>) -> String {
     class.map_or_else(|| "all".into(), ToString::to_string)
 }
 
-fn counts(counts: &[ClassCount]) -> String {
-    let texts: Vec<String> = counts.iter().map(|it| format!("{} {}", it.gpus, it.class)).collect();
+/// GPUs by class, and the CPUs of jobs without GPUs.
+fn counts(counts: &[ClassCount], cpu_milli: u64) -> String {
+    let gpus = counts.iter().map(|it| format!("{} {}", it.gpus, it.class));
+    let cpus = Some(cpu_milli.saturating_add(500) / 1_000).filter(|cpus| *cpus > 0);
+    let texts: Vec<String> = gpus.chain(cpus.map(cpus_text)).collect();
     if texts.is_empty() { "0".into() } else { texts.join(", ") }
+}
+
+fn cpus_text(cpus: u64) -> String {
+    if cpus == 1 { "1 CPU".into() } else { format!("{cpus} CPUs") }
 }
 
 fn joined(texts: Vec<String>) -> Option<String> {
@@ -162,7 +177,9 @@ fn joined(texts: Vec<String>) -> Option<String> {
 fn max_text(view: &QuotaView) -> Option<String> {
     let limits = view.quota.iter().flat_map(|quota| &quota.limits);
     let limits = limits.filter_map(|it| it.max.map(|max| (max, &it.class)));
-    joined(limits.map(|(max, class)| format!("{max} {}", class_text(class.as_ref()))).collect())
+    let gpus = limits.map(|(max, class)| format!("{max} {}", class_text(class.as_ref())));
+    let cpus = view.quota.as_ref().and_then(|quota| quota.cpus_max);
+    joined(gpus.chain(cpus.map(|max| cpus_text(max.into()))).collect())
 }
 
 /// The account's guarantees, as text.
@@ -230,8 +247,8 @@ impl Listed for QuotaView {
             Item::maybe(max_text(self)),
             Item::maybe(guaranteed_text(self)),
             Item::of(weight(self)),
-            Item::of(counts(&self.used)),
-            Item::of(counts(&self.lately)),
+            Item::of(counts(&self.used, self.used_cpu_milli)),
+            Item::of(counts(&self.lately, self.lately_cpu_milli)),
             Item::maybe(quota.and_then(|quota| quota.priority_max)),
             Item::maybe(quota.and_then(|quota| quota.priority_default)),
             Item::maybe(pool_uid(self)),
@@ -255,6 +272,9 @@ impl Listed for QuotaView {
             "pool_uid": pool_uid(self),
             "used": self.used.iter().map(count_json).collect::<Vec<_>>(),
             "lately": self.lately.iter().map(count_json).collect::<Vec<_>>(),
+            "cpus_max": self.quota.as_ref().and_then(|quota| quota.cpus_max),
+            "used_cpu_milli": self.used_cpu_milli,
+            "lately_cpu_milli": self.lately_cpu_milli,
         })
     }
 }
@@ -317,6 +337,12 @@ pub(crate) struct QuotaSetArgs {
     /// Take the limit of that class away
     #[arg(long, conflicts_with_all = ["max", "guaranteed"])]
     pub(crate) no_limit: bool,
+    /// Most CPUs that its jobs without GPUs hold together
+    #[arg(long, value_name = "N")]
+    pub(crate) cpus: Option<u32>,
+    /// Take the limit of CPUs away
+    #[arg(long, conflicts_with = "cpus")]
+    pub(crate) no_cpu_limit: bool,
     /// Its share beside its siblings [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     pub(crate) weight: Option<u32>,

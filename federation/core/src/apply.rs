@@ -141,6 +141,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::ApplyPeerOrders(it) => peering::host::apply_orders(state, fx, it),
         Command::SetQuota(it) => quota::set(state, fx, it),
         Command::RemoveQuota(it) => quota::remove(state, fx, it),
+        Command::SetCpuQuota(it) => quota::set_cpus(state, fx, it),
         Command::SetPriorities(it) => quota::set_priorities(state, fx, it),
         Command::SetVersion(it) => version::set(state, it),
         Command::SetTrust(it) => health::set_trust(state, fx, it),

@@ -550,6 +550,13 @@ specs::message! {
         3 => default: Option<u32>,
     }
 
+    /// Limits the CPUs of an account's jobs without GPUs. Since [`ClusterVersion::ISOLATION`].
+    pub struct SetCpuQuota {
+        1 => account: AccountId,
+        /// None removes the limit.
+        2 => max: Option<u32>,
+    }
+
     /// Sets the site's trust policy for GPUs. Since [`ClusterVersion::HEALTH`], like the next two
     /// commands.
     pub struct SetTrust {
@@ -779,6 +786,7 @@ specs::choice! {
         116 => RemoveAccount(RemoveAccount),
         117 => SetIsolation(SetIsolation),
         118 => RecordIsolation(RecordIsolation),
+        125 => SetCpuQuota(SetCpuQuota),
         130 => Audited(Audited),
         131 => RecordRefusals(RecordRefusals),
         132 => AddUser(AddUser),

@@ -67,7 +67,7 @@ pub use command::{
 };
 pub use command::{
     AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordIsolation, RecoverFromRollback,
-    RemoveAccount, RenameNode, RequestReboots, SetIsolation,
+    RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
 };
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
@@ -85,7 +85,7 @@ pub use rules::access::{
     invalid_key, principal_of,
 };
 pub use rules::health::asks_for_proofs;
-pub use rules::quota::with_priority;
+pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use specs::job::packed::PackedSpec;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
@@ -115,6 +115,6 @@ pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;
 pub use view::reservation::reservation_views;
 pub use view::user::{principal_view, user_view};
-pub use view::warnings::{account_remark, check_data, keep_old_limits, quota_remarks};
+pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

@@ -13,6 +13,8 @@ use crate::unit::{Millis, Timestamp};
 
 /// The number of [`JobSpec::priority`] on the wire.
 const PRIORITY_TAG: u32 = 3;
+/// The number of [`JobSpec::gpus_per_node`] on the wire.
+const GPUS_TAG: u32 = 6;
 /// The number of [`JobSpec::time_limit`] on the wire.
 const TIME_LIMIT_TAG: u32 = 16;
 /// The number of [`JobSpec::array_running_max`] on the wire.
@@ -223,6 +225,12 @@ impl PackedSpec {
     #[must_use]
     pub fn priority(&self) -> u32 {
         self.field(PRIORITY_TAG).unwrap_or_default()
+    }
+
+    /// True for a job without GPUs. Decodes only their number.
+    #[must_use]
+    pub fn is_cpu_only(&self) -> bool {
+        self.field::<u32>(GPUS_TAG).unwrap_or_default() == 0
     }
 
     /// The account. Decodes only this field.

@@ -7,12 +7,15 @@ use super::quantity::{parse_mib, size_hint};
 use super::raw::{RawHealth, RawSpec, RawTopology};
 use super::value::{not_one_of, number, shown, span};
 use crate::gpu::{BurnInTier, ProofNeed};
-use crate::job::{CPU_MILLI_MAX, Colocation, NodeRequirements, TopologyLevel};
+use crate::job::{
+    CPU_MILLI_DEFAULT, CPU_MILLI_MAX, Colocation, MEMORY_MIB_DEFAULT, NodeRequirements,
+    TopologyLevel,
+};
 use crate::unit::Millis;
 
 pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
     let placement = &raw.placement;
-    Ok(NodeRequirements {
+    let mut needs = NodeRequirements {
         cpu_milli: cpus(raw.resources.cpus)?,
         memory_mib: size("spec.resources.memory", "memory", raw.resources.memory.as_deref())?,
         gpu_milli: stated("spec.resources.gpus.milli", raw.resources.gpus.milli)?,
@@ -21,7 +24,21 @@ pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
         spread: spread(placement.fill.as_deref())?,
         together: together(&placement.topology)?,
         proof: raw.health.as_ref().map(proof).transpose()?,
-    })
+    };
+    if raw.resources.gpus.count != Some(0) {
+        return Ok(needs);
+    }
+    if raw.resources.gpus.bind.is_some() {
+        let reason = "applies to GPUs, and the job asks for none; leave it out";
+        return Err(JobFileError::new(Path::of("spec.resources.gpus.bind"), reason));
+    }
+    if needs.cpu_milli == 0 {
+        needs.cpu_milli = CPU_MILLI_DEFAULT;
+    }
+    if needs.memory_mib == 0 {
+        needs.memory_mib = MEMORY_MIB_DEFAULT;
+    }
+    Ok(needs)
 }
 
 /// Refuses an explicit zero, because zero means unspecified.

@@ -183,8 +183,9 @@ pub struct RawResources {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawGpus {
-    /// How many on each node; 1 if absent.
-    #[cfg_attr(test, schemars(range(min = 1, max = job::GPUS_PER_NODE_MAX)))]
+    /// How many on each node; 1 if absent. A job with 0 runs at its home, with 1 core and 1Gi of
+    /// memory unless it names others.
+    #[cfg_attr(test, schemars(range(min = 0, max = job::GPUS_PER_NODE_MAX)))]
     pub count: Option<u64>,
     /// Thousandths of one GPU, which the job shares with others; whole GPUs if absent.
     #[cfg_attr(test, schemars(range(min = 1, max = job::GPU_MILLI - 1)))]
@@ -205,7 +206,7 @@ pub struct RawArray {
     /// How many; 1 if absent.
     #[cfg_attr(test, schemars(range(min = 1, max = job::ARRAY_MAX)))]
     pub count: Option<u64>,
-    /// How many of them may hold GPUs at a time; all if absent.
+    /// How many of them may run at a time; all if absent.
     #[cfg_attr(test, schemars(range(min = 1, max = job::ARRAY_MAX)))]
     pub max_running: Option<u64>,
 }

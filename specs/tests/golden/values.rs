@@ -166,7 +166,13 @@ pub(crate) fn limit() -> Limit {
 }
 
 pub(crate) fn quota() -> Quota {
-    Quota { limits: vec![limit()], weight: 3, priority_max: Some(60), priority_default: Some(40) }
+    Quota {
+        limits: vec![limit()],
+        weight: 3,
+        priority_max: Some(60),
+        priority_default: Some(40),
+        cpus_max: Some(64),
+    }
 }
 
 pub(crate) fn class_count() -> client::ClassCount {
@@ -180,6 +186,8 @@ pub(crate) fn quota_view() -> client::QuotaView {
         used: vec![class_count()],
         lately: vec![class_count()],
         pool_uid: 70_001,
+        used_cpu_milli: 12_000,
+        lately_cpu_milli: 3_500,
     }
 }
 
@@ -899,18 +907,24 @@ fn health_limits_view() -> client::HealthLimitsView {
     }
 }
 
+fn set_quota_request() -> client::SetQuotaRequest {
+    client::SetQuotaRequest {
+        account: account(),
+        limit: Some(limit()),
+        weight: 3,
+        priority_max: Some(60),
+        priority_default: Some(40),
+        cpus: Some(client::CpuLimit { max: Some(64) }),
+    }
+}
+
 pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
     vec![
         sample(&queue_why()),
         sample(&limit()),
         sample(&quota()),
-        sample(&client::SetQuotaRequest {
-            account: account(),
-            limit: Some(limit()),
-            weight: 3,
-            priority_max: Some(60),
-            priority_default: Some(40),
-        }),
+        sample(&set_quota_request()),
+        sample(&client::CpuLimit { max: Some(64) }),
         sample(&client::QuotaChanged { remarks: vec!["b20".to_owned()], knows_priorities: true }),
         sample(&client::RemoveQuotaRequest { account: account() }),
         sample(&class_count()),

@@ -2,15 +2,13 @@
 //! the design, promise L1. Services are cancelled when faults stop. Jobs that no site could ever
 //! run may wait indefinitely, so they are cancelled a while later, and reservations are deleted.
 
-use std::collections::BTreeMap;
-
 use federation_core::{Command, DeleteReservation, State};
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::{JobClass, JobSpec};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
-use super::{agreed_state, s2_nothing_lost, s6_quota, s7_residency};
+use super::{agreed_state, cpu_jobs, s2_nothing_lost, s6_quota, s7_residency};
 use crate::workload::node_attributes;
 use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
@@ -194,9 +192,13 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
         // A job with proof requirements stays at home.
         let leaves = spec.placement.spill && spec.needs.proof.is_none();
         let reachable = at == home || (leaves && is_peer(world, home, at));
+        let is_allowed = s7_residency::allows(spec, &site.name, site.country)
+            && s7_residency::allows_data(world, home, at, &spec.data);
+        if spec.is_cpu_only() {
+            return at == home && is_allowed && cpu_jobs::is_feasible(state, spec);
+        }
         reachable
-            && s7_residency::allows(spec, &site.name, site.country)
-            && s7_residency::allows_data(world, home, at, &spec.data)
+            && is_allowed
             && classes(state).into_iter().any(|class| {
                 holds(state, spec, &class, at == home)
                     && (at == home || carries(world, [home, at], spec))
@@ -239,12 +241,7 @@ fn holds(state: &State, spec: &JobSpec, class: &GpuClass, is_home: bool) -> bool
             && node_attributes::has(&spec.needs, &node.facts)
             && (is_home || node_attributes::are_carried(spec, node))
     });
-    let mut racks: BTreeMap<&str, u32> = BTreeMap::new();
-    for node in fitting {
-        let rack = if node_attributes::is_bound(spec) { node.facts.rack.as_str() } else { "" };
-        *racks.entry(rack).or_default() += 1;
-    }
-    will_do && racks.into_values().any(|nodes| nodes >= spec.nodes)
+    will_do && node_attributes::are_enough(spec, fitting)
 }
 
 /// True if the site's rules could lend the job's home what it needs.

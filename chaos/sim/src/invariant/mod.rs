@@ -6,6 +6,7 @@ pub(crate) mod agreed_state;
 pub(crate) mod backfill;
 pub(crate) mod burn_ins;
 pub(crate) mod capacity_index;
+mod cpu_jobs;
 mod dependencies;
 mod enrolment;
 mod evictions;

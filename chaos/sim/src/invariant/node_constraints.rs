@@ -54,14 +54,19 @@ fn beside(world: &World, part: &Executing, process: &Process) -> BrokenPropertie
         .filter_map(|(_, (lease, _))| Some((*lease, node.processes.get(lease)?)))
         .filter(|(lease, _)| *lease != part.lease)
         .collect();
-    let all: Vec<&Process> = others.values().copied().chain([process]).collect();
+    // `cpu_jobs` checks the room for jobs without GPUs.
+    let new = Some(process).filter(|process| !process.spec.is_cpu_only());
+    let all: Vec<&Process> = others.values().copied().chain(new).collect();
     let mut found = BrokenProperties::new();
     let asked = sum(all.iter().map(|it| &*it.spec.needs));
     if asked.0 > node.facts.cpu_milli.into() || asked.1 > node.facts.memory_mib.into() {
         let detail = format!("{} runs what asks for {asked:?}", world.node_name(part.at));
         found.push((RULE, detail));
     }
-    if all.iter().any(|it| it.spec.needs.exclusive) && !others.is_empty() {
+    let executing = world.oracle.executing.values().flatten();
+    let executing = executing.filter(|other| other.at == part.at && other.lease != part.lease);
+    let mut neighbours = executing.filter_map(|other| node.processes.get(&other.lease));
+    if neighbours.any(|other| other.spec.needs.exclusive || process.spec.needs.exclusive) {
         let detail = format!("{} is beside another", world.node_name(part.at));
         found.push(("needs hold: who is to be alone on a node is", detail));
     }

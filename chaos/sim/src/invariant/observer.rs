@@ -66,6 +66,7 @@ impl World {
             (Mark::BesideGuestsStarted, is_guest && process.spec.needs.ask_beside_gpus()),
             (Mark::LoneGuestsStarted, is_guest && process.spec.needs.exclusive),
             (Mark::DependentsStarted, !process.spec.after.all.is_empty()),
+            (Mark::CpuJobsStarted, process.spec.is_cpu_only()),
             (Mark::GangsStarted, process.spec.nodes > 1),
             (Mark::DriversStarted, process.spec.ends_with_first() && process.node_rank == 0),
             (Mark::AttemptsRepeated, known.epoch.0 > 1),
@@ -157,6 +158,7 @@ impl World {
         found.extend(s2_nothing_lost::on_commit(self, site, &after));
         found.extend(s3_finished_kept::on_commit(self, site, &entry.command, &before, &after));
         found.extend(s6_quota::on_commit(&entry.command, &before, &after));
+        found.extend(super::cpu_jobs::on_commit(&entry.command, &before, &after));
         found.extend(time_limit::on_commit(&entry.command, &before, &after));
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
@@ -273,7 +275,9 @@ impl World {
             Command::RecordParts(_) | Command::RecordPeer(_) => {
                 (Mark::LateResultsKept, kept(before, after))
             }
-            Command::SetQuota(_) | Command::RemoveQuota(_) => (Mark::QuotasSet, 1),
+            Command::SetQuota(_) | Command::SetCpuQuota(_) | Command::RemoveQuota(_) => {
+                (Mark::QuotasSet, 1)
+            }
             Command::SetCosts(_) => (Mark::SignalsSet, 1),
             Command::CreateReservation(_) => (Mark::ReservationsMade, 1),
             Command::PreemptJobs(_) => (Mark::Preemptions, 1),

@@ -201,11 +201,12 @@ impl World {
         let site = rng.index(self.sites.len());
         let node = rng.index(self.sites[site].nodes.len());
         let all = &self.sites[site].nodes[node].all_gpus;
-        let gpu = all[rng.index(all.len())].index;
+        let gpu = all.get(rng.index(all.len())).map(|gpu| gpu.index);
         let holds = rng.chance(400);
         let is_short = rng.chance(300);
         let uncordon_in = rng.range(200, 5_000);
         self.schedule_in(next, Event::RequestBurnIn);
+        let Some(gpu) = gpu else { return };
         let at = NodeRef { site, node };
         let id = self.node(at).id.clone();
         let tier = if is_short { BurnInTier::T1 } else { BurnInTier::T2 };
@@ -276,7 +277,7 @@ impl World {
         let node = self.rng_health.index(self.sites[site].nodes.len());
         let at = NodeRef { site, node };
         let nth = self.rng_health.index(self.node(at).all_gpus.len());
-        let gpu = self.node(at).all_gpus[nth].index;
+        let Some(gpu) = self.node(at).all_gpus.get(nth).map(|gpu| gpu.index) else { return };
         self.node_mut(at).faulty.insert(gpu);
         let generation = self.node(at).generation;
         let shows = self.rng_health.range(10, 4_000);

@@ -70,6 +70,16 @@ pub(crate) fn has(needs: &NodeRequirements, facts: &NodeFacts) -> bool {
         && needs.attributes.iter().all(|(name, value)| facts.attributes.get(name) == Some(value))
 }
 
+/// True if the gang finds its nodes among these, in one rack if it needs that.
+pub(crate) fn are_enough<'a>(spec: &JobSpec, nodes: impl Iterator<Item = &'a Node>) -> bool {
+    let mut racks: BTreeMap<&str, u32> = BTreeMap::new();
+    for node in nodes {
+        let rack = if is_bound(spec) { node.facts.rack.as_str() } else { "" };
+        *racks.entry(rack).or_default() += 1;
+    }
+    racks.into_values().any(|nodes| nodes >= spec.nodes)
+}
+
 /// True if the nodes must share a rack.
 pub(crate) fn is_bound(spec: &JobSpec) -> bool {
     spec.needs.together.as_ref().is_some_and(|it| it.required) && spec.nodes > 1

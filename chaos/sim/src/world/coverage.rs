@@ -137,6 +137,7 @@ marks! {
     DemandingStarted = "parts_started_that_demand_proofs",
     DemandingGuestsStarted = "guests_started_that_demand_proofs",
     DependentsStarted = "parts_started_after_other_jobs",
+    CpuJobsStarted = "parts_started_without_gpus",
     DriversStarted = "drivers_started",
     ProofsVerified = "proofs_of_peers_verified",
     ProofsRefused = "proofs_of_peers_refused",

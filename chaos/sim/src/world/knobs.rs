@@ -124,6 +124,8 @@ pub(crate) struct Knobs {
     pub(crate) has_workflows: bool,
     /// Jobs declare `spec.resume`, so they are displaced and called back.
     pub(crate) has_resumable_jobs: bool,
+    /// Some jobs and nodes have no GPUs.
+    pub(crate) has_cpu_jobs: bool,
     /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
@@ -220,6 +222,7 @@ impl Knobs {
             isolates_jobs: draw_records_causes(seed) && Rng::of(seed, "isolation").chance(300),
             has_workflows: draw_records_causes(seed) && Rng::of(seed, "workflows").chance(250),
             has_resumable_jobs: draw_resumable_jobs(seed),
+            has_cpu_jobs: draw_cpu_jobs(seed),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -283,6 +286,7 @@ impl Knobs {
             isolates_jobs: false,
             has_workflows: false,
             has_resumable_jobs: false,
+            has_cpu_jobs: false,
             shares_specs: true,
             patience: Millis(40_000),
             faults: Vec::new(),
@@ -320,6 +324,11 @@ fn place_of(kind: FaultKind) -> usize {
 /// True if the seed's sites have the version that records why attempts ended.
 fn draw_records_causes(seed: u64) -> bool {
     Rng::of(seed, "limits").chance(400)
+}
+
+/// True if most of the seed's sites have the version with jobs without GPUs.
+fn draw_cpu_jobs(seed: u64) -> bool {
+    draw_records_causes(seed) && Rng::of(seed, "no GPUs").chance(250)
 }
 
 /// True if most of the seed's sites have the version with `spec.resume`.

@@ -24,7 +24,7 @@ use super::node::Node;
 use super::{CtlRef, Duty, Event, Machine, NodeRef, Site, World};
 use crate::machine::clock::Clock;
 use crate::machine::log::Log;
-use crate::workload::{accounts, costs, node_attributes, resumable_jobs};
+use crate::workload::{accounts, costs, cpu_jobs, node_attributes, resumable_jobs};
 
 const CONTROLLERS: usize = 3;
 
@@ -148,7 +148,11 @@ fn add_site(world: &mut World, index: usize) {
             classes()[usize::from(mixed && world.rng.chance(400))].clone()
         })
     });
-    let nodes = nodes.collect();
+    let mut nodes: Vec<Node> = nodes.collect();
+    if world.knobs.has_cpu_jobs && world.rng_cpu_jobs.chance(500) {
+        let at = NodeRef { site: index, node: count };
+        nodes.push(add_node(world, at, 0, |_| classes()[0].clone()));
+    }
     finish_site(world, index, home, controllers, nodes);
 }
 
@@ -173,7 +177,7 @@ fn add_node(
     if world.knobs.has_node_attributes {
         facts = node_attributes::facts(at.node);
     }
-    if world.knobs.lends_cpu_and_memory {
+    if world.knobs.lends_cpu_and_memory || world.knobs.has_cpu_jobs {
         facts = node_attributes::with_cpu_and_memory(facts);
     }
     Node::new(id, machine, gpus.collect(), facts)
@@ -303,6 +307,7 @@ fn found_site(world: &mut World, index: usize) {
     }
     allow_resumable_jobs(world, index);
     allow_isolation(world, index);
+    allow_cpu_jobs(world, index);
     for (nth, node) in nodes.into_iter().enumerate() {
         enrol(world, index, TokenId(nth as u128 + 1), node);
     }
@@ -325,6 +330,16 @@ fn allow_isolation(world: &mut World, index: usize) {
         raise_to(world, index, ClusterVersion::ISOLATION);
         world.append_directly(index, settings);
     }
+}
+
+/// Some of the first site's peers keep an earlier version.
+fn allow_cpu_jobs(world: &mut World, index: usize) {
+    if !world.knobs.has_cpu_jobs || (index > 0 && world.rng_cpu_jobs.chance(300)) {
+        return;
+    }
+    raise_to(world, index, ClusterVersion::ISOLATION);
+    let quota = cpu_jobs::quota(&mut world.rng_cpu_jobs);
+    world.append_directly(index, quota);
 }
 
 fn enrol(world: &mut World, index: usize, token: TokenId, node: NodeId) {

@@ -27,7 +27,9 @@ use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{CallId, ControllerId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
-use specs::wire::client::{StaleAnswer, StaleRead, may_be_stale};
+use specs::version::ClusterVersion;
+use specs::wire::client::{StaleAnswer, StaleRead, UpgradeStatus, may_be_stale};
+use specs::wire::listing::VersionList;
 use specs::wire::method::Method;
 
 use crate::error::{Failure, Outcome, chain, note_change};
@@ -192,6 +194,24 @@ impl Client {
         wait: Millis,
     ) -> Outcome<A> {
         self.call(method, request, Effect::Reads, wait, TRY_SPAN).await
+    }
+
+    /// Refuses a feature that controllers of an earlier release would ignore or misreport.
+    pub(crate) async fn require_version(
+        &mut self,
+        needed: ClusterVersion,
+        feature: &str,
+    ) -> Outcome<()> {
+        let request = VersionList { site_only: true };
+        let UpgradeStatus { version, .. } =
+            self.poll(Method::UpgradeStatus, &request, Millis::ZERO).await?;
+        if version >= needed {
+            return Ok(());
+        }
+        let message =
+            format!("{feature} need version {needed} of the site, which has version {version}");
+        let hint = "upgrade the controllers, then run `federation upgrade finalize`";
+        Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
     }
 
     /// Sets how long each request is retried.

@@ -16,6 +16,10 @@ const COMMAND_CHARS_MAX: usize = 2_000;
 const NAMES_MAX: usize = 50;
 
 pub(crate) fn gang(spec: &JobSpec) -> String {
+    if spec.is_cpu_only() {
+        let nodes = if spec.nodes == 1 { "node" } else { "nodes" };
+        return format!("no GPUs, on {} {nodes}", spec.nodes);
+    }
     let classes = match spec.gpu_classes.as_slice() {
         [] => "any class".to_owned(),
         classes => joined(classes),
@@ -93,7 +97,7 @@ fn placement(spec: &JobSpec) -> String {
     if !placement.residency.is_empty() {
         rules.push(format!("only in {}", joined(&placement.residency)));
     }
-    if !placement.spill {
+    if !placement.spill || spec.is_cpu_only() {
         rules.push("stays at home".to_owned());
     }
     rules.extend(own_attributes(spec).iter().map(|(name, value)| format!("{name}={value}")));

@@ -155,11 +155,11 @@ pub(crate) fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     file
 }
 
-/// Like [`as_file`], for a file that may be edited. `tasksPerNode: 1` is omitted for a job with one
-/// GPU: it has no effect there, but would have one if the number of GPUs were raised.
+/// Like [`as_file`], for a file that may be edited. `tasksPerNode: 1` is omitted for a job with at
+/// most one GPU: it has no effect there, but would have one if the number of GPUs were raised.
 pub(crate) fn editable_file(spec: &JobSpec, values: EnvValues) -> Value {
     let mut file = as_file(spec, values);
-    if spec.tasks_per_node == 1 && spec.gpus_per_node.0 == 1 {
+    if spec.tasks_per_node == 1 && spec.gpus_per_node.0 <= 1 {
         file["spec"]["replicas"] = json!({ "nodes": spec.nodes });
     }
     file

@@ -23,7 +23,7 @@ pub(crate) struct JobFlags {
     /// Add a label; may be repeated
     #[arg(long, value_parser = parse_label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// GPUs of the whole job, divided evenly among its nodes
+    /// GPUs of the whole job, divided evenly among its nodes; 0 for a job without GPUs
     #[arg(long, short = 'G', value_name = "N", conflicts_with = "gpus_per_node")]
     gpus: Option<u64>,
     /// GPUs on each node [default: 1]

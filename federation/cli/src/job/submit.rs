@@ -48,7 +48,11 @@ pub(crate) async fn submit(
     dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
     let mut client = app.client()?;
-    check_site_version(&mut client, &inputs).await?;
+    if inputs.iter().any(|input| input.spec.is_cpu_only()) {
+        client.require_version(ClusterVersion::ISOLATION, "jobs without GPUs").await?;
+    } else {
+        check_site_version(&mut client, &inputs).await?;
+    }
     let ids = if inputs.len() == 1 {
         submit_one(&mut client, args, inputs.remove(0).spec, output).await?
     } else {

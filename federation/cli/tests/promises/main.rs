@@ -20,6 +20,7 @@ mod bad_input;
 mod classes;
 mod controller_failures;
 mod controller_operations;
+mod cpu_jobs;
 mod dependencies;
 mod enrolment;
 mod fleet;

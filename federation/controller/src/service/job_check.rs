@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{
-    Redaction, State, check_named_reservation, if_submitted, queue_why, why, with_priority,
+    Redaction, State, check_cpu_quota, check_named_reservation, if_submitted, queue_why, why,
+    with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -40,6 +41,7 @@ pub(crate) async fn check(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
     let unknown_dependency = dependencies::resolve(shared, request, &state, &spec).await.err();
     let wrong_reservation = check_named_reservation(&state, &job.spec, &job.submitter).err();
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
+    let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
     Ok(encode(&JobChecked { revision: state.revision, refusal, sites, queue }))
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use federation_core::{
-    Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota, State,
-    guest_uid_views, no_quota, quota_remarks, quota_views,
+    Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota,
+    State, guest_uid_views, no_quota, quota_remarks, quota_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::AccountId;
@@ -44,8 +44,14 @@ pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 
 async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let args: SetQuotaRequest = decode(request)?;
-    let SetQuotaRequest { account, limit, weight, priority_max: max, priority_default: default } =
-        args;
+    let SetQuotaRequest {
+        account,
+        limit,
+        weight,
+        priority_max: max,
+        priority_default: default,
+        cpus,
+    } = args;
     let state = shared.confirm().await?;
     check_version(&state, "quota", ClusterVersion::QUEUEING)?;
     let has_priority = max.is_some() || default.is_some();
@@ -53,15 +59,22 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         check_version(&state, "a priority of an account", ClusterVersion::ENDINGS)?;
         check_priorities(&state, &account, max, default)?;
     }
+    if cpus.is_some() {
+        check_version(&state, "a quota of CPUs", ClusterVersion::ISOLATION)?;
+    }
     let mut remarks = Vec::new();
     if let Some(limit) = &limit {
         check_removed(&state, &account, limit)?;
         remarks = shared.with_leader(|leader, _| quota_remarks(&state, leader, &account, limit))?;
     }
-    if limit.is_some() || weight > 0 || !has_priority {
+    if limit.is_some() || weight > 0 || (!has_priority && cpus.is_none()) {
         let account = account.clone();
         audited::propose(shared, request, Command::SetQuota(SetQuota { account, limit, weight }))
             .await?;
+    }
+    if let Some(cpus) = cpus {
+        let command = SetCpuQuota { account: account.clone(), max: cpus.max };
+        audited::propose(shared, request, Command::SetCpuQuota(command)).await?;
     }
     if has_priority {
         audited::propose(

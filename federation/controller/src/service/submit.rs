@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
-    State, account_remark, check_data, never, with_priority,
+    State, account_remark, check_cpu_quota, check_data, cpu_remark, never, with_priority,
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -49,7 +49,10 @@ pub(crate) async fn submit(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     let state = shared.group.state();
     // The remark names another account.
     let sees_all = request.principal()?.sees_all_accounts;
-    let remark = if sees_all { account_remark(&state, &args.spec) } else { String::new() };
+    let mut remark = if sees_all { account_remark(&state, &args.spec) } else { String::new() };
+    if remark.is_empty() && args.spec.is_cpu_only() && args.spec.check().is_ok() {
+        remark = shared.with_leader(|leader, _| cpu_remark(&state, leader, &args.spec))?;
+    }
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(encode(&JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? }))
 }
@@ -183,6 +186,9 @@ async fn prepare(
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = with_known_options(state, spec);
     check(shared, state, &id, &spec)?;
+    if !state.requests.contains(&id) {
+        check_cpu_quota(state, &spec, &submitter)?;
+    }
     let jobs = (0..spec.array).map(|_| stamp(shared)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
     command_of(shared, request, state, &spec, admit).await
@@ -347,6 +353,8 @@ fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let needed = spec.since();
     let feature = if spec.disk_mib > 0 {
         "`spec.resources.disk`"
+    } else if spec.is_cpu_only() {
+        "a job without GPUs"
     } else if spec.resume.is_some() {
         "`spec.resume`"
     } else if needed >= ClusterVersion::WORKFLOWS {

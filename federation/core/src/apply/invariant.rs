@@ -153,9 +153,10 @@ fn exclusive_lease_is_alone(state: &State, node: &Node, found: &mut Vec<Violatio
 /// home's pool.
 fn pools_add_up(state: &State, found: &mut Vec<Violation>) {
     for node in state.nodes.values() {
-        let promised = fits::promised(state, &node.id);
-        if !CpuMemory::of_node(&node.facts).covers(promised) {
-            let detail = alloc::format!("{}: {promised:?} is promised", node.id);
+        let requests = fits::requests(state, &node.id);
+        let all = CpuMemory::of_node(&node.facts);
+        if !all.covers(requests.promised) || !all.covers(requests.cpu_jobs) {
+            let detail = alloc::format!("{}: {requests:?}", node.id);
             push(found, "no more of a node is promised than there is", detail);
         }
         if node.gpus.iter().any(|gpu| gpu.carries && gpu.grant.is_none()) {

@@ -60,7 +60,7 @@ fn assign_here(
     plan: &LeasePlan,
     at: Timestamp,
 ) -> bool {
-    if !fits::lease_fits(state, &job.spec(), plan, at)
+    if !fits::lease_fits(state, &job.placement_spec(), plan, at)
         || rules::reservation::bars_lease(state, &job, plan, at)
     {
         return false;

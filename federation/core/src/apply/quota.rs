@@ -12,7 +12,9 @@ use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
 use super::uid_pool;
-use crate::command::{PartPlan, RemoveAccount, RemoveQuota, Reply, SetPriorities, SetQuota};
+use crate::command::{
+    PartPlan, RemoveAccount, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota,
+};
 use crate::state::charge::{ArrayLimit, Charge, GpuUse, add, charge_of, keys};
 use crate::state::{Job, JobPhase, State};
 
@@ -116,8 +118,23 @@ pub(crate) fn set_priorities(
     store(state, fx, &command.account, quota)
 }
 
+pub(crate) fn set_cpus(state: &mut State, fx: &mut Effects, command: &SetCpuQuota) -> Reply {
+    if state.version < ClusterVersion::ISOLATION {
+        return Reply::NoOp("the site's version has no quota of CPUs");
+    }
+    let mut quota = state.quotas.get(&command.account).cloned().unwrap_or_else(unlimited);
+    quota.cpus_max = command.max;
+    store(state, fx, &command.account, quota)
+}
+
 fn unlimited() -> Quota {
-    Quota { limits: Vec::new(), weight: 0, priority_max: None, priority_default: None }
+    Quota {
+        limits: Vec::new(),
+        weight: 0,
+        priority_max: None,
+        priority_default: None,
+        cpus_max: None,
+    }
 }
 
 fn put(quota: &mut Quota, limit: Limit) {

@@ -59,13 +59,17 @@ pub(crate) fn record(
         let mut recent = match state.recent.get(&account) {
             Some(recent) => recent.clone(),
             None if state.recent.len() >= ACCOUNTS_MAX => continue,
-            None => RecentUsage { spent: Vec::new(), runs: Vec::new() },
+            None => RecentUsage::default(),
         };
         if let Some(gpus) = &charge.class {
             let usage = span_until(at, ran).saturating_mul(charge.milli(state.version)) / 1_000;
             recent.spend(gpus, usage, at.0 / STEP);
         }
-        if end.outcome.ending == Ending::Exited {
+        if charge.is_cpu_only() {
+            // Their run times are no forecast for the account's jobs with GPUs.
+            let usage = span_until(at, ran).saturating_mul(charge.held.cpu_milli) / 1_000;
+            recent.spend_cpus(usage, at.0 / STEP);
+        } else if end.outcome.ending == Ending::Exited {
             recent.learn(class, ran);
         }
         state.agreed.recent.insert(account, recent);
@@ -84,7 +88,7 @@ mod tests {
     }
 
     fn used(days: &[(u64, u64)]) -> RecentUsage {
-        let mut recent = RecentUsage { spent: Vec::new(), runs: Vec::new() };
+        let mut recent = RecentUsage::default();
         for (day, hours) in days {
             let at = Timestamp(day * DAY);
             let span = Millis(hours * 3_600_000);
@@ -128,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_forecast_tracks_its_error() {
-        let mut recent = RecentUsage { spent: Vec::new(), runs: Vec::new() };
+        let mut recent = RecentUsage::default();
         for seconds in [100, 100, 160] {
             recent.learn(JobClass::Training, Millis(seconds * 1_000));
         }

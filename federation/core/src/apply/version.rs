@@ -63,6 +63,7 @@ impl Command {
             | Self::ArchiveJobs(_)
             | Self::SetVersion(_) => ClusterVersion(1),
             Self::SetQuota(_) | Self::RemoveQuota(_) => ClusterVersion::QUEUEING,
+            Self::SetCpuQuota(_) => ClusterVersion::ISOLATION,
             Self::SetTrust(_) | Self::RecordHealth(_) | Self::CordonGpu(_) => {
                 ClusterVersion::HEALTH
             }

@@ -11,9 +11,9 @@ use specs::unit::Timestamp;
 use specs::wire::peer::ClassCapacity;
 
 use super::placement::capacity::Capacity;
-use super::placement::capacity::plan_view::PlanView;
 use super::placement::capacity_summary::Summary;
 use super::placement::feasibility::{Inventory, UnmetRule};
+use super::placement::plan::PlanIndexes;
 use super::queue::job_groups::JobGroups;
 use super::queue::lease_ends::LeaseEnds;
 use crate::state::State;
@@ -41,6 +41,8 @@ pub(crate) struct Indexes {
     groups: JobGroups,
     /// The free capacity.
     capacity: Capacity,
+    /// The room for jobs without GPUs. It is built and updated only when such a job needs it.
+    cpu_capacity: Option<Capacity>,
     /// The capacity as it is reported to peers.
     summary: Summary,
     /// The installed hardware, for jobs that could never run here.
@@ -92,13 +94,30 @@ impl Indexes {
         &mut self.capacity
     }
 
+    /// The index in which such a job is placed, updated to the state.
+    pub(crate) fn capacity_for(&mut self, state: &State, spec: &JobSpec) -> &mut Capacity {
+        if spec.is_cpu_only() {
+            return current_cpu_capacity(&mut self.cpu_capacity, state);
+        }
+        self.current_capacity(state)
+    }
+
+    /// The room for jobs without GPUs as of its last update; none if no such job was seen.
+    pub(crate) fn cpu_capacity(&self) -> Option<&Capacity> {
+        self.cpu_capacity.as_ref()
+    }
+
     pub(crate) fn lease_ends(&self) -> &LeaseEnds {
         &self.lease_ends
     }
 
     /// The capacity and the queue for one plan. The indexes must be up to date with the state.
-    pub(crate) fn for_plan(&mut self, state: &State) -> (PlanView<'_>, &JobGroups) {
-        (self.capacity.plan_view(state), &self.groups)
+    pub(crate) fn for_plan(&mut self, state: &State) -> PlanIndexes<'_> {
+        let cpu_capacity = self
+            .groups
+            .has_cpu_jobs()
+            .then(|| current_cpu_capacity(&mut self.cpu_capacity, state).plan_view(state));
+        PlanIndexes { capacity: self.capacity.plan_view(state), cpu_capacity, groups: &self.groups }
     }
 
     /// The capacity of each class, as it is reported to peers.
@@ -119,10 +138,11 @@ impl Indexes {
     pub(crate) fn unmet_rule(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
         let needs_locality = spec.needs.together.as_ref().is_some_and(|it| it.required);
         let is_plain = !needs_locality && spec.needs.proof.is_none();
-        if is_plain && self.current_capacity(state).could_hold(spec) {
+        let capacity = self.capacity_for(state, spec);
+        if is_plain && capacity.could_hold(spec) {
             return None;
         }
-        if self.capacity.awaits_nodes()
+        if capacity.awaits_nodes()
             && state.nodes.values().any(|node| node.incarnation == Incarnation(0))
         {
             return None;
@@ -131,7 +151,8 @@ impl Indexes {
     }
 
     pub(crate) fn capacity_violations(&mut self, state: &State) -> Vec<String> {
-        self.capacity.violations(state)
+        let all = core::iter::once(&mut self.capacity).chain(&mut self.cpu_capacity);
+        all.flat_map(|capacity| capacity.violations(state)).collect()
     }
 
     pub(crate) fn summary_violations(&mut self, state: &State) -> Vec<String> {
@@ -141,4 +162,10 @@ impl Indexes {
     pub(crate) fn group_violations(&mut self, state: &State) -> Vec<String> {
         self.groups.violations(state)
     }
+}
+
+fn current_cpu_capacity<'a>(index: &'a mut Option<Capacity>, state: &State) -> &'a mut Capacity {
+    let capacity = index.get_or_insert_with(Capacity::for_cpu_jobs);
+    capacity.follow(state);
+    capacity
 }

@@ -181,7 +181,8 @@ impl Leader {
     /// The job for which nodes are held, the nodes, and the job's forecast start.
     #[must_use]
     pub fn kept(&self) -> Option<(JobId, &[NodeId], Option<Timestamp>)> {
-        self.backfill().hold().map(|hold| (hold.job, hold.nodes.as_slice(), hold.starts_at))
+        let hold = self.scheduler.backfill().hold()?;
+        Some((hold.job, hold.nodes.as_slice(), hold.starts_at))
     }
 
     /// The jobs for which others are being preempted, with their nodes, in queue order.
@@ -189,8 +190,8 @@ impl Leader {
         self.scheduler.preemptions().iter().map(|claim| (claim.job, claim.nodes.as_slice()))
     }
 
-    pub(crate) fn backfill(&self) -> &Backfill {
-        self.scheduler.backfill()
+    pub(crate) fn backfill_for(&self, job: &Job) -> &Backfill {
+        self.scheduler.backfill_for(job)
     }
 
     /// Since when the job has been waiting, as far as this leader knows.
@@ -207,6 +208,12 @@ impl Leader {
     /// The capacity index, updated to the state.
     pub(crate) fn capacity(&mut self, state: &State) -> &Capacity {
         self.indexes.current_capacity(state)
+    }
+
+    /// True if a job without GPUs fits this site only while GPUs are in use.
+    pub(crate) fn needs_busy_gpus(&mut self, state: &State, spec: &JobSpec) -> bool {
+        let capacity = self.indexes.capacity_for(state, spec);
+        capacity.could_hold(spec) && !capacity.could_hold_beside_idle_gpus(spec)
     }
 
     /// The rule that excludes the job from this site's nodes even if all were usable and empty.

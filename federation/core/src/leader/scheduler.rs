@@ -50,6 +50,8 @@ pub(crate) struct Scheduler {
     pending_jobs: PendingJobs,
     unplaced: UnplacedJobs,
     backfill: Backfill,
+    /// The same among jobs without GPUs.
+    cpu_backfill: Backfill,
     preemption: PreemptionPlanner,
     call_backs: CallBackPlanner,
     own_job_reclaimer: OwnJobReclaimer,
@@ -59,6 +61,7 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     pub(crate) fn set_patience(&mut self, patience: Millis) {
         self.backfill.patience = patience;
+        self.cpu_backfill.patience = patience;
     }
 
     /// A scheduler with the same settings and no memory.
@@ -105,17 +108,19 @@ impl Scheduler {
             set_aside: &self.call_backs.set_aside,
         };
         self.backfill.review(now, at, state, &barred);
+        self.cpu_backfill.review(now, at, state, &barred);
 
         let inputs = self.fair_share_inputs(clock, state, indexes, peers);
-        let (mut capacity, groups) = indexes.for_plan(state);
+        let mut for_plan = indexes.for_plan(state);
         let sites = peers.sites(clock, state);
-        let plan = plan(state, &inputs, &mut capacity, &mut self.pending_jobs, groups, &sites);
+        let plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
+        let mut capacity = for_plan.into_capacity();
         self.last_plan = Some(LastPlan::new(now, state, plan.is_partial));
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
 
         let unblocking = self.unblock(state, &inputs, &plan, nodes, &sites, &mut capacity);
-        let Plan { base, assignments, waiting, set_aside, .. } = plan;
+        let Plan { base, assignments, waiting, waiting_cpu_jobs, set_aside, .. } = plan;
         peers.record_planned_loans(base, &assignments);
         if !assignments.is_empty() {
             commands.push(Command::CommitPlan(CommitPlan { base, assignments, at }));
@@ -132,6 +137,10 @@ impl Scheduler {
 
         self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
         self.backfill.drop_claimed(self.preemption.claims());
+        if let Some(capacity) = indexes.cpu_capacity() {
+            let pending_jobs = &self.pending_jobs;
+            self.cpu_backfill.record_waiting(now, state, capacity, waiting_cpu_jobs, pending_jobs);
+        }
     }
 
     fn fair_share_inputs(
@@ -152,6 +161,7 @@ impl Scheduler {
             capacity,
             claims: self.preemption.claims().to_vec(),
             hold: self.backfill.hold().cloned(),
+            cpu_hold: self.cpu_backfill.hold().cloned(),
             returning: self.call_backs.returning(state),
             free_soon: indexes.lease_ends().soon(clock.at),
             visits_max: LOOKED_AT_MAX,
@@ -257,7 +267,7 @@ impl Scheduler {
     ) -> DryRun<'a> {
         indexes.current_capacity(state);
         let inputs = self.fair_share_inputs(clock, state, indexes, peers);
-        DryRun::new(state, inputs, indexes.current_capacity(state), job)
+        DryRun::new(state, inputs, indexes.capacity_for(state, &job.spec()), job)
     }
 
     /// The assignments that the next plan would make in the state `view`. The indexes are left at
@@ -272,6 +282,7 @@ impl Scheduler {
         indexes.switch_to(view);
         let mut preemption = self.preemption.clone();
         let mut backfill = self.backfill.clone();
+        let mut cpu_backfill = self.cpu_backfill.clone();
         preemption.review(clock.at, view);
         let barred = BarredNodes {
             jobs: &self.pending_jobs,
@@ -279,15 +290,17 @@ impl Scheduler {
             set_aside: &self.call_backs.set_aside,
         };
         backfill.review(clock.now, clock.at, view, &barred);
+        cpu_backfill.review(clock.now, clock.at, view, &barred);
         let inputs = FairShareInputs {
             claims: preemption.claims().to_vec(),
             hold: backfill.hold().cloned(),
+            cpu_hold: cpu_backfill.hold().cloned(),
             ..self.fair_share_inputs(clock, view, indexes, peers)
         };
-        let (mut capacity, groups) = indexes.for_plan(view);
+        let mut for_plan = indexes.for_plan(view);
         let mut pending_jobs = self.pending_jobs.clone();
         let sites = peers.sites(clock, view);
-        plan(view, &inputs, &mut capacity, &mut pending_jobs, groups, &sites).assignments
+        plan(view, &inputs, &mut for_plan, &mut pending_jobs, &sites).assignments
     }
 
     /// The capacity to request from a peer for the unplaced jobs.
@@ -321,6 +334,11 @@ impl Scheduler {
 
     pub(crate) fn backfill(&self) -> &Backfill {
         &self.backfill
+    }
+
+    /// The backfill that may hold nodes for the job.
+    pub(crate) fn backfill_for(&self, job: &Job) -> &Backfill {
+        if job.spec.is_cpu_only() { &self.cpu_backfill } else { &self.backfill }
     }
 
     pub(crate) fn preemptions(&self) -> &[PendingPreemption] {

@@ -3,18 +3,20 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use specs::id::{Country, GpuClass, GpuIndex, NodeId, SiteId};
+use specs::id::{AccountId, Country, GpuClass, GpuIndex, NodeId, SiteId};
+use specs::isolation::RunAs;
 use specs::job::{JobSpec, NodeRequirements, TopologyLevel};
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
+use super::cpu_jobs::{self, CpuJobRoom};
 use super::{peer_proofs, proofs, residency, resources};
 use crate::command::{LeasePlan, LoanPlan};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
-use crate::state::{BorrowedGrantKey, Node, State};
+use crate::state::{BorrowedGrantKey, Gpu, Job, Node, Share, State};
 
 /// The Union's members, by ISO 3166-1: what `EU` in a residency rule stands for.
 /// Source: <https://european-union.europa.eu/principles-countries-history/eu-countries_en>.
@@ -56,7 +58,8 @@ pub(crate) fn may_take(state: &State, spec: &JobSpec, class: &GpuClass) -> bool 
     spec.gpu_classes.is_empty() || names.any(|name| name.covers_at(state.version, class))
 }
 
-/// True if the lease can be granted on the current state, at that time.
+/// True if the lease can be granted on the current state, at that time. `spec` is the job's
+/// [`Job::placement_spec`].
 pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Timestamp) -> bool {
     if plan.parts.len() as u64 != u64::from(spec.nodes) || !may_be_here(state, spec) {
         return false;
@@ -67,7 +70,7 @@ pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Ti
         let Some(node) = state.nodes.get(&part.node).filter(|node| node.is_usable()) else {
             return false;
         };
-        if !needs_fit(state, &spec.needs, node) {
+        if !needs_fit(state, spec, node) {
             return false;
         }
         let gpus: BTreeSet<GpuIndex> = part.gpus.iter().copied().collect();
@@ -82,7 +85,10 @@ pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Ti
                 return false;
             };
             let milli = spec.needs.gpu_milli;
-            let fits = if milli > 0 { gpu.milli_left() >= milli } else { gpu.is_free() };
+            let fits = match milli {
+                0 => gpu.is_free(),
+                _ => gpu.milli_left() >= milli && may_share(state, spec, node, gpu),
+            };
             if !fits || !proofs::will_do(&spec.needs, gpu, at) {
                 return false;
             }
@@ -96,33 +102,85 @@ pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Ti
     meets_topology(spec, facts)
 }
 
-/// The CPU and memory of a node that are allocated to local jobs or included in granted GPUs.
-/// Guests draw on the latter.
-pub(crate) fn promised(state: &State, node: &NodeId) -> CpuMemory {
+/// True if only jobs of one account may share a GPU of the node.
+pub(crate) fn separates_accounts(state: &State, node: &Node) -> bool {
+    let reported = node.isolation.as_ref();
+    reported.is_some_and(|it| it.effective_run_as(&state.isolation().run_as) != RunAs::Agent)
+}
+
+/// The account of the job that holds a fraction of a GPU.
+pub(crate) fn sharer(state: &State, share: &Share) -> Option<AccountId> {
+    state.jobs.get(&state.leases.get(&share.lease)?.job).map(Job::account)
+}
+
+/// True if the job may use a GPU beside this fraction. `spec` is its [`Job::placement_spec`].
+pub(crate) fn may_join(state: &State, spec: &JobSpec, node: &Node, share: &Share) -> bool {
+    !separates_accounts(state, node) || sharer(state, share) == spec.account
+}
+
+/// Like [`may_join`], for all fractions of the GPU.
+pub(crate) fn may_share(state: &State, spec: &JobSpec, node: &Node, gpu: &Gpu) -> bool {
+    gpu.shares.iter().all(|share| may_join(state, spec, node, share))
+}
+
+/// The requests for a node's CPU and memory.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct NodeRequests {
+    /// Allocated to local jobs with GPUs, or included in granted GPUs. Guests draw on the latter.
+    pub promised: CpuMemory,
+    /// Allocated to jobs without GPUs. They have their own rules: [`cpu_jobs`].
+    pub cpu_jobs: CpuMemory,
+}
+
+impl NodeRequests {
+    /// The sum that includes the request of such a job.
+    pub(crate) fn sum_for(&mut self, spec: &JobSpec) -> &mut CpuMemory {
+        if spec.is_cpu_only() { &mut self.cpu_jobs } else { &mut self.promised }
+    }
+}
+
+pub(crate) fn requests(state: &State, node: &NodeId) -> NodeRequests {
     let granted = state.nodes.get(node).map(|node| resources::carried(node, |_| true));
-    let own = state.leases_of(node).filter(|lease| state.is_own(&lease.home));
-    own.fold(granted.unwrap_or_default(), |sum, lease| {
-        sum.plus(CpuMemory::asked(&lease.spec.needs))
-    })
+    let mut requests =
+        NodeRequests { promised: granted.unwrap_or_default(), cpu_jobs: CpuMemory::default() };
+    for lease in state.leases_of(node).filter(|lease| state.is_own(&lease.home)) {
+        let sum = requests.sum_for(&lease.spec);
+        *sum = sum.plus(CpuMemory::asked(&lease.spec.needs));
+    }
+    requests
+}
+
+/// See [`NodeRequests::promised`].
+pub(crate) fn promised(state: &State, node: &NodeId) -> CpuMemory {
+    requests(state, node).promised
 }
 
 /// True if the node meets the job's requirements other than GPUs.
-fn needs_fit(state: &State, needs: &NodeRequirements, node: &Node) -> bool {
+fn needs_fit(state: &State, spec: &JobSpec, node: &Node) -> bool {
+    let needs = &spec.needs;
     if node.alone.is_some() {
         return false;
     }
     if needs.exclusive && node.gpus.iter().any(|gpu| gpu.is_leased() || gpu.grant.is_some()) {
         return false;
     }
+    if needs.exclusive && cpu_jobs::run_on(state, node) {
+        return false;
+    }
     let facts = &node.facts;
     if !has_attributes(needs, facts) {
         return false;
     }
+    if spec.is_cpu_only() {
+        return (!needs.exclusive || node.gpus.is_empty())
+            && CpuJobRoom::of(state, node).left().covers(CpuMemory::asked(needs));
+    }
     if !needs.ask_beside_gpus() {
         return true;
     }
-    let left = CpuMemory::of_node(facts).minus(promised(state, &node.id));
-    left.covers(CpuMemory::asked(needs))
+    let NodeRequests { promised, cpu_jobs } = requests(state, &node.id);
+    let taken = promised.plus(cpu_jobs::counted_against(node, spec, cpu_jobs));
+    CpuMemory::of_node(facts).minus(taken).covers(CpuMemory::asked(needs))
 }
 
 pub(crate) fn has_attributes(needs: &NodeRequirements, facts: &NodeFacts) -> bool {
@@ -141,7 +199,7 @@ pub(crate) fn loans_carry(state: &State, needs: &NodeRequirements) -> bool {
 
 /// True if the job may run elsewhere than at this site, its home.
 pub(crate) fn may_leave(state: &State, spec: &JobSpec) -> bool {
-    spec.placement.spill && loans_carry(state, &spec.needs)
+    spec.placement.spill && !spec.is_cpu_only() && loans_carry(state, &spec.needs)
 }
 
 /// True if another site's nodes, in rank order, have the attributes and the topology that the job

@@ -1,5 +1,6 @@
 //! Quota: how many GPUs an account's jobs may hold, here and at peers together. It is counted at
 //! the jobs' home, where leases and loans are agreed on, so it holds during a partition.
+//! Jobs without GPUs count only against a limit of CPUs.
 //!
 //! A plan may be stale, so [`check`] runs again when an assignment is committed.
 
@@ -12,7 +13,7 @@ use core::fmt;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, GpuClass, RequestId, Revision};
 use specs::job::JobSpec;
-use specs::quota::{Limit, Priorities};
+use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
@@ -33,6 +34,8 @@ pub(crate) enum QuotaExceeded {
         used: GpuCount,
         milli: u64,
     },
+    /// The CPU limit of the account named.
+    Cpus { account: AccountId, max: u32, used_milli: u64 },
     /// The array has reached its limit of running jobs.
     Array { max: u32 },
     /// The account was removed, and has no parent account.
@@ -50,6 +53,10 @@ impl fmt::Display for QuotaExceeded {
                 let part = part.trim_end_matches('0').trim_end_matches('.');
                 write!(f, "{account} may hold {max} GPUs{of} and holds {used}{part}")
             }
+            Self::Cpus { account, max, used_milli } => {
+                let used = used_milli.div_ceil(1_000);
+                write!(f, "{account} may hold {max} CPUs in jobs without GPUs and holds {used}")
+            }
             Self::Array { max } => write!(f, "{max} jobs of its array run, and no more may"),
             Self::Closed { account } => {
                 write!(f, "the account {account} was removed, so none of its jobs start")
@@ -58,7 +65,7 @@ impl fmt::Display for QuotaExceeded {
     }
 }
 
-/// Checks that the account and all its parents may hold the additional GPUs.
+/// Checks that the account and all its parents may hold the additional GPUs or CPUs.
 ///
 /// # Errors
 /// The first limit that is exceeded.
@@ -81,6 +88,10 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
     for account in charge.account.line() {
         let Some(quota) = state.quotas.get(&account) else { continue };
         is_known = true;
+        if charge.is_cpu_only() {
+            check_cpus(state, account, quota, charge, taken)?;
+            continue;
+        }
         for limit in quota.limits_of(state.version, charge.class.as_ref()) {
             let Some(max) = limit.max else { continue };
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
@@ -93,6 +104,48 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
         }
     }
     if is_known { Ok(()) } else { Err(QuotaExceeded::Closed { account: charge.account.clone() }) }
+}
+
+fn check_cpus(
+    state: &State,
+    account: AccountId,
+    quota: &Quota,
+    charge: &Charge,
+    taken: &PlannedUse,
+) -> Result<(), QuotaExceeded> {
+    let Some(max) = quota.cpus_max else { return Ok(()) };
+    let key = UseKey { account, class: None };
+    let used_milli = exact_use(state, &key, &taken.gpus).cpu_milli;
+    if used_milli.saturating_add(charge.held.cpu_milli) > u64::from(max) * 1_000 {
+        return Err(QuotaExceeded::Cpus { account: key.account, max, used_milli });
+    }
+    Ok(())
+}
+
+/// Checks that a job without GPUs would be within its CPU quota if nothing else ran.
+///
+/// # Errors
+/// The lowest limit of the account and its parents, if the job alone exceeds it.
+pub fn check_cpu_quota(state: &State, spec: &JobSpec, submitter: &str) -> Result<(), Fault> {
+    if !spec.is_cpu_only() {
+        return Ok(());
+    }
+    let account = spec.account.clone().unwrap_or_else(|| account_of(submitter));
+    let asked = (u64::from(spec.needs.cpu_milli) * u64::from(spec.nodes)).div_ceil(1_000);
+    let limits =
+        account.line().filter_map(|above| Some((state.quotas.get(&above)?.cpus_max?, above)));
+    let Some((max, above)) = limits.min().filter(|(max, _)| u64::from(*max) < asked) else {
+        return Ok(());
+    };
+    let message = alloc::format!(
+        "`{}` could never run: {above} may hold {max} CPUs in jobs without GPUs, and the job asks \
+         {asked}",
+        spec.name()
+    );
+    let hint = alloc::format!(
+        "ask for fewer CPUs, or have an operator run `federation quota set {above} --cpus {asked}`"
+    );
+    Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))
 }
 
 /// True if the account is entitled to more GPUs of a class; none if it has no guarantee. `is_under`

@@ -3,7 +3,7 @@
 use core::fmt;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, GpuClass, JobId, NodeId, ReservationName};
+use specs::id::{AccountId, GpuClass, Incarnation, JobId, NodeId, ReservationName};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
@@ -95,8 +95,12 @@ pub(crate) fn hindrance(
     node: &Node,
     window: &Window<'_>,
 ) -> Result<GpuCount, ReservationConflict> {
-    if !node.gpus.iter().any(|gpu| window.accepts(state, gpu)) {
-        return Err(if node.gpus.is_empty() {
+    let is_cpu_node = state.version >= ClusterVersion::ISOLATION
+        && node.gpus.is_empty()
+        && node.incarnation != Incarnation(0);
+    let is_accepted = is_cpu_node && window.class.is_none();
+    if !is_accepted && !node.gpus.iter().any(|gpu| window.accepts(state, gpu)) {
+        return Err(if node.gpus.is_empty() && !is_cpu_node {
             ReservationConflict::Unusable
         } else {
             ReservationConflict::NoGpus
@@ -119,7 +123,7 @@ pub(crate) fn hindrance(
     }
     let healthy = node.gpus.iter().filter(|gpu| window.accepts(state, gpu) && gpu.is_fit()).count();
     match u32::try_from(healthy) {
-        Ok(0) if !window.evicts => Err(ReservationConflict::Unsound),
+        Ok(0) if !window.evicts && !is_cpu_node => Err(ReservationConflict::Unsound),
         gpus => Ok(GpuCount(gpus.unwrap_or(u32::MAX))),
     }
 }
@@ -300,6 +304,7 @@ pub(crate) fn unknown(name: &ReservationName) -> Fault {
 fn could_hold_part(node: &Node, spec: &JobSpec) -> bool {
     let gpus = node.gpus.iter().filter(|gpu| fits::class_will_do(spec, &gpu.info.class));
     gpus.count() as u64 >= u64::from(spec.gpus_per_node.0)
+        && !(spec.is_cpu_only() && spec.needs.exclusive && !node.gpus.is_empty())
         && fits::has_attributes(&spec.needs, &node.facts)
         && CpuMemory::of_node(&node.facts).covers(CpuMemory::asked(&spec.needs))
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! * The requests of local jobs plus the shares of granted GPUs do not exceed the node's capacity.
+//! * The requests of local jobs with GPUs plus the shares of granted GPUs do not exceed the node's
+//!   capacity.
 //! * The requests of a home's guests do not exceed its pool.
 
 use specs::id::{NodeId, SiteId};
@@ -25,7 +26,8 @@ pub(crate) fn left(state: &State, node: &Node) -> CpuMemory {
     if node.alone.is_some() {
         return CpuMemory::default();
     }
-    CpuMemory::of_node(&node.facts).minus(fits::promised(state, &node.id))
+    let requests = fits::requests(state, &node.id);
+    CpuMemory::of_node(&node.facts).minus(requests.promised).minus(requests.cpu_jobs)
 }
 
 /// At the host: the share that one GPU of the node carries when it is granted.

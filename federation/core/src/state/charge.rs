@@ -1,4 +1,4 @@
-//! The GPUs that jobs hold, charged to their accounts.
+//! The GPUs that jobs hold, and the CPUs of jobs without GPUs, charged to their accounts.
 //!
 //! # Invariants
 //! * An account's GPUs are counted once for itself and once for each account above it.
@@ -32,13 +32,15 @@ impl UseKey {
     }
 }
 
-/// GPUs that jobs hold.
+/// GPUs that jobs hold, and CPUs that jobs without GPUs hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct GpuUse {
     whole: GpuCount,
     /// The number of fractional GPUs that jobs hold, and their sum in thousandths.
     sharing: GpuCount,
     pub milli: u64,
+    /// Zero in the count of a class.
+    pub cpu_milli: u64,
 }
 
 impl GpuUse {
@@ -47,6 +49,7 @@ impl GpuUse {
             whole: self.whole.plus(other.whole),
             sharing: self.sharing.plus(other.sharing),
             milli: self.milli.saturating_add(other.milli),
+            cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
         }
     }
 
@@ -55,6 +58,7 @@ impl GpuUse {
             whole: self.whole.minus(other.whole),
             sharing: self.sharing.minus(other.sharing),
             milli: self.milli.saturating_sub(other.milli),
+            cpu_milli: self.cpu_milli.saturating_sub(other.cpu_milli),
         }
     }
 
@@ -80,7 +84,7 @@ pub(crate) fn to_milli(gpus: GpuCount) -> u64 {
 #[derive(Debug, Clone)]
 pub(crate) struct Charge {
     pub account: AccountId,
-    /// None if the job started before the site recorded classes.
+    /// None for a job without GPUs, and if the job started before the site recorded classes.
     pub class: Option<GpuClass>,
     pub held: GpuUse,
     /// None unless the job is in an array with a limit.
@@ -105,6 +109,10 @@ impl Charge {
         let account = spec.account.clone().unwrap_or_else(|| own.clone());
         let is_own = account == own || account.as_str() == job.submitter;
         let held = match spec.needs.gpu_milli {
+            0 if spec.is_cpu_only() => GpuUse {
+                cpu_milli: u64::from(spec.needs.cpu_milli) * u64::from(spec.nodes),
+                ..GpuUse::default()
+            },
             0 => GpuUse { whole: spec.gpus(), ..GpuUse::default() },
             milli => GpuUse {
                 sharing: GpuCount(spec.nodes),
@@ -117,7 +125,11 @@ impl Charge {
 
     /// The same charge for the given class.
     pub(crate) fn of(&self, class: GpuClass) -> Self {
-        Self { class: Some(class), ..self.clone() }
+        Self { class: (!self.is_cpu_only()).then_some(class), ..self.clone() }
+    }
+
+    pub(crate) fn is_cpu_only(&self) -> bool {
+        self.held.cpu_milli > 0
     }
 
     /// Thousandths of GPUs, as [`GpuUse`] counts them.

@@ -1,7 +1,7 @@
 //! Amounts of CPU and memory, and the index of the amounts that a home's loans use at hosts.
 
 use specs::id::{NodeId, SiteId};
-use specs::job::NodeRequirements;
+use specs::job::{GPU_MILLI, NodeRequirements};
 use specs::unit::GpuCount;
 use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot};
@@ -60,6 +60,23 @@ impl CpuMemory {
         Self {
             cpu_milli: self.cpu_milli.saturating_mul(count),
             memory_mib: self.memory_mib.saturating_mul(count),
+        }
+    }
+
+    /// The part of a machine with `gpus` GPUs that belongs to `gpu_milli` thousandths of them.
+    pub(crate) fn share(self, gpus: u64, gpu_milli: u64) -> Self {
+        let all_milli = gpus * u64::from(GPU_MILLI);
+        Self {
+            cpu_milli: (self.cpu_milli * gpu_milli).checked_div(all_milli).unwrap_or(0),
+            memory_mib: (self.memory_mib * gpu_milli).checked_div(all_milli).unwrap_or(0),
+        }
+    }
+
+    /// The larger CPU and the larger memory.
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self {
+            cpu_milli: self.cpu_milli.max(other.cpu_milli),
+            memory_mib: self.memory_mib.max(other.memory_mib),
         }
     }
 

@@ -67,7 +67,7 @@ specs::message! {
     /// A job that runs here.
     pub struct Leased {
         1 => lease: LeaseId,
-        /// The class of its GPUs. Absent below [`ClusterVersion::QUEUEING`].
+        /// The class of its GPUs, if it has any. Absent below [`ClusterVersion::QUEUEING`].
         2 => class: Option<GpuClass>,
     }
 
@@ -195,6 +195,16 @@ impl Job {
     #[must_use]
     pub fn spec(&self) -> Arc<JobSpec> {
         self.spec.outline()
+    }
+
+    /// Like [`Self::spec`]. For a fraction of a GPU it always names the account, which decides with
+    /// whom the job may share.
+    pub(crate) fn placement_spec(&self) -> Arc<JobSpec> {
+        let mut spec = self.spec();
+        if spec.needs.gpu_milli > 0 {
+            Arc::make_mut(&mut spec).account = Some(self.account());
+        }
+        spec
     }
 
     /// The complete spec; up to several megabytes.

@@ -34,6 +34,14 @@ specs::message! {
         3 => step: u64,
     }
 
+    /// The CPU time of jobs without GPUs, with decay applied.
+    #[derive(Copy, Default)]
+    pub struct CpuTime {
+        1 => cpu_millis: u64,
+        /// The step up to which decay is applied.
+        2 => step: u64,
+    }
+
     /// The run times of jobs of one class that exited by themselves.
     pub struct RunTimes {
         1 => class: JobClass,
@@ -45,9 +53,12 @@ specs::message! {
     }
 
     /// The usage of an account, including its subaccounts.
+    #[derive(Default)]
     pub struct RecentUsage {
         1 => spent: Vec<GpuTime>,
         2 => runs: Vec<RunTimes>,
+        /// None until a job without GPUs has run.
+        120 => cpus: Option<CpuTime>,
     }
 }
 
@@ -72,6 +83,13 @@ impl RecentUsage {
         // A clock that was set back causes no decay.
         let steps = step.saturating_sub(spent.step);
         spent.gpu_millis = faded(spent.gpu_millis, steps).saturating_add(gpu_millis);
+        spent.step = spent.step.max(step);
+    }
+
+    pub(crate) fn spend_cpus(&mut self, cpu_millis: u64, step: u64) {
+        let spent = self.cpus.get_or_insert_default();
+        let steps = step.saturating_sub(spent.step);
+        spent.cpu_millis = faded(spent.cpu_millis, steps).saturating_add(cpu_millis);
         spent.step = spent.step.max(step);
     }
 
@@ -107,12 +125,21 @@ impl RecentUsage {
 
     /// As [`RecentUsage::lately`], in thousandths of a GPU.
     pub(crate) fn lately_milli(&self, class: &GpuClass, at: Timestamp) -> u64 {
-        let full = u128::from(STEP) * ONE / (ONE - FADE);
         let spent = self.spent.iter().find(|it| it.class == *class);
-        let left =
-            spent.map_or(0, |it| faded(it.gpu_millis, (at.0 / STEP).saturating_sub(it.step)));
-        u64::try_from(u128::from(left) * 1_000 / full).unwrap_or(u64::MAX)
+        spent.map_or(0, |it| average_milli(it.gpu_millis, it.step, at))
     }
+
+    /// Likewise for jobs without GPUs, in thousandths of a CPU.
+    pub(crate) fn lately_cpu_milli(&self, at: Timestamp) -> u64 {
+        self.cpus.map_or(0, |it| average_milli(it.cpu_millis, it.step, at))
+    }
+}
+
+/// The thousandths of a device that, if always held, amount to a usage as of `step`.
+fn average_milli(millis: u64, step: u64, at: Timestamp) -> u64 {
+    let full = u128::from(STEP) * ONE / (ONE - FADE);
+    let left = faded(millis, (at.0 / STEP).saturating_sub(step));
+    u64::try_from(u128::from(left) * 1_000 / full).unwrap_or(u64::MAX)
 }
 
 /// Adds a value to a running mean. The first few values have equal weight.

@@ -37,7 +37,7 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
             change: alloc::format!("a deadline {late} later, or a shorter spec.time.limit"),
         });
     }
-    let kept = leader.backfill().hold().filter(|kept| kept.job == job.id);
+    let kept = leader.backfill_for(job).hold().filter(|kept| kept.job == job.id);
     if let Some(starts_at) =
         kept.and_then(|it| latest_start(state, it, at)).filter(|it| *it > latest)
     {

@@ -38,7 +38,7 @@ pub fn no_quota(state: &State, account: &AccountId, class: Option<&GpuClass>) ->
     Fault::new(FaultCode::NotFound, message).with_hint(hint)
 }
 
-/// Every account that has a quota or a Unix user id, or uses GPUs.
+/// Every account that has a quota, a Unix user id or usage.
 #[must_use]
 pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
     let mut views: BTreeMap<AccountId, QuotaView> = BTreeMap::new();
@@ -50,10 +50,13 @@ pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
         if let Some(class) = class {
             let gpus = used.gpus(state.version);
             entry.used.push(ClassCount { class: class.clone(), gpus });
+        } else {
+            entry.used_cpu_milli = used.cpu_milli;
         }
     }
     for (account, recent) in state.recent.iter() {
         let entry = view_of(&mut views, state, account);
+        entry.lately_cpu_milli = recent.lately_cpu_milli(at);
         let some = recent.lately(at).filter(|(_, gpus)| *gpus > GpuCount::ZERO);
         entry.lately.extend(some.map(|(class, gpus)| ClassCount { class: class.clone(), gpus }));
     }
@@ -72,5 +75,7 @@ fn view_of<'a>(
         used: Vec::new(),
         lately: Vec::new(),
         pool_uid: state.identities.get(account).map_or(0, |identity| identity.uid),
+        used_cpu_milli: 0,
+        lately_cpu_milli: 0,
     })
 }

@@ -110,7 +110,8 @@ pub(crate) fn why(state: &State, at: Timestamp, job: &Job) -> Vec<(String, Strin
 
 fn has_suitable_gpus(state: &State, reservation: &Reservation, spec: &JobSpec) -> bool {
     let nodes = reservation.nodes.iter().filter_map(|id| state.nodes.get(id));
-    nodes.flat_map(|node| &node.gpus).any(|gpu| fits::class_will_do(spec, &gpu.info.class))
+    spec.is_cpu_only()
+        || nodes.flat_map(|node| &node.gpus).any(|gpu| fits::class_will_do(spec, &gpu.info.class))
 }
 
 /// Why a job that names a reservation waits, and the change that would help. None for any other
@@ -123,6 +124,15 @@ pub(crate) fn why_named(state: &State, at: Timestamp, spec: &JobSpec) -> Option<
     if at < reservation.start {
         let left = span(Millis(reservation.start.0 - at.0));
         return Some((alloc::format!("its reservation {name} begins in {left}"), "time".into()));
+    }
+    if spec.is_cpu_only() {
+        let constraint = alloc::format!(
+            "it runs only in reservation {name}, which has too little CPU or memory left"
+        );
+        return Some((
+            constraint,
+            "room in the reservation, or a job without spec.reservation".into(),
+        ));
     }
     let nodes = reservation.nodes.iter().filter_map(|id| state.nodes.get(id));
     let free: usize = nodes.filter(|node| node.is_usable()).map(|node| node.free().count()).sum();

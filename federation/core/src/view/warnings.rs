@@ -75,6 +75,17 @@ pub fn account_remark(state: &State, spec: &JobSpec) -> String {
     })
 }
 
+/// A warning about a job without GPUs that may wait at an idle site; empty for other jobs.
+#[must_use]
+pub fn cpu_remark(state: &State, leader: &mut Leader, spec: &JobSpec) -> String {
+    if !spec.is_cpu_only() || !leader.needs_busy_gpus(state, spec) {
+        return String::new();
+    }
+    "the job asks for more than an eighth of a node with GPUs, so it starts only when jobs that use \
+     those GPUs leave enough CPU and memory"
+        .into()
+}
+
 /// Warnings for an operator about a limit that is being set for an account.
 #[must_use]
 pub fn quota_remarks(

@@ -5,6 +5,7 @@
 //! planner's site scores and on the capacity that the peers reported.
 
 mod blocking_leases;
+mod cpu_shortage;
 mod home_site;
 pub(crate) mod messages;
 pub(crate) mod node_shortage;

@@ -74,6 +74,7 @@ fn ask(rng: &mut Rng) -> Ask {
         fill: rng.pick(&[Fill::Pack, Fill::Pack, Fill::Spread]),
         lent: rng.one_in(4),
         entire: rng.one_in(8),
+        account: None,
     }
 }
 

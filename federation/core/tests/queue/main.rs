@@ -7,6 +7,8 @@ mod common;
 
 mod backfill;
 mod call_backs;
+mod cpu_jobs;
+mod cpu_quota;
 mod dependencies;
 mod displacement;
 mod duplicate_nodes;
@@ -25,6 +27,7 @@ mod proof_demands;
 mod quota;
 mod reservations;
 mod retries;
+mod shared_gpus;
 mod sized_classes;
 mod spill;
 mod starvation;

@@ -19,6 +19,15 @@ crate::message! {
         10 => priority_max: Option<u32>,
         /// Priority of its jobs that name none; none leaves it as it is.
         11 => priority_default: Option<u32>,
+        /// None leaves it as it is. Controllers of earlier releases ignore it.
+        120 => cpus: Option<CpuLimit>,
+    }
+
+    /// The limit for the CPUs of an account's jobs without GPUs.
+    #[derive(Copy)]
+    pub struct CpuLimit {
+        /// None removes the limit.
+        1 => max: Option<u32>,
     }
 
     /// Answers [`SetQuotaRequest`]. Empty from controllers of earlier releases.
@@ -50,6 +59,10 @@ crate::message! {
         4 => lately: Vec<ClassCount>,
         /// The account's Unix user id from the site's pool; zero if it has none.
         100 => pool_uid: u32,
+        /// Like `used`, for the CPUs of jobs without GPUs.
+        120 => used_cpu_milli: u64,
+        /// Like `lately`, for the same.
+        121 => lately_cpu_milli: u64,
     }
 
     /// The Unix user id that a peer's account has at this site.

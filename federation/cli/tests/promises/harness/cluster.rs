@@ -326,11 +326,16 @@ impl Site<'_> {
     }
 
     pub(crate) fn agent_of(&self, node: &str) -> Daemon {
+        self.agent_with(node, &["--declare", &format!("b200:{}", self.plan.gpus)])
+    }
+
+    /// `gpus` are the flags that tell the agent which GPUs it has.
+    pub(crate) fn agent_with(&self, node: &str, gpus: &[&str]) -> Daemon {
         let dir = self.world.text(node);
-        let gpus = format!("b200:{}", self.plan.gpus);
         let metrics = free_address();
-        let args = ["run", "--dir", &dir, "--declare", &gpus, "--metrics", &metrics];
-        let args = [&args[..], &["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]].concat();
+        let args = ["run", "--dir", &dir, "--metrics", &metrics];
+        let args =
+            [&args[..], gpus, &["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]].concat();
         self.world.daemon(&format!("agent-{node}"), &self.world.agent, &args)
     }
 

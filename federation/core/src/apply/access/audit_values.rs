@@ -152,6 +152,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RevokeController(it) => Subject::Controller(it.id),
         Command::SetQuota(it) => Subject::Account(&it.account),
         Command::RemoveQuota(it) => Subject::Account(&it.account),
+        Command::SetCpuQuota(it) => Subject::Account(&it.account),
         Command::SetPriorities(it) => Subject::Account(&it.account),
         Command::RemoveAccount(it) => Subject::Account(&it.account),
         Command::CreateReservation(it) => Subject::Reservation(&it.name),
@@ -306,6 +307,7 @@ impl AuditAttributes {
         self.set("weight", quota.weight);
         self.set_some("priority_max", quota.priority_max);
         self.set_some("priority_default", quota.priority_default);
+        self.set_some("cpus_max", quota.cpus_max);
         for limit in &quota.limits {
             let class = limit.class.as_ref().map_or("all", |class| class.as_str());
             self.set(&format!("guaranteed.{class}"), limit.guaranteed);

@@ -19,7 +19,7 @@ use crate::apply::{job, lease, restore, time_limit, uid_pool};
 use crate::command::{
     ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply,
 };
-use crate::rules::{self, fits, residency, resources};
+use crate::rules::{self, cpu_jobs, fits, residency, resources};
 use crate::state::cpu_memory::{self, CpuMemory};
 use crate::state::index::count_gpus;
 use crate::state::{Grant, GrantSlot, Guest, GuestKey, Lease, Node, State, StopReason};
@@ -250,6 +250,11 @@ pub(crate) fn judge(
     let Some(spec) = specs.read(&body.spec) else {
         return refuse("what the job asks for cannot be read".into());
     };
+    if spec.is_cpu_only() {
+        // The text is stored, so it equals that of controllers of earlier releases.
+        let reason = "spec.resources.gpus.count: 0 is not between 1 and 72";
+        return refuse(alloc::format!("the job is not valid: {reason}"));
+    }
     if let Err(error) = spec.check() {
         return refuse(alloc::format!("the job is not valid: {error}"));
     }
@@ -276,15 +281,21 @@ pub(crate) fn judge(
         }
     }
     if spec.needs.exclusive
-        && let Some((node, _)) = nodes.iter().find(|(id, gpus)| {
-            state.nodes.get(*id).is_some_and(|node| GpuCount(count_gpus(node)) != *gpus)
-        })
+        && let Some(why) = nodes.iter().find_map(|(id, gpus)| not_alone(state, id, *gpus))
     {
-        return refuse(alloc::format!(
-            "it is to be alone on {node} and does not take all its GPUs"
-        ));
+        return refuse(why);
     }
     pick_all(state, home, body, &spec, at)
+}
+
+/// Why a guest with that many GPUs of the node would not have it for itself.
+fn not_alone(state: &State, id: &NodeId, gpus: GpuCount) -> Option<String> {
+    let node = state.nodes.get(id)?;
+    if GpuCount(count_gpus(node)) != gpus {
+        return Some(alloc::format!("it is to be alone on {id} and does not take all its GPUs"));
+    }
+    cpu_jobs::run_on(state, node)
+        .then(|| alloc::format!("it is to be alone on {id}, where jobs without GPUs run"))
 }
 
 fn refuse(why: String) -> Admission {

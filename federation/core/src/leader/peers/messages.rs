@@ -17,7 +17,7 @@ use specs::wire::peer::{
 
 use crate::apply::address::own_addresses;
 use crate::leader::orders::endpoint_of;
-use crate::rules::{peer_proofs, residency, resources};
+use crate::rules::{cpu_jobs, peer_proofs, residency, resources};
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
@@ -87,7 +87,10 @@ fn slot_report(state: &State, slot: &GrantSlot) -> Slot {
     let facts = node
         .filter(|_| state.version >= ClusterVersion::SITES)
         .map(|node| Box::new(NodeFacts { cpu_milli: 0, memory_mib: 0, ..(*node.facts).clone() }));
-    let node_gpus = usable.filter(|_| state.version >= ClusterVersion::DEMANDS).map(count_gpus);
+    // Without this number, the home places no exclusive job on the node.
+    let node_gpus = usable
+        .filter(|node| state.version >= ClusterVersion::DEMANDS && !cpu_jobs::run_on(state, node))
+        .map(count_gpus);
     Slot {
         node: slot.node.clone(),
         class: slot.class.clone(),

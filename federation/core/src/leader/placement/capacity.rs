@@ -2,7 +2,11 @@
 //!
 //! The state is authoritative. [`Capacity::follow`] applies the changes since its last call, and a
 //! plan's own allocations are released when the plan ends.
+//!
+//! Jobs without GPUs have an index of their own ([`Capacity::for_cpu_jobs`]), in which a node's free
+//! CPU and memory are its room for such jobs.
 
+mod node_load;
 pub(crate) mod plan_view;
 pub(crate) mod proof_filter;
 
@@ -11,26 +15,31 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, GpuIndex, NodeId};
+use specs::isolation::RunAs;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::FreeNodes;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use super::capacity_index::{
-    Ask, AttributeIndex, Busy, CapacityIndex, ClassIndex, GpuAsk, GpuMask, NodeIndex, NodeShape,
-    TakenPart, number,
+    Ask, AttributeIndex, CapacityIndex, ClassIndex, GpuAsk, GpuMask, NodeIndex, NodeShape,
+    Placement, TakenPart, number,
 };
 use super::fragmentation::JobMix;
 use super::interner::{self, Interner};
 use crate::command::PartPlan;
-use crate::rules::fits;
+use crate::rules::{cpu_jobs, fits};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Gpu, Node, State};
+use node_load::NodeLoad;
 
 /// The attribute of nodes whose GPUs are all of one class. Exclusive requests require it, because
 /// the index cannot tell whether a node with several entries is completely free.
+/// In the index for jobs without GPUs, it is the attribute of nodes without GPUs.
 const UNMIXED: AttributeIndex = AttributeIndex(0);
+/// The only class of the index for jobs without GPUs. It does not leave the planner.
+const NO_GPUS: &str = "none";
 
 /// The nodes of a site, indexed by their free resources. A node with GPUs of several classes has
 /// one index entry per class.
@@ -52,6 +61,9 @@ pub(crate) struct Capacity {
     job_mix: JobMix,
     /// The site's version; none before the first `follow`.
     version: Option<ClusterVersion>,
+    /// The site's default user as of the last `follow`. It decides who may share a GPU.
+    run_as: Option<RunAs>,
+    is_for_cpu_jobs: bool,
 }
 
 /// The index entries of one node.
@@ -63,14 +75,29 @@ struct NodeEntries {
 }
 
 impl Capacity {
+    /// An empty index for jobs without GPUs.
+    pub(crate) fn for_cpu_jobs() -> Self {
+        Self { is_for_cpu_jobs: true, ..Self::default() }
+    }
+
+    pub(crate) fn is_for_cpu_jobs(&self) -> bool {
+        self.is_for_cpu_jobs
+    }
+
     /// Applies the changes since the last call, in time linear in their number.
     pub(crate) fn follow(&mut self, state: &State) {
         self.version = Some(state.version);
-        let changes = state.nodes.changes(&mut self.seen);
-        for id in changes.keys {
+        let mut changed = state.nodes.changes(&mut self.seen).keys;
+        let run_as = &state.isolation().run_as;
+        if self.run_as.as_ref() != Some(run_as) && self.run_as.replace(run_as.clone()).is_some() {
+            changed.extend(state.nodes.keys().cloned());
+        }
+        for id in changed {
             self.update_node(state, &id);
         }
-        self.job_mix.follow(state, &self.class_of);
+        if !self.is_for_cpu_jobs {
+            self.job_mix.follow(state, &self.class_of);
+        }
     }
 
     fn update_node(&mut self, state: &State, id: &NodeId) {
@@ -89,7 +116,11 @@ impl Capacity {
             }
             return;
         };
-        let wanted = self.shapes(node);
+        let wanted = if self.is_for_cpu_jobs {
+            alloc::vec![self.cpu_shape(node)]
+        } else {
+            self.shapes(node)
+        };
         let is_same = before.shapes.iter().map(|(_, shape)| shape).eq(wanted.iter());
         let shapes = if is_same {
             before.shapes
@@ -100,10 +131,9 @@ impl Capacity {
             wanted.into_iter().map(|shape| (self.add(id, &shape), shape)).collect()
         };
         let usable = node.is_usable();
-        let promised = fits::promised(state, id);
         for (at, shape) in &shapes {
             let class = &self.classes[usize::from(shape.class.0)];
-            self.index.set_busy(*at, &busy(node, class, promised));
+            NodeLoad::of(state, node, class, self.is_for_cpu_jobs).set(&mut self.index, *at);
             self.index.set_usable(*at, usable);
         }
         let is_whole = usable && node.gpus.iter().all(Gpu::is_fit);
@@ -147,6 +177,17 @@ impl Capacity {
         shapes
     }
 
+    /// The node's shape in the index for jobs without GPUs.
+    fn cpu_shape(&mut self, node: &Node) -> NodeShape {
+        let facts = &node.facts;
+        let mut shape = self.interner.shape(facts);
+        if node.gpus.is_empty() {
+            shape.attributes.push(UNMIXED);
+        }
+        let class = self.intern_class(&NO_GPUS.parse().expect("the constant is a valid class"));
+        NodeShape { class, cpu_milli: facts.cpu_milli, memory_mib: facts.memory_mib, ..shape }
+    }
+
     fn intern_class(&mut self, name: &GpuClass) -> ClassIndex {
         if let Some(known) = self.class_of.get(name) {
             return *known;
@@ -184,7 +225,8 @@ impl Capacity {
         entries.flat_map(|entry| &entry.shapes).map(|(at, _)| *at)
     }
 
-    /// Converts a job to a request to the index; none if the site has none of its classes.
+    /// Converts a job's [`placement_spec`](crate::state::Job::placement_spec) to a request to the
+    /// index; none if the site has none of its classes.
     fn ask(&self, spec: &JobSpec) -> Option<Ask> {
         let classes = self.covered_by(&spec.gpu_classes);
         if classes.is_empty() {
@@ -208,6 +250,7 @@ impl Capacity {
             fill: interner::fill(needs),
             lent: false,
             entire: false,
+            account: spec.account.as_ref().filter(|_| needs.gpu_milli > 0).cloned(),
         })
     }
 
@@ -309,6 +352,15 @@ impl Capacity {
         self.classes().any(|class| !never.contains(class) && self.could_hold_on(spec, class))
     }
 
+    /// Like [`Self::could_hold`], for a job without GPUs while all GPUs of the site are idle.
+    pub(crate) fn could_hold_beside_idle_gpus(&self, spec: &JobSpec) -> bool {
+        let Some(ask) = self.ask(spec) else { return false };
+        let asked = CpuMemory::asked(&spec.needs);
+        let (cpu_milli, memory_mib) = cpu_jobs::node_for_allowance(asked).numbers();
+        self.index.could_hold(&on_unmixed_nodes(&ask))
+            || self.index.could_hold(&Ask { cpu_milli, memory_mib, ..ask })
+    }
+
     /// True if a node may offer more GPUs later than it does now.
     pub(crate) fn awaits_nodes(&self) -> bool {
         self.degraded > 0
@@ -318,7 +370,7 @@ impl Capacity {
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.follow(state);
         let mut found = self.index.violations();
-        let mut rebuilt = Self::default();
+        let mut rebuilt = Self { is_for_cpu_jobs: self.is_for_cpu_jobs, ..Self::default() };
         rebuilt.follow(state);
         if self.entries.len() != rebuilt.entries.len() || self.degraded != rebuilt.degraded {
             found.push("the nodes known are others".into());
@@ -340,7 +392,8 @@ impl Capacity {
             let usable = if self.index.is_usable(*at) { "usable" } else { "not usable" };
             let class = self.class_at(*at);
             let free = self.index.free_of(*at);
-            alloc::format!("{usable}, {} of {class:?}, free {free:?}", shape.gpus)
+            let restriction = self.index.restriction_of(*at);
+            alloc::format!("{usable}, {} of {class:?}, free {free:?}, {restriction:?}", shape.gpus)
         });
         lines.collect()
     }
@@ -351,17 +404,18 @@ fn fit_gpus<'a>(node: &'a Node, class: &'a GpuClass) -> impl Iterator<Item = &'a
     node.gpus.iter().filter(move |gpu| gpu.info.class == *class && gpu.is_fit())
 }
 
-/// The node's allocations: its GPUs of the class that are not free, and `promised` CPU and memory.
-fn busy(node: &Node, class: &GpuClass, promised: CpuMemory) -> Busy {
-    let (cpu_milli, memory_mib) = promised.numbers();
-    let exclusive = node.alone.is_some();
-    let mut busy = Busy { cpu_milli, memory_mib, exclusive, ..Busy::default() };
-    for (gpu, position) in fit_gpus(node, class).zip(0u8..) {
-        if !gpu.is_free() && gpu.shares.is_empty() {
-            busy.gpus = busy.gpus.with(GpuMask::one(position));
-        }
-        let shares = gpu.shares.iter().filter_map(|share| u16::try_from(share.milli).ok());
-        busy.shares.extend(shares.map(|milli| (position, milli)));
+fn on_unmixed_nodes(ask: &Ask) -> Ask {
+    let mut ask = ask.clone();
+    ask.attributes.push(UNMIXED);
+    ask
+}
+
+/// Allocates a request. A job without GPUs prefers nodes without GPUs.
+fn place(index: &mut CapacityIndex, ask: &Ask) -> Option<Placement> {
+    if ask.gpus == GpuAsk::Whole(0)
+        && let Some(placement) = index.place(&on_unmixed_nodes(ask))
+    {
+        return Some(placement);
     }
-    busy
+    index.place(ask)
 }

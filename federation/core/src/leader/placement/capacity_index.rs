@@ -19,13 +19,15 @@
 //! * No GPU or fraction is allocated twice. A gang is allocated completely or not at all.
 //! * Equal requests on equal indexes have equal results: ties go to the node that was added first.
 //!
-//! Deliberately absent: names, jobs, time. The index's owner knows what its numbers stand for.
+//! Deliberately absent: names of nodes, jobs, time. The index's owner knows what its numbers stand
+//! for.
 
 mod bitset;
 mod choose;
 mod colocation;
 mod explain;
 mod node_record;
+mod restriction;
 mod shape;
 mod topology_groups;
 mod types;
@@ -36,19 +38,18 @@ use alloc::vec::Vec;
 
 use bitset::at;
 use node_record::{NO_GROUP, NodeRecord, NodeStatus, Topology};
+use restriction::Restrictions;
 use shape::{Class, Key, Kind};
 use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
 pub(super) use bitset::number;
 pub use explain::{ClassTotals, Shortage};
+pub(crate) use restriction::Restriction;
 pub use types::{
-    Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GpuAsk, GpuMask, GroupIndex, Level,
-    NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart, Together,
+    Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GpuAsk, GpuMask, GroupIndex,
+    LOOKED_AT_MAX, Level, NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart, Together,
 };
 
-/// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
-/// decision may fail although one of the last shapes would fit.
-pub const LOOKED_AT_MAX: u32 = 4_096;
 /// The maximum number of racks or domains that are examined for one group of a gang.
 pub const GROUPS_LOOKED_AT_MAX: u32 = 256;
 /// The maximum number of GPUs per node. Further GPUs are ignored.
@@ -74,6 +75,7 @@ pub struct CapacityIndex {
     groups: [Vec<Vec<u32>>; 3],
     /// Nodes that exist and are not usable.
     unusable: u32,
+    restrictions: Restrictions,
 }
 
 impl CapacityIndex {
@@ -122,6 +124,7 @@ impl CapacityIndex {
             return;
         }
         self.set_usable(node, false);
+        self.restrict(node, Restriction::default());
         self.unusable -= 1;
         let record = &mut self.records[at(node.0)];
         record.status.remove();

@@ -17,6 +17,7 @@ use super::capacity::proof_filter::UnprovenGpus;
 use super::pending_jobs::{PendingJob, Request};
 use super::plan::{Decision, Planner};
 use crate::leader::queue::fair_share::FairShareInputs;
+use crate::rules::cpu_jobs;
 use crate::state::{Job, State};
 
 /// The maximum number of time limits that are tried for a job.
@@ -65,7 +66,7 @@ pub(crate) struct DryRun<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    /// `capacity` must be up to date with `state`.
+    /// `capacity` must be the index for this kind of job, and up to date with `state`.
     pub(crate) fn new(
         state: &'a State,
         inputs: FairShareInputs,
@@ -79,7 +80,7 @@ impl<'a> DryRun<'a> {
     pub(crate) fn decide(&mut self) -> Decision {
         let mut view = self.capacity.plan_view(self.state);
         let mut planner = Planner::new(self.state, &self.inputs, &mut view);
-        for holder in holders_before(&self.inputs, self.job.id) {
+        for holder in holders_before(self.state, &self.inputs, self.job) {
             planner.hold_nodes(holder);
         }
         planner.place(Request { job: self.job, pending: &self.pending })
@@ -103,7 +104,8 @@ impl<'a> DryRun<'a> {
         if !self.fits(RulesUpTo::Reservations, closed, None) {
             return HomeBlocker::Reserved { time_limit };
         }
-        let holder = holders_before(&self.inputs, self.job.id).next().unwrap_or(self.job.id);
+        let holders = holders_before(self.state, &self.inputs, self.job);
+        let holder = holders.first().copied().unwrap_or(self.job.id);
         HomeBlocker::Held { holder, time_limit }
     }
 
@@ -129,7 +131,9 @@ impl<'a> DryRun<'a> {
         };
         let mut planner = Planner::new(self.state, &self.inputs, &mut view);
         if rules == RulesUpTo::HeldNodes {
-            holders_before(&self.inputs, job.id).for_each(|holder| planner.hold_nodes(holder));
+            for holder in holders_before(self.state, &self.inputs, &job) {
+                planner.hold_nodes(holder);
+            }
         }
         let request = Request { job: &job, pending: &pending };
         planner.place_at_home(request, &pending.key(closed)).is_some()
@@ -154,9 +158,18 @@ impl<'a> DryRun<'a> {
     }
 }
 
-/// The jobs before `job` for which nodes are held or being cleared.
-fn holders_before(inputs: &FairShareInputs, job: JobId) -> impl Iterator<Item = JobId> {
-    let claims = inputs.claims.iter().map(|claim| claim.job);
-    let holders = claims.chain(inputs.hold.as_ref().map(|hold| hold.job));
-    holders.take_while(move |holder| *holder != job)
+/// The jobs before `job` for which nodes are held or being cleared, and kept from it.
+fn holders_before(state: &State, inputs: &FairShareInputs, job: &Job) -> Vec<JobId> {
+    if !job.spec.is_cpu_only() {
+        return inputs.gpu_holders().take_while(|holder| *holder != job.id).collect();
+    }
+    let claims = inputs.claims.iter().map(|claim| (claim.job, &claim.nodes));
+    let held = claims.chain(inputs.hold.iter().map(|hold| (hold.job, &hold.nodes)));
+    let delayed = held.filter(|(holder, nodes)| {
+        let Some(spec) = state.jobs.get(holder).map(Job::spec) else { return false };
+        let mut nodes = nodes.iter().filter_map(|id| state.nodes.get(id));
+        nodes.any(|node| cpu_jobs::can_delay(node, &spec))
+    });
+    let cpu_holder = inputs.cpu_hold.as_ref().map(|hold| hold.job).filter(|id| *id != job.id);
+    delayed.map(|(holder, _)| holder).chain(cpu_holder).collect()
 }

@@ -12,7 +12,9 @@ use specs::job::{GPU_MILLI, JobSpec, TopologyLevel};
 use super::capacity_index::number;
 use super::pending_jobs::ask;
 use crate::apply::peering;
-use crate::rules::{fits, resources};
+use crate::rules::cpu_jobs::{self, CpuJobRoom};
+use crate::rules::fits::{self, NodeRequests};
+use crate::rules::resources;
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Gpu, Node, State};
@@ -27,7 +29,8 @@ const CACHED_MAX: usize = 256;
 /// rules.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum UnmetRule {
-    /// The node has GPUs of a class that the job accepts.
+    /// The node has GPUs of a class that the job accepts. Every node meets this for a job without
+    /// GPUs.
     Class {
         nodes: u32,
     },
@@ -35,6 +38,10 @@ pub(crate) enum UnmetRule {
         nodes: u32,
         name: String,
         value: String,
+    },
+    /// The node has no GPUs. Exclusive jobs without GPUs require this.
+    NoGpus {
+        nodes: u32,
     },
     /// All GPUs of the node are of one class. Exclusive jobs require this.
     OneClass {
@@ -106,26 +113,35 @@ impl NodeView<'_> {
             return false;
         }
         let shares = gpu.shares.iter().filter(|share| !ended.contains(&share.lease));
+        if !shares.clone().all(|share| fits::may_join(state, spec, node, share)) {
+            return false;
+        }
         let used = shares.fold(0u32, |sum, share| sum.saturating_add(share.milli));
         let asked = if spec.needs.gpu_milli == 0 { GPU_MILLI } else { spec.needs.gpu_milli };
         used.saturating_add(asked) <= GPU_MILLI
     }
 
     /// The CPU and memory that the job could use.
-    fn cpu_memory(self, node: &Node) -> CpuMemory {
+    fn cpu_memory(self, spec: &JobSpec, node: &Node) -> CpuMemory {
         let all = CpuMemory::of_node(&node.facts);
         let Self::After(state, ended) = self else { return all };
         if node.alone.is_some_and(|lease| !ended.contains(&lease)) {
             return CpuMemory::default();
         }
+        if spec.is_cpu_only() {
+            return CpuJobRoom::after(state, node, |lease| ended.contains(&lease)).left();
+        }
         let lent = resources::carried(node, |gpu| {
             state.version < peering::reclaim::SINCE
                 || gpu.lease.is_some_and(|lease| !ended.contains(&lease))
         });
-        state
-            .leases_of(&node.id)
-            .filter(|lease| state.is_own(&lease.home) && !ended.contains(&lease.id))
-            .fold(all.minus(lent), |left, lease| left.minus(CpuMemory::asked(&lease.spec.needs)))
+        let mut requests = NodeRequests { promised: lent, cpu_jobs: CpuMemory::default() };
+        let own = state.leases_of(&node.id).filter(|lease| state.is_own(&lease.home));
+        for lease in own.filter(|lease| !ended.contains(&lease.id)) {
+            let sum = requests.sum_for(&lease.spec);
+            *sum = sum.plus(CpuMemory::asked(&lease.spec.needs));
+        }
+        all.minus(requests.promised).minus(cpu_jobs::counted_against(node, spec, requests.cpu_jobs))
     }
 
     /// True if no other job uses the node.
@@ -146,6 +162,9 @@ pub(crate) fn feasible_nodes<'a>(
     nodes: &[&'a Node],
     view: NodeView<'_>,
 ) -> Result<Vec<&'a Node>, UnmetRule> {
+    if spec.is_cpu_only() {
+        return feasible_without_gpus(spec, nodes, view);
+    }
     let mut closest = UnmetRule::Class { nodes: 0 };
     let mut feasible = Vec::new();
     for class in matching_classes(spec, nodes) {
@@ -181,11 +200,7 @@ pub(crate) fn feasible_in_class<'a>(
     let nodes = counted.filter(|it| it.gpus > 0).collect();
     let mut left = RemainingNodes { wanted: spec.nodes, nodes };
     left.require(|it| it.gpus > 0).map_err(|nodes| UnmetRule::Class { nodes })?;
-    for (name, value) in &needs.attributes {
-        left.require(|it| it.node.facts.attributes.get(name) == Some(value)).map_err(|nodes| {
-            UnmetRule::Attribute { nodes, name: name.clone(), value: value.clone() }
-        })?;
-    }
+    left.require_attributes(spec)?;
     if needs.exclusive {
         left.require(|it| !view.has_other_class(spec, it.node, class))
             .map_err(|nodes| UnmetRule::OneClass { nodes })?;
@@ -202,20 +217,22 @@ pub(crate) fn feasible_in_class<'a>(
         left.require(|it| provable_gpus(it.node, class) >= per_node)
             .map_err(|nodes| UnmetRule::Proof { nodes })?;
     }
-    if needs.exclusive {
-        left.require(|it| view.is_unused(it.node)).map_err(|nodes| UnmetRule::Alone { nodes })?;
+    left.finish(spec, view)
+}
+
+fn feasible_without_gpus<'a>(
+    spec: &JobSpec,
+    nodes: &[&'a Node],
+    view: NodeView<'_>,
+) -> Result<Vec<&'a Node>, UnmetRule> {
+    let nodes = nodes.iter().map(|node| NodeGpus { node, gpus: 0 }).collect();
+    let mut left = RemainingNodes { wanted: spec.nodes, nodes };
+    left.require(|_| true).map_err(|nodes| UnmetRule::Class { nodes })?;
+    left.require_attributes(spec)?;
+    if spec.needs.exclusive {
+        left.require(|it| it.node.gpus.is_empty()).map_err(|nodes| UnmetRule::NoGpus { nodes })?;
     }
-    if needs.cpu_milli > 0 {
-        left.require_at_least(needs.cpu_milli, |it| view.cpu_memory(it.node).numbers().0)
-            .map_err(|(nodes, most)| UnmetRule::CpuMilli { nodes, most })?;
-    }
-    if needs.memory_mib > 0 {
-        left.require_at_least(needs.memory_mib, |it| view.cpu_memory(it.node).numbers().1)
-            .map_err(|(nodes, most)| UnmetRule::MemoryMib { nodes, most })?;
-    }
-    let feasible: Vec<&Node> = left.nodes.into_iter().map(|it| it.node).collect();
-    check_colocation(spec, &feasible)?;
-    Ok(feasible)
+    left.finish(spec, view)
 }
 
 /// A node, and its number of available GPUs of one class.
@@ -231,6 +248,37 @@ struct RemainingNodes<'a> {
 }
 
 impl<'a> RemainingNodes<'a> {
+    fn require_attributes(&mut self, spec: &JobSpec) -> Result<(), UnmetRule> {
+        for (name, value) in &spec.needs.attributes {
+            self.require(|it| it.node.facts.attributes.get(name) == Some(value)).map_err(
+                |nodes| UnmetRule::Attribute { nodes, name: name.clone(), value: value.clone() },
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Checks the rules that follow those for GPUs.
+    fn finish(mut self, spec: &JobSpec, view: NodeView<'_>) -> Result<Vec<&'a Node>, UnmetRule> {
+        let needs = &spec.needs;
+        if needs.exclusive {
+            self.require(|it| view.is_unused(it.node))
+                .map_err(|nodes| UnmetRule::Alone { nodes })?;
+        }
+        if needs.cpu_milli > 0 {
+            self.require_at_least(needs.cpu_milli, |it| view.cpu_memory(spec, it.node).numbers().0)
+                .map_err(|(nodes, most)| UnmetRule::CpuMilli { nodes, most })?;
+        }
+        if needs.memory_mib > 0 {
+            self.require_at_least(needs.memory_mib, |it| {
+                view.cpu_memory(spec, it.node).numbers().1
+            })
+            .map_err(|(nodes, most)| UnmetRule::MemoryMib { nodes, most })?;
+        }
+        let feasible: Vec<&Node> = self.nodes.into_iter().map(|it| it.node).collect();
+        check_colocation(spec, &feasible)?;
+        Ok(feasible)
+    }
+
     /// Removes the nodes that fail the rule. If too few remain, returns their number as the error.
     fn require(&mut self, rule: impl Fn(&NodeGpus<'a>) -> bool) -> Result<(), u32> {
         self.nodes.retain(rule);

@@ -122,6 +122,9 @@ impl JobMix {
 
     /// Adds the nodes of a lease to the counts, or subtracts them.
     fn count(&mut self, lease: &Lease, update: impl Fn(u64, u64) -> u64) {
+        if lease.spec.is_cpu_only() {
+            return;
+        }
         let shape = JobShape::of(lease);
         let nodes = u64::from(lease.spec.nodes);
         self.nodes = update(self.nodes, nodes);

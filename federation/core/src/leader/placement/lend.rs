@@ -130,7 +130,9 @@ fn idle(state: &State, home: &SiteId, needs: &NodeRequirements, at: Timestamp) -
         SlotNode {
             facts: node.map(|node| &*node.facts),
             free: resources::granted(state, home, id).minus(resources::used(state, home, id)),
-            machine_gpus: node.map_or(0, index::count_gpus),
+            machine_gpus: node
+                .filter(|node| !rules::cpu_jobs::run_on(state, node))
+                .map_or(0, index::count_gpus),
         }
     })
 }

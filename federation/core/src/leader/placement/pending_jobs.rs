@@ -49,7 +49,7 @@ impl PendingJob {
     /// A job that was never placed has waited since its submission, whether a plan reached it or
     /// not. No wait counts from before this leader was elected.
     pub(crate) fn new(inputs: &FairShareInputs, job: &Job) -> Self {
-        let spec = job.spec();
+        let spec = job.placement_spec();
         let since_submitted = inputs.at.0.saturating_sub(job.submitted_at.0);
         let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
         Self {
@@ -128,6 +128,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     put_present(&spec.needs, 5, &mut bytes);
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
+    }
+    if let Some(account) = spec.account.as_ref().filter(|_| spec.needs.gpu_milli > 0) {
+        put_present(account, 7, &mut bytes);
     }
     bytes
 }

@@ -5,6 +5,9 @@
 //! peers, because an idle GPU at home costs as much as a busy one. Among peers, the site with the
 //! best score comes first. A gang is placed completely or not at all.
 //!
+//! Jobs without GPUs share the queue, but have their own planner and their own view of the nodes.
+//! Neither planner sees the other's allocations. In the rare conflict, `apply` drops the later one.
+//!
 //! The planner does not preempt, reclaim or lend. Those steps follow from [`Plan::waiting`].
 
 pub(crate) mod home_site;
@@ -40,8 +43,10 @@ pub(crate) struct Plan {
     /// The revision of the state that the plan was computed from.
     pub base: Revision,
     pub assignments: Vec<Assignment>,
-    /// Jobs that wait for capacity, in queue order.
+    /// Jobs with GPUs that wait for capacity, in queue order.
     pub waiting: Vec<JobId>,
+    /// The same for jobs without GPUs. Nothing is preempted, reclaimed or borrowed for them.
+    pub waiting_cpu_jobs: Vec<JobId>,
     /// Waiting jobs that may spill to a peer, and for how long they have been allowed to.
     pub may_spill: Vec<(JobId, Millis)>,
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
@@ -64,20 +69,36 @@ pub(crate) struct WaitSample {
     pub waited: Millis,
 }
 
+/// The indexes that a plan reads and allocates from.
+pub(crate) struct PlanIndexes<'a> {
+    pub capacity: PlanView<'a>,
+    /// None unless a job without GPUs is queued.
+    pub cpu_capacity: Option<PlanView<'a>>,
+    pub groups: &'a JobGroups,
+}
+
+impl<'a> PlanIndexes<'a> {
+    /// The view for jobs with GPUs, which the steps after a plan continue to use.
+    pub(crate) fn into_capacity(self) -> PlanView<'a> {
+        self.capacity
+    }
+}
+
 /// Runs the planner over the queue and records the visited jobs in `pending_jobs`.
 ///
-/// `capacity` must be up to date with `state`. On return it lacks the GPUs that the plan allocated.
+/// `indexes` must be up to date with `state`. On return they lack what the plan allocated.
 #[must_use]
 pub(crate) fn plan(
     state: &State,
     inputs: &FairShareInputs,
-    capacity: &mut PlanView<'_>,
+    indexes: &mut PlanIndexes<'_>,
     pending_jobs: &mut PendingJobs,
-    groups: &JobGroups,
     sites: &Sites<'_>,
 ) -> Plan {
     let mut plan = Plan { base: state.revision, ..Plan::default() };
+    let PlanIndexes { capacity, cpu_capacity, groups } = indexes;
     let mut planner = Planner::new(state, inputs, capacity).with_peers(sites);
+    let mut cpu_planner = cpu_capacity.as_mut().map(|it| Planner::for_cpu_jobs(state, inputs, it));
     let mut queue = FairShareQueue::new(state, inputs, groups, pending_jobs.cursor.take());
     while !plan.is_full()
         && let Some(job) = queue.next()
@@ -87,7 +108,12 @@ pub(crate) fn plan(
             continue;
         }
         let pending = pending_jobs.visit(inputs, job);
-        match planner.place(Request { job, pending }) {
+        let request = Request { job, pending };
+        let decision = match &mut cpu_planner {
+            Some(cpu_planner) if pending.spec.is_cpu_only() => cpu_planner.place(request),
+            Some(_) | None => planner.place(request),
+        };
+        match decision {
             Decision::Start { place, charge } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
                 plan.assign(job, pending.spec.nodes, place);
@@ -98,7 +124,15 @@ pub(crate) fn plan(
             Decision::Wait(WaitReason::OverQuota(limit)) => queue.bar(&limit),
             Decision::Wait(WaitReason::NoCapacityInReservation { .. }) => {}
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
-                plan.wait(job, spill.as_ref(), inputs.at);
+                if pending.spec.is_cpu_only() {
+                    plan.waiting_cpu_jobs.push(job.id);
+                    // They create no demand at peers, so equal jobs need not be counted.
+                    if excluded.is_empty() {
+                        queue.skip_group();
+                    }
+                } else {
+                    plan.wait(job, spill.as_ref(), inputs.at);
+                }
                 if !job.avoided().is_empty() {
                     pending_jobs.set_excluded(job.id, excluded);
                 }
@@ -160,6 +194,19 @@ impl<'a, 'view> Planner<'a, 'view> {
     ) -> Self {
         let quota_taken = PlannedUse::default();
         Self { state, inputs, capacity, quota_taken, full: BTreeSet::new(), peers: None }
+    }
+
+    /// A planner for jobs without GPUs, which leaves nodes to the jobs with GPUs that hold them.
+    fn for_cpu_jobs(
+        state: &'a State,
+        inputs: &'a FairShareInputs,
+        capacity: &'a mut PlanView<'view>,
+    ) -> Self {
+        let mut planner = Self::new(state, inputs, capacity);
+        for holder in inputs.gpu_holders() {
+            planner.hold_nodes(holder);
+        }
+        planner
     }
 
     fn with_peers(self, sites: &'a Sites<'a>) -> Self {

@@ -9,6 +9,8 @@
 //! Then it holds nodes anyway: one job at a time, the longest wait first. Nodes with a service or
 //! an interactive job that has no forecast end are never held.
 //!
+//! Jobs without GPUs have a second [`Backfill`], whose hold applies only among them.
+//!
 //! # Invariants
 //! * Holds are not in the log. A lost or wrong hold costs only time.
 //! * A job that starts on held nodes ends before the forecast start, if it obeys its time limit.

@@ -5,7 +5,7 @@
 //! Fairness*, NSDI 2011), here and at peers, including recent use, divided by its weight. Accounts
 //! are compared level by level, organisations first, so that more projects do not gain an
 //! organisation more GPUs. An account below its guarantee comes before all that have reached
-//! theirs.
+//! theirs. The CPUs of jobs without GPUs add to the share, [`CPUS_PER_GPU`] as one of all GPUs.
 //!
 //! Equal jobs are visited as a group ([`super::job_groups`]). After one of them did not fit, the
 //! plan visits enough further jobs of the group to measure the demand. Then it skips the group and
@@ -22,7 +22,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, GpuClass, JobId, Revision};
-use specs::quota::{Limit, Quota};
+use specs::quota::{CPUS_PER_GPU, Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use super::held_nodes::{BackfillHold, PendingPreemption};
@@ -55,6 +55,8 @@ pub(crate) struct FairShareInputs {
     pub claims: Vec<PendingPreemption>,
     /// The nodes that backfill holds. Their job comes next.
     pub hold: Option<BackfillHold>,
+    /// The same for a job without GPUs. These nodes are held only against other such jobs.
+    pub cpu_hold: Option<BackfillHold>,
     /// The jobs that return from peers. They come next, also while their loans are being stopped.
     pub returning: Vec<JobId>,
     /// The GPUs that become free here soon.
@@ -62,6 +64,14 @@ pub(crate) struct FairShareInputs {
     /// The maximum number of groups to visit, and also of further jobs from groups that did not
     /// fit.
     pub visits_max: usize,
+}
+
+impl FairShareInputs {
+    /// The jobs with GPUs for which nodes are held or being cleared, in queue order.
+    pub(crate) fn gpu_holders(&self) -> impl Iterator<Item = JobId> {
+        let claims = self.claims.iter().map(|claim| claim.job);
+        claims.chain(self.hold.as_ref().map(|hold| hold.job))
+    }
 }
 
 /// How close an account is to its entitlement. The smallest key comes first.
@@ -102,7 +112,7 @@ enum Visit {
     Placed,
     /// The job did not fit.
     Missed,
-    /// The job is over its quota or its array's limit.
+    /// The job is over its quota or its array's limit, or has no GPUs and did not fit.
     Barred,
     /// The job was visited before, or is backing off.
     Skipped,
@@ -170,6 +180,7 @@ impl<'a> FairShareQueue<'a> {
         let mut holders: Vec<JobId> = inputs.claims.iter().map(|claim| claim.job).collect();
         holders
             .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
+        holders.extend(inputs.cpu_hold.as_ref().map(|hold| hold.job));
         for id in &inputs.returning {
             if !holders.contains(id) {
                 holders.push(*id);
@@ -251,12 +262,13 @@ impl<'a> FairShareQueue<'a> {
     /// Reports that the last job is over its quota.
     pub(crate) fn bar(&mut self, limit: &QuotaExceeded) {
         let Some(last) = self.last.take() else { return };
-        // Every job requests at least a fraction of a GPU, so a full account can start none.
+        // A full account can start only jobs without GPUs.
         let is_full = match limit {
             QuotaExceeded::Account { class: None, max, milli, .. } => {
-                *milli >= u64::from(max.0) * 1_000
+                *milli >= u64::from(max.0) * 1_000 && !self.groups.has_cpu_jobs()
             }
             QuotaExceeded::Account { .. }
+            | QuotaExceeded::Cpus { .. }
             | QuotaExceeded::Array { .. }
             | QuotaExceeded::Closed { .. } => false,
         };
@@ -265,6 +277,13 @@ impl<'a> FairShareQueue<'a> {
             self.accounts.remove(&last);
             self.reorder(&last, false);
         } else {
+            self.advance(&last, Visit::Barred);
+        }
+    }
+
+    /// Reports that the last job did not fit, and that its group needs no further visit.
+    pub(crate) fn skip_group(&mut self) {
+        if let Some(last) = self.last.take() {
             self.advance(&last, Visit::Barred);
         }
     }
@@ -470,5 +489,19 @@ fn standing(
         milli.saturating_mul(WHOLE) / gpus.saturating_mul(1_000).max(1)
     });
     let weight = u64::from(quota.map_or(Quota::WEIGHT, Quota::weight));
-    ShareKey { borrows: !is_below_guarantee, share: shares.max().unwrap_or(0) / weight }
+    let share = shares.max().unwrap_or(0).saturating_add(cpu_share(state, inputs, taken, account));
+    ShareKey { borrows: !is_below_guarantee, share: share / weight }
+}
+
+/// The account's present and recent CPUs in jobs without GPUs, as a share of all GPUs.
+fn cpu_share(
+    state: &State,
+    inputs: &FairShareInputs,
+    taken: &BTreeMap<UseKey, GpuUse>,
+    account: &AccountId,
+) -> u64 {
+    let recent = state.recent.get(account).map_or(0, |recent| recent.lately_cpu_milli(inputs.at));
+    let held = exact_use(state, &UseKey { account: account.clone(), class: None }, taken).cpu_milli;
+    let gpus = inputs.capacity.values().sum::<u64>().max(1);
+    held.saturating_add(recent).saturating_mul(WHOLE) / (gpus * u64::from(CPUS_PER_GPU) * 1_000)
 }

@@ -44,6 +44,8 @@ pub(crate) struct JobGroups {
     members: BTreeMap<GroupId, GroupMembers>,
     /// The first job of each group.
     heads: BTreeMap<QueueKey, GroupId>,
+    /// The groups of jobs without GPUs.
+    cpu_groups: BTreeSet<GroupId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,15 +114,16 @@ impl JobGroups {
             });
             let group = match known {
                 Some((_, _, group)) => group,
-                None => self.group(common(&key, job)),
+                None => self.group(&key, job),
             };
             last = Some((key.order, &job.spec, group));
             self.add(key, group);
         }
     }
 
-    /// Finds or creates the group with these shared fields.
-    fn group(&mut self, common: Vec<u8>) -> GroupId {
+    /// Finds or creates the job's group.
+    fn group(&mut self, key: &QueueKey, job: &Job) -> GroupId {
+        let common = common(key, job);
         if let Some(known) = self.by_common.get(common.as_slice()) {
             return *known;
         }
@@ -129,6 +132,9 @@ impl JobGroups {
         let common = Arc::<[u8]>::from(common);
         self.by_common.insert(common.clone(), group);
         self.members.insert(group, GroupMembers { common, jobs: BTreeSet::new() });
+        if job.spec.is_cpu_only() {
+            self.cpu_groups.insert(group);
+        }
         group
     }
 
@@ -156,12 +162,18 @@ impl JobGroups {
         } else {
             self.by_common.remove(&members.common);
             self.members.remove(&group);
+            self.cpu_groups.remove(&group);
         }
     }
 
     /// How many groups there are.
     pub(crate) fn len(&self) -> usize {
         self.heads.len()
+    }
+
+    /// True if a job without GPUs is queued.
+    pub(crate) fn has_cpu_jobs(&self) -> bool {
+        !self.cpu_groups.is_empty()
     }
 
     /// The first job of the queue; it is the first of its group.
@@ -189,6 +201,7 @@ impl JobGroups {
         let is_same = self.member_sets() == rebuilt.member_sets()
             && self.heads.keys().eq(rebuilt.heads.keys())
             && self.group_of.keys().eq(rebuilt.group_of.keys())
+            && self.cpu_groups.len() == rebuilt.cpu_groups.len()
             && self.by_common.len() == self.members.len();
         if is_same { Vec::new() } else { alloc::vec!["the groups of jobs are others".into()] }
     }

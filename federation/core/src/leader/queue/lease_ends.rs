@@ -129,7 +129,7 @@ fn start_of(lease: &Lease, at: Timestamp) -> Timestamp {
 
 /// The usual run time of jobs of this class, in the nearest account that has run any.
 fn usual(state: &State, lease: &Lease) -> Option<Millis> {
-    if state.recent.is_empty() {
+    if state.recent.is_empty() || lease.spec.is_cpu_only() {
         return None;
     }
     let job = state.jobs.get(&lease.job).filter(|_| state.is_own(&lease.home))?;

@@ -87,7 +87,7 @@ impl PreemptibleJobs {
 }
 
 fn is_preemptible(state: &State, lease: &Lease) -> bool {
-    lease.spec.is_preemptible() && state.is_own(&lease.home)
+    lease.spec.is_preemptible() && !lease.spec.is_cpu_only() && state.is_own(&lease.home)
 }
 
 /// The results of the last plan.
@@ -300,7 +300,7 @@ impl<'a> PreemptionRound<'a> {
                 class,
                 nodes,
                 gpus: spec.gpus_per_node.0,
-                needs: &spec.needs,
+                spec,
                 excluded: &pending.excluded,
                 may_use_held: self.holder == Some(job.id),
             };

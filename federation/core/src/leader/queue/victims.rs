@@ -12,12 +12,13 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use specs::id::{GpuClass, LeaseId, NodeId};
-use specs::job::{JobSpec, NodeRequirements};
+use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
-use crate::rules::{self, fits};
+use crate::rules::fits::{self, NodeRequests};
+use crate::rules::{self, cpu_jobs};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Lease, Node, State};
 
@@ -92,6 +93,8 @@ struct NodeOccupancy<'a> {
     claimed: u32,
     /// The CPU and memory that will be free once the stopping leases have ended.
     cpu_memory: CpuMemory,
+    /// The requests of jobs without GPUs. They are never victims.
+    cpu_jobs: CpuMemory,
 }
 
 /// The nodes on which jobs may start, and the jobs that could be preempted there.
@@ -109,7 +112,7 @@ pub(crate) struct PreemptionGoal<'a> {
     pub class: &'a GpuClass,
     pub nodes: usize,
     pub gpus: u32,
-    pub needs: &'a NodeRequirements,
+    pub spec: &'a JobSpec,
     /// The nodes that the job must not use.
     pub excluded: &'a [NodeId],
     /// True if backfill holds nodes for this job. No other job may count on those nodes.
@@ -176,6 +179,7 @@ impl<'a> VictimSearch<'a> {
         if let Some(offset) = self.nodes[first..].iter().position(|node| node.class == class) {
             return first + offset;
         }
+        let requests = requests_after_stops(state, record);
         self.nodes.push(NodeOccupancy {
             record,
             class,
@@ -185,7 +189,8 @@ impl<'a> VictimSearch<'a> {
             victims: Vec::new(),
             is_held: false,
             claimed: 0,
-            cpu_memory: free_after_stops(state, record),
+            cpu_memory: CpuMemory::of_node(&record.facts).minus(requests.promised),
+            cpu_jobs: requests.cpu_jobs,
         });
         self.nodes.len() - 1
     }
@@ -274,9 +279,9 @@ impl<'a> VictimSearch<'a> {
             let node = &self.nodes[*node];
             (goal.may_use_held || !node.is_held)
                 && !goal.excluded.contains(&node.record.id)
-                && fits::has_attributes(goal.needs, &node.record.facts)
+                && fits::has_attributes(&goal.spec.needs, &node.record.facts)
         });
-        let together = goal.needs.together.as_ref().filter(|it| it.required && goal.nodes > 1);
+        let together = goal.spec.needs.together.as_ref().filter(|it| it.required && goal.nodes > 1);
         let Some(together) = together else { return self.find_on(&nodes, goal, eligible) };
         // The whole gang has to be in one hall, rack or domain. Choose the cheapest.
         let mut places: BTreeMap<(&str, &str), Vec<usize>> = BTreeMap::new();
@@ -334,13 +339,15 @@ impl<'a> VictimSearch<'a> {
     }
 }
 
-/// The CPU and memory of a node that will be free once its stopping leases have ended.
-fn free_after_stops(state: &State, node: &Node) -> CpuMemory {
-    let free = CpuMemory::of_node(&node.facts).minus(fits::promised(state, &node.id));
-    state
-        .leases_of(&node.id)
-        .filter(|lease| lease.stop.is_some() && state.is_own(&lease.home))
-        .fold(free, |free, lease| free.plus(CpuMemory::asked(&lease.spec.needs)))
+/// The requests for a node's CPU and memory once its stopping leases have ended.
+fn requests_after_stops(state: &State, node: &Node) -> NodeRequests {
+    let mut requests = fits::requests(state, &node.id);
+    let stopping = state.leases_of(&node.id).filter(|lease| lease.stop.is_some());
+    for lease in stopping.filter(|lease| state.is_own(&lease.home)) {
+        let sum = requests.sum_for(&lease.spec);
+        *sum = sum.minus(CpuMemory::asked(&lease.spec.needs));
+    }
+    requests
 }
 
 /// The victims that would clear one node.
@@ -361,20 +368,20 @@ struct Freed {
 struct Selection<'s, 'a> {
     search: &'s VictimSearch<'a>,
     eligible: &'s [bool],
-    /// The GPUs, CPU and memory that the job needs on each node.
+    /// The GPUs that the job needs on each node.
     gpus: u32,
-    cpu_memory: CpuMemory,
+    spec: &'s JobSpec,
     chosen: BTreeSet<usize>,
     freed: BTreeMap<usize, Freed>,
 }
 
 impl<'s, 'a> Selection<'s, 'a> {
-    fn new(search: &'s VictimSearch<'a>, goal: &PreemptionGoal<'_>, eligible: &'s [bool]) -> Self {
+    fn new(search: &'s VictimSearch<'a>, goal: &PreemptionGoal<'s>, eligible: &'s [bool]) -> Self {
         Self {
             search,
             eligible,
             gpus: goal.gpus,
-            cpu_memory: CpuMemory::asked(goal.needs),
+            spec: goal.spec,
             chosen: BTreeSet::new(),
             freed: BTreeMap::new(),
         }
@@ -391,8 +398,18 @@ impl<'s, 'a> Selection<'s, 'a> {
         self.search.nodes[node].cpu_memory.plus(freed.cpu_memory)
     }
 
+    /// The CPU and memory that have to be free on the node.
+    fn needed(&self, node: usize) -> CpuMemory {
+        let node = &self.search.nodes[node];
+        let asked = CpuMemory::asked(&self.spec.needs);
+        if node.cpu_jobs == CpuMemory::default() {
+            return asked;
+        }
+        asked.plus(cpu_jobs::counted_against(node.record, self.spec, node.cpu_jobs))
+    }
+
     fn is_ready(&self, node: usize) -> bool {
-        self.missing_gpus(node) == 0 && self.free_cpu_memory(node).covers(self.cpu_memory)
+        self.missing_gpus(node) == 0 && self.free_cpu_memory(node).covers(self.needed(node))
     }
 
     fn gpus_of(&self, victim: usize, node: usize) -> u32 {
@@ -454,14 +471,14 @@ impl<'s, 'a> Selection<'s, 'a> {
             .collect();
         others.sort_by_key(|victim| (all[*victim].cost, *victim));
         for other in others {
-            if free.covers(self.cpu_memory) {
+            if free.covers(self.needed(node)) {
                 break;
             }
             free = free.plus(all[other].cpu_memory());
             cost = cost.plus(all[other].cost);
             victims.push(other);
         }
-        free.covers(self.cpu_memory).then_some(NodeVictims { cost, victims })
+        free.covers(self.needed(node)).then_some(NodeVictims { cost, victims })
     }
 
     /// Removes victims, the most costly first, as long as `wanted` nodes stay ready.

@@ -15,7 +15,9 @@ use super::messages::{list, span};
 use crate::apply::effect::Effects;
 use crate::apply::node;
 use crate::command::RecordParts;
-use crate::leader::placement::feasibility::{NodeView, feasible_in_class, matching_classes};
+use crate::leader::placement::feasibility::{
+    NodeView, feasible_in_class, feasible_nodes, matching_classes,
+};
 use crate::rules::fits;
 use crate::state::{Lease, Node, State};
 
@@ -41,21 +43,38 @@ pub(super) fn find(
     if spec.nodes > NODES_MAX {
         return None;
     }
+    if spec.is_cpu_only() {
+        return find_in_class(state, spec, None, nodes);
+    }
     let (closed, open): (Vec<GpuClass>, Vec<GpuClass>) =
         matching_classes(spec, nodes).into_iter().partition(|class| closed.contains(class));
     [open, closed].iter().find_map(|classes| {
-        let found = classes.iter().filter_map(|class| find_in_class(state, spec, class, nodes));
+        let found =
+            classes.iter().filter_map(|class| find_in_class(state, spec, Some(class), nodes));
         found.min_by_key(BTreeSet::len)
     })
+}
+
+/// `class` is none for a job without GPUs.
+fn feasible<'a>(
+    spec: &JobSpec,
+    class: Option<&GpuClass>,
+    nodes: &[&'a Node],
+    view: NodeView<'_>,
+) -> Option<Vec<&'a Node>> {
+    match class {
+        Some(class) => feasible_in_class(spec, class, nodes, view).ok(),
+        None => feasible_nodes(spec, nodes, view).ok(),
+    }
 }
 
 fn find_in_class(
     state: &State,
     spec: &JobSpec,
-    class: &GpuClass,
+    class: Option<&GpuClass>,
     nodes: &[&Node],
 ) -> Option<BTreeSet<LeaseId>> {
-    let mut feasible = feasible_in_class(spec, class, nodes, NodeView::EmptyAndFit).ok()?;
+    let mut feasible = feasible(spec, class, nodes, NodeView::EmptyAndFit)?;
     feasible.sort_by_cached_key(|node| (state.leases_of(&node.id).count(), &node.id));
     let together = spec.needs.together.as_ref().filter(|it| it.required && spec.nodes > 1);
     let wanted = usize::try_from(spec.nodes).ok()?;
@@ -94,17 +113,21 @@ fn find_in_class(
 fn find_on_node(
     state: &State,
     spec: &JobSpec,
-    class: &GpuClass,
+    class: Option<&GpuClass>,
     node: &Node,
 ) -> Option<BTreeSet<LeaseId>> {
     let fits_without = |ended: &BTreeSet<LeaseId>| {
-        feasible_in_class(spec, class, &[node], NodeView::After(state, ended)).is_ok()
+        feasible(spec, class, &[node], NodeView::After(state, ended)).is_some()
     };
     let mut ended = BTreeSet::new();
     if fits_without(&ended) {
         return Some(ended);
     }
     let mut leases: Vec<&Lease> = state.leases_of(&node.id).collect();
+    if spec.is_cpu_only() {
+        // The end of another job with GPUs leaves its share to the idle GPUs.
+        leases.retain(|lease| lease.spec.is_cpu_only() || node.alone == Some(lease.id));
+    }
     leases.sort_by_key(|lease| {
         let gpus = lease.part(&node.id).map_or(0, |part| part.gpus.len());
         (Reverse(gpus), lease.id)

@@ -95,7 +95,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
 fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Option<Hint> {
     let at = leader.wall();
     let job = state.jobs.get(&id)?;
-    let spec = &*job.spec();
+    let spec = &*job.placement_spec();
     if job.rests(at) > Millis::ZERO {
         return Some(backing_off(state, at, job));
     }
@@ -140,6 +140,9 @@ fn alternative_request(
     job: &Job,
 ) -> Option<String> {
     let spec = job.spec();
+    if spec.is_cpu_only() {
+        return None;
+    }
     let usable: Vec<&Node> = state.nodes.values().filter(|node| node.is_usable()).collect();
     let any_class = JobSpec { gpu_classes: Vec::new(), ..(*spec).clone() };
     let classes = matching_classes(&any_class, &usable);
@@ -192,7 +195,7 @@ fn no_resources(
     closed: &[GpuClass],
 ) -> Hint {
     let at = leader.wall();
-    let mut hint = node_shortage::why(state, at, &job.spec(), job.avoided(), closed);
+    let mut hint = node_shortage::why(state, at, &job.placement_spec(), job.avoided(), closed);
     // The job waits for GPUs that are being reclaimed. Another job may take its nodes before then.
     if hint.reason.change.is_empty() && hint.after.is_some() {
         let nodes = candidate_nodes(state, job);
@@ -284,16 +287,21 @@ fn held_nodes(
 
 fn over_quota(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Hint {
     let reason = quota::for_site(state, limit, spec);
-    Hint { reason, after: with_raised_quota(state, limit, spec.gpus()) }
+    Hint { reason, after: with_raised_quota(state, limit, spec) }
 }
 
-/// The state after the limit was raised to allow `asked` more GPUs.
-fn with_raised_quota(state: &State, exceeded: &QuotaExceeded, asked: GpuCount) -> Option<State> {
-    let QuotaExceeded::Account { account, class, used, .. } = exceeded else { return None };
+/// The state after the limit was raised to allow the job.
+fn with_raised_quota(state: &State, exceeded: &QuotaExceeded, spec: &JobSpec) -> Option<State> {
     let mut after = state.clone();
+    if let QuotaExceeded::Cpus { account, used_milli, .. } = exceeded {
+        let needed = quota::cpus_with(*used_milli, spec);
+        after.agreed.quotas.get_mut(account)?.cpus_max = Some(u32::try_from(needed).ok()?);
+        return Some(after);
+    }
+    let QuotaExceeded::Account { account, class, used, .. } = exceeded else { return None };
     let quota = after.agreed.quotas.get_mut(account)?;
     let limit = quota.limits.iter_mut().find(|limit| limit.class == *class)?;
-    limit.max = Some(used.plus(asked));
+    limit.max = Some(used.plus(spec.gpus()));
     Some(after)
 }
 

@@ -96,7 +96,7 @@ fn cpus(milli: u32) -> String {
 }
 
 /// `1 CPU`, `1.5 CPUs`.
-fn cores(milli: u32) -> String {
+pub(super) fn cores(milli: u32) -> String {
     format!("{} {}", cpus(milli), if milli == 1_000 { "CPU" } else { "CPUs" })
 }
 
@@ -131,6 +131,9 @@ pub(super) fn gpus(count: u32, spec: &JobSpec) -> String {
 /// The GPUs that the job requests per node: `8 GPUs`, or a fraction of one.
 fn each(spec: &JobSpec) -> String {
     match spec.needs.gpu_milli {
+        0 if spec.is_cpu_only() => {
+            format!("{} and {} MiB", cores(spec.needs.cpu_milli), spec.needs.memory_mib)
+        }
         0 => gpus(spec.gpus_per_node.0, spec),
         milli => format!("{} of a GPU", cpus(milli)),
     }
@@ -141,6 +144,8 @@ fn each(spec: &JobSpec) -> String {
 fn among(spec: &JobSpec, attributes: usize) -> String {
     let class = (!spec.gpu_classes.is_empty()).then(|| format!("GPUs of {}", wanted_classes(spec)));
     let named = spec.needs.attributes.iter().take(attributes);
+    let named =
+        named.filter(|(name, _)| JobFeature::of_attribute(name) != Some(JobFeature::NoGpus));
     let named = named.map(|(name, value)| format!("{name}={value}"));
     let all: Vec<String> = class.into_iter().chain(named).collect();
     if all.is_empty() { String::new() } else { format!(" with {}", all.join(" and ")) }
@@ -189,7 +194,7 @@ fn too_few_support(nodes: u32, candidates: &str, feature: JobFeature, spec: &Job
 /// The largest value is known only for the nodes that meet the other rules.
 fn largest_node(has: &str, asked: &str, spec: &JobSpec) -> String {
     let has_other_rules = spec.gpus_per_node.0 > 1
-        || !spec.needs.attributes.is_empty()
+        || spec.needs.attributes.len() > usize::from(spec.is_cpu_only())
         || !spec.gpu_classes.is_empty();
     let which = if has_other_rules { " that would do otherwise" } else { "" };
     format!("the largest node{which} has {has}, the job asks {asked}")
@@ -199,6 +204,21 @@ fn largest_node(has: &str, asked: &str, spec: &JobSpec) -> String {
 pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
     let needs = &spec.needs;
     match rule {
+        UnmetRule::Class { nodes: 0 } if spec.is_cpu_only() => {
+            Reason::new("has no nodes", "`federation node enroll`")
+        }
+        UnmetRule::Class { nodes: count } if spec.is_cpu_only() => Reason::new(
+            format!("has {}, the job asks {}", nodes(*count), spec.nodes),
+            format!("at most {} per job", nodes(*count)),
+        ),
+        UnmetRule::NoGpus { nodes: count } => Reason::new(
+            format!(
+                "an exclusive job without GPUs runs only on nodes without GPUs; it asks {}, and the \
+                 site has {count}",
+                nodes(spec.nodes)
+            ),
+            "no spec.placement.exclusive",
+        ),
         UnmetRule::Class { nodes: 0 } => has_no_class(spec),
         UnmetRule::Class { nodes } => {
             too_few(*nodes, &format!("GPUs of {}", wanted_classes(spec)), spec)
@@ -307,6 +327,7 @@ pub(super) fn not_met_now(rule: &UnmetRule, spec: &JobSpec) -> String {
         }
         UnmetRule::Class { .. }
         | UnmetRule::Attribute { .. }
+        | UnmetRule::NoGpus { .. }
         | UnmetRule::OneClass { .. }
         | UnmetRule::Proof { .. } => never_met(rule, spec).constraint,
     }
@@ -321,6 +342,10 @@ fn too_few_now(count: u32, what: &str, spec: &JobSpec) -> String {
 
 /// Only `count` nodes have both the GPUs and `wanted` of the resource free.
 fn too_little(resource: &str, count: u32, most: &str, wanted: &str, spec: &JobSpec) -> String {
+    if spec.is_cpu_only() {
+        let what = format!("{wanted} left for jobs without GPUs");
+        return format!("too little {resource}: {}", too_few_now(count, &what, spec));
+    }
     let each = each(spec);
     if count > 0 {
         let nodes = too_few_now(count, &format!("{each} free and {wanted} left"), spec);

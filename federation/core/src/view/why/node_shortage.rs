@@ -10,13 +10,14 @@ use specs::id::{GpuClass, Incarnation, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
-use super::blocking_leases;
 use super::home_site::Hint;
 use super::messages::{self, Reason};
+use super::{blocking_leases, cpu_shortage};
 use crate::apply::peering::reclaim;
 use crate::leader::placement::feasibility::{
     NodeView, UnmetRule, feasible_in_class, feasible_nodes, matching_classes, registered_nodes,
 };
+use crate::rules::fits;
 use crate::rules::health::Availability;
 use crate::state::{Node, State};
 
@@ -44,10 +45,16 @@ pub(super) fn why(
     let others: Vec<&Node> =
         in_service.iter().copied().filter(|node| !avoided.contains(&node.id)).collect();
     let nodes = feasible_nodes(spec, &others, NodeView::EmptyAndFit).unwrap_or(in_service);
+    if spec.is_cpu_only() {
+        return cpu_shortage::why(state, at, spec, &nodes);
+    }
     let Some(rule) = shortage(state, spec, &nodes) else { return waits_for_reclaim(state) };
     let unusable = degraded(suitable.iter().copied().filter(|node| !node.is_usable()));
     let mut constraint = messages::not_met_now(&rule, spec);
     constraint += &describe_use(state, spec, &nodes, matches!(rule, UnmetRule::Gpus { .. }));
+    if nodes.iter().any(|node| has_fraction_of_others(state, spec, node)) {
+        constraint += "; a GPU is shared only with jobs of the same account";
+    }
     constraint += &describe_unusable(&unusable);
     let Some(leases) = blocking_leases::find(state, spec, &nodes, closed) else {
         return Hint::last(Reason::new(constraint, "more room"));
@@ -143,6 +150,13 @@ fn would_fit(state: &State, spec: &JobSpec, node: &Node) -> bool {
         && shortage(state, spec, &[&restored]).is_none()
 }
 
+/// True if the job's fraction is free on a GPU that another account uses.
+fn has_fraction_of_others(state: &State, spec: &JobSpec, node: &Node) -> bool {
+    let milli = spec.needs.gpu_milli;
+    let mut with_room = node.gpus.iter().filter(|gpu| milli > 0 && gpu.milli_left() >= milli);
+    with_room.any(|gpu| !fits::may_share(state, spec, node, gpu))
+}
+
 fn describe_unusable(nodes: &[DegradedNode<'_>]) -> String {
     let mut text = String::new();
     for DegradedNode { cause, node } in nodes.iter().take(NAMED_MAX) {
@@ -191,7 +205,8 @@ fn describe_use(state: &State, spec: &JobSpec, nodes: &[&Node], with_free: bool)
 
 /// Enough nodes are suitable for the job, but too few of them are in service.
 fn too_few_in_service(state: &State, spec: &JobSpec, all: &[&Node], suitable: &[&Node]) -> Hint {
-    let degraded = degraded(suitable.iter().copied());
+    let mut degraded = degraded(suitable.iter().copied());
+    degraded.retain(|it| !spec.is_cpu_only() || !it.node.is_usable());
     let mut counts: BTreeMap<DegradedBy, usize> = BTreeMap::new();
     for node in &degraded {
         *counts.entry(node.cause).or_default() += 1;

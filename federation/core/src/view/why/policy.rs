@@ -42,6 +42,9 @@ pub(super) fn forbids_site(
 
 /// Like [`forbids_site`], including the policies that apply only to loans.
 pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
+    if spec.is_cpu_only() {
+        return Some(Reason::new("a job without GPUs runs only at its home", ""));
+    }
     if spec.reservation.is_some() {
         return Some(Reason::new("the job names a reservation of its home", ""));
     }

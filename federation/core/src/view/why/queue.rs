@@ -38,7 +38,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         let Reason { constraint, change } = quota::describe(state, &limit, &spec);
         found.push(QueueWhy { constraint, change });
     } else {
-        found.extend(held_nodes(state, leader.backfill(), at, job));
+        found.extend(held_nodes(state, leader.backfill_for(job), at, job));
     }
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));

@@ -13,7 +13,9 @@ use crate::state::State;
 pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {
     let reason = describe(state, limit, spec);
     match limit {
-        QuotaExceeded::Account { .. } | QuotaExceeded::Closed { .. } => {
+        QuotaExceeded::Account { .. }
+        | QuotaExceeded::Cpus { .. }
+        | QuotaExceeded::Closed { .. } => {
             Reason { constraint: format!("quota: {}", reason.constraint), ..reason }
         }
         QuotaExceeded::Array { .. } => reason,
@@ -23,6 +25,16 @@ pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
 pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {
     let (account, class, max, used) = match limit {
         QuotaExceeded::Account { account, class, max, used, .. } => (account, class, max, used),
+        QuotaExceeded::Cpus { account, max, used_milli } => {
+            let asked = cpus_with(0, spec);
+            let needed = cpus_with(*used_milli, spec);
+            let mut change = format!("`federation quota set {account} --cpus {needed}`");
+            if asked <= u64::from(*max) {
+                let fewer = needed.saturating_sub((*max).into());
+                change += &format!(", or {fewer} fewer in use by {account}");
+            }
+            return Reason::new(format!("{limit}; the job asks {asked}"), change);
+        }
         QuotaExceeded::Array { .. } => {
             return Reason::new(limit.to_string(), "the end of one of them");
         }
@@ -50,6 +62,11 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         format!("{command}, or a job of at most {}", gpus(max))
     };
     Reason::new(format!("{limit}; the job asks {asked}"), change)
+}
+
+/// The CPUs in use once a job without GPUs has started, rounded up.
+pub(super) fn cpus_with(used_milli: u64, spec: &JobSpec) -> u64 {
+    (used_milli + u64::from(spec.needs.cpu_milli) * u64::from(spec.nodes)).div_ceil(1_000)
 }
 
 fn gpus(count: u64) -> String {

@@ -13,15 +13,15 @@ use specs::id::{GpuClass, NodeId, ReservationName};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
+use super::node_load::NodeLoad;
 use super::proof_filter::ProofFilter;
-use super::{Capacity, busy};
+use super::{Capacity, place};
 use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{
     Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart,
 };
 use crate::leader::placement::grant_slots::Gang;
 use crate::leader::placement::interner;
-use crate::rules::fits;
 use crate::state::State;
 
 /// A plan's view of the capacity. Dropping it restores the capacity.
@@ -42,6 +42,8 @@ pub(crate) enum Pool {
     Reserved(Vec<ReservationName>),
     /// Nodes that are held for a waiting job. Only jobs that end in time may use them.
     Backfill,
+    /// The same for a waiting job without GPUs.
+    CpuBackfill,
     /// Nodes that no job may use.
     Withheld,
     /// Nodes that take no guests. The pool exists only while GPUs are offered to peers.
@@ -109,7 +111,7 @@ impl PlanView<'_> {
     pub(crate) fn move_to(&mut self, state: &State, pool: Pool, nodes: &[NodeId]) {
         let is_indexed = !matches!(pool, Pool::Withheld | Pool::BarsGuests);
         let target = self.pools.entry(pool).or_default();
-        let Capacity { index, entries, seen, classes, .. } = &mut *self.capacity;
+        let Capacity { index, entries, seen, classes, is_for_cpu_jobs, .. } = &mut *self.capacity;
         for id in nodes {
             let (Some(entry), Some(node)) = (entries.get(id), seen.get(id)) else { continue };
             if !node.is_usable() {
@@ -124,7 +126,8 @@ impl PlanView<'_> {
                 if is_indexed {
                     let added = target.index.add(shape);
                     let class = &classes[usize::from(shape.class.0)];
-                    target.index.set_busy(added, &busy(node, class, fits::promised(state, id)));
+                    NodeLoad::of(state, node, class, *is_for_cpu_jobs)
+                        .set(&mut target.index, added);
                 }
             }
         }
@@ -283,7 +286,7 @@ impl PlanView<'_> {
             Some(scorer) if ask.nodes == 1 && ask.fill == Fill::Pack && !ask.exclusive => {
                 capacity.index.place_scored(ask, scorer)?
             }
-            Some(_) | None => capacity.index.place(ask)?,
+            Some(_) | None => place(&mut capacity.index, ask)?,
         };
         let place = self.resolve(&placement.parts);
         self.taken.push(placement);
@@ -319,7 +322,7 @@ impl PoolNodes {
         let excluded: Vec<NodeIndex> =
             site.node_numbers(filter.excluded).filter_map(|node| self.to_pool(node)).collect();
         set_usable(&mut self.index, &excluded, false);
-        let placement = self.index.place(&ask);
+        let placement = place(&mut self.index, &ask);
         set_usable(&mut self.index, &excluded, true);
         let taken: Vec<TakenPart> =
             placement?.parts.iter().filter_map(|part| self.to_site(part)).collect();

@@ -6,8 +6,8 @@ use core::cmp::Reverse;
 use core::ops::ControlFlow;
 
 use super::bitset::{NodeSet, at, number};
-use super::node_record::FreeResources;
-use super::shape::{Class, Key, Kind, each_shared, each_whole};
+use super::node_record::NodeRecord;
+use super::shape::{Class, Key, each_shared, each_whole};
 use super::types::{Ask, Fill, GpuAsk, NodeIndex, Placement, Scorer, TakenPart};
 use super::{CapacityIndex, GPU_MILLI, GpuMask, LOOKED_AT_MAX};
 
@@ -81,8 +81,10 @@ impl CapacityIndex {
 
     /// Allocates the request's part on one node.
     pub(super) fn commit(&mut self, ask: &Ask, chosen: ChosenNode) -> TakenPart {
-        let record = &self.records[at(chosen.node)];
-        let part = allocation(ask, chosen, &self.kinds[at(record.kind)], &record.free);
+        let part = self.allocation(ask, chosen);
+        if let Some((gpu, _)) = part.share {
+            self.record_account(ask, chosen.node, gpu);
+        }
         self.change(chosen.node, |record| {
             record.status.set_alone(part.exclusive);
             record.free.take(&part);
@@ -98,7 +100,9 @@ impl CapacityIndex {
             return None;
         }
         let mut found = FoundNodes::for_nodes(nodes, ask);
-        let _ = self.each(class, ask, &mut |_, members, shared| found.add(members, shared));
+        let _ = self.each(class, ask, &mut |_, members, shared| {
+            found.add(self.admitting(ask, members, shared))
+        });
         (number(found.chosen.len()) == nodes).then_some(found.chosen)
     }
 
@@ -107,7 +111,7 @@ impl CapacityIndex {
         let class = self.classes.get(class)?;
         let mut found = None;
         let _ = self.each(class, ask, &mut |_, members, shared| {
-            found = members.first().map(|node| ChosenNode { node, shared });
+            found = self.first_admitting(ask, members, shared);
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         found
@@ -175,7 +179,7 @@ impl CapacityIndex {
     fn best(&self, class: usize, ask: &Ask, scorer: &mut dyn Scorer) -> Option<Vec<ChosenNode>> {
         let mut found = FoundNodes::for_nodes(ask.nodes, ask);
         for (rank, members) in self.ranked(class, ask, scorer) {
-            if found.add(members, rank.first.shared).is_break() {
+            if found.add(self.admitting(ask, members, rank.first.shared)).is_break() {
                 break;
             }
         }
@@ -196,8 +200,7 @@ impl CapacityIndex {
         }
         let mut left = scorer.most();
         let _ = self.each(class, ask, &mut |key, members, shared| {
-            if let Some(node) = members.first() {
-                let first = ChosenNode { node, shared };
+            if let Some(first) = self.first_admitting(ask, members, shared) {
                 let rank = ShapeRank { score: Reverse(self.score(ask, key, first, scorer)), first };
                 match ranked.first_mut().filter(|_| ask.nodes == 1) {
                     None => ranked.push((rank, members)),
@@ -220,27 +223,25 @@ impl CapacityIndex {
         let kind = &self.kinds[at(key.kind())];
         let before = &self.records[at(chosen.node)].free;
         let mut after = before.clone();
-        after.take(&allocation(ask, chosen, kind, before));
+        after.take(&self.allocation(ask, chosen));
         let lefts = after.lefts();
         scorer.score(&kind.shape(before, key.shared()), &kind.shape(&after, &lefts))
     }
-}
 
-/// The resources that the request would allocate on a node that fits.
-fn allocation(ask: &Ask, chosen: ChosenNode, kind: &Kind, free: &FreeResources) -> TakenPart {
-    let (gpus, share) = match ask.gpus {
-        GpuAsk::Whole(gpus) => (free.whole().lowest(gpus), None),
-        GpuAsk::Milli(milli) => {
-            let gpu = match free.shared().iter().find(|(left, _)| Some(*left) == chosen.shared) {
-                Some((_, gpu)) => *gpu,
-                None => free.whole().iter().next().unwrap_or(0),
-            };
-            (GpuMask(0), Some((gpu, milli)))
-        }
-    };
-    let (cpu_milli, memory_mib) = kind.cpu_memory(ask);
-    let node = NodeIndex(chosen.node);
-    TakenPart { node, gpus, share, cpu_milli, memory_mib, exclusive: ask.exclusive }
+    /// The resources that the request would allocate on a node that fits.
+    fn allocation(&self, ask: &Ask, chosen: ChosenNode) -> TakenPart {
+        let NodeRecord { free, kind, .. } = &self.records[at(chosen.node)];
+        let (gpus, share) = match ask.gpus {
+            GpuAsk::Whole(gpus) => (free.whole().lowest(gpus), None),
+            GpuAsk::Milli(milli) => {
+                let gpu = self.shared_gpu(ask, chosen).or_else(|| free.whole().iter().next());
+                (GpuMask(0), Some((gpu.unwrap_or(0), milli)))
+            }
+        };
+        let (cpu_milli, memory_mib) = self.kinds[at(*kind)].cpu_memory(ask);
+        let node = NodeIndex(chosen.node);
+        TakenPart { node, gpus, share, cpu_milli, memory_mib, exclusive: ask.exclusive }
+    }
 }
 
 /// Nodes found so far, each once.
@@ -262,13 +263,13 @@ impl FoundNodes {
     }
 
     /// Breaks when there are enough.
-    pub(super) fn add(&mut self, members: &NodeSet, shared: Option<u16>) -> ControlFlow<()> {
-        for node in members.iter() {
+    pub(super) fn add(&mut self, nodes: impl Iterator<Item = ChosenNode>) -> ControlFlow<()> {
+        for chosen in nodes {
             if self.chosen.len() == self.wanted {
                 return ControlFlow::Break(());
             }
-            if self.seen.as_mut().is_none_or(|seen| seen.insert(node)) {
-                self.chosen.push(ChosenNode { node, shared });
+            if self.seen.as_mut().is_none_or(|seen| seen.insert(chosen.node)) {
+                self.chosen.push(chosen);
             }
         }
         if self.chosen.len() == self.wanted {

@@ -166,7 +166,9 @@ impl CapacityIndex {
     /// Counts the nodes that meet the request, up to the number that it needs.
     fn with_all(&self, class: &Class, ask: &Ask) -> u32 {
         let mut found = FoundNodes::for_nodes(ask.nodes, ask);
-        let _ = self.each(class, ask, &mut |_, members, shared| found.add(members, shared));
+        let _ = self.each(class, ask, &mut |_, members, shared| {
+            found.add(self.admitting(ask, members, shared))
+        });
         number(found.chosen.len())
     }
 
@@ -185,12 +187,14 @@ impl CapacityIndex {
         }
         match ask.gpus {
             GpuAsk::Whole(gpus) => {
-                (free.count() >= gpus).then_some(ChosenNode { node, shared: None })
+                let chosen = ChosenNode { node, shared: None };
+                (free.count() >= gpus && self.admits(ask, chosen)).then_some(chosen)
             }
             GpuAsk::Milli(milli) => {
-                let shared = free.shared().iter().map(|(left, _)| *left).find(|it| *it >= milli);
-                let shared = shared.or((free.count() > 0).then_some(GPU_MILLI))?;
-                Some(ChosenNode { node, shared: Some(shared) })
+                let shared = free.shared().iter().map(|(left, _)| *left).filter(|it| *it >= milli);
+                let lefts = shared.chain((free.count() > 0).then_some(GPU_MILLI));
+                let mut choices = lefts.map(|left| ChosenNode { node, shared: Some(left) });
+                choices.find(|chosen| self.admits(ask, *chosen))
             }
         }
     }

@@ -2,7 +2,13 @@
 
 use alloc::vec::Vec;
 
+use specs::id::AccountId;
+
 use super::bitset::number;
+
+/// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
+/// decision may fail although one of the last shapes would fit.
+pub const LOOKED_AT_MAX: u32 = 4_096;
 
 macro_rules! indexes {
     ($($(#[$meta:meta])* $name:ident($ty:ty);)*) => {$(
@@ -188,6 +194,8 @@ pub struct Ask {
     pub lent: bool,
     /// If true, only machines with exactly the requested number of GPUs fit.
     pub entire: bool,
+    /// For a fraction: some nodes share a GPU only within one account.
+    pub account: Option<AccountId>,
 }
 
 impl Ask {
@@ -207,6 +215,7 @@ impl Ask {
             fill: Fill::Pack,
             lent: false,
             entire: false,
+            account: None,
         }
     }
 
@@ -334,7 +343,7 @@ pub trait Scorer {
     /// The maximum number of shapes per class that one decision scores, in the order of an unscored
     /// search.
     fn most(&self) -> u32 {
-        crate::leader::placement::capacity_index::LOOKED_AT_MAX
+        LOOKED_AT_MAX
     }
 }
 

@@ -11,7 +11,7 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::rules::{self, fits};
+use crate::rules::{self, cpu_jobs, fits};
 use crate::state::{Job, State};
 
 /// Selects reserved pools. In all cases, every reservation of a pool must admit the job.
@@ -59,10 +59,18 @@ impl Planner<'_, '_> {
         key: &AskKey,
         excluded: &[NodeId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        if !self.inputs.hold.as_ref()?.leaves_in_time(spec, self.inputs.at) {
+        let FairShareInputs { hold, cpu_hold, at, .. } = self.inputs;
+        let is_in_time = hold.as_ref().is_some_and(|hold| hold.leaves_in_time(spec, *at));
+        let is_in_time_for_cpus = spec.is_cpu_only()
+            && cpu_hold.as_ref().is_some_and(|hold| hold.leaves_in_time(spec, *at));
+        if !is_in_time && !is_in_time_for_cpus {
             return None;
         }
-        self.capacity.take_from_pools(spec, key, excluded, |pool| *pool == Pool::Backfill)
+        self.capacity.take_from_pools(spec, key, excluded, |pool| match pool {
+            Pool::Backfill => is_in_time,
+            Pool::CpuBackfill => is_in_time_for_cpus,
+            Pool::Reserved(_) | Pool::Withheld | Pool::BarsGuests => false,
+        })
     }
 
     fn take_reserved(
@@ -117,11 +125,23 @@ pub(crate) fn hold_nodes(
     capacity: &mut PlanView<'_>,
     job: JobId,
 ) {
-    if let Some(claim) = inputs.claims.iter().find(|claim| claim.job == job) {
-        capacity.move_to(state, Pool::Withheld, &claim.nodes);
+    let (pool, nodes) = if let Some(claim) = inputs.claims.iter().find(|claim| claim.job == job) {
+        (Pool::Withheld, &claim.nodes)
     } else if let Some(hold) = inputs.hold.as_ref().filter(|hold| hold.job == job) {
-        capacity.move_to(state, Pool::Backfill, &hold.nodes);
+        (Pool::Backfill, &hold.nodes)
+    } else if let Some(hold) = inputs.cpu_hold.as_ref().filter(|hold| hold.job == job) {
+        (Pool::CpuBackfill, &hold.nodes)
+    } else {
+        return;
+    };
+    if !capacity.is_for_cpu_jobs() || pool == Pool::CpuBackfill {
+        return capacity.move_to(state, pool, nodes);
     }
+    // Jobs without GPUs may use the nodes on which they cannot delay the holder.
+    let Some(spec) = state.jobs.get(&job).map(Job::spec) else { return };
+    let mut nodes = nodes.clone();
+    nodes.retain(|id| state.nodes.get(id).is_some_and(|node| cpu_jobs::can_delay(node, &spec)));
+    capacity.move_to(state, pool, &nodes);
 }
 
 /// The nodes that lack the job's working directory, provided that other nodes could ever hold it.

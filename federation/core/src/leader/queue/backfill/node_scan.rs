@@ -12,10 +12,11 @@ use specs::unit::Timestamp;
 
 use crate::leader::queue::held_nodes::BackfillHold;
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
+use crate::rules::cpu_jobs::{self, CpuJobRoom};
 use crate::rules::quota::PlannedUse;
-use crate::rules::{self, fits, resources};
+use crate::rules::{self, fits};
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Gpu, Job, Node, State};
+use crate::state::{Gpu, Job, Lease, Node, State};
 
 /// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
 type NodePlace = Option<(String, String)>;
@@ -38,13 +39,14 @@ pub(crate) struct NodeScan {
     last: Option<NodeId>,
     /// A cache of forecast ends.
     ends: BTreeMap<LeaseId, u64>,
-    ready: BTreeMap<(GpuClass, NodePlace), Vec<ReadyNode>>,
+    /// The class is none for a job without GPUs.
+    ready: BTreeMap<(Option<GpuClass>, NodePlace), Vec<ReadyNode>>,
 }
 
 impl NodeScan {
     /// None if the job cannot hold nodes, as when it is over its quota.
     pub(super) fn new(state: &State, job: &Job, excluded: BTreeSet<NodeId>) -> Option<Self> {
-        let spec = job.spec();
+        let spec = job.placement_spec();
         let closed = PlannedUse::default().closed(state, job, &spec).ok()?;
         let nodes = usize::try_from(spec.nodes).ok()?;
         let gpus = usize::try_from(spec.gpus_per_node.0).ok()?;
@@ -116,6 +118,12 @@ impl NodeScan {
             Some(None) => return,
             Some(Some((hall, name))) => Some((hall.into(), name.into())),
         };
+        if spec.is_cpu_only() {
+            if let Some(time) = self.room_at(state, at, node).filter(|time| *time < NEVER) {
+                self.ready.entry((None, place)).or_default().push((time, node.id.clone()));
+            }
+            return;
+        }
         let Some(rest_free_at) = self.cpu_memory_free_at(state, at, node) else { return };
         let mut times: BTreeMap<&GpuClass, Vec<u64>> = BTreeMap::new();
         for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
@@ -129,7 +137,7 @@ impl NodeScan {
             let time = self.gpus.checked_sub(1).and_then(|nth| times.get(nth));
             let Some(time) = time.filter(|time| **time < NEVER) else { continue };
             if fits::may_take(state, &spec, class) && !self.closed.contains(class) {
-                let key = (class.clone(), place.clone());
+                let key = (Some(class.clone()), place.clone());
                 self.ready.entry(key).or_default().push((*time, node.id.clone()));
             }
         }
@@ -145,6 +153,11 @@ impl NodeScan {
     fn gpu_free_at(&mut self, state: &State, at: Timestamp, node: &Node, gpu: &Gpu) -> u64 {
         let whole = gpu.lease.into_iter().chain(node.alone);
         let mut time = whole.map(|id| self.end(state, at, id)).max().unwrap_or(at.0);
+        for share in &gpu.shares {
+            if !fits::may_join(state, &self.spec, node, share) {
+                time = time.max(self.end(state, at, share.lease));
+            }
+        }
         let mut shares: Vec<(u64, u32)> =
             gpu.shares.iter().map(|it| (self.end(state, at, it.lease), it.milli)).collect();
         shares.sort_unstable();
@@ -171,29 +184,60 @@ impl NodeScan {
         if !needs.ask_beside_gpus() && !needs.exclusive {
             return Some(at.0);
         }
-        let own = state.leases_of(&node.id).filter(|lease| state.is_own(&lease.home));
-        let mut users: Vec<(u64, CpuMemory)> = own
-            .map(|lease| (self.end(state, at, lease.id), CpuMemory::asked(&lease.spec.needs)))
-            .collect();
-        users.sort_unstable_by_key(|(end, _)| *end);
+        let users = self.own_leases_by_end(state, at, node);
         if needs.exclusive {
             return Some(users.last().map_or(at.0, |(end, _)| *end));
         }
-        let all = CpuMemory::of_node(&node.facts).minus(resources::carried(node, |_| true));
+        let all = CpuMemory::of_node(&node.facts);
         let asked = CpuMemory::asked(needs);
-        if !all.covers(asked) {
+        let mut requests = fits::requests(state, &node.id);
+        let mut time = at.0;
+        let mut users = users.into_iter();
+        loop {
+            let counted = cpu_jobs::counted_against(node, &spec, requests.cpu_jobs);
+            if all.covers(requests.promised.plus(counted).plus(asked)) {
+                return Some(time);
+            }
+            let (end, lease) = users.next()?;
+            time = time.max(end);
+            let sum = requests.sum_for(&lease.spec);
+            *sum = sum.minus(CpuMemory::asked(&lease.spec.needs));
+        }
+    }
+
+    /// When the node has room for a job without GPUs, if its GPUs stay in use as they are. None if
+    /// it never has.
+    fn room_at(&mut self, state: &State, at: Timestamp, node: &Node) -> Option<u64> {
+        let exclusive = self.spec.needs.exclusive;
+        let asked = CpuMemory::asked(&self.spec.needs);
+        let mut room = CpuJobRoom::of(state, node);
+        if !room.budget.covers(asked) || (exclusive && !node.gpus.is_empty()) {
             return None;
         }
-        let mut time = at.0;
-        let mut used = users.iter().fold(CpuMemory::default(), |sum, (_, held)| sum.plus(*held));
-        for (end, held) in users {
-            if all.covers(used.plus(asked)) {
+        let mut time = node.alone.map_or(at.0, |lease| self.end(state, at, lease));
+        for (end, lease) in self.own_leases_by_end(state, at, node) {
+            if !exclusive && room.left().covers(asked) {
                 break;
             }
-            time = time.max(end);
-            used = used.minus(held);
+            if lease.spec.is_cpu_only() {
+                time = time.max(end);
+                room.used = room.used.minus(CpuMemory::asked(&lease.spec.needs));
+            }
         }
         Some(time)
+    }
+
+    /// The leases of this site's jobs on the node, with their forecast ends, the earliest first.
+    fn own_leases_by_end<'a>(
+        &mut self,
+        state: &'a State,
+        at: Timestamp,
+        node: &Node,
+    ) -> Vec<(u64, &'a Lease)> {
+        let own = state.leases_of(&node.id).filter(|lease| state.is_own(&lease.home));
+        let mut leases: Vec<_> = own.map(|lease| (self.end(state, at, lease.id), lease)).collect();
+        leases.sort_unstable_by_key(|(end, _)| *end);
+        leases
     }
 
     /// Holds the nodes that become free soonest. Without a forecast, only an overdue job holds
@@ -207,7 +251,7 @@ impl NodeScan {
     }
 
     fn soonest(self) -> Option<(Vec<NodeId>, u64)> {
-        let mut by_class: BTreeMap<GpuClass, Vec<Vec<ReadyNode>>> = BTreeMap::new();
+        let mut by_class: BTreeMap<Option<GpuClass>, Vec<Vec<ReadyNode>>> = BTreeMap::new();
         for ((class, _), mut ready) in self.ready {
             ready.sort_unstable();
             by_class.entry(class).or_default().push(ready);
