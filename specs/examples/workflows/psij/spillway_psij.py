@@ -92,7 +92,7 @@ def job_script(spec: JobSpec, launch_command: list[str]) -> str:
 def resource_flags(spec: JobSpec) -> list[str]:
     resources = resources_of(spec)
     processes = resources.computed_processes_per_node
-    # Every job has at least one GPU, and MPI gets one slot for each.
+    # MPI gets one slot for each GPU, so each process has at least one.
     gpus = processes * (resources.gpu_cores_per_process or 1)
     flags = [f"--nodes={resources.computed_node_count}", f"--gpus-per-node={gpus}", "--starts-on=first"]
     if resources.cpu_cores_per_process:
