@@ -58,7 +58,7 @@ pub(super) fn examine(findings: &mut Findings, nodes: &[NodeView], settings: &Si
     let reported = nodes.iter().filter(|node| node.state != NodeState::Awaited);
     if reported.clone().any(|node| node.isolation.is_none()) {
         let detail = format!(
-            "below version {} the site runs jobs as `agent`, and lends on any node",
+            "below version {} jobs run as `agent` by default, and any node may lend",
             ClusterVersion::ISOLATION
         );
         let advice = "upgrade, run `federation upgrade finalize`, then `federation site set --run-as \
