@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use specs::fault::FaultCode;
 use specs::job::JobSpec;
+use specs::version::ClusterVersion;
 use specs::wire::listing::{JobCheck, JobChecked};
 use specs::wire::method::Method;
 
@@ -69,13 +70,25 @@ fn client(app: &App) -> Option<Client> {
 
 async fn request_check(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
     let request = JobCheck { spec: Arc::new(spec.clone()) };
-    client.read(Method::JobCheck, &request).await.map_err(|failure| {
-        if failure.code() != Some(FaultCode::Unimplemented) {
-            return failure;
-        }
-        let message = "the site's controllers are of an older release, which cannot check jobs";
-        Failure::new(FaultCode::VersionMismatch, message)
-    })
+    let mut checked: JobChecked =
+        client.read(Method::JobCheck, &request).await.map_err(|failure| {
+            if failure.code() != Some(FaultCode::Unimplemented) {
+                return failure;
+            }
+            let message = "the site's controllers are of an older release, which cannot check jobs";
+            Failure::new(FaultCode::VersionMismatch, message)
+        })?;
+    // A controller of an earlier release reports only that zero GPUs are out of range.
+    if spec.is_cpu_only()
+        && let Some(refusal) = &mut checked.refusal
+        && let Err(failure) =
+            client.require_version(ClusterVersion::ISOLATION, "jobs without GPUs").await
+        && failure.code() == Some(FaultCode::Conflict)
+    {
+        refusal.code = FaultCode::Conflict;
+        refusal.message = failure.message().to_string();
+    }
+    Ok(checked)
 }
 
 /// The priority. Only the site knows an account's default for jobs that specify none.

@@ -108,7 +108,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Node", view.node.to_string()),
             ("State", state_text(view)),
             ("Heard", heard(view.heard)),
-            ("GPUs", gpus),
+            ("GPUs", if view.gpus.0 == 0 { "none".into() } else { gpus }),
             ("CPUs free", cpus(view.cpu_milli_free.into(), view.cpu_milli.into())),
             ("Memory free", memory(view.memory_mib_free.into(), view.memory_mib.into())),
             ("Known from", view.source.clone()),

@@ -42,11 +42,11 @@ fn machine_without_gpus_enrols_and_is_preferred() {
     let mut agent = site.agent_with("c1", &["--no-gpus"]);
     agent.start_with(&["--token-file", &token]);
     await_that("both nodes are ready", PATIENCE, || {
-        site.list(&["node", "ls"]).iter().all(|node| node["state"] == "ready")
+        site.list(&["node", "ls"]).iter().filter(|node| node["state"] == "ready").count() == 2
     });
     let step = script(&site, "true");
     site.run(&["job", "run", "--gpus", "0", "--name", "step", "--wait", &step]).success();
-    assert_eq!(site.list(&["job", "ls"])[0]["nodes"][0], "c1");
+    assert_eq!(site.job("step")["nodes"][0], "c1");
     assert_eq!(site.list(&["gpu", "ls"]).len(), 2);
     assert!(site.run(&["node", "show", "c1"]).success().contains("c1"));
     site.run(&["capacity"]).success();
