@@ -1,12 +1,11 @@
 //! A job that starts on nodes held for another job ends before that job's forecast start.
 //! Source: Lifka, *The ANL/IBM SP Scheduling System*, 1995: backfill delays no reservation.
 
-use federation_core::{Assignment, AssignmentPlace, Command, Leader, LeasePlan, Node, State};
-use specs::id::{JobId, NodeId};
-use specs::job::JobSpec;
+use federation_core::{Assignment, AssignmentPlace, Command, Leader, State};
 use specs::unit::{Millis, Timestamp};
 
 use super::BrokenProperties;
+use super::cpu_jobs::yields_to_cpu_jobs;
 use super::preemption::Claims;
 
 /// Returns the number of assignments on held nodes, and the violations among them.
@@ -48,19 +47,4 @@ pub(crate) fn check(
         }
     }
     (beside, found)
-}
-
-/// True if the holder needs more than its GPUs' share of a held node that the plan uses.
-fn yields_to_cpu_jobs(state: &State, holder: JobId, plan: &LeasePlan, held: &[NodeId]) -> bool {
-    let Some(spec) = state.jobs.get(&holder).map(|job| job.spec()) else { return false };
-    let used = plan.parts.iter().filter(|part| held.contains(&part.node));
-    let mut nodes = used.filter_map(|part| state.nodes.get(&part.node));
-    spec.needs.exclusive || nodes.any(|node| is_beyond_share(&spec, node))
-}
-
-fn is_beyond_share(spec: &JobSpec, node: &Node) -> bool {
-    let all = u32::try_from(node.gpus.len()).unwrap_or(u32::MAX);
-    let gpus = spec.gpus_per_node.0;
-    spec.needs.cpu_milli * all > node.facts.cpu_milli * gpus
-        || spec.needs.memory_mib * all > node.facts.memory_mib * gpus
 }

@@ -2,8 +2,8 @@
 //! leave. A job that asks for more than its GPUs' share yields to them. Source: decision 0060. The
 //! rules are reimplemented here.
 
-use federation_core::{Command, JobPhase, Lease, Node, State};
-use specs::id::AccountId;
+use federation_core::{Command, JobPhase, Lease, LeasePlan, Node, State};
+use specs::id::{AccountId, JobId, NodeId};
 use specs::job::{JobSpec, NodeRequirements};
 
 use super::BrokenProperties;
@@ -116,4 +116,24 @@ pub(crate) fn is_feasible(home: &State, spec: &JobSpec) -> bool {
     let account = accounts::of(spec);
     let mut limits = account.line().filter_map(|above| limit(home, &above));
     node_attributes::are_enough(spec, fitting) && limits.all(|max| cpu_milli(spec) <= max)
+}
+
+/// True if the holder needs more than its GPUs' share of a held node that the plan uses.
+pub(super) fn yields_to_cpu_jobs(
+    state: &State,
+    holder: JobId,
+    plan: &LeasePlan,
+    held: &[NodeId],
+) -> bool {
+    let Some(spec) = state.jobs.get(&holder).map(|job| job.spec()) else { return false };
+    let used = plan.parts.iter().filter(|part| held.contains(&part.node));
+    let mut nodes = used.filter_map(|part| state.nodes.get(&part.node));
+    spec.needs.exclusive || nodes.any(|node| is_beyond_share(&spec, node))
+}
+
+fn is_beyond_share(spec: &JobSpec, node: &Node) -> bool {
+    let all = u32::try_from(node.gpus.len()).unwrap_or(u32::MAX);
+    let gpus = spec.gpus_per_node.0;
+    spec.needs.cpu_milli * all > node.facts.cpu_milli * gpus
+        || spec.needs.memory_mib * all > node.facts.memory_mib * gpus
 }

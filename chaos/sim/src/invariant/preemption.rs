@@ -14,7 +14,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
 use specs::wire::client::JobState;
 
-use super::{BrokenProperties, s6_quota};
+use super::{BrokenProperties, cpu_jobs, s6_quota};
 use crate::workload::accounts;
 use crate::world::World;
 use crate::world::coverage::Mark;
@@ -31,15 +31,24 @@ pub(crate) fn claims(leader: &Leader) -> Claims {
 }
 
 /// Checks one poll of a leader, given its claims before and after.
-pub(crate) fn on_poll(before: &Claims, after: &Claims, commands: &[Command]) -> BrokenProperties {
+pub(crate) fn on_poll(
+    state: &State,
+    before: &Claims,
+    after: &Claims,
+    commands: &[Command],
+) -> BrokenProperties {
     let plans = commands.iter().filter_map(|it| {
         if let Command::CommitPlan(plan) = it { Some(&plan.assignments) } else { None }
     });
     let mut found = BrokenProperties::new();
     for it in plans.flatten().filter(|it| before.iter().all(|(job, _)| *job != it.job)) {
         let AssignmentPlace::Here(plan) = &it.place else { continue };
+        let is_cpu_only = state.jobs.get(&it.job).is_some_and(|job| job.spec.is_cpu_only());
         // A claim that is gone afterwards may have been dropped before the plan.
         for (job, nodes) in before.iter().filter(|claim| after.contains(claim)) {
+            if is_cpu_only && !cpu_jobs::yields_to_cpu_jobs(state, *job, plan, nodes) {
+                continue;
+            }
             if plan.parts.iter().any(|part| nodes.contains(&part.node)) {
                 found.push((KEPT, format!("{} starts on nodes kept for {job}", it.job)));
             }

@@ -48,8 +48,12 @@ impl World {
             Vec::new()
         };
         let kept = leadership.leader.kept().is_some();
-        let stolen =
-            preemption::on_poll(&claims, &preemption::claims(&leadership.leader), &commands);
+        let stolen = preemption::on_poll(
+            &state,
+            &claims,
+            &preemption::claims(&leadership.leader),
+            &commands,
+        );
         let (beside, delays) =
             backfill::check(&leadership.leader, &claims, &commands, &state, wall);
         self.violate_all(found);

@@ -258,7 +258,13 @@ impl PlanView<'_> {
         never: &[GpuClass],
     ) -> bool {
         self.set_pools_usable(true);
-        let could_hold = self.excluding(excluded, |view| view.could_hold_except(spec, never));
+        let could_hold = self.excluding(excluded, |view| {
+            if spec.is_cpu_only() {
+                // GPUs may stay idle for ever.
+                return view.could_hold_beside_idle_gpus(spec);
+            }
+            view.could_hold_except(spec, never)
+        });
         self.set_pools_usable(false);
         could_hold
     }
