@@ -150,6 +150,7 @@ impl World {
         });
         self.admitted(site, &entry.reply);
         self.on_removed(site, &entry.command);
+        self.on_guest_admitted(site, &before, &after);
         self.check_reboots(site, &entry.command, &before, &after);
         s3_finished_kept::note_losses(self, site, &entry.command);
         let mut found = s1_one_copy::on_commit(self, site, &after);

@@ -1,7 +1,7 @@
 //! Sites that isolate jobs: their operators change the settings, and their agents restart with other
 //! configurations.
 
-use federation_core::{Command, SetIsolation};
+use federation_core::{Command, SetIsolation, State};
 use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
 use specs::site::{GuestPolicy, IsolationChange, UidRange};
 
@@ -39,6 +39,14 @@ impl World {
             let site = self.rng_isolation.index(self.sites.len());
             let at = self.rng_isolation.range(1_000, self.knobs.heal_at.0);
             self.schedule_in(at, Event::Operate { site, operation: Operation::Isolation });
+        }
+    }
+
+    /// Sometimes changes the settings between the admission of a guest and its launch.
+    pub(crate) fn on_guest_admitted(&mut self, site: usize, before: &State, after: &State) {
+        let has_new_guest = after.guests.len() > before.guests.len();
+        if self.knobs.isolates_jobs && has_new_guest && self.rng_isolation.chance(500) {
+            self.schedule_in(0, Event::Operate { site, operation: Operation::Isolation });
         }
     }
 
