@@ -31,7 +31,10 @@ impl LauncherFiles {
         if hosts.is_empty() {
             return Ok(Self::default());
         }
-        let slots = launch.gpus.len().max(1);
+        let slots = match launch.gpus.len() {
+            0 => (launch.spec.needs.cpu_milli as usize / 1_000).max(1),
+            gpus => gpus,
+        };
         let hostfile = directory.join(files::HOSTS);
         fs::write(&hostfile, lines(&hosts, &format!(" slots={slots}\n")))?;
         if launch.gang_key.0.is_empty() {
