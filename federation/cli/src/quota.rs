@@ -134,7 +134,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         return Err(Failure::new(FaultCode::VersionMismatch, message));
     }
     changed.remarks.iter().for_each(|remark| note(&format!("note: {remark}")));
-    note(&format!("{account} and all accounts below it are held to it from now on"));
+    note(&format!("the quota applies to {account} and all accounts below it from now on"));
     Ok(())
 }
 

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use specs::id::{JobName, NAME_LEN_MAX};
-use specs::job::JobSpec;
 use specs::job::output_files::placeholders;
+use specs::job::{CPU_MILLI_DEFAULT, JobSpec, MEMORY_MIB_DEFAULT};
 use specs::wire::client::JobView;
 
 use super::export::{EnvValues, editable_file};
@@ -41,7 +41,7 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     let mut spec = if args.job.is_empty() {
         original.clone()
     } else {
-        input::from_tree(editable_file(original, EnvValues::Shown), &args.job)?
+        input::from_tree(editable_file(&without_defaults(original), EnvValues::Shown), &args.job)?
     };
     if args.no_after {
         spec.after.0.all.clear();
@@ -59,6 +59,19 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
         jobs.iter().map(|job| element(&spec, job)).collect::<Outcome<_>>()?
     };
     submit::submit(app, begun, &args.submit, inputs).await
+}
+
+/// The CPU and memory that a job without GPUs has by default must not become its limits when the
+/// flags give it GPUs.
+fn without_defaults(original: &JobSpec) -> JobSpec {
+    let mut spec = original.clone();
+    if spec.is_cpu_only() && spec.needs.cpu_milli == CPU_MILLI_DEFAULT {
+        spec.needs.0.cpu_milli = 0;
+    }
+    if spec.is_cpu_only() && spec.needs.memory_mib == MEMORY_MIB_DEFAULT {
+        spec.needs.0.memory_mib = 0;
+    }
+    spec
 }
 
 /// A single job that repeats one element of an array. The agent would assign it the index 0, so

@@ -32,6 +32,11 @@ fn step_without_gpus_runs_beside_a_training_within_its_quota() {
     assert!(result.refused(6, "unplaceable").err.contains("admin may hold 0 CPUs"), "{result:?}");
     site.run(&["quota", "set", "admin", "--no-cpu-limit"]).success();
     site.run(&[&run[..], &["--wait", &count]].concat()).success();
+
+    for (flag, memory) in [("--gpus=0", "1Gi".into()), ("--gpus=1", serde_json::Value::Null)] {
+        let again = site.run(&["job", "rerun", "count", "--name=again", flag, "-o", "name"]);
+        assert_eq!(site.job(again.success().trim())["spec"]["resources"]["memory"], memory);
+    }
 }
 
 #[test]
