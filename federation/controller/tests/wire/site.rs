@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -62,7 +63,15 @@ impl Deref for Caller {
 }
 
 fn free_port() -> SocketAddr {
-    UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
+    // The kernel may give an ephemeral port to a client before the controller binds it.
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    loop {
+        let offset = (std::process::id() * 100 + NEXT.fetch_add(1, Ordering::Relaxed)) % 2_000;
+        let address = (Ipv4Addr::LOCALHOST, 9_000 + u16::try_from(offset).unwrap());
+        if UdpSocket::bind(address).is_ok() {
+            return address.into();
+        }
+    }
 }
 
 fn serve(env: &Env, dir: PathBuf) {
