@@ -408,14 +408,18 @@ async fn agent_without_a_usable_driver_exits_with_a_message_and_a_code() {
         assert_eq!(code, Some(3), "{said}");
         assert!(said.contains(word) && said.contains("--declare") && !said.contains("panicked"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machine_without_a_driver_and_without_gpus_enrols_with_none() {
     if Path::new("/proc/driver/nvidia").exists() {
-        println!("not all was tried: this machine has a driver");
+        println!("skipped: this machine has a driver");
         return;
     }
-    let (code, said) =
-        ends(one(&[]), |libraries| fs::remove_file(libraries.join("libnvidia-ml.so.1")).unwrap());
-    assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("no NVIDIA driver") && !said.contains("panicked"), "{said}");
+    let node = Node::start_among(Vec::new(), &[], |libraries| {
+        fs::remove_file(libraries.join("libnvidia-ml.so.1")).unwrap();
+    });
+    assert_eq!(node.controller.wait("a report", |report| Some(report.inventory.gpus.len())), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
