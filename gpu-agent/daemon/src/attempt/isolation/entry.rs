@@ -54,7 +54,7 @@ impl SandboxEntry {
             write(cgroup, b"0")?;
         }
         let score = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty())?;
-        // This fails if the agent's own score is higher, which is as good.
+        // This may fail if the agent's score is higher. The task then keeps that score.
         let _ = write(score, self.oom_score_adjustment.as_bytes());
         self.hand_over_streams()?;
         move_into_link_name_space(self.namespaces.ipc.as_fd(), None)?;

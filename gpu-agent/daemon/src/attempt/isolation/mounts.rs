@@ -112,7 +112,7 @@ impl MountPlan<'_> {
         let shared = self.open_shared()?;
         let program = open_program();
 
-        // The thread has a mask of its own.
+        // After `CLONE_FS`, the umask applies only to this thread.
         rustix::process::umask(Mode::empty());
         devices::replace(self.plan)?;
         rustix::process::umask(Mode::from_raw_mode(0o022));

@@ -22,7 +22,7 @@ use crate::attempt::files::{self, Attempts};
 use crate::attempt::protocol::{Assignment, IsolationPlan};
 use crate::attempt::refusal::Refusal;
 
-/// Without memory, the kernel kills jobs without GPUs first, and the node's services last.
+/// If the node runs out of memory, the kernel kills jobs without GPUs first and services last.
 const OOM_SCORE_WITH_GPUS: &str = "500";
 const OOM_SCORE_WITHOUT_GPUS: &str = "900";
 

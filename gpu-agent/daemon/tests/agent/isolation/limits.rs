@@ -67,7 +67,8 @@ async fn job_that_fills_the_disk_ends_whatever_it_has_requested() {
         assert_eq!(outcome.cause(), Some(Cause::DiskLimit), "{outcome:?}");
         assert!(outcome.detail.contains("nearly full"), "{}", outcome.detail);
         let seen_by_agent = format!("/proc/{}/root", machine.agent.pid().as_raw_pid());
-        let file = format!("{seen_by_agent}{}/work/file", machine.attempt(lease).display());
+        let work = machine.attempt(lease).join("work");
+        let file = format!("{seen_by_agent}{}/file", work.display());
         eventually("the removal of its files", || fs::metadata(&file).is_err().then_some(()));
         machine.controller.wait("a sound node", |it| it.trouble.is_none().then_some(()));
     }

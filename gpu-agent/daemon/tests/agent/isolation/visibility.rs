@@ -192,5 +192,6 @@ async fn work_folder_is_reachable_below_a_directory_that_only_root_can_enter() {
     let Some(machine) = Machine::start_after(moved, &[]) else { return };
     let done = machine.run(own(script("touch $SPILLWAY_ATTEMPT_DIR/result")));
     assert!(done.outcome.is_success(), "{:?}", done.outcome);
-    assert!(machine.root.join("mnt/closed/agent/attempts/lease-1/work/result").exists());
+    let attempt = machine.root.join("mnt/closed/agent/attempts/lease-1");
+    assert!(attempt.join("work").join("result").exists());
 }
