@@ -1,14 +1,17 @@
 //! The request of a tenant. A [`JobSpec`] comes from [`crate::jobfile`] or off the wire, and in
 //! both cases has passed [`JobSpec::check`].
 
+pub mod container;
 mod cpu_only;
 pub mod dependency;
 pub mod first_exit;
 pub mod host_list;
+pub mod image;
 pub mod output_files;
 pub mod packed;
 
 use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,6 +21,7 @@ use crate::gpu::ProofNeed;
 use crate::id::{
     AccountId, Country, DataName, GpuClass, JobName, LegacyJobName, ReservationName, SiteId,
 };
+use crate::job::container::ContainerSpec;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::{OutputFiles, check_pattern};
 use crate::signals::DATA_BYTES_MAX;
@@ -222,7 +226,7 @@ crate::message! {
         7 => gpu_classes: Vec<GpuClass>,
         /// The number of array elements; 1 for a plain job.
         8 => array: u32,
-        /// Program and arguments of each task.
+        /// Program and arguments of each task; empty for the entry point of the job's image.
         9 => command: Vec<String>,
         10 => env: BTreeMap<String, String>,
         /// Working directory; empty for one of the attempt's own.
@@ -271,6 +275,8 @@ crate::message! {
         /// The limit for the work folder and `/tmp` on each node; zero if unspecified. Absent below
         /// [`ClusterVersion::ISOLATION`].
         81 => disk_mib: u32,
+        /// Absent below [`ClusterVersion::IMAGES`].
+        82 => container: Option<Box<ContainerSpec>>,
     }
 }
 
@@ -282,6 +288,8 @@ crate::enumeration! {
         2 => EndsWithFirst = "ends-with-first",
         3 => OutputFiles = "output-files",
         4 => NoGpus = "no-gpus",
+        5 => Image = "image",
+        6 => ImageGpus = "image-gpus",
     }
 }
 
@@ -306,6 +314,8 @@ impl JobFeature {
             Self::EndsWithFirst => "`spec.run.endsWith: first`",
             Self::OutputFiles => "`spec.run.stdout` or `stderr`",
             Self::NoGpus => "`spec.resources.gpus.count: 0`",
+            Self::Image => "`spec.run.image`",
+            Self::ImageGpus => "`spec.run.image` with GPUs",
         }
     }
 
@@ -316,6 +326,7 @@ impl JobFeature {
             Self::StartsOnFirst | Self::EndsWithFirst => ClusterVersion::FEATURES,
             Self::OutputFiles => ClusterVersion::WORKFLOWS,
             Self::NoGpus => ClusterVersion::ISOLATION,
+            Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
         }
     }
 }
@@ -497,6 +508,7 @@ impl JobSpec {
             reservation: None,
             resume: None,
             disk_mib: 0,
+            container: None,
         };
         spec.set_name(name);
         spec
@@ -551,7 +563,9 @@ impl JobSpec {
         let ends = self.launch.ends_with_first.then_some(JobFeature::EndsWithFirst);
         let files = (!self.output_files.is_empty()).then_some(JobFeature::OutputFiles);
         let no_gpus = self.is_cpu_only().then_some(JobFeature::NoGpus);
-        starts.into_iter().chain(ends).chain(files).chain(no_gpus)
+        let image = self.container.as_ref().map(|_| JobFeature::Image);
+        let image_gpus = image.filter(|_| !self.is_cpu_only()).map(|_| JobFeature::ImageGpus);
+        [starts, ends, files, no_gpus, image, image_gpus].into_iter().flatten()
     }
 
     /// Adds the node attributes that the job's features require.
@@ -589,7 +603,11 @@ impl JobSpec {
             | Cause::Start
             | Cause::Site
             | Cause::Recalled
-            | Cause::Evicted => true,
+            | Cause::Evicted
+            | Cause::Container
+            | Cause::Registry => true,
+            // Another attempt would end in the same way.
+            Cause::Image | Cause::RegistryLogin => false,
             // These end a job, not an attempt.
             Cause::Dependency | Cause::Reservation => false,
         }
@@ -598,6 +616,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.container.is_some() {
+            return ClusterVersion::IMAGES;
+        }
         if self.disk_mib > 0 || self.is_cpu_only() {
             return ClusterVersion::ISOLATION;
         }
@@ -669,6 +690,9 @@ impl JobSpec {
         if version < ClusterVersion::ISOLATION {
             self.disk_mib = 0;
         }
+        if version < ClusterVersion::IMAGES {
+            self.container = None;
+        }
     }
 
     /// When it should have ended, if it was admitted then.
@@ -698,7 +722,10 @@ impl JobSpec {
             let reason = alloc::format!("longer than {} s", GRACE_MAX.0 / 1_000);
             return Err(JobSpecError { path: "spec.time.grace", reason });
         }
-        if self.command.first().is_none_or(String::is_empty) {
+        if let Some(container) = &self.container {
+            container.check()?;
+        }
+        if self.command.first().map_or(self.container.is_none(), String::is_empty) {
             let reason = "names no program".into();
             return Err(JobSpecError { path: "spec.run.command", reason });
         }

@@ -12,6 +12,7 @@
 
 #[cfg(feature = "files")]
 mod blank;
+mod container;
 mod convert;
 mod data;
 #[cfg(feature = "files")]

@@ -44,6 +44,8 @@ impl ClusterVersion {
     /// Unix users and limits of jobs, and jobs without GPUs:
     /// `specs/decisions/0059-isolation-of-jobs.md`.
     pub const ISOLATION: Self = Self(13);
+    /// Container images and registry logins: `specs/decisions/0061-containers.md`.
+    pub const IMAGES: Self = Self(14);
 
     #[must_use]
     pub fn next(self) -> Self {

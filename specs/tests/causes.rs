@@ -48,6 +48,10 @@ fn outcome(cause: Cause) -> Outcome {
         | Cause::Disk
         | Cause::Start
         | Cause::Site
+        | Cause::Image
+        | Cause::RegistryLogin
+        | Cause::Registry
+        | Cause::Container
         | Cause::Recalled => Ending::Refused,
         Cause::Node => Ending::Lost,
         Cause::Lease => Ending::Fenced,
@@ -75,6 +79,8 @@ fn an_earlier_release_reads_ends_with_causes() {
             ended_at: Timestamp(2),
             nodes: Vec::new(),
             endpoint: None,
+            image: None,
+            pull: None,
         };
         let attempt = EarlierAttempt::decode(&attempt.encode()).unwrap().outcome.unwrap();
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();

@@ -19,6 +19,8 @@ mod controllers;
 mod enrolment;
 #[path = "golden/enumerations.rs"]
 mod enumerations;
+#[path = "golden/images.rs"]
+mod images;
 #[path = "golden/isolation.rs"]
 mod isolation;
 #[path = "golden/joins.rs"]
@@ -44,6 +46,7 @@ mod workflows;
 
 /// The sources that define messages; what they define must be among the values.
 const SOURCES: &[&str] = &[
+    "job/container",
     "job/dependency",
     "fault",
     "gpu",
@@ -66,11 +69,13 @@ const SOURCES: &[&str] = &[
     "wire/client/job",
     "wire/client/node",
     "wire/client/quota",
+    "wire/client/registry",
     "wire/client/reservation",
     "wire/client/site",
     "wire/client/stale",
     "wire/client/upgrade",
     "wire/client/user",
+    "wire/image",
     "wire/join",
     "wire/listing",
     "wire/method",

@@ -635,7 +635,7 @@ fn output_of_other_programs_is_parsed_or_refused() {
         ("  partition: gpu", "write `spec.placement.attributes`"),
         ("  nodes: 2", "write `spec.replicas.nodes`"),
         ("  time_limit: 2", "write `spec.time.limit`"),
-        ("  image: ubuntu", "start the container in `spec.run.command`"),
+        ("  image: ubuntu", "write `spec.run.image`"),
         ("  account: “acme”", "write straight quotes"),
         ("  account:\u{a0}acme", "U+00A0"),
         ("  priority: 1\u{a0}", "U+00A0"),
@@ -685,5 +685,46 @@ fn job_without_gpus_refuses_fields_for_gpus() {
         let error = with(&format!("  {fields}")).unwrap_err();
         assert_eq!(error.path().to_string(), path);
         assert!(error.reason().contains("the job asks for none"), "{error}");
+    }
+}
+
+fn with_run(run: &str) -> Result<JobSpec, JobFileError> {
+    yaml(&format!(
+        "apiVersion: spillway/v1\nkind: Job\nmetadata: {{name: a}}\nspec:\n  run: {run}\n"
+    ))
+}
+
+#[test]
+fn job_with_an_image_needs_no_command_and_requires_its_features() {
+    let spec =
+        with_run("{image: 'pytorch/pytorch:2.5', mounts: ['/a:/b:ro'], user: self}").unwrap();
+    assert!(spec.command.is_empty());
+    assert!(spec.container.as_ref().unwrap().keeps_user);
+    assert_eq!(spec.since(), ClusterVersion::IMAGES);
+    let attributes: Vec<&String> = spec.needs.attributes.keys().collect();
+    assert_eq!(attributes, ["spillway/image", "spillway/image-gpus"]);
+    // A site that drops the image must not take the rest for a valid job.
+    let mut reduced = with_run("{image: ubuntu, command: [rm, -r, /data]}").unwrap();
+    reduced.cut_to(ClusterVersion::ISOLATION);
+    assert!(reduced.check().is_err());
+}
+
+#[test]
+fn mistakes_in_the_fields_of_a_container_name_their_field() {
+    for (run, path) in [
+        ("{env: {A: b}}", "spec.run.command"),
+        ("{image: Ubuntu}", "spec.run.image"),
+        ("{image: ''}", "spec.run.image"),
+        ("{image: , command: a}", "spec.run.image"),
+        ("{image: a, mounts: [/a, 'data:/b']}", "spec.run.mounts[1]"),
+        ("{image: a, mounts: ['/a:/proc']}", "spec.run.mounts"),
+        ("{image: a, stdout: /tmp/x.log}", "spec.run.stdout"),
+        ("{image: a, mounts: ['/a:ro'], workdir: /a, stderr: x.log}", "spec.run.stderr"),
+        ("{image: a, user: 1000}", "spec.run.user"),
+        ("{command: a, mounts: [/a]}", "spec.run.mounts"),
+        ("{command: a, user: self}", "spec.run.user"),
+    ] {
+        let error = with_run(run).expect_err(run);
+        assert_eq!(error.path().to_string(), path, "{run}: {error}");
     }
 }

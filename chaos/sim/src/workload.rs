@@ -5,6 +5,7 @@ pub(crate) mod accounts;
 pub(crate) mod costs;
 pub(crate) mod cpu_jobs;
 pub(crate) mod driver_gangs;
+mod images;
 pub(crate) mod isolation;
 mod manual_fencing;
 pub(crate) mod node_attributes;
@@ -195,6 +196,7 @@ impl World {
                 self.propose_at_leader(site, quota);
             }
         }
+        self.draw_image(site, &mut spec);
         let spec = Arc::new(spec);
         let request = format!("{site}-{}", self.sites[site].client.last_request);
         let request = RequestId::new(&request).expect("digits and a dash");

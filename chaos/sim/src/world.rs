@@ -27,6 +27,7 @@ use gpu_agent_core::health::BurnIn;
 use specs::id::{Country, GpuIndex, LeaseId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Outcome;
+use specs::wire::image::ResolvedImage;
 
 use crate::machine::clock::{Clock, Time};
 use crate::machine::log::Log;
@@ -94,6 +95,7 @@ pub(crate) struct Site {
 /// A supervisor's notification to its agent.
 #[derive(Debug, Clone)]
 pub(crate) enum Notice {
+    Image(ResolvedImage),
     Started(Timestamp),
     Ended(Outcome, Timestamp),
 }
@@ -304,6 +306,7 @@ pub(crate) struct World {
     pub(crate) rng_resume: Rng,
     pub(crate) rng_isolation: Rng,
     pub(crate) rng_cpu_jobs: Rng,
+    pub(crate) rng_images: Rng,
     pub(crate) rng_fences: Rng,
     /// Draws site costs.
     pub(crate) rng_costs: Rng,
@@ -357,6 +360,7 @@ impl World {
             rng_resume: Rng::of(seed, "jobs that resume"),
             rng_isolation: Rng::of(seed, "settings for isolation"),
             rng_cpu_jobs: Rng::of(seed, "jobs without GPUs"),
+            rng_images: Rng::of(seed, "container images"),
             rng_fences: Rng::of(seed, "machines that are switched off"),
             rng_costs: Rng::of(seed, "what sites cost"),
             rng_reservations: Rng::of(seed, "what is reserved"),

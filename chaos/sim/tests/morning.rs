@@ -240,6 +240,7 @@ impl Node {
                 Action::Extend { .. }
                 | Action::Limit { .. }
                 | Action::Forget { .. }
+                | Action::Image { .. }
                 | Action::Reboot => {}
             }
         }

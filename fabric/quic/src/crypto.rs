@@ -18,6 +18,9 @@ use subtle::ConstantTimeEq;
 pub(crate) const SCHEMES: [SignatureScheme; 2] =
     [SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519];
 
+/// The length of the salt of [`Crypto::seal`].
+pub const SALT_BYTES: usize = 32;
+
 /// A failed cryptographic operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CryptoError {
@@ -95,6 +98,32 @@ impl Crypto {
     #[must_use]
     pub fn hmac_matches(&self, key: &[u8; 32], bytes: &[u8], tag: &[u8]) -> bool {
         self.hmac(key, bytes).ct_eq(tag).into()
+    }
+
+    /// Encrypts and authenticates `plain` with AES-128-GCM, under a key that follows from `key` and
+    /// `salt`. The salt has to be random, and is part of the result.
+    #[must_use]
+    pub fn seal(&self, key: &[u8; 32], salt: [u8; SALT_BYTES], plain: &[u8]) -> Vec<u8> {
+        let mut sealed = plain.to_vec();
+        self.aead(key, &salt).seal(&mut sealed, &[]).expect("a slice is short enough for AES-GCM");
+        [&salt[..], &sealed].concat()
+    }
+
+    /// Reverses [`Crypto::seal`]. None if the key is another, or if the bytes were changed.
+    #[must_use]
+    pub fn open(&self, key: &[u8; 32], sealed: &[u8]) -> Option<Vec<u8>> {
+        let (salt, encrypted) = sealed.split_at_checked(SALT_BYTES)?;
+        let mut bytes = encrypted.to_vec();
+        self.aead(key, salt).open(&mut bytes, &[]).ok().map(|plain| plain.to_vec())
+    }
+
+    /// A cipher for one message.
+    fn aead(&self, key: &[u8; 32], salt: &[u8]) -> SingleUseAead {
+        // The keys of a QUIC connection follow from its id by HKDF; here the id is a secret.
+        let secret = self.hmac(key, salt);
+        let keys = self.suite.0.keys(&secret, Side::Client, Version::V1);
+        let peer = self.suite.0.keys(&secret, Side::Server, Version::V1);
+        SingleUseAead { seal: keys.local.packet, open: peer.remote.packet }
     }
 
     /// A fresh private key.
@@ -225,20 +254,16 @@ pub(crate) struct AddressKey {
 
 impl HandshakeTokenKey for AddressKey {
     fn aead_from_hkdf(&self, random_bytes: &[u8]) -> Box<dyn AeadKey> {
-        // The keys of a QUIC connection follow from its id by HKDF; here the id is a secret.
-        let secret = self.crypto.hmac(&self.key, random_bytes);
-        let keys = self.crypto.suite.0.keys(&secret, Side::Client, Version::V1);
-        let peer = self.crypto.suite.0.keys(&secret, Side::Server, Version::V1);
-        Box::new(AddressAead { seal: keys.local.packet, open: peer.remote.packet })
+        Box::new(self.crypto.aead(&self.key, random_bytes))
     }
 }
 
-struct AddressAead {
+struct SingleUseAead {
     seal: Box<dyn PacketKey>,
     open: Box<dyn PacketKey>,
 }
 
-impl AeadKey for AddressAead {
+impl AeadKey for SingleUseAead {
     fn seal(&self, data: &mut Vec<u8>, additional_data: &[u8]) -> Result<(), ProtoError> {
         let tag = self.seal.encrypt_in_place(0, additional_data, data).map_err(|_| ProtoError)?;
         data.extend_from_slice(tag.as_ref());
@@ -318,5 +343,20 @@ mod tests {
         assert_eq!(open(key(1), b"other", &sealed, b"more"), None);
         assert_eq!(open(key(1), b"nonce", &sealed, b"less"), None);
         assert_eq!(open(key(1), b"nonce", &sealed[..3], b"more"), None);
+    }
+
+    #[test]
+    fn sealed_bytes_open_only_unchanged_and_with_their_key() {
+        let crypto = Env::system().crypto;
+        let sealed = crypto.seal(&[1; 32], [7; SALT_BYTES], b"password");
+        assert!(!sealed.windows(8).any(|it| it == b"password"));
+        assert_eq!(crypto.open(&[1; 32], &sealed).as_deref(), Some(&b"password"[..]));
+        assert_eq!(crypto.open(&[2; 32], &sealed), None);
+        for index in 0..sealed.len() {
+            let mut changed = sealed.clone();
+            changed[index] ^= 1;
+            assert_eq!(crypto.open(&[1; 32], &changed), None);
+            assert_eq!(crypto.open(&[1; 32], &sealed[..index]), None);
+        }
     }
 }

@@ -7,6 +7,7 @@ use clap_complete::Shell;
 
 use crate::access::audit::AuditCommand;
 use crate::access::login::LoginArgs;
+use crate::access::registry::RegistryCommand;
 use crate::access::user_args::UserCommand;
 use crate::context::ContextCommand;
 use crate::controller::ControllerCommand;
@@ -97,6 +98,9 @@ pub(crate) enum Command {
     /// Jobs
     #[command(subcommand)]
     Job(JobCommand),
+    /// Logins with which jobs pull private container images
+    #[command(subcommand)]
+    Registry(RegistryCommand),
     /// The users of a site, their roles, keys and tokens
     #[command(subcommand)]
     User(UserCommand),

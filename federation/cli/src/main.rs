@@ -201,6 +201,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Capacity(format) => capacity::run(app, format).await,
         Command::Grant(command) => lending::grants(app, command).await,
         Command::Loan(command) => lending::loans(app, command).await,
+        Command::Registry(command) => access::registry::run(app, command).await,
         Command::Quota(command) => quota::run(app, command).await,
         Command::Reservation(command) => reservation::run(app, command).await,
         Command::Job(command) => job::run(app, command).await,

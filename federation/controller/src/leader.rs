@@ -17,6 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
+use crate::access::passwords;
 use crate::access::{list_exchange, removals};
 use crate::backup::recovery;
 use crate::locks::lock;
@@ -284,10 +285,11 @@ async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<b
         shared
             .with_leader(|leader, _| leader.handle_peer_fault(at, &state, peer, reported, fault))?;
     }
-    let orders = orders?;
+    let mut orders = orders?;
     if orders.home != *peer || !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
+    passwords::seal_from_home(shared, &mut orders);
     let state = shared.group.state();
     let at = shared.env.clock.wall();
     let commands =

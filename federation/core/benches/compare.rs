@@ -115,6 +115,8 @@ fn report(n: u64, number: u64) -> NodeReport {
         follows_renames: false,
         isolation: None,
         features: Vec::new(),
+        containers: None,
+        images: Vec::new(),
     }
 }
 

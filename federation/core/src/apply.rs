@@ -15,6 +15,7 @@ pub(crate) mod eviction;
 pub(crate) mod features;
 pub(crate) mod gang_driver;
 pub(crate) mod health;
+pub(crate) mod image;
 pub(crate) mod invariant;
 mod isolation;
 pub(crate) mod job;
@@ -27,6 +28,7 @@ pub(crate) mod ports;
 pub(crate) mod preemption;
 pub(crate) mod quota;
 pub(crate) mod reboot;
+mod registry;
 pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod reservation;
@@ -118,6 +120,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetSite(it) => terms::set(state, fx, it),
         Command::SetIsolation(it) => isolation::set(state, fx, it),
         Command::RecordIsolation(it) => isolation::record(state, fx, it),
+        Command::RecordImage(it) => image::record(state, fx, it),
+        Command::SetRegistryLogin(it) => registry::set_login(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),
         Command::EndOldTerms(it) => terms::end_old(state, it),

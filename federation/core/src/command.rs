@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod image;
 mod isolation;
 
 use alloc::string::String;
@@ -30,6 +31,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub use image::*;
 pub use isolation::*;
 
 specs::message! {
@@ -802,6 +804,8 @@ specs::choice! {
         142 => MergeRevocations(MergeRevocations),
         143 => RecordPeerRevocations(RecordPeerRevocations),
         150 => RecoverFromRollback(RecoverFromRollback),
+        160 => RecordImage(RecordImage),
+        161 => SetRegistryLogin(SetRegistryLogin),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

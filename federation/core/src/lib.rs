@@ -66,8 +66,9 @@ pub use command::{
     RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
 };
 pub use command::{
-    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordIsolation, RecoverFromRollback,
-    RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
+    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
+    RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
+    SetRegistryLogin,
 };
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
@@ -101,7 +102,8 @@ pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
     AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, DrainNote, Gpu, GpuCondition,
     Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer, Permit,
-    PermitKind, Reservation, State, StopReason, Token, TokenKind, VerifiedProof,
+    PermitKind, RegistryLogin, RegistryLoginKey, Reservation, State, StopReason, Token, TokenKind,
+    VerifiedProof,
 };
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
@@ -113,6 +115,7 @@ pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;
+pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};

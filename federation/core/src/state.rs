@@ -13,6 +13,7 @@ pub(crate) mod lease_spec;
 pub(crate) mod maintenance;
 mod node;
 mod peer;
+mod registry;
 mod reservation;
 pub(crate) mod retry;
 mod site;
@@ -61,6 +62,7 @@ pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
 pub use peer::{BorrowedGrant, Grant, Guest, GuestKey, Peer, VerifiedProof};
 pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
+pub use registry::{RegistryLogin, RegistryLoginKey};
 pub use reservation::Reservation;
 pub(crate) use site::OldTerms;
 pub use site::{Controller, Token, TokenKind};
@@ -142,6 +144,8 @@ specs::message! {
         /// The Unix user ids of the accounts of peers.
         101 => guest_uids: Index<GuestAccount, u32>,
         102 => spent_uids: OrDefault<SpentUids>,
+        /// Empty below [`ClusterVersion::IMAGES`].
+        110 => registry_logins: Table<RegistryLoginKey, RegistryLogin>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -240,6 +244,7 @@ impl Default for State {
             identities: Index::default(),
             guest_uids: Index::default(),
             spent_uids: OrDefault::default(),
+            registry_logins: Table::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })

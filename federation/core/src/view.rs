@@ -9,6 +9,7 @@ pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod quota;
 pub(crate) mod redaction;
+pub(crate) mod registry;
 pub(crate) mod reservation;
 pub(crate) mod user;
 pub(crate) mod warnings;

@@ -16,6 +16,7 @@ use specs::wire::agent::{
     AttemptPhase, AttemptReport, Cause, Checkpoint, DesiredState, Ending, Inventory, Launch,
     LeaseOrder, LeaseValidity, NodeOrders, NodeReport, NodeTrouble, Outcome, ValidityKind,
 };
+use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
 
 use crate::reboot::Rebooter;
 
@@ -38,6 +39,8 @@ pub enum Action {
     Stop { lease: LeaseId },
     /// Set the attempt's time limit, which counts from its start. Zero means no limit.
     Limit { lease: LeaseId, time_limit: Millis },
+    /// Use this image, and start the tasks if the order allows it.
+    Image { lease: LeaseId, order: ImageOrder },
     /// Kill the processes at once: the deadline has passed.
     Kill { lease: LeaseId },
     /// The site is done with the attempt. Its output may be deleted eventually.
@@ -152,6 +155,9 @@ pub struct Runner {
     process: u64,
     machine: u64,
     isolation: Option<NodeIsolation>,
+    containers: Option<ContainerSupport>,
+    /// The images of the attempts that the site has not allowed to start yet.
+    images: BTreeMap<LeaseId, ImageStatus>,
     last_question: HeartbeatSeq,
     asked: BTreeMap<HeartbeatSeq, PendingReport>,
     answered: HeartbeatSeq,
@@ -203,6 +209,8 @@ impl Runner {
             process: 0,
             machine: 0,
             isolation: None,
+            containers: None,
+            images: BTreeMap::new(),
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
             answered: HeartbeatSeq(0),
@@ -380,10 +388,32 @@ impl Runner {
             heeds_limits: true,
             process: self.process,
             machine: self.machine,
-            features: JobFeature::ALL.iter().map(|it| it.as_str().to_owned()).collect(),
+            features: self.features(),
             reboot: Some(self.rebooter.report()),
             follows_renames: true,
             isolation: self.isolation.clone(),
+            containers: self.containers.clone(),
+            images: self.images.values().cloned().collect(),
+        }
+    }
+
+    fn features(&self) -> Vec<String> {
+        let supported = JobFeature::ALL.iter().filter(|feature| match &self.containers {
+            Some(containers) => containers.allows(**feature),
+            None => !matches!(feature, JobFeature::Image | JobFeature::ImageGpus),
+        });
+        supported.map(|feature| feature.as_str().to_owned()).collect()
+    }
+
+    /// Sets whether the node can run containers. By default it cannot.
+    pub fn set_containers(&mut self, containers: ContainerSupport) {
+        self.containers = Some(containers);
+    }
+
+    /// Records how far an attempt is with its image.
+    pub fn handle_image(&mut self, status: ImageStatus) {
+        if self.attempts.contains_key(&status.lease) {
+            self.images.insert(status.lease, status);
         }
     }
 
@@ -469,6 +499,12 @@ impl Runner {
             attempt.time_limit = time_limit;
             self.actions.push_back(Action::Limit { lease, time_limit });
         }
+        if let Some(order) = order.image.filter(|_| self.images.contains_key(&lease)) {
+            if order.may_start {
+                self.images.remove(&lease);
+            }
+            self.actions.push_back(Action::Image { lease, order });
+        }
         if order.want == DesiredState::Stop {
             self.stop(lease);
         }
@@ -534,6 +570,7 @@ impl Runner {
                 self.stop(lease);
             } else if asked.ended.contains(&lease) {
                 self.attempts.remove(&lease);
+                self.images.remove(&lease);
                 self.actions.push_back(Action::Forget { lease });
             }
         }

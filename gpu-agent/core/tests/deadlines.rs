@@ -48,6 +48,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         validity: validity.clone(),
         launch: None,
         time_limit: None,
+        image: None,
     };
     let orders = NodeOrders {
         node: report.node,

@@ -172,6 +172,7 @@ impl Agent {
 
     fn report(&mut self, now: Instant) {
         self.runner.set_checkpoints(self.store.checkpoints());
+        self.runner.set_containers(self.running.containers().support());
         self.runner.set_trouble(self.trouble(now));
         self.store.scan_checkpoints(now, self.running.leases());
         let report = self.runner.ask(now).encode();
@@ -253,6 +254,7 @@ impl Agent {
                 tracing::info!(%lease, seconds = time_limit.0 / 1_000, "has another time limit");
                 self.running.set_time_limit(lease, time_limit);
             }
+            Action::Image { lease, order } => self.running.set_image(lease, order),
             Action::Reboot if self.is_leaving() => {
                 self.runner.rebooter().handle_failure("its agent was told to leave".into());
             }
@@ -281,6 +283,18 @@ impl Agent {
             self.reporter.report_soon();
             return;
         }
+        let container = launch.spec.container.as_ref();
+        let container = match container.map(|_| self.running.containers().plan(&launch)).transpose()
+        {
+            Ok(container) => container,
+            Err(why) => {
+                let why = format!("cannot run the image on {}: {why}", self.node.name());
+                let outcome = Outcome::of(Ending::Refused, why).by(Cause::Container);
+                self.end(lease, outcome, self.env.clock.wall());
+                self.reporter.report_soon();
+                return;
+            }
+        };
         let KnownAttempt { home, job, epoch } = known;
         tracing::info!(%lease, %job, %epoch, %home, "starting");
         // Only the home site of a guest is known, not its user.
@@ -303,11 +317,13 @@ impl Agent {
                 time_limit: None,
                 limit: self.runner.limit(lease),
                 warn_at: self.runner.warn_at(lease),
+                image: None,
             },
             outlives_agent: true,
             awaits_next: true,
             cuda_devices: Vec::new(),
             isolation: None,
+            container,
         };
         self.store.handle_start(&assignment);
         self.running.start(assignment);
@@ -330,6 +346,12 @@ impl Agent {
 
     fn handle_progress(&mut self, progress: AttemptProgress) {
         match progress {
+            AttemptProgress::Image(status) => {
+                if status.image.is_some() {
+                    self.reporter.report_soon();
+                }
+                self.runner.handle_image(status);
+            }
             AttemptProgress::Started { lease, at } => {
                 tracing::info!(%lease, "started");
                 self.runner.handle_started(lease, at);

@@ -19,7 +19,7 @@
 //! A service manager must signal only the agent (`KillMode=process`): a task that is killed by
 //! anything but its supervisor counts as having exited by itself.
 //!
-//! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers), and containers.
+//! Deliberately absent: deciding what runs (`gpu-agent-core`, and the controllers).
 
 mod agent;
 mod attempt;
@@ -38,6 +38,8 @@ mod start;
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
 
 pub use attempt::engine::{Launcher, SelfLauncher};
+pub use attempt::isolation::container::host::ContainerOptions;
+pub use attempt::isolation::container::job_mounts::AllowedMount;
 pub use attempt::namespace::settle;
 pub use attempt::protocol;
 pub use attempt::supervisor::supervise;

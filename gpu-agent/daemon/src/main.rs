@@ -25,8 +25,8 @@ use fabric_quic::token::Token;
 use gpu_agent_core::burn_in::Tier;
 use gpu_agent_daemon::burn_in::{self, BurnInProgress, Outcome, Stop};
 use gpu_agent_daemon::{
-    AgentEnd, AgentOptions, Attribute, Declared, Departure, HealthOptions, RebootOptions, Topology,
-    inventory, remote_shell,
+    AgentEnd, AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, Departure,
+    HealthOptions, RebootOptions, Topology, inventory, remote_shell,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use specs::fault::{Fault, FaultCode};
@@ -170,6 +170,8 @@ struct RunArgs {
     /// user, without isolation). The site's default if left out.
     #[arg(long, value_name = "USER")]
     run_as: Option<RunAs>,
+    #[command(flatten)]
+    containers: ContainerArgs,
     /// Where metrics are served, over HTTP. Port 0 is 7190, or the next one that is free.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
     metrics: SocketAddr,
@@ -223,6 +225,46 @@ struct RunArgs {
     /// Where the log goes instead of standard error; SIGHUP opens the file again.
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
+}
+
+#[derive(Args)]
+struct ContainerArgs {
+    /// A folder that jobs with an image may mount, `:ro` for reading only; may be repeated.
+    #[arg(long = "mounts", value_name = "PATH[:ro]")]
+    mounts: Vec<AllowedMount>,
+    /// The name or path of `runc` or `crun`; the first of them that is installed if left out.
+    #[arg(long, value_name = "PROGRAM")]
+    container_runtime: Option<String>,
+    /// A directory of CDI files; may be repeated, and later ones take precedence.
+    #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
+    cdi_dirs: Vec<String>,
+    /// Lets every job use every image of this machine's Docker daemon, as `docker-daemon:NAME`.
+    #[arg(long)]
+    docker_images: bool,
+    /// Creates no user namespaces: every container runs as with `spec.run.user: self`.
+    #[arg(long)]
+    no_user_namespaces: bool,
+    /// How long a pull may make no progress before its job releases its GPUs, in seconds.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 300,
+        value_parser = clap::value_parser!(u64).range(1..=86_400)
+    )]
+    pull_stall_seconds: u64,
+}
+
+impl From<ContainerArgs> for ContainerOptions {
+    fn from(args: ContainerArgs) -> Self {
+        Self {
+            mounts: args.mounts,
+            runtime: args.container_runtime,
+            cdi_directories: args.cdi_dirs,
+            allows_docker_images: args.docker_images,
+            allows_user_namespaces: !args.no_user_namespaces,
+            pull_stall_max: Millis(args.pull_stall_seconds * 1_000),
+        }
+    }
 }
 
 #[derive(Args)]
@@ -394,6 +436,7 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
         clears_declared: args.no_declare,
         has_no_gpus: args.no_gpus,
         run_as: args.run_as,
+        containers: args.containers.into(),
         metrics: args.metrics,
         listen: args.listen,
         health: HealthOptions {

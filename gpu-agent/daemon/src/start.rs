@@ -17,6 +17,7 @@ use crate::agent::Agent;
 use crate::attempt::adopt::{Takeover, adopt};
 use crate::attempt::engine::SelfLauncher;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::container::host::ContainerOptions;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
 use crate::data_dir::other_agents;
@@ -57,6 +58,7 @@ pub struct AgentOptions {
     pub listen: SocketAddr,
     pub health: HealthOptions,
     pub reboot: RebootOptions,
+    pub containers: ContainerOptions,
 }
 
 /// How an agent ended without an error.

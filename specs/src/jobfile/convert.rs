@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use super::container::container;
 use super::data::{data, deadline};
 use super::error::{JobFileError, Path};
 use super::gpu_model::gpu_classes;
@@ -20,6 +21,7 @@ use super::script;
 use super::value::{named, not_one_of, number, shown, span};
 use crate::codec::OrDefault;
 use crate::id::{AccountId, ReservationName};
+use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
 use crate::job::{
@@ -65,6 +67,7 @@ impl TryFrom<RawJobFile> for JobSpec {
         let RawMetadata { name, labels } = raw.metadata;
         let spec = spec(raw.spec, &name, labels)?;
         spec.check().map_err(|broken| JobFileError::new(Path::of(broken.path), broken.reason))?;
+        super::container::check(&spec)?;
         Ok(spec)
     }
 }
@@ -80,6 +83,7 @@ fn spec(
     let launch = launch_options(&raw)?;
     let data = data(&raw.data)?;
     let deadline = deadline(&raw.time)?;
+    let container = container(&raw.run)?;
     let gpus = raw.resources.gpus;
     let on_partition = one_of(
         "spec.onPartition",
@@ -97,7 +101,8 @@ fn spec(
         array: number("spec.array.count", raw.array.count, 1)?,
         env: env(&raw.run)?,
         workdir: workdir(&raw.run)?,
-        command: command(raw.run.command)?,
+        command: command(raw.run.command, container.is_some())?,
+        container,
         grace: span("spec.time.grace", raw.time.grace.as_deref(), GRACE_DEFAULT)?,
         time_limit: time_limit(raw.time.limit.as_deref())?,
         retries: number("spec.retry.max", raw.retry.max, RETRIES_DEFAULT)?,
@@ -247,8 +252,15 @@ where
         .collect()
 }
 
-fn command(written: OneOrMany) -> Result<Vec<String>, JobFileError> {
+fn command(written: Option<OneOrMany>, has_image: bool) -> Result<Vec<String>, JobFileError> {
     let path = Path::of("spec.run.command");
+    let Some(written) = written else {
+        if has_image {
+            return Ok(Vec::new());
+        }
+        return Err(JobFileError::new(path, "is missing")
+            .with_hint("write the command, or an `image` that has an entry point"));
+    };
     match written {
         OneOrMany::One(script) if script.trim().is_empty() => {
             Err(JobFileError::new(path, "is empty"))
@@ -269,6 +281,9 @@ fn env(run: &RawRun) -> Result<BTreeMap<String, String>, JobFileError> {
                 "is not the name of a variable, which cannot be empty or contain `=` or NUL";
             return Err(JobFileError::new(path.key(name), reason));
         }
+        if name == ARRAY_INDEX_VARIABLE && run.image.is_some() {
+            continue;
+        }
         if name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name.as_str()) {
             let reason = "is set by Spillway and cannot be chosen";
             return Err(JobFileError::new(path.key(name), reason));
@@ -283,9 +298,10 @@ fn workdir(run: &RawRun) -> Result<String, JobFileError> {
         return Err(JobFileError::new(path, "is not the path of a directory"));
     }
     if !run.workdir.is_empty() && !run.workdir.starts_with('/') {
-        return Err(JobFileError::new(path, "is not an absolute path").with_hint(
-            "write the whole path on the node; neither `~` nor variables are expanded",
-        ));
+        let place = if run.image.is_some() { "in the container" } else { "on the node" };
+        return Err(JobFileError::new(path, "is not an absolute path").with_hint(format!(
+            "write the whole path {place}; neither `~` nor variables are expanded"
+        )));
     }
     Ok(run.workdir.clone())
 }

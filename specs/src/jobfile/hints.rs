@@ -18,8 +18,8 @@ const TASKS: &str = "this counts the tasks of all nodes: write `spec.replicas: {
 const ARRAY: &str = "for independent runs write `spec.array: {count: COMPLETIONS, maxRunning: PARALLELISM}`; processes \
                      that must start together are a gang of `spec.replicas.nodes`";
 const ARGUMENTS: &str = "write them behind the program: `spec.run.command: [program, argument]`";
-const CONTAINER: &str =
-    "a job runs in the system of its node: start the container in `spec.run.command`";
+const CONTAINER: &str = "write `spec.run.image`";
+const MOUNTS: &str = "write `spec.run.mounts: [\"/path/on/node:/path/in/container\"]`";
 
 const SECTIONS: &[Section] = &[
     Section {
@@ -63,6 +63,7 @@ const SECTIONS: &[Section] = &[
                  restart a program that fails write `spec.retry: {on: [exit, node, lease]}`",
             ),
             (&["image", "container", "containers"], CONTAINER),
+            (&["mounts", "volumes", "volumemounts"], MOUNTS),
         ],
     },
     Section {
@@ -84,7 +85,15 @@ const SECTIONS: &[Section] = &[
                 &["commands"],
                 "write the lines below `command: |`, with `set -e` as the first line to stop at the first failure",
             ),
-            (&["image", "container"], CONTAINER),
+            (&["container", "containerimage"], CONTAINER),
+            (&["volumes", "volumemounts", "binds", "containermounts"], MOUNTS),
+            (&["entrypoint"], "write `spec.run.command`, which replaces the entry point"),
+            (
+                &["imagepullpolicy"],
+                "a tag is resolved for each attempt, and a digest is pulled once",
+            ),
+            (&["imagepullsecrets"], "store the login with `federation registry login`"),
+            (&["shmsize"], "`/dev/shm` is as large as `spec.resources.memory`"),
         ],
     },
     Section {

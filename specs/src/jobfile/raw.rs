@@ -217,12 +217,27 @@ pub struct RawArray {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawRun {
     /// A program and its arguments, or one script. `/bin/sh` runs it unless its first line names
-    /// another program, as `#!/bin/bash` does. No shell reads a list.
-    pub command: OneOrMany,
+    /// another program, as `#!/bin/bash` does. No shell reads a list. It replaces the entry point of
+    /// `image`, and is required without one.
+    pub command: Option<OneOrMany>,
+    /// The container image, named as for `docker pull`, or `oci-archive:/path` for a file on the node.
+    #[serde(default, deserialize_with = "super::container::image_name")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default))]
+    pub image: Option<String>,
+    /// Files and directories of the node that the container gets: `SOURCE:TARGET`, or `SOURCE:TARGET:ro`.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = job::container::MOUNTS_MAX)))]
+    pub mounts: Vec<String>,
+    /// The user inside the container: `root` (the default), or `self` for the id of the job's user. On the node it is always
+    /// the job's user.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, extend("enum" = ["root", "self"])))]
+    pub user: Option<String>,
     /// Added to the environment of every task. Neither `$NAME` nor `~` is expanded.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Where the tasks start; a directory of the attempt's own if absent.
+    /// Where the tasks start; a directory of the attempt's own if absent. With `image` it is a path in the container, and the
+    /// image's directory is the default.
     #[serde(default)]
     pub workdir: String,
     /// A file on the node that gets a copy of the standard output: an absolute path, or one below `workdir`. `%j` is the job's

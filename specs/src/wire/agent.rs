@@ -16,6 +16,7 @@ use crate::isolation::NodeIsolation;
 use crate::job::{ATTRIBUTES_MAX, JobSpec, is_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
+use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
 use crate::wire::node::{RebootOrder, RebootReport};
 
 /// Longest reason for which a node accepts no new jobs.
@@ -73,6 +74,15 @@ crate::enumeration! {
         15 => ProcessLimit = "process-limit",
         /// The job's or the node's: the node has no Unix user that the job may run as.
         16 => User = "user",
+        /// The job's: its image does not exist, or cannot run it.
+        17 => Image = "image",
+        /// The job's: the registry refused its account's login, or requires one.
+        18 => RegistryLogin = "registry-login",
+        /// The registry was unreachable, or the pull made no progress.
+        19 => Registry = "registry",
+        /// The job's or the node's: the node cannot create the container, for example because it
+        /// does not allow a mount.
+        20 => Container = "container",
     }
 
     /// The phase of an attempt on a node.
@@ -216,6 +226,10 @@ crate::message! {
         26 => follows_renames: bool,
         /// None from an agent of an earlier release, which runs all jobs as its own user.
         27 => isolation: Option<NodeIsolation>,
+        /// None from an agent of an earlier release.
+        28 => containers: Option<ContainerSupport>,
+        /// The attempts with an image that the site has not allowed to start yet.
+        29 => images: Vec<ImageStatus>,
     }
 
     /// How long an attempt may go on.
@@ -252,6 +266,8 @@ crate::message! {
         /// The user id that the site has allocated to the job's account. Zero below
         /// [`ClusterVersion::ISOLATION`], and if the site's range is used up.
         25 => pool_uid: u32,
+        /// The login for the registry of the job's image, if its account has one.
+        26 => credential: Option<RegistryCredential>,
     }
 
     /// Where the programs of a job can be reached.
@@ -276,6 +292,8 @@ crate::message! {
         /// How long it may run, counted from its start; zero for no limit. None, from a site below
         /// [`ClusterVersion::ENDINGS`], for what its launch said.
         20 => time_limit: Option<Millis>,
+        /// The response to an [`ImageStatus`], once a node of the attempt has resolved the image.
+        21 => image: Option<ImageOrder>,
     }
 
     /// The complete desired state of a node. A lease that is not listed must not run.
@@ -408,6 +426,12 @@ impl Cause {
     pub fn is_exceeded_limit(self) -> bool {
         matches!(self, Self::MemoryLimit | Self::DiskLimit | Self::ProcessLimit)
     }
+
+    /// True for the causes that only a job with an image can have.
+    #[must_use]
+    pub fn is_of_container(self) -> bool {
+        matches!(self, Self::Image | Self::RegistryLogin | Self::Registry | Self::Container)
+    }
 }
 
 impl Outcome {
@@ -449,6 +473,9 @@ impl Outcome {
         let cause = self.cause()?;
         let is_later = cause.is_exceeded_limit() || cause == Cause::User;
         if is_later && version < ClusterVersion::ISOLATION {
+            return self.implied_cause();
+        }
+        if cause.is_of_container() && version < ClusterVersion::IMAGES {
             return self.implied_cause();
         }
         Some(cause)

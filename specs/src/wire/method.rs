@@ -126,6 +126,9 @@ methods! {
     640 => ControllerKey, "controller.key", Client, 4_096, 10_000;
     641 => AuthorityFetch, "authority.fetch", Client, 4_096, 10_000;
     642 => AuditRecord, "audit.record", Client, 0x40_0000, 10_000;
+    650 => RegistryLogin, "registry.login", Client, 0x1_0000, 10_000;
+    651 => RegistryLogout, "registry.logout", Client, 4_096, 10_000;
+    652 => RegistryList, "registry.list", Client, 4_096, 10_000;
     // Agents. `wire::agent`.
     200 => NodeReport, "node.report", Agent, 0x10_0000, 5_000;
     201 => NodeRelay, "node.relay", Agent, 0x10_4000, 5_000;

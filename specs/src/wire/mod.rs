@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod client;
+pub mod image;
 pub mod join;
 pub mod listing;
 pub mod method;

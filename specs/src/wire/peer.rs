@@ -17,6 +17,7 @@ use crate::job::packed::PackedSpec;
 use crate::signals::{ClassForecast, SiteCosts};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};
+use crate::wire::image::{PullProgress, RegistryCredential, ResolvedImage};
 
 crate::enumeration! {
     /// The phase of a guest at its host.
@@ -116,6 +117,10 @@ crate::message! {
         7 => nodes: Vec<NodeId>,
         /// Absent of a guest that has ended, and from a host below `ClusterVersion::FEATURES`.
         10 => endpoint: Option<JobEndpoint>,
+        /// Present once a node of the guest has resolved its image.
+        11 => image: Option<ResolvedImage>,
+        /// Present while its nodes pull. It does not enter the home's log.
+        12 => pull: Option<PullProgress>,
     }
 
     /// How much of a class a site has.
@@ -197,6 +202,8 @@ crate::message! {
         50 => addresses: Vec<String>,
         /// Absent if the host has no sized class, and from a host below `ClusterVersion::WORKFLOWS`.
         70 => sized: Option<SizedClasses>,
+        /// The host has `ClusterVersion::IMAGES`.
+        80 => runs_images: bool,
     }
 
     /// The part of a job that a host needs to admit a guest.
@@ -210,6 +217,8 @@ crate::message! {
         /// Distinguishes the job's account from removed accounts of the same name. Zero for an
         /// account that existed below `ClusterVersion::ISOLATION`, and from a home below it.
         100 => account_generation: Revision,
+        /// The login for the registry of the job's image, if the account shares it with this host.
+        101 => credential: Option<RegistryCredential>,
     }
 
     /// The order for one loan.
@@ -362,8 +371,9 @@ impl Field for Loans {
             if self.shares && last.is_some_and(|last| last.is_same(&body.spec)) {
                 let spec = PackedSpec::as_before();
                 let slots = body.slots.clone();
-                let body =
-                    Some(LoanBody { spec, slots, submitter: body.submitter.clone(), ..*body });
+                let submitter = body.submitter.clone();
+                let credential = body.credential.clone();
+                let body = Some(LoanBody { spec, slots, submitter, credential, ..*body });
                 put_present(&LoanOrder { body, ..*order }, tag, out);
             } else {
                 put_present(order, tag, out);

@@ -83,15 +83,19 @@ impl Method {
             | Self::ControllerStatus
             | Self::UpgradeStatus
             | Self::QuotaList
+            | Self::RegistryList
             | Self::ReservationList => Permission::Read,
             Self::TokenList
             | Self::UserList
             | Self::AuditList
             | Self::AuditVerify
             | Self::RevocationStatus => Permission::ReadAll,
-            Self::JobSubmit | Self::JobCheck | Self::JobCancel | Self::JobSet => {
-                Permission::ManageJobs
-            }
+            Self::JobSubmit
+            | Self::JobCheck
+            | Self::JobCancel
+            | Self::JobSet
+            | Self::RegistryLogin
+            | Self::RegistryLogout => Permission::ManageJobs,
             Self::NodeRemove
             | Self::NodeDrain
             | Self::NodeEnroll

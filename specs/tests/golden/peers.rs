@@ -12,7 +12,7 @@ use super::values::{
     capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, signed_proof,
     site, site_probed, spec, telling_capacity,
 };
-use super::{Sample, sample, signals};
+use super::{Sample, images, sample, signals};
 
 fn slot() -> peer::Slot {
     peer::Slot {
@@ -74,6 +74,8 @@ fn guest_report() -> peer::GuestReport {
         ended_at: Timestamp(1_780_000_000_008),
         nodes: vec![node("g06")],
         endpoint: Some(endpoint()),
+        image: Some(images::resolved()),
+        pull: Some(images::PROGRESS),
     }
 }
 
@@ -84,6 +86,7 @@ fn loan_body() -> peer::LoanBody {
         array_index: 4,
         submitter: "ada@berlin".to_owned(),
         account_generation: Revision(58),
+        credential: Some(images::credential()),
     }
 }
 
@@ -136,6 +139,7 @@ pub(crate) fn all() -> Vec<Sample> {
             heeds_limits: true,
             addresses: vec!["g1.giga:7000".to_owned()],
             sized: Some(sized_classes()),
+            runs_images: true,
         }),
         sample(&sized_classes()),
         sample(&loan_body()),

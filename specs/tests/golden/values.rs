@@ -28,8 +28,8 @@ use specs::wire::client::{self, JobState, NodeState};
 use specs::wire::peer;
 
 use super::{
-    Sample, controllers, enrolment, isolation, joins, listing, measures, output, peers, sample,
-    settings, signals,
+    Sample, controllers, enrolment, images, isolation, joins, listing, measures, output, peers,
+    sample, settings, signals,
 };
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -41,6 +41,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::nodes::all());
     all.extend(settings::all());
     all.extend(output::all());
+    all.extend(images::all());
     all.extend(controllers::all());
     all.extend(reservations());
     all.extend(isolation::all());
@@ -118,6 +119,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         reservation: Some("demo".parse().unwrap()),
         resume: Some(crate::workflows::resume()),
         disk_mib: 204_800,
+        container: Some(Box::new(images::container())),
     })
 }
 
@@ -422,6 +424,7 @@ pub(crate) fn launch() -> agent::Launch {
         gang_key: Blob(vec![7, 8, 9]),
         run_as: "pool".to_owned(),
         pool_uid: 2_100_000_007,
+        credential: Some(images::credential()),
     }
 }
 
@@ -439,6 +442,7 @@ pub(crate) fn lease_order() -> agent::LeaseOrder {
         validity: validity(),
         launch: Some(launch()),
         time_limit: Some(Millis(259_200_000)),
+        image: Some(images::order()),
     }
 }
 
@@ -473,6 +477,8 @@ pub(crate) fn agents() -> Vec<Sample> {
             reboot: Some(super::nodes::reboot_report()),
             follows_renames: true,
             isolation: Some(isolation::report()),
+            containers: Some(images::support()),
+            images: vec![images::status()],
         }),
         sample(&validity()),
         sample(&launch()),
@@ -525,6 +531,7 @@ pub(crate) fn attempt_view() -> client::AttemptView {
         preempted_by: Some(JobId(77)),
         preempted_at: Timestamp(1_780_000_000_006),
         cause_number: Cause::Disk.number(),
+        image: Some(images::resolved()),
     }
 }
 
@@ -557,6 +564,7 @@ pub(crate) fn job_view() -> client::JobView {
         cause_number: Cause::Lease.number(),
         next: "it is tried again in 4 s".to_owned(),
         endpoint: Some(endpoint()),
+        pull: Some(images::PROGRESS),
     }
 }
 
@@ -671,6 +679,7 @@ pub(crate) fn node_view() -> client::NodeView {
         memory_mib: 0,
         memory_mib_free: 0,
         isolation: None,
+        containers: None,
     }
 }
 
@@ -682,6 +691,7 @@ pub(crate) fn telling_node_view() -> client::NodeView {
         memory_mib_free: 786_432,
         hidden_jobs: 2,
         isolation: Some(isolation::node_view()),
+        containers: Some(images::support()),
         ..node_view()
     }
 }

@@ -18,7 +18,11 @@ pub(crate) fn on_launch(
     if node.lacks_features && launch.spec.features().next().is_some() {
         broken.push("launch: the agent supports the job's features");
     }
-    if launch.spec.launch.starts_on_first && launch.node_rank == 0 {
+    // A driver with an image is launched at once, and waits after its pull.
+    if launch.spec.launch.starts_on_first
+        && launch.node_rank == 0
+        && launch.spec.container.is_none()
+    {
         let started = world.oracle.started.iter();
         let workers = started.filter(|(other, id)| other.site == at.site && *id == lease);
         if workers.count() as u64 + 1 < u64::from(launch.spec.nodes) {

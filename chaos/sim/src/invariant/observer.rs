@@ -8,7 +8,7 @@ use specs::wire::agent::{AttemptReport, Ending, Outcome};
 use specs::wire::client::{JobState, JobSubmit, JobSubmitted};
 
 use super::{
-    agreed_state, burn_ins, enrolment, evictions, l3_cancel, monotonic_counters,
+    agreed_state, burn_ins, enrolment, evictions, images, l3_cancel, monotonic_counters,
     no_unrequested_stop, node_constraints, preemption, reserved_nodes, s1_one_copy,
     s2_nothing_lost, s3_finished_kept, s4_one_owner, s5_escrow, s6_quota, s7_residency, time_limit,
 };
@@ -32,6 +32,7 @@ impl World {
             s5_escrow::on_start(self, &part, &process),
             s7_residency::on_start(self, &part, &process),
             node_constraints::on_start(self, &part, &process),
+            images::on_start(self, &part, &process),
         ];
         self.violate_all(found.concat());
         self.script_begins(at, lease, &known, &process.gpus);
@@ -67,6 +68,7 @@ impl World {
             (Mark::LoneGuestsStarted, is_guest && process.spec.needs.exclusive),
             (Mark::DependentsStarted, !process.spec.after.all.is_empty()),
             (Mark::CpuJobsStarted, process.spec.is_cpu_only()),
+            (Mark::ContainersStarted, process.spec.container.is_some()),
             (Mark::GangsStarted, process.spec.nodes > 1),
             (Mark::DriversStarted, process.spec.ends_with_first() && process.node_rank == 0),
             (Mark::AttemptsRepeated, known.epoch.0 > 1),
@@ -299,6 +301,8 @@ impl World {
             | Command::RecordFeatures(_)
             | Command::SetIsolation(_)
             | Command::RecordIsolation(_)
+            | Command::RecordImage(_)
+            | Command::SetRegistryLogin(_)
             | Command::CallBackJobs(_)
             | Command::AdmitJobs(_)
             | Command::AdmitDependentJobs(_)

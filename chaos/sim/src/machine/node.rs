@@ -6,10 +6,11 @@ use specs::codec::Message;
 use specs::id::{CallId, HeartbeatSeq, Incarnation, LeaseId};
 use specs::unit::Millis;
 use specs::wire::agent::{AttemptReport, NodeOrders};
+use specs::wire::image::{ContainerSupport, ImageStatus};
 use specs::wire::method::Method;
 
 use super::gpu_health;
-use crate::invariant::{isolation, launches, s8_proven};
+use crate::invariant::{images, isolation, launches, s8_proven};
 use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
@@ -110,6 +111,7 @@ impl World {
         let call = CallId(self.rng.wide());
         let has_old_agents = self.knobs.has_drivers && !self.healing;
         let isolation = self.isolation_of(at);
+        let has_images = self.knobs.has_images;
         let node = self.node_mut(at);
         node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);
         node.misses += 1;
@@ -119,6 +121,9 @@ impl World {
         }
         let Some(runner) = &mut node.runner else { return };
         runner.handle_timeout(now);
+        if has_images {
+            runner.set_containers(ContainerSupport::default());
+        }
         let mut report = runner.ask(now);
         report.isolation = isolation;
         report.checkpoints = resumable_jobs::checkpoints(&node.processes);
@@ -230,6 +235,9 @@ impl World {
         }
         let Some(runner) = &mut node.runner else { return };
         match notice {
+            Notice::Image(image) => {
+                runner.handle_image(ImageStatus { lease, downloaded_bytes: 0, image: Some(image) });
+            }
             Notice::Started(wall) => runner.handle_started(lease, wall),
             Notice::Ended(outcome, wall) => runner.handle_ended(lease, outcome, wall),
         }
@@ -246,6 +254,7 @@ impl World {
                     let found = s8_proven::on_start(self, at, &known, &launch);
                     self.violate_all(found);
                     self.violate_all(launches::on_launch(self, at, lease, &launch));
+                    self.violate_all(images::on_launch(self, &known, &launch));
                     let found = isolation::on_launch(self, at, &known, &launch);
                     self.violate_all(found);
                     let demands = u64::from(launch.spec.needs.proof.is_some());
@@ -263,6 +272,7 @@ impl World {
                 Action::Stop { lease } => self.stop_process(at, lease),
                 Action::Kill { lease } => self.fence_process(at, lease),
                 Action::Limit { lease, time_limit } => self.limit_process(at, lease, time_limit),
+                Action::Image { lease, order } => self.order_image(at, lease, order),
                 Action::Forget { lease } => self.forget_result(at, lease),
                 Action::Reboot => self.run_reboot_command(at),
             }

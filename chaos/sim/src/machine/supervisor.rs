@@ -11,7 +11,7 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Launch, Out
 use crate::invariant::no_early_fence;
 use crate::workload::time_limits;
 use crate::world::coverage::Mark;
-use crate::world::process::{Next, Process};
+use crate::world::process::{Next, Process, Pull};
 use crate::world::scenario_script;
 use crate::world::{Event, NodeRef, Notice, World};
 
@@ -68,6 +68,7 @@ impl World {
             time_limit: if self.knobs.records_causes { time_limit } else { Millis::ZERO },
             spawned_at: self.now,
             started_at: Timestamp(0),
+            pull: Pull::default(),
         };
         self.node_mut(at).processes.insert(lease, process);
         self.note(|world| format!("{} is to start {lease}", world.node_name(at)));
@@ -75,7 +76,7 @@ impl World {
     }
 
     /// Schedules the process's next transition, which replaces the pending one.
-    fn turn_process(&mut self, at: NodeRef, lease: LeaseId, next: Next, after: Millis) {
+    pub(super) fn turn_process(&mut self, at: NodeRef, lease: LeaseId, next: Next, after: Millis) {
         let next_at = self.now.after(after);
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
         process.turn += 1;
@@ -93,11 +94,13 @@ impl World {
         }
         let next = process.next;
         let exit_code = process.exit_code;
+        let lacks_image = !process.may_start();
         let is_over = process.is_expired(now);
         match next {
             Next::Spawn if is_over => {
                 self.end_process(at, lease, Outcome::of(Ending::Fenced, "too late to start"));
             }
+            Next::Spawn if lacks_image => self.advance_pull(at, lease),
             Next::Spawn if self.rng.chance(self.knobs.start_fails_permille) => {
                 let refused = Outcome::of(Ending::Refused, "does not start");
                 let is_told = self.knobs.records_causes;
@@ -268,7 +271,7 @@ impl World {
     }
 
     /// Removes a process that has ended and stores its result.
-    fn end_process(&mut self, at: NodeRef, lease: LeaseId, outcome: Outcome) {
+    pub(super) fn end_process(&mut self, at: NodeRef, lease: LeaseId, outcome: Outcome) {
         let wall = self.wall(self.node(at).machine);
         let Some(process) = self.node(at).processes.get(&lease).cloned() else { return };
         self.note(|world| {

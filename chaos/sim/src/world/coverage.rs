@@ -138,6 +138,8 @@ marks! {
     DemandingGuestsStarted = "guests_started_that_demand_proofs",
     DependentsStarted = "parts_started_after_other_jobs",
     CpuJobsStarted = "parts_started_without_gpus",
+    ContainersStarted = "parts_started_in_containers",
+    TagsMoved = "images_pulled_again_by_digest",
     DriversStarted = "drivers_started",
     ProofsVerified = "proofs_of_peers_verified",
     ProofsRefused = "proofs_of_peers_refused",

@@ -126,6 +126,8 @@ pub(crate) struct Knobs {
     pub(crate) has_resumable_jobs: bool,
     /// Some jobs and nodes have no GPUs.
     pub(crate) has_cpu_jobs: bool,
+    /// Some jobs have an image, whose tag moves.
+    pub(crate) has_images: bool,
     /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
@@ -223,6 +225,7 @@ impl Knobs {
             has_workflows: draw_records_causes(seed) && Rng::of(seed, "workflows").chance(250),
             has_resumable_jobs: draw_resumable_jobs(seed),
             has_cpu_jobs: draw_cpu_jobs(seed),
+            has_images: draw_cpu_jobs(seed) && Rng::of(seed, "images").chance(500),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -287,6 +290,7 @@ impl Knobs {
             has_workflows: false,
             has_resumable_jobs: false,
             has_cpu_jobs: false,
+            has_images: false,
             shares_specs: true,
             patience: Millis(40_000),
             faults: Vec::new(),

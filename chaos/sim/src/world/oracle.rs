@@ -60,6 +60,10 @@ pub(crate) struct Oracle {
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
     pub(crate) gpus: BTreeMap<(NodeRef, GpuIndex), (LeaseId, KnownAttempt)>,
     pub(crate) started: BTreeSet<(NodeRef, LeaseId)>,
+    /// The id of the image that each node of a lease has last pulled, by site.
+    pub(crate) images: BTreeMap<(usize, LeaseId), BTreeMap<NodeRef, String>>,
+    /// The homes and peers between which a registry login was ever shared.
+    pub(crate) shared_logins: BTreeSet<(SiteId, SiteId)>,
     /// The attempt of each lease, by site.
     pub(crate) leases: BTreeMap<(usize, LeaseId), KnownAttempt>,
     pub(crate) truth: BTreeMap<(JobId, Epoch), Truth>,

@@ -7,6 +7,7 @@ use specs::id::GpuIndex;
 use specs::job::JobSpec;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Ending;
+use specs::wire::image::{ImageOrder, ResolvedImage};
 
 use crate::machine::clock::Time;
 
@@ -42,6 +43,17 @@ pub(crate) struct Process {
     pub(crate) time_limit: Millis,
     pub(crate) spawned_at: Time,
     pub(crate) started_at: Timestamp,
+    pub(crate) pull: Pull,
+}
+
+/// How far the process of a job with an image is before it starts.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Pull {
+    /// None until the first pull has ended.
+    pub(crate) image: Option<ResolvedImage>,
+    pub(crate) order: Option<ImageOrder>,
+    /// The agent process that was told of `image`.
+    pub(crate) told_generation: Option<u64>,
 }
 
 impl Process {

@@ -308,6 +308,10 @@ fn found_site(world: &mut World, index: usize) {
     allow_resumable_jobs(world, index);
     allow_isolation(world, index);
     allow_cpu_jobs(world, index);
+    // Some of the first site's peers keep an earlier version.
+    if world.knobs.has_images && (index == 0 || world.rng_images.chance(700)) {
+        raise_to(world, index, ClusterVersion::IMAGES);
+    }
     for (nth, node) in nodes.into_iter().enumerate() {
         enrol(world, index, TokenId(nth as u128 + 1), node);
     }

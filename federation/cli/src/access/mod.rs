@@ -5,6 +5,7 @@ pub(crate) mod confirmation;
 pub(crate) mod doctor;
 pub(crate) mod hidden;
 pub(crate) mod login;
+pub(crate) mod registry;
 pub(crate) mod user;
 pub(crate) mod user_args;
 mod user_views;

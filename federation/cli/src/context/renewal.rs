@@ -41,6 +41,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Grant(_)
         | Command::Loan(_)
         | Command::Quota(_)
+        | Command::Registry(_)
         | Command::Reservation(_)
         | Command::User(_)
         | Command::Audit(_)

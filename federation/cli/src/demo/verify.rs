@@ -488,6 +488,7 @@ mod tests {
             cause_number: 0,
             next: String::new(),
             endpoint: None,
+            pull: None,
         }
     }
 

@@ -69,6 +69,9 @@ fn client(app: &App) -> Option<Client> {
 }
 
 async fn request_check(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
+    if spec.container.is_some() {
+        client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;
+    }
     let request = JobCheck { spec: Arc::new(spec.clone()) };
     let mut checked: JobChecked =
         client.read(Method::JobCheck, &request).await.map_err(|failure| {

@@ -49,7 +49,11 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
         Timestamp::ZERO => format!("within {}", span(deadline.within)),
         by => format!("by {}", moment(by)),
     });
+    let container = spec.container.as_deref();
     let optional = [
+        ("Image", container.map(|it| it.image.clone())),
+        ("Mounts", container.map(|it| it.mounts.join(", "))),
+        ("User", container.filter(|it| it.keeps_user).map(|_| "self".into())),
         ("Directory", Some(spec.workdir.clone())),
         ("Stdout file", Some(spec.output_files.stdout.clone())),
         ("Stderr file", Some(spec.output_files.stderr.clone())),
@@ -128,6 +132,9 @@ fn shell_words(words: &[String]) -> String {
 }
 
 fn command(spec: &JobSpec) -> String {
+    if spec.command.is_empty() && spec.container.is_some() {
+        return "(the image's entry point)".to_owned();
+    }
     let text = match Script::from_command(&spec.command) {
         Some(Script { file_name, text, arguments }) => {
             format!("{} {}\n{text}", quoted(&file_name), shell_words(&arguments))

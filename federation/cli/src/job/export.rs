@@ -188,7 +188,19 @@ fn run(spec: &JobSpec, values: EnvValues) -> Value {
         let value = if values == EnvValues::Shown { json!(value) } else { Value::Null };
         (name.clone(), value)
     });
-    let mut run = Map::from_iter([("command".to_owned(), command)]);
+    let mut run = Map::new();
+    if let Some(container) = &spec.container {
+        run.insert("image".to_owned(), json!(container.image));
+        if !container.mounts.is_empty() {
+            run.insert("mounts".to_owned(), json!(container.mounts));
+        }
+        if container.keeps_user {
+            run.insert("user".to_owned(), json!("self"));
+        }
+    }
+    if !spec.command.is_empty() || spec.container.is_none() {
+        run.insert("command".to_owned(), command);
+    }
     if !spec.env.is_empty() {
         run.insert("env".to_owned(), Value::Object(env.collect()));
     }

@@ -6,13 +6,17 @@ use std::path::{self, PathBuf};
 use clap::Args;
 use specs::id::JobName;
 use specs::job::JobSpec;
+use specs::job::container::ContainerSpec;
 use specs::jobfile::{ENV_RESERVED, JobFileError, OneOrMany, Path, RawJobFile, RawSpec};
 
 use super::args::parse_label;
+use super::script::is_shell_identifier;
 use crate::error::{Failure, Outcome};
 
 /// Variables that describe the submitting machine or its shell, which `--export ALL` leaves out.
 const LOCAL_VARIABLES: &[&str] = &["_", "HOSTNAME", "OLDPWD", "PWD", "SHLVL"];
+/// Variables that an image's programs depend on, which it also leaves out for a job with an image.
+const IMAGE_VARIABLES: &[&str] = &["HOME", "LD_LIBRARY_PATH", "LD_PRELOAD", "PATH", "PYTHONPATH"];
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Job options (they override a job file)")]
@@ -86,10 +90,16 @@ pub(crate) struct JobFlags {
     /// Run only at the site that the job is submitted to
     #[arg(long)]
     no_spill: bool,
+    /// Run in this container image, named as for `docker pull`
+    #[arg(long, alias = "container-image", value_name = "IMAGE")]
+    image: Option<String>,
+    /// Mount a path of the node in the container; `.` is the current directory; may be repeated
+    #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
+    mount: Vec<String>,
     /// Working directory on the nodes; `.` is the current one [default: a new, empty directory]
     #[arg(long, short = 'D', visible_alias = "chdir", value_name = "DIR")]
     workdir: Option<PathBuf>,
-    /// Copy the standard output to this file on the node; `%j` is the job's id, `%x` its name, `%a` the array index
+    /// Copy the standard output to this file on the node, or on a mount of the container; `%j` is the job's id, `%x` its name, `%a` the array index
     #[arg(long, value_name = "FILE")]
     stdout: Option<String>,
     /// Copy the standard error to this file on the node
@@ -129,7 +139,27 @@ impl JobFlags {
         self.set_resources(&mut file.spec)?;
         self.set_scheduling(&mut file.spec);
         self.set_command(&mut file.spec)?;
-        JobSpec::try_from(file)
+        let spec = JobSpec::try_from(file)?;
+        self.check_workdir(&spec)?;
+        Ok(spec)
+    }
+
+    /// A relative `--workdir` means a directory of this machine. Without a mount, a container would
+    /// get an empty one of that name.
+    fn check_workdir(&self, spec: &JobSpec) -> Result<(), JobFileError> {
+        let is_relative = self.workdir.as_ref().is_some_and(|path| path.is_relative());
+        let is_mounted =
+            spec.container.as_ref().is_none_or(|it| it.mount_at(&spec.workdir).is_some());
+        if !is_relative || is_mounted {
+            return Ok(());
+        }
+        let reason = format!("`{}` is not mounted in the container", spec.workdir);
+        Err(JobFileError::new(Path::of("spec.run.workdir"), reason)
+            .with_hint("add `--mount .`, or name an absolute path in the image"))
+    }
+
+    pub(crate) fn has_image(&self) -> bool {
+        self.image.is_some()
     }
 
     /// Adds the variables of `--export ALL`. Their values are literal, so the checks for mistakes
@@ -140,7 +170,10 @@ impl JobFlags {
         }
         for (name, value) in env::vars_os() {
             let name = name.to_string_lossy().into_owned();
-            if !is_exported(&name) || spec.env.contains_key(&name) {
+            let container = spec.container.as_deref();
+            let is_foreign =
+                container.is_some_and(|it| !applies_in(it, &name, &value.to_string_lossy()));
+            if !is_exported(&name) || is_foreign || spec.env.contains_key(&name) {
                 continue;
             }
             let Ok(value) = value.into_string() else {
@@ -209,6 +242,10 @@ impl JobFlags {
 
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         set(&mut spec.run.starts_on, self.starts_on.clone());
+        set(&mut spec.run.image, self.image.clone());
+        for mount in &self.mount {
+            spec.run.mounts.push(absolute_mount(mount)?);
+        }
         for Variable { name, value } in &self.env {
             spec.run.env.insert(name.clone(), value.clone());
         }
@@ -255,6 +292,8 @@ impl JobFlags {
             "spec.array.count" | "spec.array.maxRunning" => ("--array", self.array.is_some()),
             "spec.placement.sites" => ("--site", !self.site.is_empty()),
             "spec.run.startsOn" => ("--starts-on", self.starts_on.is_some()),
+            "spec.run.image" => ("--image", self.image.is_some()),
+            "spec.run.mounts" => ("--mount", !self.mount.is_empty()),
             "spec.run.workdir" => ("--workdir", self.workdir.is_some()),
             "spec.run.stdout" => ("--stdout", self.stdout.is_some()),
             "spec.run.stderr" => ("--stderr", self.stderr.is_some()),
@@ -306,6 +345,22 @@ fn is_exported(name: &str) -> bool {
     !name.starts_with("SPILLWAY_")
         && !ENV_RESERVED.contains(&name)
         && !LOCAL_VARIABLES.contains(&name)
+}
+
+/// False for shell functions, and for paths of the submitting machine that are on no mount.
+fn applies_in(container: &ContainerSpec, name: &str, value: &str) -> bool {
+    is_shell_identifier(name)
+        && !IMAGE_VARIABLES.contains(&name)
+        && (!value.starts_with('/') || container.mount_at(value).is_some())
+}
+
+/// Resolves a relative source against the current directory, as `docker run --volume` does.
+fn absolute_mount(text: &str) -> Result<String, JobFileError> {
+    let (source, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
+    if source != "." && !source.starts_with("./") {
+        return Ok(text.to_owned());
+    }
+    Ok(absolute(path::Path::new(source), "spec.run.mounts")? + rest)
 }
 
 fn parse_variable(text: &str) -> Result<Variable, String> {

@@ -57,6 +57,9 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
             }
             Ok(text) => from_job_file(&text, &name, flags)
                 .inspect(|_| super::warnings::print_of_text(&text, &name)),
+            Err(failure) if index == 0 && flags.has_image() && !file.exists() => {
+                Err(failure.with_hint("name a script or a job file; a command goes into either"))
+            }
             Err(failure) => Err(failure),
         };
         inputs.push(spec.map(|spec| Input { file, spec }));

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use specs::id::{JobName, NAME_LEN_MAX};
+use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::output_files::placeholders;
 use specs::job::{CPU_MILLI_DEFAULT, JobSpec, MEMORY_MIB_DEFAULT};
 use specs::wire::client::JobView;
@@ -14,6 +15,7 @@ use super::submit::{self, SubmitArgs};
 use super::view;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
+use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobRerunArgs {
@@ -43,6 +45,9 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     } else {
         input::from_tree(editable_file(&without_defaults(original), EnvValues::Shown), &args.job)?
     };
+    if original.container.is_none() && spec.container.is_some() && spec.env.contains_key("PATH") {
+        note("note: the job's own `PATH` replaces that of the image");
+    }
     if args.no_after {
         spec.after.0.all.clear();
     }
@@ -74,18 +79,20 @@ fn without_defaults(original: &JobSpec) -> JobSpec {
     spec
 }
 
-/// A single job that repeats one element of an array. The agent would assign it the index 0, so
-/// `env` sets the element's index.
+/// A single job that repeats one element of an array.
 fn element(array: &JobSpec, job: &JobView) -> Outcome<Input> {
     let name = view::name(job);
-    if array.command.first().is_some_and(|program| program.contains('=')) {
+    let mut spec = JobSpec { array: 1, array_running_max: 0, ..array.clone() };
+    // The agent would assign it the index 0.
+    if array.container.is_some() {
+        spec.env.insert(ARRAY_INDEX_VARIABLE.into(), job.array_index.to_string());
+    } else if array.command.first().is_some_and(|program| program.contains('=')) {
         let message = format!("cannot repeat {name} alone: the name of its program contains `=`");
         return Err(Failure::usage(message).with_hint("repeat the whole array"));
+    } else {
+        let index = format!("{ARRAY_INDEX_VARIABLE}={}", job.array_index);
+        spec.command.splice(..0, ["/usr/bin/env".to_owned(), index]);
     }
-    let index = format!("SPILLWAY_ARRAY_INDEX={}", job.array_index);
-    let mut command = vec!["/usr/bin/env".to_owned(), index];
-    command.extend(array.command.iter().cloned());
-    let mut spec = JobSpec { array: 1, array_running_max: 0, command, ..array.clone() };
     spec.output_files.0.stdout =
         element_pattern(&array.output_files.stdout, array.name(), job.array_index);
     spec.output_files.0.stderr =

@@ -121,7 +121,7 @@ pub(crate) fn preserve_environment(spec: &mut JobSpec) {
     }
 }
 
-fn is_shell_identifier(name: &str) -> bool {
+pub(super) fn is_shell_identifier(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

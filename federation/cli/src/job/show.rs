@@ -228,6 +228,29 @@ fn address_text(endpoint: &JobEndpoint) -> String {
     }
 }
 
+/// The progress of the pull, and the image that the last attempt got.
+fn image_rows(job: &JobView) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    if let Some(pull) = job.pull {
+        let mut text = format!("{:.1} MB downloaded", pull.downloaded_bytes as f64 / 1e6);
+        if job.spec.nodes > 1 {
+            let ready = pull.nodes_ready;
+            text += &format!(" on the slowest node; {ready} of {} have the image", job.spec.nodes);
+        }
+        rows.push(("Pull", text));
+    }
+    let Some(image) = job.attempts.last().and_then(|attempt| attempt.image.as_ref()) else {
+        return rows;
+    };
+    rows.push(("Digest", image.digest.clone()));
+    if image.lacks_root {
+        let text =
+            "as with `user: self`, not root: a node cannot map ids, and `node show` says why";
+        rows.push(("Runs as", text.to_owned()));
+    }
+    rows
+}
+
 /// A job's state and placement.
 pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     let spec = &job.spec;
@@ -248,6 +271,7 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
         ("Finished", moment(job.finished_at)),
         ("On partition", spec.on_partition.to_string()),
     ];
+    details.extend(image_rows(job));
     if let Some(endpoint) = &job.endpoint {
         details.push(("Address", address_text(endpoint)));
     }

@@ -48,7 +48,10 @@ pub(crate) async fn submit(
     dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
     let mut client = app.client()?;
-    if inputs.iter().any(|input| input.spec.is_cpu_only()) {
+    if inputs.iter().any(|input| input.spec.container.is_some()) {
+        // A controller of an earlier release would drop the image.
+        client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;
+    } else if inputs.iter().any(|input| input.spec.is_cpu_only()) {
         client.require_version(ClusterVersion::ISOLATION, "jobs without GPUs").await?;
     } else {
         check_site_version(&mut client, &inputs).await?;

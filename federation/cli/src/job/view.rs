@@ -24,8 +24,11 @@ fn state_mood(state: JobState) -> Mood {
 }
 
 /// The state in tables and JSON. On the wire, a job that reached its time limit has a state that
-/// earlier releases know.
+/// earlier releases know, and so has a job that pulls its image.
 pub(crate) fn state_word(job: &JobView) -> &'static str {
+    if job.pull.is_some() {
+        return "pulling";
+    }
     status_word(&JobStatus::from(job))
 }
 
@@ -137,6 +140,11 @@ impl Listed for JobView {
             "reason": self.reason,
             "cause": cause_text(self.cause_number),
             "next": self.next,
+            "image": self.spec.container.as_ref().map(|container| &container.image),
+            "pull": self.pull.map(|pull| json!({
+                "downloaded_bytes": pull.downloaded_bytes,
+                "nodes_ready": pull.nodes_ready,
+            })),
             "epoch": self.epoch.0,
             "exit_code": self.exit_code,
             "signal": if self.signal == 0 { Value::Null } else { self.signal.into() },
@@ -186,6 +194,8 @@ impl Listed for AttemptView {
             "started_ms": moment_ms(self.started_at),
             "ended_ms": moment_ms(self.ended_at),
             "outcome": self.outcome,
+            "image_digest": self.image.as_ref().map(|image| &image.digest),
+            "lacks_root": self.image.as_ref().is_some_and(|image| image.lacks_root),
             "cause": cause_text(self.cause_number),
             "preempted_by": self.preempted_by.map(|id| id.to_string()),
             "preempted_ms": moment_ms(self.preempted_at),

@@ -186,7 +186,10 @@ pub(crate) fn exit_code_of(job: &JobView) -> u8 {
                 "{name} was lost, and how it ended is unknown{because}"
             ));
         }
-        (JobState::Refused, _) => note_foreign_exit_code(&format!("{name} was refused{because}")),
+        (JobState::Refused, _) => {
+            let because = because.strip_prefix(": refused").unwrap_or(&because);
+            note_foreign_exit_code(&format!("{name} was refused{because}"));
+        }
         (
             JobState::Finished
             | JobState::Queued

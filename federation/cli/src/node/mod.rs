@@ -1,6 +1,7 @@
 //! `federation node …`.
 
 pub(crate) mod burn_in;
+mod containers;
 mod drain;
 mod enrol;
 mod fence;
@@ -122,6 +123,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Reserved", joined(&view.reservations)),
         ];
         rows.extend(isolation::rows(view));
+        rows.extend(containers::rows(view.containers.as_ref()));
         rows
     })
 }
@@ -307,6 +309,7 @@ impl Listed for NodeView {
             "outage": self.outage.as_ref().map(outages::json),
             "reboot": self.reboot.as_ref().map(reboot::json),
             "isolation": self.isolation.as_ref().map(isolation::json),
+            "containers": self.containers.as_ref().map(containers::json),
             "rebooted_ms": output::moment_ms(self.rebooted_at),
         })
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::harness::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World, free_address};
 use crate::harness::disk::Disk;
-use crate::harness::process::{Daemon, await_that};
+use crate::harness::process::{Daemon, await_some, await_that};
 use crate::harness::work::{FOR_EVER, Work};
 
 fn jobs(site: &Site<'_>) -> usize {
@@ -76,7 +76,8 @@ fn init_refuses_a_directory_in_use_without_harming_its_site() {
 fn a_port_in_use_is_reported_and_nothing_is_lost() {
     let world = World::new();
     let address = free_address();
-    let taken = UdpSocket::bind(&address).unwrap();
+    // A child that another test is starting may still hold the socket that probed the port.
+    let taken = await_some("the port", PATIENCE, || UdpSocket::bind(&address).ok());
     let dir = world.text("berlin");
     world.run(&["init", "--site", "berlin", "--listen", &address, "--dir", &dir]).success();
     let result = world.run(&["serve", "--dir", &dir]);

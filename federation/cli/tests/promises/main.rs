@@ -26,6 +26,7 @@ mod enrolment;
 mod fleet;
 mod harness;
 mod health;
+mod images;
 mod isolated_jobs;
 mod isolation_settings;
 mod launchers;

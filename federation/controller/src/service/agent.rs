@@ -16,7 +16,7 @@ use specs::wire::client::KeyKind;
 
 use crate::access::authenticate::refused_node;
 use crate::access::list_holders::ListHolder;
-use crate::access::{audited, list_exchange};
+use crate::access::{audited, list_exchange, passwords};
 use crate::reachability::protocol_alarms::Counterpart;
 use crate::service::{ClientRequest, decode, peer, signatures, site};
 use crate::shared::Shared;
@@ -67,6 +67,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     check_key(&state, request, &report.node)?;
     record_key(shared, &state, request, &report.node).await?;
     add_gang_keys(shared, &mut orders);
+    passwords::open_for_node(shared, &mut orders);
     let mut orders = orders.encode();
     let holder = ListHolder::Node(report.node);
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);

@@ -47,6 +47,7 @@ mod pages;
 mod peer;
 mod peer_probe;
 mod quota;
+mod registry;
 mod renew;
 mod reserve;
 mod settings;
@@ -283,6 +284,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         | Method::GrantList
         | Method::LoanList
         | Method::QuotaList
+        | Method::RegistryList
         | Method::ReservationList
         | Method::TokenList
         | Method::UserList
@@ -314,6 +316,8 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::ControllerTransfer => controller::transfer(shared, request).await,
         Method::ControllerMove => controller::move_to(shared, request).await,
         Method::QuotaSet | Method::QuotaRemove => quota::change(shared, request).await,
+        Method::RegistryLogin => registry::log_in(shared, request).await,
+        Method::RegistryLogout => registry::log_out(shared, request).await,
         Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, request).await,
         Method::SignalsSet
         | Method::WeightsSet
@@ -372,6 +376,8 @@ fn read(shared: &Arc<Shared>, request: &ClientRequest, state: &State) -> Result<
         Ok(burn_in::limits(state))
     } else if method == Method::QuotaList {
         quota::list(shared, request, state)
+    } else if method == Method::RegistryList {
+        registry::list(request, state)
     } else if method == Method::ReservationList {
         reserve::list(shared, request, state)
     } else if method == Method::TokenList {

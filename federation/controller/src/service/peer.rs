@@ -11,8 +11,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
-use crate::access::list_exchange;
 use crate::access::list_holders::ListHolder;
+use crate::access::{list_exchange, passwords};
 use crate::backup::recovery;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::service::{ClientRequest, decode, encode, signatures};
@@ -86,12 +86,13 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         state = shared.confirm().await?;
     }
     let orders = shared.with_leader(|leader, _| leader.peer_orders(&state, &report))?;
-    let orders =
+    let mut orders =
         orders.ok_or_else(|| Fault::new(FaultCode::Forbidden, format!("{site} is not joined")))?;
     // The first report after a recovery is answered while the peer is still suspected.
     if !orders.hold {
         shared.peer_link(site).recovery.clear();
     }
+    passwords::open_for_host(shared, &mut orders);
     let mut orders = orders.encode();
     let holder = ListHolder::Peer(site.clone());
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);

@@ -351,7 +351,9 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let feature = if spec.disk_mib > 0 {
+    let feature = if spec.container.is_some() {
+        "`spec.run.image`"
+    } else if spec.disk_mib > 0 {
         "`spec.resources.disk`"
     } else if spec.is_cpu_only() {
         "a job without GPUs"

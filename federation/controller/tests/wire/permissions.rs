@@ -14,9 +14,9 @@ use crate::users::{HOUR, no_change, stale};
 const ANY_USER: &str = "user.whoami stale.read";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
-    controller.list controller.status upgrade.status quota.list reservation.list";
+    controller.list controller.status upgrade.status quota.list reservation.list registry.list";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status";
-const SUBMIT: &str = "job.submit job.check job.cancel job.set";
+const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \

@@ -293,5 +293,7 @@ pub(crate) fn report(node: &NodeId, question: u64) -> NodeReport {
         follows_renames: false,
         isolation: None,
         features: Vec::new(),
+        containers: None,
+        images: Vec::new(),
     }
 }

@@ -61,6 +61,12 @@ fn check_scope(
         check_admission(state, principal, &it.admit)?;
         return it.after.iter().try_for_each(|after| check_jobs(state, principal, &after.jobs));
     }
+    if let Command::SetRegistryLogin(it) = command
+        && !principal.sees_account(&it.key.account)
+    {
+        let message = format!("there is no account {}", it.key.account);
+        return Err(Fault::new(FaultCode::NotFound, message));
+    }
     check_jobs(state, principal, changed_jobs(command))?;
     if let Command::SetTimeLimit(it) = command
         && !principal.role.includes(UserRole::Operator)

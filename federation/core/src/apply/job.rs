@@ -189,6 +189,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         lease,
         preempted: None,
         yielded: None,
+        image: None,
     });
 }
 

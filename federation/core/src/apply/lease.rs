@@ -90,6 +90,8 @@ fn assign_here(
         first_port: 0,
         hosts: Vec::new(),
         pool_uid: uid_pool::for_job(state, &job.account()),
+        image: None,
+        credential: None,
     };
     state.queue.remove(&key);
     quota::charge(state, &job);
@@ -123,6 +125,7 @@ pub(crate) fn open(state: &mut State, fx: &mut Effects, mut lease: Lease, parts:
             started_at: Timestamp(0),
             ended_at: Timestamp(0),
             milli,
+            has_image: false,
         });
     }
     state.agreed.leases.insert(lease.id, lease);
@@ -399,6 +402,7 @@ fn end_guest(state: &mut State, fx: &mut Effects, lease: &Lease, end: &AttemptEn
         name: lease.spec.name().into(),
         gpus: lease.spec.gpus(),
         ended_in: state.revision,
+        image: lease.image.clone(),
     };
     state.agreed.guests.insert(key, guest);
     fx.insert(Effect::SyncPeer(lease.home.clone()));

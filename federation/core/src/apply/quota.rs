@@ -173,7 +173,8 @@ pub(crate) fn remove_account(
         .collect();
     let had_quota = state.agreed.quotas.remove(&command.account);
     let had_identity = uid_pool::retire(state, &command.account);
-    if !had_quota && !had_identity && recorded.is_empty() {
+    let had_logins = super::registry::remove_all(state, &command.account);
+    if !had_quota && !had_identity && !had_logins && recorded.is_empty() {
         return Reply::NoOp("there is no such account");
     }
     for account in &recorded {

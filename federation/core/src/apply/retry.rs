@@ -9,6 +9,9 @@
 //!   evicted             an operator      likewise, unless it ran and allows no retry
 //!   directory, user     unknown          likewise, but after several places the job is refused
 //!   node, lease         a loss           it costs a retry, unless `spec.retry.on` omits the cause
+//!   image, login        the job          the job is refused
+//!   registry            no one           it is placed again after a pause, and loses no retry
+//!   container           unknown          as a directory
 //! ```
 //!
 //! # Invariants
@@ -17,7 +20,6 @@
 //! * Every job ends: each kind of retry has a limit, except for attempts that never started.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
@@ -38,6 +40,8 @@ pub(crate) const SPARED_MAX: u32 = 16;
 /// The backoff before the third consecutive attempt; the second follows at once, because it runs
 /// elsewhere. Also the time for which a refusing site is avoided. Both double with each repetition.
 const PAUSE_MIN: Millis = Millis(1_000);
+/// The shortest backoff after a registry was unreachable.
+const REGISTRY_PAUSE_MIN: Millis = Millis(5_000);
 /// An attempt that ran this long resets the backoff.
 const RAN_WELL: Millis = Millis(600_000);
 /// Maximum number of nodes that a job avoids.
@@ -90,19 +94,31 @@ pub(crate) fn next(
         Cause::Dependency | Cause::Reservation => by_retry,
         // The attempt never started.
         Cause::Recalled => RetryDecision::Again { is_loss: false },
+        Cause::Image | Cause::RegistryLogin => RetryDecision::End(JobState::Refused),
+        Cause::Registry if end.started_at == Timestamp(0) => {
+            RetryDecision::Again { is_loss: false }
+        }
         // A job that allows no retry must not run twice.
         Cause::Evicted if spec.retries == 0 && end.started_at != Timestamp(0) && !is_preempted => {
             RetryDecision::End(last_state(&end.outcome))
         }
         Cause::Evicted => RetryDecision::Again { is_loss: false },
-        Cause::Directory | Cause::User if tries.missing_workdir + 1 >= PLACES_MAX => {
+        Cause::Directory | Cause::User | Cause::Container
+            if tries.missing_workdir + 1 >= PLACES_MAX =>
+        {
             RetryDecision::End(JobState::Refused)
         }
-        Cause::User if !has_other_place(state, &spec, &tries, end) => {
+        Cause::User | Cause::Container if !has_other_place(state, &spec, &tries, end) => {
             RetryDecision::End(JobState::Refused)
         }
         // Other parts of a gang may have run, and a job without retries left must not run again.
-        Cause::Directory | Cause::User | Cause::Disk | Cause::Start | Cause::Site => {
+        Cause::Directory
+        | Cause::User
+        | Cause::Container
+        | Cause::Registry
+        | Cause::Disk
+        | Cause::Start
+        | Cause::Site => {
             let has_run = end.started_at != Timestamp(0);
             let is_spared = tries.spared < SPARED_MAX && !(has_run && is_spent);
             if is_spared { RetryDecision::Again { is_loss: false } } else { by_retry }
@@ -191,32 +207,44 @@ pub(crate) fn record_attempt(
     if end.started_at != Timestamp(0) && ran >= RAN_WELL {
         tries = RetryState::default();
     }
+    let cause = end.outcome.cause_at(version);
+    let is_unreachable = cause == Some(Cause::Registry);
+    let least = if is_unreachable { REGISTRY_PAUSE_MIN } else { Millis::ZERO };
     let refuser = job.attempt(end.epoch).filter(|_| end.outcome.ending == Ending::Refused);
     if let Some(attempt) = refuser.filter(|attempt| attempt.lease == LeaseId(0)) {
         // Its home, or another host, may have room for it at once.
-        tries.avoid_site(&attempt.host, at);
+        tries.avoid_site(&attempt.host, at, least);
     } else {
-        tries.not_before = Timestamp(at.0.saturating_add(pause(tries.in_a_row).0));
+        tries.not_before = Timestamp(at.0.saturating_add(pause(tries.in_a_row).max(least).0));
     }
     tries.in_a_row = tries.in_a_row.saturating_add(1);
-    tries.spared = tries.spared.saturating_add(u32::from(!is_loss));
-    if matches!(end.outcome.cause_at(version), Some(Cause::Directory | Cause::User)) {
+    tries.spared = tries.spared.saturating_add(u32::from(!is_loss && !is_unreachable));
+    let is_unsuitable = matches!(cause, Some(Cause::Directory | Cause::User | Cause::Container));
+    if is_unsuitable {
         tries.missing_workdir = tries.missing_workdir.saturating_add(1);
-        let place = end.place.iter().filter(|node| !tries.avoided.contains(node));
-        let place: Vec<NodeId> = place.cloned().collect();
-        tries.avoided.extend(place);
-        if tries.avoided.len() > AVOIDED_MAX {
-            tries.avoided.remove(0);
-        }
+    }
+    if (is_unsuitable || job.is_pull_failure(cause))
+        && let Some(node) = &end.place
+    {
+        tries.avoid_node(node);
     }
     job.tries = Some(Box::new(tries));
 }
 
 impl RetryState {
-    fn avoid_site(&mut self, site: &SiteId, at: Timestamp) {
+    fn avoid_node(&mut self, node: &NodeId) {
+        if !self.avoided.contains(node) {
+            self.avoided.push(node.clone());
+        }
+        if self.avoided.len() > AVOIDED_MAX {
+            self.avoided.remove(0);
+        }
+    }
+
+    fn avoid_site(&mut self, site: &SiteId, at: Timestamp, least: Millis) {
         let known = self.refusers.iter().position(|it| it.site == *site);
         let times = known.map_or(0, |at| self.refusers.remove(at).times);
-        let span = doubled(PAUSE_MIN, times).min(PAUSE_MAX);
+        let span = doubled(PAUSE_MIN, times).min(PAUSE_MAX).max(least);
         let until = Timestamp(at.0.saturating_add(span.0));
         let times = times.saturating_add(1);
         self.refusers.push(RefusingSite { site: site.clone(), times, until });

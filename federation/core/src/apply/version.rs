@@ -24,7 +24,7 @@ use crate::state::State;
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
+const NEWEST: ClusterVersion = ClusterVersion::IMAGES;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -110,6 +110,7 @@ impl Command {
             }
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
+            Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)

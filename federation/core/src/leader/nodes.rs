@@ -8,6 +8,7 @@ mod drain_deadlines;
 mod failed_gangs;
 pub(crate) mod features;
 mod health;
+mod images;
 pub(crate) mod isolation;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
@@ -24,6 +25,7 @@ use specs::gpu::SignedProof;
 use specs::id::{GpuIndex, NodeId};
 use specs::unit::{Instant, Timestamp};
 use specs::wire::agent::{AttemptReport, NodeReport};
+use specs::wire::image::PullProgress;
 
 use super::alarm::Alarm;
 use super::clock::LeaderClock;
@@ -33,7 +35,7 @@ use crate::apply::{breaker, remove_node};
 use crate::command::{
     ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
 };
-use crate::state::{Node, State};
+use crate::state::{Lease, Node, State};
 use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
@@ -77,6 +79,8 @@ impl Nodes {
         // Precedes the attempts that the node refused: their jobs must not be placed there again.
         let trouble = health::trouble_update(state, report, at).filter(|_| !is_late);
         commands.extend(trouble.map(Command::MarkNode));
+        // Precedes the attempts too: one report may have the image and the end of a short job.
+        commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
         if !attempts.is_empty() {
             commands.push(Command::RecordParts(RecordParts {
                 node: report.node.clone(),
@@ -257,6 +261,11 @@ impl Nodes {
 
     pub(crate) fn silent_since(&self, node: &NodeId, reign: Instant) -> Instant {
         self.tracked.silent_since(node, reign)
+    }
+
+    /// None unless a node of the lease lacks its image.
+    pub(crate) fn pull_progress(&self, lease: &Lease) -> Option<PullProgress> {
+        images::progress(&self.tracked, lease)
     }
 
     pub(crate) fn outliers(&self) -> &OutlierWatch {

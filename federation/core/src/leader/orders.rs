@@ -16,6 +16,7 @@ use specs::wire::agent::{
     DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
     ValidityKind,
 };
+use specs::wire::image::RegistryCredential;
 
 use super::nodes::{burn_in_permits, features, isolation, maintenance, reclaim};
 use crate::apply;
@@ -83,8 +84,11 @@ pub(crate) fn node_orders(
         let is_barred = is_new && isolation::is_barred(state, lease, report);
         let is_refused = is_barred && isolation::knows_bar(node, report);
         let stops = lease.stop.is_some() || is_unsupported || is_refused;
-        let is_ready =
-            is_new && !stops && !is_barred && !gang_driver::awaits_workers(lease, &node.id);
+        // A driver with an image pulls it beside its workers, and its image order makes it wait.
+        let is_deferred =
+            lease.spec.container.is_none() && gang_driver::awaits_workers(lease, &node.id);
+        let is_ready = is_new && !stops && !is_barred && !is_deferred;
+        let awaits_image = report.images.iter().any(|status| status.lease == lease.id);
         // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
         let spec = if is_ready && may_start { budget.take(&lease.spec) } else { None };
@@ -97,6 +101,7 @@ pub(crate) fn node_orders(
             validity,
             launch: spec.and_then(|spec| launch(state, lease, node, spec)),
             time_limit: (state.version >= ClusterVersion::ENDINGS).then_some(lease.spec.time_limit),
+            image: awaits_image.then(|| apply::image::order(lease, &node.id)).flatten(),
         });
     }
     if report.attempts.is_empty() && orders.leases.is_empty() && orders.permits.is_empty() {
@@ -165,7 +170,17 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         gang_key: Blob::default(),
         run_as: default_run_as(state),
         pool_uid: lease.pool_uid,
+        credential: credential(state, lease),
     })
+}
+
+/// The login for the registry of the lease's image. The controller decrypts the password.
+fn credential(state: &State, lease: &Lease) -> Option<RegistryCredential> {
+    if !state.is_own(&lease.home) {
+        return lease.credential.as_deref().cloned();
+    }
+    let job = state.jobs.get(&lease.job)?;
+    Some(rules::registry::login_of(state, job, &lease.spec)?.login.credential())
 }
 
 fn default_run_as(state: &State) -> String {

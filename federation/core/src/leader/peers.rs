@@ -20,7 +20,9 @@ use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
-use specs::wire::peer::{ClassCapacity, Demand, PeerOrders, PeerReport, ProofKey, ShownProof};
+use specs::wire::peer::{
+    ClassCapacity, Demand, GuestPhase, PeerOrders, PeerReport, ProofKey, ShownProof,
+};
 
 use super::clock::LeaderClock;
 use super::nodes::Nodes;
@@ -30,7 +32,7 @@ use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
 use crate::rules::{peer_proofs, resources};
-use crate::state::{BorrowedGrant, BorrowedGrantKey, Lease, State};
+use crate::state::{BorrowedGrant, BorrowedGrantKey, GuestKey, Lease, State};
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;
 use withdraw_loans::UnsentLoans;
@@ -260,6 +262,11 @@ impl Peers {
         for key in tracked.take_requested_proofs() {
             let Some(proof) = nodes.proof(&key.node, key.index) else { continue };
             report.proofs.extend(peer_proofs::shown(state, home, &key, proof, clock.at));
+        }
+        for guest in report.guests.iter_mut().filter(|it| it.phase == GuestPhase::Admitted) {
+            let key = GuestKey { home: home.clone(), job: guest.job, epoch: guest.epoch };
+            let lease = state.guests.get(&key).and_then(|it| state.leases.get(&it.lease?));
+            guest.pull = lease.and_then(|lease| nodes.pull_progress(lease));
         }
         sized_classes::fold(state.version, &mut report);
         tracked.record_sent(clock.now, &report);

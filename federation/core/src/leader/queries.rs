@@ -9,6 +9,7 @@ use specs::id::{GpuIndex, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::image::{ContainerSupport, PullProgress};
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
 use super::peers::hosts::TrackedHost;
@@ -43,6 +44,11 @@ impl Leader {
     #[must_use]
     pub fn node_version(&self, node: &NodeId) -> Option<&str> {
         Some(&self.nodes.get(node)?.version)
+    }
+
+    /// Whether the node can run containers, according to its last report.
+    pub(crate) fn container_support(&self, node: &NodeId) -> Option<&ContainerSupport> {
+        self.nodes.get(node)?.containers.as_ref()
     }
 
     /// Why the node's agent cannot reboot it. None if it can, or has not reported to this leader.
@@ -203,6 +209,15 @@ impl Leader {
     pub(crate) fn saved_at(&self, state: &State, job: &Job) -> Option<Timestamp> {
         let JobPhase::Leased(leased) = &job.phase else { return None };
         self.nodes.checkpoints().of(state.leases.get(&leased.lease)?)
+    }
+
+    /// The progress of a job that pulls its image, here or at a peer.
+    pub(crate) fn pull_progress(&self, state: &State, job: &Job) -> Option<PullProgress> {
+        match &job.phase {
+            JobPhase::Leased(leased) => self.nodes.pull_progress(state.leases.get(&leased.lease)?),
+            JobPhase::Loaned(loan) => self.told(&loan.peer)?.pulls.get(&job.id).copied(),
+            JobPhase::Queued(_) | JobPhase::Ended(_) => None,
+        }
     }
 
     /// The capacity index, updated to the state.

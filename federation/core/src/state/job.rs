@@ -13,6 +13,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{JobEndpoint, Outcome};
 use specs::wire::client::JobState;
+use specs::wire::image::ResolvedImage;
 use specs::wire::peer::{GuestPhase, LoanSlot};
 
 use super::charge;
@@ -102,6 +103,8 @@ specs::message! {
         8 => preempted: Option<Box<Preemption>>,
         /// Absent below [`ClusterVersion::USERS`].
         80 => yielded: Option<YieldReason>,
+        /// Absent below [`ClusterVersion::IMAGES`].
+        110 => image: Option<Box<ResolvedImage>>,
     }
 
     /// The record that an attempt was preempted.
@@ -201,7 +204,7 @@ impl Job {
     /// whom the job may share.
     pub(crate) fn placement_spec(&self) -> Arc<JobSpec> {
         let mut spec = self.spec();
-        if spec.needs.gpu_milli > 0 {
+        if spec.needs.gpu_milli > 0 || spec.container.is_some() {
             Arc::make_mut(&mut spec).account = Some(self.account());
         }
         spec

@@ -1,5 +1,6 @@
 //! The record of a lease: one attempt's allocations on the nodes of this site.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -8,6 +9,7 @@ use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, Ending, Outcome};
+use specs::wire::image::{RegistryCredential, ResolvedImage};
 
 use super::lease_spec::LeaseSpec;
 
@@ -37,6 +39,11 @@ specs::message! {
         /// The Unix user id of its job's account. Zero if no id was available, and below
         /// [`ClusterVersion::ISOLATION`].
         100 => pool_uid: u32,
+        /// The image that its first node to report has resolved. Absent below
+        /// [`ClusterVersion::IMAGES`], like the next field.
+        110 => image: Option<Box<ResolvedImage>>,
+        /// The login that a guest's home has shared, with the password sealed.
+        111 => credential: Option<Box<RegistryCredential>>,
     }
 
     /// The part of a lease that one node runs.
@@ -50,6 +57,8 @@ specs::message! {
         7 => ended_at: Timestamp,
         /// Thousandths of its GPU; zero for all of its GPUs.
         8 => milli: u32,
+        /// The node has the lease's image.
+        9 => has_image: bool,
     }
 }
 
@@ -91,6 +100,11 @@ impl Lease {
     /// True for the node with rank 0.
     pub(crate) fn is_first(&self, node: &NodeId) -> bool {
         self.parts.first().is_some_and(|part| &part.node == node)
+    }
+
+    /// True while a node lacks the job's image.
+    pub(crate) fn is_pulling(&self) -> bool {
+        self.spec.container.is_some() && self.parts.iter().any(|part| !part.has_image)
     }
 
     pub(crate) fn part_mut(&mut self, node: &NodeId) -> Option<&mut NodeAllocation> {

@@ -1,5 +1,6 @@
 //! The records of peers: grants made to them, grants held at them, and their guests here.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -12,6 +13,7 @@ use specs::unit::{GpuCount, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
+use specs::wire::image::ResolvedImage;
 use specs::wire::peer::{GuestPhase, ProofKey, Slot};
 
 specs::message! {
@@ -65,6 +67,8 @@ specs::message! {
         9 => gpus: GpuCount,
         /// The revision at which its end was recorded; zero before.
         11 => ended_in: Revision,
+        /// The image of its lease. Absent below `ClusterVersion::IMAGES`.
+        110 => image: Option<Box<ResolvedImage>>,
     }
 
     /// Identifies an attempt of a home's job.

@@ -29,9 +29,10 @@ specs::message! {
         2 => in_a_row: u32,
         /// How many of them ended through the fault of a node or a site, and cost no retry.
         3 => spared: u32,
-        /// How many of them found no working directory, or no Unix user.
+        /// How many of them found no working directory or no Unix user, or could not create their
+        /// container.
         4 => missing_workdir: u32,
-        /// Nodes of this site that lack the working directory or the user, the latest last.
+        /// Nodes of this site on which that happened or a pull failed, the latest last.
         5 => avoided: Vec<NodeId>,
         /// Sites that refused it, the latest last.
         6 => refusers: Vec<RefusingSite>,
@@ -66,7 +67,26 @@ impl Job {
         }
         let loans = self.attempts.iter().filter(|attempt| attempt.lease == LeaseId(0));
         let mut causes = loans.filter_map(|attempt| attempt.outcome.as_ref()?.cause());
-        self.tries.is_some() && causes.any(|cause| matches!(cause, Cause::Directory | Cause::User))
+        self.tries.is_some()
+            && causes
+                .any(|cause| matches!(cause, Cause::Directory | Cause::User | Cause::Container))
+    }
+
+    /// The cause for which the job's latest attempt at its home ended.
+    pub(crate) fn last_cause_at_home(&self) -> Option<Cause> {
+        let attempt = self.attempts.iter().rfind(|attempt| attempt.lease != LeaseId(0))?;
+        attempt.outcome.as_ref()?.cause()
+    }
+
+    /// True if the cause means that a node could not get the job's image for the time being.
+    pub(crate) fn is_pull_failure(&self, cause: Option<Cause>) -> bool {
+        matches!(cause, Some(Cause::Registry | Cause::Disk)) && self.spec().container.is_some()
+    }
+
+    /// The time since the job's backoff ended.
+    pub(crate) fn since_backoff(&self, at: Timestamp) -> Millis {
+        let ended = self.tries.as_ref().map_or(Timestamp(0), |tries| tries.not_before);
+        Millis(at.0.saturating_sub(ended.0))
     }
 
     /// True if a node has refused an attempt for lack of a Unix user.
@@ -75,7 +95,7 @@ impl Job {
         outcomes.filter_map(Outcome::cause).any(|cause| cause == Cause::User)
     }
 
-    /// Nodes here that lack its working directory or its Unix user.
+    /// See [`RetryState::avoided`].
     pub(crate) fn avoided(&self) -> &[NodeId] {
         self.tries.as_ref().map_or(&[], |tries| &tries.avoided)
     }

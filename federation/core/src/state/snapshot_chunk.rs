@@ -197,6 +197,7 @@ tables! {
     96 => revoked_nodes: Plain,
     100 => identities: Plain,
     101 => guest_uids: Plain,
+    110 => registry_logins: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

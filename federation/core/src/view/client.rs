@@ -37,7 +37,7 @@ use crate::rules::quota::PlannedUse;
 use crate::rules::{self, peer_proofs, resources};
 use crate::state::index::DrawKey;
 use crate::state::{
-    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Node, State,
+    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Lease, Node, State,
 };
 
 pub use job_query::{ArrayElements, JobQuery, JobScope, ids_from, resolve_jobs, resolve_jobs_for};
@@ -67,6 +67,18 @@ pub fn job_state(state: &State, job: &Job) -> JobState {
             GuestPhase::Admitted => JobState::Starting,
             GuestPhase::Running | GuestPhase::Ended => JobState::Running,
         },
+    }
+}
+
+/// True for a starting job whose nodes lack its image. At a peer, that is assumed until it runs.
+fn is_pulling(state: &State, job: &Job) -> bool {
+    if job_state(state, job) != JobState::Starting {
+        return false;
+    }
+    match &job.phase {
+        JobPhase::Leased(leased) => state.leases.get(&leased.lease).is_some_and(Lease::is_pulling),
+        JobPhase::Loaned(_) => job.spec().container.is_some(),
+        JobPhase::Queued(_) | JobPhase::Ended(_) => false,
     }
 }
 
@@ -116,6 +128,7 @@ fn attempt_view(attempt: &Attempt) -> AttemptView {
         preempted_by: attempt.preempted.as_ref().map(|it| it.by),
         preempted_at: attempt.preempted.as_ref().map(|it| it.at).unwrap_or_default(),
         cause_number: attempt.outcome.as_ref().map_or(0, cause_number),
+        image: attempt.image.as_deref().cloned(),
     }
 }
 
@@ -280,6 +293,9 @@ pub fn job_view_of(
         due: spec.due(job.submitted_at),
         further: 0,
         endpoint: endpoint(state, job),
+        pull: is_pulling(state, job).then(|| {
+            leader.and_then(|(leader, _)| leader.pull_progress(state, job)).unwrap_or_default()
+        }),
         saved_at: leader
             .and_then(|(leader, _)| leader.saved_at(state, job))
             .or_else(|| saved_before(job)),
@@ -329,6 +345,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
     NodeView {
         node: node.id.clone(),
         hidden_jobs: 0,
+        containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
         state: node_state(node),
         incarnation: node.incarnation,
         class: node.gpus.first().map(|gpu| gpu.info.class.clone()),

@@ -7,6 +7,7 @@
 mod blocking_leases;
 mod cpu_shortage;
 mod home_site;
+mod images;
 pub(crate) mod messages;
 pub(crate) mod node_shortage;
 mod peer_capacity;
@@ -41,7 +42,7 @@ pub fn could_ever_run(state: &State, leader: &mut Leader, spec: &JobSpec) -> boo
 pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy> {
     let Some(site) = &state.site else { return Vec::new() };
     let at_home = policy::forbids_site(state, spec, &site.site, site.country)
-        .or_else(|| Some(node_shortage::never(state, spec, &leader.lack(state, spec)?)));
+        .or_else(|| never_at_home(state, leader, spec));
     let Some(at_home) = at_home else { return Vec::new() };
     let mut reasons = alloc::vec![at_home.at(&site.site)];
     for peer in state.peers.values() {
@@ -51,8 +52,17 @@ pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy>
     reasons
 }
 
+fn never_at_home(state: &State, leader: &mut Leader, spec: &JobSpec) -> Option<Reason> {
+    let mut reason = node_shortage::never(state, spec, &leader.lack(state, spec)?);
+    images::name_nodes(state, leader, spec, &mut reason);
+    Some(reason)
+}
+
 fn never_at_peer(state: &State, leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
     if let Some(reason) = policy::forbids_peer(state, spec, peer) {
+        return Some(reason);
+    }
+    if let Some(reason) = images::earlier_release(leader, spec, peer) {
         return Some(reason);
     }
     let capacity = leader.peer_capacity(&peer.site);
@@ -73,8 +83,12 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
     if let Some((constraint, change)) = super::reservation::why_named(state, leader.wall(), spec) {
         return alloc::vec![Reason::new(constraint, change).at(&site.site)];
     }
-    let at_home = policy::forbids_site(state, spec, &site.site, site.country)
-        .unwrap_or_else(|| home_site::why(state, leader, now, job));
+    let at_home =
+        policy::forbids_site(state, spec, &site.site, site.country).unwrap_or_else(|| {
+            let mut reason = home_site::why(state, leader, now, job);
+            images::name_nodes(state, leader, spec, &mut reason);
+            reason
+        });
     let mut reasons = alloc::vec![at_home.at(&site.site)];
     reasons.extend(peer_sites::why(state, leader, now, job));
     reasons

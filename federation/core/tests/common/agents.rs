@@ -232,6 +232,8 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         follows_renames: false,
         isolation: None,
         features: Vec::new(),
+        containers: None,
+        images: Vec::new(),
     }
 }
 

@@ -6,6 +6,7 @@ mod common;
 
 mod causes;
 mod guests;
+mod images;
 mod nodes;
 mod settings;
 mod user_ids;

@@ -403,6 +403,8 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         follows_renames: false,
         isolation: None,
         features: Vec::new(),
+        containers: None,
+        images: Vec::new(),
     }
 }
 

@@ -10,11 +10,14 @@ use specs::id::{GpuIndex, LeaseId};
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::image::ImageOrder;
 use tokio::sync::{mpsc, watch};
 
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
 use crate::attempt::files::Attempts;
+use crate::attempt::image::store::ImageStore;
+use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
 use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
@@ -24,6 +27,7 @@ const PROGRESS_QUEUE: usize = 64;
 pub(super) struct RunningAttempts {
     engine: Engine,
     isolator: Isolator,
+    containers: ContainerHost,
     attempts: BTreeMap<LeaseId, RunningAttempt>,
     progress: mpsc::Receiver<AttemptProgress>,
 }
@@ -38,7 +42,7 @@ struct RunningAttempt {
 
 impl RunningAttempts {
     /// # Errors
-    /// As for [`Engine::new`].
+    /// As for [`Engine::new`], and if a thread cannot be started.
     pub(super) fn new(
         env: &Env,
         launcher: Arc<dyn Launcher>,
@@ -46,10 +50,17 @@ impl RunningAttempts {
         marks: Marks,
         gpus: &[GpuInfo],
         isolator: Isolator,
+        options: &ContainerOptions,
     ) -> io::Result<Self> {
+        let store = ImageStore::beside(env, &files);
+        let containers = ContainerHost::start(options, store, gpus, &isolator.report().obstacle)?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
         let engine = Engine::new(env, launcher, files, marks, gpus, sender)?;
-        Ok(Self { engine, isolator, attempts: BTreeMap::new(), progress })
+        Ok(Self { engine, isolator, containers, attempts: BTreeMap::new(), progress })
+    }
+
+    pub(super) fn containers(&self) -> &ContainerHost {
+        &self.containers
     }
 
     pub(super) fn start(&mut self, mut assignment: Assignment) {
@@ -99,6 +110,11 @@ impl RunningAttempts {
     pub(super) fn set_time_limit(&self, lease: LeaseId, time_limit: Millis) {
         let Some(attempt) = self.attempts.get(&lease) else { return };
         attempt.orders.send_modify(|orders| orders.time_limit = Some(time_limit));
+    }
+
+    pub(super) fn set_image(&self, lease: LeaseId, order: ImageOrder) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.orders.send_modify(|orders| orders.image = Some(order));
     }
 
     /// Ends an attempt with its grace period.

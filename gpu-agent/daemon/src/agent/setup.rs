@@ -81,10 +81,16 @@ impl Agent {
             gpu_minors: device_files::minors(&gpus),
         });
         let isolation = isolator.report().clone();
-        let marks = Marks::of_directory(path);
-        let mut running =
-            RunningAttempts::new(env, launcher, files.clone(), marks, &gpus.gpus, isolator)
-                .map_err(error::disk("take back orphans of", path))?;
+        let mut running = RunningAttempts::new(
+            env,
+            launcher,
+            files.clone(),
+            Marks::of_directory(path),
+            &gpus.gpus,
+            isolator,
+            &options.containers,
+        )
+        .map_err(error::disk("take back orphans of", path))?;
         let log_index = LogIndex::of(files.records().map_err(error::disk("read", path))?);
 
         let wake = Arc::new(Notify::new());
@@ -111,7 +117,7 @@ impl Agent {
         let agent = Self {
             env: env.clone(),
             node,
-            self_test: SelfTest::new(files.clone(), log_index.clone(), wake.clone()),
+            self_test: SelfTest::new(env, files.clone(), log_index.clone(), wake.clone()),
             store: AttemptStore::new(now, files, log_index, uploads, cleaner, runner.ended()),
             runner,
             metrics,

@@ -150,7 +150,7 @@ impl Call {
                         process,
                     });
                 }
-                Some(Notice::Started(_) | Notice::Ended(_)) => return None,
+                Some(Notice::Started(_) | Notice::Ended(_) | Notice::Image(_)) => return None,
                 None => {}
             }
             match socket.read(&mut bytes).await.ok()? {

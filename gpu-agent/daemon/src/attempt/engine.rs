@@ -15,6 +15,7 @@ use specs::gpu::GpuInfo;
 use specs::id::LeaseId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::image::ImageStatus;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -105,6 +106,7 @@ impl Launcher for SelfLauncher {
 /// A step of an attempt.
 #[derive(Debug)]
 pub(crate) enum AttemptProgress {
+    Image(ImageStatus),
     Started { lease: LeaseId, at: Timestamp },
     Ended { lease: LeaseId, exit: ExitRecord },
 }
@@ -275,10 +277,7 @@ impl Engine {
         mut connection: AgentSocket,
         mut process: SupervisorProcess,
     ) -> ExitRecord {
-        match connection
-            .follow(|at| self.send_progress(AttemptProgress::Started { lease, at }))
-            .await
-        {
+        match connection.follow(lease, |progress| self.send_progress(progress)).await {
             Ok(exit) => {
                 match process {
                     SupervisorProcess::Child(child) => self.park(connection.socket, child),
@@ -444,7 +443,8 @@ impl AgentSocket {
     /// is overdue, returns the outcome to record in its place.
     async fn follow<F: Future<Output = ()>>(
         &mut self,
-        started: impl Fn(Timestamp) -> F,
+        lease: LeaseId,
+        report: impl Fn(AttemptProgress) -> F,
     ) -> Result<ExitRecord, Outcome> {
         // The orders at the time of the assignment; later changes are sent below.
         let mut orders = self.receiver.borrow().clone();
@@ -453,7 +453,10 @@ impl AgentSocket {
         loop {
             while let Some(notice) = self.inbox.pop().map_err(|error| lost(&error))? {
                 match notice {
-                    Notice::Started(it) => started(it.at).await,
+                    Notice::Image(status) => report(AttemptProgress::Image(status)).await,
+                    Notice::Started(it) => {
+                        report(AttemptProgress::Started { lease, at: it.at }).await
+                    }
                     Notice::Ended(exit) => return Ok(exit),
                     // Already handled during adoption.
                     Notice::Attends(_) => {}

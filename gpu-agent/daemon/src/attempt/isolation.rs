@@ -14,6 +14,7 @@
 //! * Root never follows a link in a directory that a job can write.
 
 pub(crate) mod cgroup;
+pub(crate) mod container;
 mod devices;
 mod disk_limit;
 pub(crate) mod entry;

@@ -15,6 +15,8 @@ use std::thread;
 
 use fabric_quic::env::Env;
 use specs::job::JobSpec;
+use specs::job::container::Mount;
+use specs::job::image::ImageSource;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Ending, Outcome};
 use tokio::sync::{oneshot, watch};
@@ -64,9 +66,7 @@ impl BootWindow {
         orders: &watch::Receiver<SupervisorOrders>,
     ) -> WorkdirWait {
         let spec = &assignment.launch.spec;
-        if (spec.workdir.is_empty() && spec.output_files.is_empty())
-            || env.clock.now() >= self.until
-        {
+        if env.clock.now() >= self.until || node_paths(spec).is_empty() {
             return WorkdirWait::NotNeeded;
         }
         let mut check = spawn_check(spec.clone());
@@ -111,13 +111,26 @@ fn spawn_check(spec: Arc<JobSpec>) -> oneshot::Receiver<bool> {
         let fstab = fs::read_to_string("/etc/fstab").unwrap_or_default();
         let mounted = fs::read("/proc/self/mounts").unwrap_or_default();
         let mounted = String::from_utf8_lossy(&mounted);
-        let paths = [&spec.workdir, &spec.output_files.stdout, &spec.output_files.stderr];
-        let mut absolute = paths.into_iter().map(Path::new).filter(|path| path.is_absolute());
-        let is_pending = (!spec.workdir.is_empty() && is_missing(Path::new(&spec.workdir)))
-            || absolute.any(|path| is_unmounted(path, &fstab, &mounted));
+        let needs_workdir = spec.container.is_none() && !spec.workdir.is_empty();
+        let is_pending = (needs_workdir && is_missing(Path::new(&spec.workdir)))
+            || node_paths(&spec).iter().any(|path| is_unmounted(path, &fstab, &mounted));
         let _ = sender.send(is_pending);
     });
     receiver
+}
+
+/// The absolute paths on the node that a job names.
+fn node_paths(spec: &JobSpec) -> Vec<PathBuf> {
+    let Some(container) = &spec.container else {
+        let paths = [&spec.workdir, &spec.output_files.stdout, &spec.output_files.stderr];
+        return paths.into_iter().map(PathBuf::from).filter(|path| path.is_absolute()).collect();
+    };
+    let mounts = container.mounts.iter().filter_map(|text| text.parse::<Mount>().ok());
+    let mut paths: Vec<PathBuf> = mounts.map(|mount| mount.source.into()).collect();
+    if let Ok(ImageSource::Archive(archive)) = container.image.parse() {
+        paths.push(archive.path.into());
+    }
+    paths
 }
 
 fn is_missing(path: &Path) -> bool {

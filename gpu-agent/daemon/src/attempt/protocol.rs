@@ -11,6 +11,7 @@ use specs::codec::Message;
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Launch, Outcome};
+use specs::wire::image::{ImageOrder, ImageStatus};
 
 /// Longest message; a launch holds a job's command and environment.
 const MESSAGE_MAX: usize = 1 << 20;
@@ -38,6 +39,24 @@ specs::message! {
         11 => cuda_devices: Vec<String>,
         /// None if the tasks run as the supervisor's user, without limits.
         12 => isolation: Option<IsolationPlan>,
+        /// Present for a job with an image, which also has `isolation`.
+        13 => container: Option<ContainerPlan>,
+    }
+
+    /// The node's settings for the container of an attempt.
+    pub struct ContainerPlan {
+        /// The path of `runc` or `crun`.
+        1 => runtime: String,
+        /// The node can map the ids of image layers, so that the job can be root inside.
+        2 => maps_ids: bool,
+        /// The folders that jobs may mount, each as `PATH` or `PATH:ro`.
+        3 => allowed_mounts: Vec<String>,
+        /// The directories of CDI files, and the attempt's devices in them.
+        4 => cdi_directories: Vec<String>,
+        5 => cdi_devices: Vec<String>,
+        6 => allows_docker_images: bool,
+        /// How long a pull may make no progress.
+        7 => pull_stall_max: Millis,
     }
 
     /// How a supervisor is to isolate the tasks of an attempt.
@@ -91,6 +110,8 @@ specs::message! {
         4 => limit: Option<Instant>,
         /// Terminate the tasks at this instant, because the deadline is near.
         5 => warn_at: Option<Instant>,
+        /// For a gang: the image to use, and whether all nodes have it.
+        6 => image: Option<ImageOrder>,
     }
 
     /// A supervisor's first message to an agent that adopts its attempt. Small, so that writing it
@@ -145,6 +166,7 @@ specs::choice! {
         1 => Started(Started),
         2 => Ended(ExitRecord),
         3 => Attends(Attendance),
+        4 => Image(ImageStatus),
     }
 }
 
@@ -228,6 +250,7 @@ mod tests {
             time_limit: None,
             limit: None,
             warn_at: None,
+            image: None,
         }
     }
 

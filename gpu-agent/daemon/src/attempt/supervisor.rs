@@ -18,7 +18,7 @@
 //! delay a kill. Diagnostics are in the outcome's detail.
 
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 
@@ -26,6 +26,7 @@ use fabric_quic::env::Env;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, Outcome};
+use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
 use crate::attempt::directory_tree;
@@ -35,10 +36,12 @@ use crate::attempt::protocol::{
     Assignment, Attendance, ExitRecord, Inbox, Notice, Started, SupervisorOrders,
     SupervisorRequest, frame,
 };
+use crate::attempt::refusal::Refusal;
 
 mod attempt_state;
 mod disk_full;
 mod environment;
+mod image_wait;
 mod launcher_files;
 mod output_copy;
 mod output_drain;
@@ -93,6 +96,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             listener: None,
             output_copy: None,
             sandbox: None,
+            image_status: None,
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
@@ -164,11 +168,19 @@ impl SupervisorSocket {
         }
     }
 
-    /// Returns false if no agent is connected. There are at most three notices, which fit into the
-    /// socket's buffer even if it is not read.
+    /// Returns false if no agent is connected. The few notices of an attempt fit into the socket's
+    /// buffer even if it is not read. Progress is sent only if [`Self::has_room`].
     fn send(&mut self, notice: &Notice) -> bool {
         let Some(socket) = &mut self.socket else { return false };
         socket.write_all(&frame(notice)).is_ok()
+    }
+
+    /// True while most of the socket's buffer is free.
+    fn has_room(&self) -> bool {
+        let Some(socket) = &self.socket else { return false };
+        let mut events = [PollFd::new(socket, PollFlags::OUT)];
+        pause(&mut events, Millis::ZERO);
+        events[0].revents().contains(PollFlags::OUT)
     }
 
     /// Switches to a new process of the agent.
@@ -187,6 +199,8 @@ struct Supervisor {
     output_copy: Option<OutputCopy>,
     /// None if the attempt is not isolated.
     sandbox: Option<Sandbox>,
+    /// The last notice about the attempt's image, for the agent's next process.
+    image_status: Option<ImageStatus>,
     disk_watch: DiskFullWatch,
     /// Zero until all tasks were started.
     started_at: Timestamp,
@@ -196,30 +210,15 @@ impl Supervisor {
     /// Runs the attempt and reports its end. Returns the socket for the next assignment.
     fn run(mut self) -> SupervisorSocket {
         let attempts = Attempts::below(&self.directory);
-        let mut plan = match task::prepare(&self.env, &attempts, &self.assignment) {
-            Ok(plan) => plan,
-            Err(refusal) => {
-                return self.finish(&attempts, refusal.outcome(), Timestamp(0), &[]);
-            }
-        };
-        self.output_copy = plan.output_copy.take();
-        self.sandbox = plan.sandbox.take();
-        let pipe_thread = plan.pipe_thread.take();
-        if self.assignment.outlives_agent {
-            // Without it the attempt ends with its agent.
-            self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
-        }
         let spec = &self.assignment.launch.spec;
         let mut attempt = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
             .with_signal(spec.signal);
-        let orders = self.assignment.orders.clone();
-        attempt.handle_orders(self.env.clock.now(), orders);
-        self.receive(&mut attempt);
-        attempt.handle_timeout(self.env.clock.now());
-        if attempt.is_ending() {
-            let outcome = attempt.into_outcome();
-            return self.finish(&attempts, outcome, Timestamp(0), &[]);
-        }
+        let mut plan = match self.prepare(&attempts, &mut attempt) {
+            Ok(Some(plan)) => plan,
+            Ok(None) => return self.finish(&attempts, attempt.into_outcome(), Timestamp(0), &[]),
+            Err(refusal) => return self.finish(&attempts, refusal.outcome(), Timestamp(0), &[]),
+        };
+        let pipe_thread = plan.pipe_thread.take();
         let started_at = self.env.clock.wall();
         self.disk_watch.watch();
         let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
@@ -233,6 +232,32 @@ impl Supervisor {
             ..self.prefer_violation(attempt.into_outcome())
         };
         self.finish(&attempts, outcome, started_at, reaper.notes())
+    }
+
+    /// Does all that precedes the start of the tasks. Returns none if the attempt ends meanwhile.
+    fn prepare(
+        &mut self,
+        attempts: &Attempts,
+        attempt: &mut AttemptState,
+    ) -> Result<Option<task::Plan>, Refusal> {
+        task::create_directory(&self.env, attempts, &self.assignment)?;
+        if self.assignment.outlives_agent {
+            // Without it the attempt ends with its agent.
+            self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
+        }
+        attempt.handle_orders(self.env.clock.now(), self.assignment.orders.clone());
+        let image = self.wait_for_image(attempts, attempt)?;
+        // The password has served its purpose.
+        self.assignment.launch.credential = None;
+        if self.assignment.launch.spec.container.is_some() && image.is_none() {
+            return Ok(None);
+        }
+        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image)?;
+        self.output_copy = plan.output_copy.take();
+        self.sandbox = plan.sandbox.take();
+        self.receive(attempt);
+        attempt.handle_timeout(self.env.clock.now());
+        Ok((!attempt.is_ending()).then_some(plan))
     }
 
     /// A task that hits a limit often exits before the supervisor notices the reason.
@@ -322,6 +347,15 @@ impl Supervisor {
             grace: launch.spec.grace,
             time_limit: launch.spec.time_limit,
         }));
+        if let Some(status) = self.image_status.clone() {
+            self.connection.send(&Notice::Image(status));
+        }
+    }
+
+    /// Becomes readable when the agent sends orders, or when its next process connects.
+    fn agent_handle(&self) -> Option<BorrowedFd<'_>> {
+        let agent = self.connection.socket.as_ref().map(AsFd::as_fd);
+        agent.or_else(|| self.listener.as_ref().map(AsFd::as_fd))
     }
 
     /// Sleeps until the next event or timeout.
@@ -339,8 +373,7 @@ impl Supervisor {
             .map(|handle| PollFd::from_borrowed_fd(handle, PollFlags::IN))
             .collect();
         if !attempt.is_killing() {
-            let agent = self.connection.socket.as_ref().map(AsFd::as_fd);
-            let agent = agent.or_else(|| self.listener.as_ref().map(AsFd::as_fd));
+            let agent = self.agent_handle();
             events.extend(agent.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         }
         pause(&mut events, span);

@@ -54,8 +54,14 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
             // After the deadline the job may run elsewhere.
             let end_by = clock.now().after(grace).after(Millis(1_000));
             let deadline = Some(orders.deadline.map_or(end_by, |known| known.min(end_by)));
-            let orders =
-                SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None };
+            let orders = SupervisorOrders {
+                deadline,
+                end,
+                time_limit: None,
+                limit: None,
+                warn_at: None,
+                image: None,
+            };
             socket.write_all(&frame(&SupervisorRequest::Change(orders))).map(|()| grace)
         });
         if let Ok(grace) = sent {
@@ -75,7 +81,9 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
 fn attendance(socket: &mut UnixStream) -> io::Result<Attendance> {
     match Inbox::default().wait(socket)? {
         Notice::Attends(it) => Ok(it),
-        Notice::Started(_) | Notice::Ended(_) => Err(io::ErrorKind::InvalidData.into()),
+        Notice::Started(_) | Notice::Ended(_) | Notice::Image(_) => {
+            Err(io::ErrorKind::InvalidData.into())
+        }
     }
 }
 

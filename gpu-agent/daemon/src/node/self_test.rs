@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::thread;
 
+use fabric_quic::env::Env;
 use rustix::io::Errno;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::Notify;
 
 use crate::attempt::files::Attempts;
+use crate::attempt::image::store::ImageStore;
 use crate::node;
 use crate::output::disk_cleanup;
 use crate::output::logs::LogIndex;
@@ -83,6 +85,7 @@ impl DiskProbe {
 #[derive(Debug)]
 pub(crate) struct SelfTest {
     attempts: Attempts,
+    images: ImageStore,
     log_index: LogIndex,
     /// Notified when the state of the disk changes.
     wake: Arc<Notify>,
@@ -100,9 +103,24 @@ struct StartPause {
 }
 
 impl SelfTest {
-    pub(crate) fn new(attempts: Attempts, log_index: LogIndex, wake: Arc<Notify>) -> Self {
+    pub(crate) fn new(
+        env: &Env,
+        attempts: Attempts,
+        log_index: LogIndex,
+        wake: Arc<Notify>,
+    ) -> Self {
         let probe = Arc::default();
-        Self { attempts, log_index, wake, probe, probed_at: None, paused: None, pause: PAUSE_MIN }
+        let images = ImageStore::beside(env, &attempts);
+        Self {
+            attempts,
+            images,
+            log_index,
+            wake,
+            probe,
+            probed_at: None,
+            paused: None,
+            pause: PAUSE_MIN,
+        }
     }
 
     /// Frees disk space and probes the disk when that is due. Uses a thread, because a disk may
@@ -114,10 +132,13 @@ impl SelfTest {
         }
         self.probed_at = Some(now);
         let attempts = self.attempts.clone();
+        let images = self.images.clone();
         let probe = self.probe.clone();
         let wake = self.wake.clone();
         let log_index = self.log_index.clone();
         let spawned = thread::Builder::new().name("disk".into()).spawn(move || {
+            // An image can be pulled again, but output is lost for good.
+            images.free_space();
             disk_cleanup::free_space(&attempts, &log_index, wall);
             let has_changed = probe.set(Disk::of(&attempts.probe()));
             probe.is_running.store(false, Ordering::Relaxed);
@@ -155,6 +176,10 @@ impl SelfTest {
                 | Cause::ProcessLimit
                 | Cause::User
                 | Cause::Directory
+                | Cause::Image
+                | Cause::RegistryLogin
+                | Cause::Registry
+                | Cause::Container
                 | Cause::Site
                 | Cause::Recalled
                 | Cause::Evicted
@@ -195,7 +220,7 @@ mod tests {
     fn self_test(directory: &tempfile::TempDir) -> SelfTest {
         let attempts = Attempts::below(directory.path());
         attempts.create_all().unwrap();
-        SelfTest::new(attempts, LogIndex::default(), Arc::default())
+        SelfTest::new(&Env::system(), attempts, LogIndex::default(), Arc::default())
     }
 
     fn cause(self_test: &SelfTest, now: u64) -> Option<Cause> {

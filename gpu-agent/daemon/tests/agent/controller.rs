@@ -152,6 +152,7 @@ impl Controller {
             validity: LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO },
             launch: Some(launch),
             time_limit: None,
+            image: None,
         };
         state.orders.insert(lease, order);
     }
@@ -264,6 +265,9 @@ impl Service for Serve {
             }
             if request.method == Method::NodeRelay {
                 return self.relay(&request);
+            }
+            if request.method == Method::NodeOutput {
+                return Ok(Bytes::new());
             }
             assert_eq!(request.method, Method::NodeReport);
             let report = NodeReport::decode(&request.body).unwrap();

@@ -23,7 +23,7 @@ fn output(replicas: &str, gpus: &str, run: &str, script: &str) -> String {
 }
 
 #[test]
-fn torchrun_gets_defaults_with_one_task_per_node() {
+pub(crate) fn torchrun_gets_defaults_with_one_task_per_node() {
     let script = "echo $WORLD_SIZE $PET_NNODES $PET_NODE_RANK $PET_NPROC_PER_NODE $PET_MASTER_PORT";
     assert_eq!(output("nodes: 3", "", "", script), "3 3 2 4 29500");
     assert_eq!(output("nodes: 3", "", "env: {PET_NNODES: '2:3'}", script), "3 2:3 2 4 29500");
@@ -68,7 +68,7 @@ fn the_hostfile_lists_nodes_by_rank() {
 }
 
 #[test]
-fn exported_shell_functions_reach_the_task() {
+pub(crate) fn exported_shell_functions_reach_the_task() {
     let env = "env: {'BASH_FUNC_module%%': '() { echo module $1; }'}";
     assert_eq!(output("", "", env, "#!/bin/bash\nmodule load"), "module load");
 }

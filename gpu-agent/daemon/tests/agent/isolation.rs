@@ -2,6 +2,6 @@
 //! and sockets of a made-up machine. Without root or cgroups, the tests are skipped.
 
 mod limits;
-mod machine;
+pub(crate) mod machine;
 mod users;
 mod visibility;

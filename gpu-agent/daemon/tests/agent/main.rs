@@ -4,6 +4,7 @@
 
 mod adoption;
 mod boot;
+mod containers;
 mod controller;
 mod enrolment;
 mod environment;

@@ -13,7 +13,7 @@ fn bash(tasks: u32, script: &str) -> SupervisorProcess {
 }
 
 #[test]
-fn filters_finish_after_the_script_has_exited() {
+pub(crate) fn filters_finish_after_the_script_has_exited() {
     let scripts = [
         "exec > >(sleep 0.3; tee log) 2>&1; echo result",
         "echo result | (sleep 0.3; cat) &",

@@ -25,7 +25,7 @@ fn text(folder: &Path, name: &str) -> String {
 }
 
 #[test]
-fn files_and_logs_are_complete_when_the_attempt_ends() {
+pub(crate) fn files_and_logs_are_complete_when_the_attempt_ends() {
     let folder = tempfile::tempdir().unwrap();
     let spec = spec_of(1, 1, "seq 300000; printf error >&2");
     let mut supervisor = begin(writing_to(folder.path(), "%x.out", "%x.err", spec));
@@ -36,7 +36,7 @@ fn files_and_logs_are_complete_when_the_attempt_ends() {
 }
 
 #[test]
-fn file_follows_the_output_to_the_end_of_a_stopped_job() {
+pub(crate) fn file_follows_the_output_to_the_end_of_a_stopped_job() {
     let folder = tempfile::tempdir().unwrap();
     let script = "trap 'echo saved; exit' TERM; echo started; sleep 1000 & wait";
     let mut supervisor = begin(writing_to(folder.path(), "out", "", spec_of(1, 1, script)));

@@ -18,7 +18,9 @@ use specs::job::{JobSpec, LimitSignal};
 use specs::jobfile::ENV_RESERVED;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, LogStream, Outcome};
+use specs::wire::image::{ImageOrder, ResolvedImage};
 
+use crate::containers::plain_tests;
 use crate::support::{
     AGENT, alive_with, clock, directory, eventually, job_id, launch, node, outlast, output,
     runs_until, script, site, unmistakable,
@@ -34,6 +36,7 @@ pub(crate) struct SupervisorProcess {
     pub(crate) child: Child,
     socket: UnixStream,
     inbox: Inbox,
+    is_gang: bool,
     _guard: tempfile::TempDir,
 }
 
@@ -51,11 +54,12 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         awaits_next: false,
         cuda_devices: Vec::new(),
         isolation: None,
+        container: None,
     }
 }
 
 fn orders(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
-    SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None }
+    SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None, image: None }
 }
 
 pub(crate) fn begin(spec: JobSpec) -> SupervisorProcess {
@@ -79,8 +83,9 @@ pub(crate) fn begin_with(assignment: &Assignment) -> SupervisorProcess {
         .spawn()
         .unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-    socket.write_all(&frame(&SupervisorRequest::Run(assignment.clone()))).unwrap();
-    SupervisorProcess { directory, child, socket, inbox: Inbox::default(), _guard: guard }
+    socket.write_all(&frame(&SupervisorRequest::Run(plain_tests::adapt(assignment)))).unwrap();
+    let is_gang = assignment.launch.spec.nodes > 1;
+    SupervisorProcess { directory, child, socket, inbox: Inbox::default(), is_gang, _guard: guard }
 }
 
 impl Drop for SupervisorProcess {
@@ -94,12 +99,26 @@ impl SupervisorProcess {
     fn notice(&mut self) -> Notice {
         let mut bytes = [0; 4_096];
         loop {
-            if let Some(notice) = self.inbox.pop().unwrap() {
-                return notice;
+            match self.inbox.pop().unwrap() {
+                Some(Notice::Image(status)) => {
+                    self.allow_start(status.image);
+                    continue;
+                }
+                Some(notice) => return notice,
+                None => {}
             }
             let len = self.socket.read(&mut bytes).unwrap();
             assert!(len > 0, "the supervisor died");
             self.inbox.push(&bytes[..len]);
+        }
+    }
+
+    /// Acts as a site at which all other nodes of a gang have the image.
+    fn allow_start(&mut self, image: Option<ResolvedImage>) {
+        if self.is_gang {
+            let image = image.map(|image| ImageOrder { image, may_start: true });
+            let orders = SupervisorOrders { image, ..orders(None, None) };
+            self.socket.write_all(&frame(&SupervisorRequest::Change(orders))).unwrap();
         }
     }
 
@@ -171,7 +190,7 @@ pub(crate) fn spec_of(tasks: u32, gpus: u32, text: &str) -> JobSpec {
 }
 
 #[test]
-fn the_exit_code_is_the_tasks_own() {
+pub(crate) fn the_exit_code_is_the_tasks_own() {
     for code in [0, 3, 255] {
         let mut supervisor = begin(script(&format!("exit {code}")));
         assert_eq!(supervisor.started().ended(), Outcome::exited(code, 0));
@@ -179,13 +198,13 @@ fn the_exit_code_is_the_tasks_own() {
 }
 
 #[test]
-fn death_by_signal_is_reported_as_in_a_shell() {
+pub(crate) fn death_by_signal_is_reported_as_in_a_shell() {
     let mut supervisor = begin(script("kill -SEGV $$"));
     assert_eq!(supervisor.ended(), Outcome::exited(139, 11));
 }
 
 #[test]
-fn output_is_captured_and_input_is_empty() {
+pub(crate) fn output_is_captured_and_input_is_empty() {
     let mut supervisor = begin(script("echo out; echo err >&2; cat; pwd"));
     assert!(supervisor.ended().is_success());
     let own = supervisor.directory.join("attempts/lease-7/work");
@@ -194,7 +213,7 @@ fn output_is_captured_and_input_is_empty() {
 }
 
 #[test]
-fn task_gets_its_rank_but_not_the_agents_environment() {
+pub(crate) fn task_gets_its_rank_but_not_the_agents_environment() {
     let mut it = assignment(spec_of(2, 4, "env | sort"), None);
     it.launch.node_rank = 1;
     let mut spec = (*it.launch.spec).clone();
@@ -246,7 +265,7 @@ fn task_gets_its_rank_but_not_the_agents_environment() {
 }
 
 #[test]
-fn failed_task_ends_the_others() {
+pub(crate) fn failed_task_ends_the_others() {
     let text = "if test $LOCAL_RANK = 1; then \
                   until test -e ready-0 && test -e ready-2; do sleep 0.02; done; exit 4; \
                 fi; \
@@ -259,7 +278,7 @@ fn failed_task_ends_the_others() {
 }
 
 #[test]
-fn missing_command_exits_with_127() {
+pub(crate) fn missing_command_exits_with_127() {
     let mut spec = script("");
     spec.command = vec!["no-such-program".into(), "-x".into()];
     let mut supervisor = begin(spec);
@@ -270,7 +289,7 @@ fn missing_command_exits_with_127() {
 }
 
 #[test]
-fn a_command_that_cannot_be_executed_exits_with_126() {
+pub(crate) fn a_command_that_cannot_be_executed_exits_with_126() {
     for program in ["/etc/passwd", "/"] {
         let mut spec = script("");
         spec.command = vec![program.into()];
@@ -358,7 +377,7 @@ fn escape(mark: &str) -> String {
 }
 
 #[test]
-fn no_descendant_outlives_a_stop() {
+pub(crate) fn no_descendant_outlives_a_stop() {
     let mark = unmistakable();
     let mut supervisor = begin(script(&format!("{} sleep {mark}", escape(&mark))));
     supervisor.started().wait_for_output("ready");
@@ -369,7 +388,7 @@ fn no_descendant_outlives_a_stop() {
 }
 
 #[test]
-fn no_descendant_outlives_its_task() {
+pub(crate) fn no_descendant_outlives_its_task() {
     let mark = unmistakable();
     let mut supervisor = begin(script(&format!("{} exit 5", escape(&mark))));
     assert_eq!(supervisor.ended(), Outcome::exited(5, 0));
@@ -434,7 +453,7 @@ fn attempt_that_cannot_be_adopted_ends_with_its_agent() {
 }
 
 #[test]
-fn stop_sends_sigterm_first() {
+pub(crate) fn stop_sends_sigterm_first() {
     let text = "trap 'echo asked; sleep 0.1; echo saved; exit 0' TERM; echo ready; \
                 while :; do sleep 0.05; done";
     let mut supervisor = begin(script(text));
@@ -450,7 +469,7 @@ const SAVES: &str = "sh -c 'trap \"save\" TERM; save() { n=0; while [ $n -lt 20 
                      while :; do sleep 0.02; done' 2>&1 | tee log; echo behind";
 
 #[test]
-fn trainer_saves_behind_shells_and_filters() {
+pub(crate) fn trainer_saves_behind_shells_and_filters() {
     let mut supervisor = begin(script(SAVES));
     eventually("the trainer", || supervisor.stdout(0).contains("ready").then_some(()));
     let outcome = Outcome::of(Ending::Stopped, "");
@@ -481,7 +500,7 @@ print("failed" if os.waitpid(loader, os.WNOHANG)[0] else "saved", flush=True)
 "#;
 
 #[test]
-fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
+pub(crate) fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
     let works =
         Command::new("python3").arg("--version").output().is_ok_and(|it| it.status.success());
     if !works {
@@ -516,7 +535,7 @@ while True: time.sleep(0.01)
 "#;
 
 #[test]
-fn script_is_paused_while_its_trainer_saves_and_does_not_continue() {
+pub(crate) fn script_is_paused_while_its_trainer_saves_and_does_not_continue() {
     let trainer = format!("python3 -c '{TOLD_TWICE}' SIGTERM");
     let cases = [
         ("sh", format!("{trainer}; echo behind"), ""),
@@ -566,7 +585,7 @@ fn a_launcher_exits_by_itself_before_the_trap_of_its_shell_runs() {
 }
 
 #[test]
-fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_of_a_trainer() {
+pub(crate) fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_of_a_trainer() {
     for (name, number) in [("SIGUSR1", 10), ("SIGINT", 2)] {
         let mut spec =
             script(&format!("timeout 1h python3 -c '{TOLD_TWICE}' {name}; echo ended with $?"));
@@ -581,7 +600,7 @@ fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_of_a_traine
 }
 
 #[test]
-fn process_orphaned_by_its_shell_gets_the_rest_of_the_grace_period() {
+pub(crate) fn process_orphaned_by_its_shell_gets_the_rest_of_the_grace_period() {
     let text = "setsid sh -c 'trap \"sleep 0.7; echo saved; exit 0\" TERM; echo ready; \
                 while :; do sleep 0.02; done' & wait";
     let mut supervisor = begin(script(text));
@@ -593,7 +612,7 @@ fn process_orphaned_by_its_shell_gets_the_rest_of_the_grace_period() {
 }
 
 #[test]
-fn ignored_stop_kills_after_the_grace_period() {
+pub(crate) fn ignored_stop_kills_after_the_grace_period() {
     let mut supervisor =
         begin(script("trap 'echo asked' TERM; echo ready; while :; do sleep 0.05; done"));
     supervisor.started().wait_for_output("ready");
@@ -607,7 +626,7 @@ fn ignored_stop_kills_after_the_grace_period() {
 }
 
 #[test]
-fn the_time_limit_stops() {
+pub(crate) fn the_time_limit_stops() {
     let outcome = begin(JobSpec { time_limit: Millis(300), ..script("sleep 100000") }).ended();
     assert_eq!((outcome.ending, outcome.cause()), (Ending::Stopped, Some(Cause::TimeLimit)));
     assert!(outcome.detail.contains("time limit"), "{outcome:?}");
@@ -621,7 +640,7 @@ fn the_time_limit_stops() {
 }
 
 #[test]
-fn limit_signal_reaches_processes_with_a_handler() {
+pub(crate) fn limit_signal_reaches_processes_with_a_handler() {
     let mut spec = script(
         "(trap 'echo told; exit 0' USR1; echo ready; while :; do sleep 0.02; done) & wait; sleep 1000",
     );

@@ -83,6 +83,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         run_as: String::new(),
         pool_uid: 0,
         host: SiteId::new("giga").unwrap(),
+        credential: None,
     }
 }
 

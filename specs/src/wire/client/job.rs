@@ -10,6 +10,7 @@ use crate::id::{Epoch, JobId, NodeId, RequestId, Revision, SiteId};
 use crate::job::JobSpec;
 use crate::unit::{MicroEuro, Millis, Timestamp};
 use crate::wire::agent::{JobEndpoint, LogStream};
+use crate::wire::image::{PullProgress, ResolvedImage};
 use crate::wire::listing::{JobFilter, Page, StateCount};
 
 crate::enumeration! {
@@ -150,6 +151,8 @@ crate::message! {
         8 => preempted_at: Timestamp,
         /// The number of a [`Cause`](crate::wire::agent::Cause); zero if none is known.
         20 => cause_number: u32,
+        /// Present once a node has resolved the job's image.
+        21 => image: Option<ResolvedImage>,
     }
 
     pub struct JobView {
@@ -196,6 +199,8 @@ crate::message! {
         52 => further: u32,
         /// Absent until the job is placed, and if its host does not report endpoints.
         60 => endpoint: Option<JobEndpoint>,
+        /// Present while the job's nodes pull its image. Its state is then `starting`.
+        61 => pull: Option<PullProgress>,
     }
 
     pub struct JobLogs {

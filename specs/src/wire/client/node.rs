@@ -10,6 +10,7 @@ use crate::wire::node::{NodeOutage, NodeState, RebootView};
 
 /// Removes the deadline of a drain when used in [`NodeDrain`].
 pub const NO_DEADLINE: Millis = Millis(u64::MAX);
+use crate::wire::image::ContainerSupport;
 
 crate::message! {
     pub struct NodeView {
@@ -55,6 +56,8 @@ crate::message! {
         63 => memory_mib_free: u32,
         /// Absent before the agent's first report, and below `ClusterVersion::ISOLATION`.
         100 => isolation: Option<NodeIsolationView>,
+        /// Absent until the agent has reported to this leader, and for an earlier release.
+        101 => containers: Option<ContainerSupport>,
     }
 
     /// How a node isolates jobs under the site's current settings.

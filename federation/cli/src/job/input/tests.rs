@@ -78,3 +78,19 @@ fn invalid_value_is_reported_under_its_flag() {
         }
     }
 }
+
+#[test]
+fn paths_of_this_machine_reach_a_container_only_through_mounts() {
+    let here = std::env::current_dir().unwrap().display().to_string();
+    for flags in ["--workdir .", "--stdout out.log"] {
+        let failure = job(SCRIPT, &format!("--image a {flags} FILE")).unwrap_err();
+        assert!(failure.message().contains("in the container"), "{failure:?}");
+        let spec = job(SCRIPT, &format!("--image a --mount . {flags} FILE")).unwrap();
+        assert_eq!(spec.container.unwrap().mounts, [here.as_str()]);
+    }
+    // Cargo sets these variables for every test.
+    let bare = job(SCRIPT, "--image a --export ALL FILE").unwrap().env;
+    assert!(bare.contains_key("CARGO_PKG_NAME") && !bare.contains_key("CARGO_MANIFEST_DIR"));
+    let mounted = job(SCRIPT, "--image a --mount . --export ALL FILE").unwrap().env;
+    assert!(mounted.contains_key("CARGO_MANIFEST_DIR") && !mounted.contains_key("PATH"));
+}

@@ -114,6 +114,11 @@ impl Follower {
                     note(&format!("attempt {seen} of {name} has ended: {outcome}"));
                     note(&format!("attempt {epoch} of {name} begins{host}"));
                 }
+                if view.pull.is_some() {
+                    note(&format!(
+                        "{name} is pulling its image; its output follows once it starts"
+                    ));
+                }
                 seen = epoch;
                 view = self.attempt(client, &view, epoch).await?;
             } else if view.state.is_terminal() || self.only.is_some_and(|only| only < view.epoch) {

@@ -334,8 +334,10 @@ impl Site<'_> {
         let dir = self.world.text(node);
         let metrics = free_address();
         let args = ["run", "--dir", &dir, "--metrics", &metrics];
-        let args =
-            [&args[..], gpus, &["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]].concat();
+        let mut args = [&args[..], gpus, &["--listen", "127.0.0.1:0"]].concat();
+        if !gpus.iter().any(|flag| flag.starts_with("--address=")) {
+            args.push("--address=127.0.0.1");
+        }
         self.world.daemon(&format!("agent-{node}"), &self.world.agent, &args)
     }
 

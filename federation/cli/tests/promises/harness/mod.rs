@@ -4,4 +4,5 @@ pub(crate) mod cluster;
 pub(crate) mod disk;
 pub(crate) mod process;
 pub(crate) mod prometheus;
+pub(crate) mod registry;
 pub(crate) mod work;

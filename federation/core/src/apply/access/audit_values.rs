@@ -17,8 +17,8 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
 use crate::command::{AdmitJobs, Command, Reply};
-use crate::state::State;
 use crate::state::access::KeyHolder;
+use crate::state::{RegistryLoginKey, State};
 
 /// Most jobs that an entry lists for one command.
 const JOBS_MAX: usize = 10_000;
@@ -42,6 +42,7 @@ enum Subject<'a> {
     DataSet(&'a DataName),
     User(&'a UserId),
     Key(KeyId),
+    RegistryLogin(&'a RegistryLoginKey),
     Site,
 }
 
@@ -173,6 +174,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RevokeUserKey(it) => Subject::Key(it.key),
         Command::RedeemLogin(it) => Subject::Key(it.key),
         Command::RecordKey(it) => Subject::Key(it.key),
+        Command::SetRegistryLogin(it) => Subject::RegistryLogin(&it.key),
         _ => Subject::Site,
     };
     [one].into()
@@ -203,6 +205,7 @@ impl fmt::Display for Subject<'_> {
             Self::DataSet(name) => write!(f, "data/{name}"),
             Self::User(name) => write!(f, "user/{name}"),
             Self::Key(id) => write!(f, "key/{id}"),
+            Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.registry, key.account),
             Self::Site => f.write_str("site"),
         }
     }
@@ -224,6 +227,7 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::DataSet(name) => found.of_data_set(state, name),
         Subject::User(name) => found.of_user(state, name),
         Subject::Key(id) => found.of_key(state, *id),
+        Subject::RegistryLogin(key) => found.of_registry_login(state, key),
         Subject::Site => found.of_site(state),
     };
     found
@@ -383,6 +387,14 @@ impl AuditAttributes {
         self.of_health_limits(state);
         self.of_costs(state);
         self.of_weights(state);
+        Some(())
+    }
+
+    fn of_registry_login(&mut self, state: &State, key: &RegistryLoginKey) -> Option<()> {
+        let login = state.registry_logins.get(key)?;
+        self.set("username", &login.username);
+        self.set_list("shared_with", &login.shared_with);
+        self.set("updated_ms", login.updated_at.0);
         Some(())
     }
 

@@ -1,5 +1,6 @@
 //! At the home: held grants, drawn loans, hosts' reports, and the reclaim of loans.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -38,6 +39,7 @@ pub(crate) fn assign_there(
     let spec = job.spec();
     let class = plan.slots.first().map(|slot| slot.class.clone());
     if !fits::loan_fits(state, &spec, plan, at)
+        || rules::registry::unshared(state, &job, &spec, &plan.peer).is_some()
         || rules::quota::check(state, &Charge::new(&job, &spec, class)).is_err()
     {
         return false;
@@ -164,6 +166,9 @@ fn record_guest(
     }
     if report.started_at != Timestamp(0) {
         attempt.started_at = report.started_at;
+    }
+    if let Some(image) = &report.image {
+        attempt.image = Some(Box::new(image.clone()));
     }
     let current = job.epoch == report.epoch;
     let keeps_endpoint = state.agreed.version >= ClusterVersion::FEATURES;

@@ -1,5 +1,6 @@
 //! At the host: grants, and the admission, stop and removal of guests on their homes' orders.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -429,6 +430,7 @@ fn admit(
         name: String::new(),
         gpus: GpuCount::ZERO,
         ended_in: state.revision,
+        image: None,
     };
     if let Some(spec) = order.body.as_ref().and_then(|body| specs.read(&body.spec)) {
         guest.name = spec.name().into();
@@ -456,6 +458,8 @@ fn admit(
                 first_port: 0,
                 hosts: Vec::new(),
                 pool_uid: uid_pool::for_guest(state, home, body),
+                image: None,
+                credential: body.credential.clone().map(Box::new),
             };
             lease::open(state, fx, lease, &parts);
         }

@@ -125,6 +125,8 @@ impl World {
             follows_renames: false,
             isolation: None,
             features: Vec::new(),
+            containers: None,
+            images: Vec::new(),
         };
         let commands = self.leader.handle_node_report(self.now, AT, &self.state, &report).unwrap();
         for command in commands {
@@ -338,6 +340,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             array_index: 0,
             submitter: "eva".into(),
             account_generation: Revision(0),
+            credential: None,
         });
         let order = LoanOrder {
             job: JobId(9),

@@ -7,9 +7,10 @@ use alloc::string::String;
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{BurnInResult, GpuReport, SignedProof};
-use specs::id::{GpuIndex, Incarnation, NodeId};
+use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
+use specs::wire::image::ContainerSupport;
 
 use super::maintenance::AgentAbilities;
 use crate::leader::heartbeat::HeartbeatTracker;
@@ -60,6 +61,9 @@ pub(crate) struct TrackedNode {
     /// The release of the agent. An incarnation can continue under another release.
     pub version: String,
     pub abilities: Option<AgentAbilities>,
+    pub containers: Option<ContainerSupport>,
+    /// The progress of the pulls on the node.
+    pub downloaded_bytes: BTreeMap<LeaseId, u64>,
 }
 
 impl TrackedNode {
@@ -92,6 +96,11 @@ impl TrackedNode {
             .iter()
             .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?.clone())))
             .collect();
+        if self.containers != report.containers {
+            self.containers.clone_from(&report.containers);
+        }
+        self.downloaded_bytes =
+            report.images.iter().map(|status| (status.lease, status.downloaded_bytes)).collect();
         self.heeds_permits = report.heeds_permits;
         self.heeds_limits = report.heeds_limits;
         self.version.clone_from(&report.inventory.version);

@@ -9,6 +9,7 @@ use specs::job::{JobSpec, TIME_LIMIT_MAX};
 use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::DesiredState;
+use specs::wire::image::RegistryCredential;
 use specs::wire::peer::{GuestPhase, LoanOrder, Loans, PeerOrders};
 
 use crate::apply::peering::host::{Admission, Specs, in_use, judge};
@@ -142,6 +143,9 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
             body.slots.clear();
         }
     }
+    // The shell has sealed the password. It must not enter the log in plain text.
+    let credential = body.credential.take().filter(|_| state.version >= ClusterVersion::IMAGES);
+    body.credential = credential.map(|it| RegistryCredential::stored(it.username, it.sealed));
     if state.version < ClusterVersion::ISOLATION {
         body.account_generation = Revision(0);
     }

@@ -173,6 +173,8 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
         signals,
         data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
+        runs_images: report.runs_images,
+        pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         at: now,
     }
 }
@@ -181,8 +183,12 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
 fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
     let unrecorded = report.guests.iter().filter(|it| is_unrecorded(state, &report.host, it));
     let mut updates: Vec<GuestReport> = unrecorded.cloned().collect();
-    for outcome in updates.iter_mut().filter_map(|guest| guest.outcome.as_mut()) {
-        outcome.cut_to(state.version);
+    for guest in &mut updates {
+        guest.pull = None;
+        guest.image.take_if(|it| state.version < ClusterVersion::IMAGES || !it.is_well_formed());
+        if let Some(outcome) = &mut guest.outcome {
+            outcome.cut_to(state.version);
+        }
     }
     updates
 }

@@ -17,7 +17,7 @@ use specs::wire::peer::{
 
 use crate::apply::address::own_addresses;
 use crate::leader::orders::endpoint_of;
-use crate::rules::{cpu_jobs, peer_proofs, residency, resources};
+use crate::rules::{cpu_jobs, peer_proofs, registry, residency, resources};
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
@@ -47,6 +47,8 @@ pub(super) fn report(
             .and_then(|lease| state.leases.get(&lease))
             .filter(|lease| lease.first_port > 0)
             .and_then(|lease| endpoint_of(state, lease)),
+        image: guest.image.as_deref().cloned(),
+        pull: None,
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
     let data_sets = state.data_sets.iter().filter(|(_, set)| set.held);
@@ -69,6 +71,7 @@ pub(super) fn report(
         heeds_limits: state.version >= ClusterVersion::ENDINGS,
         addresses: own_addresses(state),
         sized: None,
+        runs_images: state.version >= ClusterVersion::IMAGES,
     })
 }
 
@@ -173,7 +176,10 @@ pub(super) fn add_specs(
         let is_shared = same.is_some() && report.reads_shared;
         let (stored, spec) =
             same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
-        let bytes = loan.slots.len() * SLOT_BYTES + if is_shared { 0 } else { spec.size() };
+        let credential = registry::credential_for(state, job, &report.host);
+        let bytes = loan.slots.len() * SLOT_BYTES
+            + credential.as_ref().map_or(0, |it| it.username.len() + it.sealed.0.len())
+            + if is_shared { 0 } else { spec.size() };
         if bytes > bytes_left && last_spec.is_some() {
             break;
         }
@@ -185,6 +191,7 @@ pub(super) fn add_specs(
             array_index: job.array_index,
             submitter: job.submitter.clone(),
             account_generation: identity.map_or(Revision(0), |identity| identity.generation),
+            credential,
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

@@ -129,8 +129,15 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
     }
-    if let Some(account) = spec.account.as_ref().filter(|_| spec.needs.gpu_milli > 0) {
+    // The account's login for the registry decides which peers may run the job.
+    let registry = spec.container.as_ref().and_then(|container| container.registry());
+    if let Some(account) = &spec.account
+        && (spec.needs.gpu_milli > 0 || registry.is_some())
+    {
         put_present(account, 7, &mut bytes);
+    }
+    if let Some(registry) = &registry {
+        put_present(registry, 8, &mut bytes);
     }
     bytes
 }

@@ -238,7 +238,9 @@ impl<'a, 'view> Planner<'a, 'view> {
             Some(PeerDecision::Wait(timer)) => Some(timer),
             Some(PeerDecision::StayHome) | None => None,
         };
-        let excluded = excluded_nodes(self.state, self.capacity, request, &key.closed).to_vec();
+        let excluded =
+            excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at)
+                .to_vec();
         self.hold_nodes(job.id);
         Decision::Wait(WaitReason::NoCapacity { closed: key.closed, excluded, spill })
     }

@@ -40,6 +40,8 @@ impl Outlines {
 /// The state shown for a job that ended at its time limit. On the wire it has the state of an
 /// earlier release.
 const TIMEOUT: &str = "timeout";
+/// A part of the state `starting`.
+const PULLING: &str = "pulling";
 
 /// The state name in filters for a job that finished with a non-zero exit code.
 const FAILED: &str = "failed";
@@ -73,7 +75,7 @@ fn state_word(state: &State, job: &Job) -> &'static str {
 /// It names a state that does not exist.
 pub fn check_filter(filter: &JobFilter) -> Result<(), Fault> {
     let known = JobState::ALL.iter().map(|state| state.as_str());
-    let known: Vec<&str> = known.chain([TIMEOUT, FAILED]).collect();
+    let known: Vec<&str> = known.chain([PULLING, TIMEOUT, FAILED]).collect();
     let unknown = filter.states.iter().find(|word| !known.contains(&word.as_str()));
     let Some(unknown) = unknown else { return Ok(()) };
     let message = alloc::format!("`{unknown}` is not a state of a job");
@@ -94,7 +96,9 @@ pub fn matches(state: &State, job: &Job, spec: &JobSpec, filter: &JobFilter) -> 
 }
 
 fn has_state(state: &State, job: &Job, word: &str) -> bool {
-    word == state_word(state, job) || (word == FAILED && has_failed(job))
+    word == state_word(state, job)
+        || (word == FAILED && has_failed(job))
+        || (word == PULLING && super::is_pulling(state, job))
 }
 
 /// How many of the jobs are in which state.

@@ -13,6 +13,7 @@ use specs::id::{GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::wire::agent::Cause;
 
 use super::messages::{self, Reason, list, span};
 use super::{blocking_leases, node_shortage, quota};
@@ -113,9 +114,8 @@ fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Opt
         HomeBlocker::Resources => no_resources(state, leader, now, job, &closed),
         HomeBlocker::AvoidedNodes => {
             let mut hint = node_shortage::why(state, at, spec, job.avoided(), &closed);
-            let missing = if job.lacked_user() { "Unix user" } else { "working directory" };
             hint.reason.constraint =
-                format!("its free nodes lack its {missing}: {}", list(job.avoided()));
+                format!("its free nodes {}: {}", why_avoided(job), list(job.avoided()));
             hint
         }
         HomeBlocker::Proofs(unproven) => missing_proofs(state, at, spec, unproven),
@@ -176,6 +176,19 @@ fn would_start(
 ) -> bool {
     let changed = Job { spec: PackedSpec::from(spec), ..job.clone() };
     matches!(leader.dry_run(now, state, &changed).decide(), Decision::Start { .. })
+}
+
+fn why_avoided(job: &Job) -> &'static str {
+    let cause = job.last_cause_at_home();
+    if job.is_pull_failure(cause) {
+        "could not pull its image"
+    } else if cause == Some(Cause::Container) {
+        "could not create its container"
+    } else if job.lacked_user() {
+        "lack its Unix user"
+    } else {
+        "lack its working directory"
+    }
 }
 
 fn backing_off(state: &State, at: Timestamp, job: &Job) -> Hint {

@@ -13,9 +13,6 @@ use specs::wire::client::SiteWhy;
 
 use crate::leader::placement::feasibility::UnmetRule;
 
-/// The remedy for a job feature that nodes do not support.
-const UPGRADE: &str = "upgraded agents and controllers, then `federation upgrade finalize`";
-
 /// The maximum number of names that [`list`] prints.
 const NAMED_MAX: usize = 8;
 
@@ -144,9 +141,11 @@ fn each(spec: &JobSpec) -> String {
 fn among(spec: &JobSpec, attributes: usize) -> String {
     let class = (!spec.gpu_classes.is_empty()).then(|| format!("GPUs of {}", wanted_classes(spec)));
     let named = spec.needs.attributes.iter().take(attributes);
-    let named =
-        named.filter(|(name, _)| JobFeature::of_attribute(name) != Some(JobFeature::NoGpus));
-    let named = named.map(|(name, value)| format!("{name}={value}"));
+    let named = named.filter_map(|(name, value)| match JobFeature::of_attribute(name) {
+        Some(JobFeature::NoGpus | JobFeature::ImageGpus) => None,
+        Some(JobFeature::Image) => Some("support for images".into()),
+        Some(_) | None => Some(format!("{name}={value}")),
+    });
     let all: Vec<String> = class.into_iter().chain(named).collect();
     if all.is_empty() { String::new() } else { format!(" with {}", all.join(" and ")) }
 }
@@ -155,11 +154,27 @@ fn among(spec: &JobSpec, attributes: usize) -> String {
 pub(super) fn has_no_attribute(spec: &JobSpec, attribute: &str) -> Reason {
     let name = attribute.split('=').next().unwrap_or_default();
     if let Some(feature) = JobFeature::of_attribute(name) {
-        return Reason::new(format!("no node supports {}", feature.field()), UPGRADE);
+        return Reason::new(format!("no node supports {}", feature.field()), remedy(feature));
     }
     let before = spec.needs.attributes.keys().position(|key| key == name).unwrap_or(0);
     let constraint = format!("no node{} has the attribute {attribute}", among(spec, before));
     Reason::new(constraint, "another spec.placement.attributes")
+}
+
+/// The remedy for a job feature that nodes do not support.
+fn remedy(feature: JobFeature) -> &'static str {
+    match feature {
+        JobFeature::Image => "nodes with Podman, runc and an agent of this release",
+        JobFeature::ImageGpus => {
+            "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on the nodes"
+        }
+        JobFeature::StartsOnFirst
+        | JobFeature::EndsWithFirst
+        | JobFeature::OutputFiles
+        | JobFeature::NoGpus => {
+            "upgraded agents and controllers, then `federation upgrade finalize`"
+        }
+    }
 }
 
 pub(super) fn has_no_class(spec: &JobSpec) -> Reason {
@@ -188,7 +203,7 @@ fn too_few_of(count: u32, with: &str, what: &str, spec: &JobSpec) -> Reason {
 
 fn too_few_support(nodes: u32, candidates: &str, feature: JobFeature, spec: &JobSpec) -> Reason {
     let support = format!("support for {}", feature.field());
-    Reason::new(too_few_of(nodes, candidates, &support, spec).constraint, UPGRADE)
+    Reason::new(too_few_of(nodes, candidates, &support, spec).constraint, remedy(feature))
 }
 
 /// The largest value is known only for the nodes that meet the other rules.

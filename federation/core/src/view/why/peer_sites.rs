@@ -14,7 +14,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::{SiteCost, SiteWhy};
 
 use super::messages::{Reason, bytes, money, span};
-use super::{peer_capacity, peer_proofs, policy, quota};
+use super::{images, peer_capacity, peer_proofs, policy, quota};
 use crate::leader::Leader;
 use crate::leader::placement::plan::home_site::could_run_at_home;
 use crate::leader::placement::plan::peer_sites::SpillTimer;
@@ -40,6 +40,8 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let open = candidates.clone().find(|it| !closed.contains(&it.class));
         let candidate = open.or_else(|| candidates.next());
         let reason = not_considered(state, leader, now, spec, peer)
+            .or_else(|| images::earlier_release(leader, spec, peer))
+            .or_else(|| images::unshared_login(state, job, spec, peer))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
             .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::Path;
 
 use nix::mount::MsFlags;
-use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::fs::{CWD, Dev, FileType, Mode, chmod, mknodat};
 
 use super::mount_calls::{PathHandle, bind, mount_new};
 use crate::attempt::protocol::IsolationPlan;
@@ -32,13 +32,14 @@ const LINKS: [[&str; 2]; 5] = [
     ["ptmx", "pts/ptmx"],
 ];
 
-/// Replaces `/dev` in the calling thread's mount namespace.
-pub(super) fn replace(plan: &IsolationPlan) -> io::Result<()> {
-    let dev = Path::new(DEV);
-    let node_dev = PathHandle::open(dev)?;
+/// Mounts the attempt's `/dev` on `dev`, with the GPUs of those minor numbers. The calling thread
+/// needs its own mount namespace and umask; the umask is 022 afterwards.
+pub(super) fn create(plan: &IsolationPlan, dev: &Path, gpu_minors: &[u32]) -> io::Result<()> {
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    let node_dev = PathHandle::open(DEV)?;
     let node_path = node_dev.path();
     mount_new("tmpfs", dev, MsFlags::MS_NOEXEC, "mode=755")?;
-    for name in device_names(plan, &node_path) {
+    for name in device_names(plan, gpu_minors, &node_path) {
         copy_device(&node_path.join(&name), &dev.join(&name))?;
     }
     let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
@@ -57,13 +58,13 @@ pub(super) fn replace(plan: &IsolationPlan) -> io::Result<()> {
     mount_new("tmpfs", &dev.join("shm"), MsFlags::MS_NODEV, &options)
 }
 
-fn device_names(plan: &IsolationPlan, node_dev: &Path) -> Vec<String> {
+fn device_names(plan: &IsolationPlan, gpu_minors: &[u32], node_dev: &Path) -> Vec<String> {
     let mut names: Vec<String> = COMMON_DEVICES.map(str::to_owned).into();
     if !plan.has_gpus {
         return names;
     }
     names.extend(DRIVER_DEVICES.map(str::to_owned));
-    names.extend(plan.gpu_minors.iter().map(|minor| format!("nvidia{minor}")));
+    names.extend(gpu_minors.iter().map(|minor| format!("nvidia{minor}")));
     let storage = (0..).map(|number: u32| format!("{STORAGE_PREFIX}{number}"));
     names.extend(storage.take_while(|name| node_dev.join(name).exists()));
     names
@@ -75,10 +76,20 @@ fn copy_device(source: &Path, target: &Path) -> io::Result<()> {
     else {
         return Ok(());
     };
-    // The node may restrict its GPUs to a group, in which users from the pool are not.
+    create_device(source, target, FileType::CharacterDevice, device.rdev())
+}
+
+/// Creates a device file that all users may open. The node may restrict its GPUs to a group, in
+/// which users from the pool are not.
+pub(super) fn create_device(
+    source: &Path,
+    target: &Path,
+    kind: FileType,
+    number: Dev,
+) -> io::Result<()> {
     let mode = Mode::from_raw_mode(0o666);
-    match mknodat(CWD, target, FileType::CharacterDevice, mode, device.rdev()) {
-        Ok(()) => Ok(()),
+    match mknodat(CWD, target, kind, mode, number) {
+        Ok(()) => Ok(chmod(target, mode)?),
         // A container may forbid new device files.
         Err(_) => bind(source, target),
     }

@@ -40,6 +40,7 @@ struct DiskMeter {
     lease: LeaseId,
     requested_bytes: Option<u64>,
     share_bytes: u64,
+    has_container: bool,
     violation: OnceLock<Outcome>,
     is_stopped: AtomicBool,
 }
@@ -59,6 +60,7 @@ impl DiskLimit {
             requested_bytes: (spec.disk_mib > 0).then_some(u64::from(spec.disk_mib) << 20),
             // A job with the whole node has to reach its share before the disk is full.
             share_bytes: (share / 10 * 9).max(SHARE_BYTES_MIN),
+            has_container: spec.container.is_some(),
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
@@ -113,41 +115,46 @@ impl DiskMeter {
         let mut usage = DiskUsage::default();
         usage.add_tree(&work);
         usage.add_tree(&self.attempts.private(self.lease));
-        add_deleted_files(&mut usage, &work);
+        add_deleted_files(&mut usage, &work, self.has_container);
         if usage.is_too_deep {
             let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
             return Some(exceeded(Cause::DiskLimit, detail));
         }
         if let Some(limit) = self.requested_bytes.filter(|limit| usage.bytes > *limit) {
-            return Some(over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
+            return Some(self.over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
         }
         let reason = ", its share of a disk that is nearly full";
         (is_nearly_full && usage.bytes > self.share_bytes)
-            .then(|| over_limit(usage.bytes, self.share_bytes, reason))
+            .then(|| self.over_limit(usage.bytes, self.share_bytes, reason))
     }
-}
 
-fn over_limit(used_bytes: u64, limit_bytes: u64, remark: &str) -> Outcome {
-    let used = used_bytes.div_ceil(1 << 20);
-    let limit = limit_bytes >> 20;
-    let detail =
-        format!("its work folder and /tmp used {used} MiB, but its limit is {limit} MiB{remark}");
-    exceeded(Cause::DiskLimit, detail)
+    fn over_limit(&self, used_bytes: u64, limit_bytes: u64, remark: &str) -> Outcome {
+        let used = used_bytes.div_ceil(1 << 20);
+        let limit = limit_bytes >> 20;
+        let other = if self.has_container { "the files of its container" } else { "/tmp" };
+        let detail = format!(
+            "its work folder and {other} used {used} MiB, but its limit is {limit} MiB{remark}"
+        );
+        exceeded(Cause::DiskLimit, detail)
+    }
 }
 
 /// Adds the deleted files that tasks hold open, as `tmpfile` does. Other file systems are not
 /// queried, because they may hang.
-fn add_deleted_files(usage: &mut DiskUsage, work: &Path) {
+fn add_deleted_files(usage: &mut DiskUsage, work: &Path, has_container: bool) {
     let Ok(disk) = rustix::fs::stat(work) else { return };
     let roots = [work, Path::new("/tmp"), Path::new("/var/tmp")];
     for process in process_table::own_descendants(&process_table::processes()) {
+        // The `/tmp` of a container is in its writable layer.
+        let layer = has_container.then(|| rustix::fs::stat(format!("/proc/{}/root", process.pid)));
+        let layer_device = layer.and_then(Result::ok).map(|root| root.st_dev);
         let descriptors = fs::read_dir(format!("/proc/{}/fd", process.pid)).into_iter().flatten();
         for descriptor in descriptors.flatten().map(|entry| entry.path()) {
             let target: PathBuf = fs::read_link(&descriptor).unwrap_or_default();
             if target.to_string_lossy().ends_with(" (deleted)")
                 && roots.iter().any(|root| target.starts_with(root))
                 && let Ok(file) = rustix::fs::stat(&descriptor)
-                && file.st_dev == disk.st_dev
+                && (file.st_dev == disk.st_dev || Some(file.st_dev) == layer_device)
                 && file.st_nlink == 0
             {
                 usage.add_file(&file);

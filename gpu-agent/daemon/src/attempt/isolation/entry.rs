@@ -14,15 +14,31 @@ use std::process::Command;
 use std::sync::Arc;
 
 use nix::libc;
-use rustix::fs::{FileType, Mode, OFlags, fchown, fstat, open};
+use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open};
 use rustix::io::{Errno, write};
-use rustix::process::{DumpableBehavior, chdir, chroot, fchdir, set_dumpable_behavior};
+use rustix::process::{
+    DumpableBehavior, Gid, Resource, Rlimit, Uid, chdir, chroot, fchdir, getrlimit,
+    set_dumpable_behavior, setrlimit,
+};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, move_into_link_name_space, remove_capability_from_bounding_set,
     set_capabilities, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
 
 use super::user::JobUser;
+
+/// What root can do in a container, to the container's own files and processes. These are Docker's
+/// defaults, without those that have no effect in a user namespace.
+const CONTAINER_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
+    .union(CapabilitySet::DAC_OVERRIDE)
+    .union(CapabilitySet::FOWNER)
+    .union(CapabilitySet::FSETID)
+    .union(CapabilitySet::KILL)
+    .union(CapabilitySet::SETFCAP)
+    .union(CapabilitySet::SETGID)
+    .union(CapabilitySet::SETPCAP)
+    .union(CapabilitySet::SETUID)
+    .union(CapabilitySet::SYS_CHROOT);
 
 /// All that a process needs to enter a sandbox. The namespaces exist for as long as this does.
 pub(crate) struct SandboxEntry {
@@ -32,6 +48,8 @@ pub(crate) struct SandboxEntry {
     pub(super) workdir: CString,
     /// If the node runs out of memory, the kernel kills the process with the highest score.
     pub(super) oom_score_adjustment: &'static str,
+    /// InfiniBand needs to lock as much memory as a job registers.
+    pub(super) unlimits_locked_memory: bool,
 }
 
 pub(super) struct Namespaces {
@@ -39,6 +57,8 @@ pub(super) struct Namespaces {
     pub(super) ipc: OwnedFd,
     /// The root directory, which differs from the namespace's if the agent runs in a chroot.
     pub(super) root: OwnedFd,
+    /// Present for a container in which the job is root.
+    pub(super) user: Option<OwnedFd>,
 }
 
 impl SandboxEntry {
@@ -56,6 +76,9 @@ impl SandboxEntry {
         let score = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty())?;
         // This may fail if the agent's score is higher. The task then keeps that score.
         let _ = write(score, self.oom_score_adjustment.as_bytes());
+        if self.unlimits_locked_memory {
+            unlimit_locked_memory();
+        }
         self.hand_over_streams()?;
         move_into_link_name_space(self.namespaces.ipc.as_fd(), None)?;
         move_into_link_name_space(self.namespaces.mount.as_fd(), None)?;
@@ -73,6 +96,10 @@ impl SandboxEntry {
             let stream = unsafe { BorrowedFd::borrow_raw(number) };
             if FileType::from_raw_mode(fstat(stream)?.st_mode) == FileType::Fifo {
                 fchown(stream, Some(self.user.uid), Some(self.user.gid))?;
+                // An entry point may switch to another user of its container.
+                if self.namespaces.user.is_some() {
+                    fchmod(stream, Mode::from_raw_mode(0o666))?;
+                }
             }
         }
         Ok(())
@@ -80,23 +107,39 @@ impl SandboxEntry {
 
     /// The child has one thread, so the calls for a thread apply to the process.
     fn switch_user(&self) -> io::Result<()> {
-        for bit in 0..u64::BITS {
-            match remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(1 << bit)) {
+        let JobUser { mut uid, mut gid, .. } = self.user;
+        let mut kept = CapabilitySet::empty();
+        // The groups also apply in a user namespace that has no ids for them.
+        set_thread_groups(&self.user.groups)?;
+        if let Some(namespace) = &self.namespaces.user {
+            move_into_link_name_space(namespace.as_fd(), None)?;
+            uid = Uid::ROOT;
+            gid = Gid::ROOT;
+            kept = CONTAINER_CAPABILITIES;
+        }
+        let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
+        for capability in all.filter(|capability| !kept.contains(*capability)) {
+            match remove_capability_from_bounding_set(capability) {
                 // The kernel has no further capabilities.
                 Err(Errno::INVAL) => break,
                 other => other?,
             }
         }
-        let JobUser { uid, gid, .. } = self.user;
-        set_thread_groups(&self.user.groups)?;
         set_thread_res_gid(gid, gid, gid)?;
         set_thread_res_uid(uid, uid, uid)?;
         // Until the exec, the process holds a copy of the supervisor's memory.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-        let none = CapabilitySet::empty();
-        let sets = CapabilitySets { effective: none, permitted: none, inheritable: none };
-        set_capabilities(None, sets)?;
+        let inheritable = CapabilitySet::empty();
+        set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable })?;
         Ok(set_no_new_privs(true)?)
+    }
+}
+
+/// Without `CAP_SYS_RESOURCE`, the agent's hard limit remains.
+fn unlimit_locked_memory() {
+    if setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).is_err() {
+        let maximum = getrlimit(Resource::Memlock).maximum;
+        let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
     }
 }
 

@@ -76,7 +76,7 @@ impl Isolator {
         &self.report
     }
 
-    /// None if the attempt runs as the agent's user.
+    /// None if the attempt runs as the agent's user, and not in a container.
     pub(crate) fn plan(&mut self, assignment: &Assignment) -> Option<IsolationPlan> {
         let launch = &assignment.launch;
         let site_default = match launch.run_as.as_str() {
@@ -85,7 +85,11 @@ impl Isolator {
             text => text.parse().unwrap_or(RunAs::Pool),
         };
         let is_guest = assignment.home != launch.host;
-        let mut plan = match self.report.effective_run_as(&site_default) {
+        let run_as = self.report.effective_run_as(&site_default);
+        let has_cgroups = run_as != RunAs::Agent;
+        let mut plan = match run_as {
+            // Only an agent that is root runs containers.
+            RunAs::Agent if launch.spec.container.is_some() => named_user("root".into(), 0),
             RunAs::Agent => return None,
             RunAs::Submitter if !is_guest => named_user(launch.submitter.clone(), UID_MIN),
             RunAs::User(name) if !is_guest => named_user(name, 1),
@@ -104,7 +108,7 @@ impl Isolator {
         Some(IsolationPlan {
             limits: self.resources.limits_of(&launch.spec),
             has_gpus: !launch.gpus.is_empty(),
-            cgroup_parents: self.hierarchies.parents.clone(),
+            cgroup_parents: if has_cgroups { self.hierarchies.parents.clone() } else { Vec::new() },
             cgroup_name: format!("{}-{}", self.prefix, assignment.lease),
             ..plan
         })

@@ -4,8 +4,10 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Mode, OFlags, open};
 
 /// An open file or directory. It stays reachable when a mount covers its path.
@@ -35,6 +37,26 @@ impl PathHandle {
     }
 }
 
+impl From<OwnedFd> for PathHandle {
+    fn from(fd: OwnedFd) -> Self {
+        Self(fd)
+    }
+}
+
+/// Runs `work` on a thread with its own mount and IPC namespaces, umask and working directory.
+pub(super) fn in_private_namespace<T: Send>(
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().name("mounts".into()).spawn_scoped(scope, || {
+            unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
+            stop_propagation_to_node()?;
+            work()
+        })?;
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
+    })
+}
+
 /// Covers a directory with an empty one that only root can write.
 pub(super) fn cover(target: &Path) -> io::Result<()> {
     mount_new("tmpfs", target, MsFlags::MS_NODEV, "mode=755")
@@ -61,13 +83,13 @@ pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// Later mounts of the node still appear, such as automounted homes. No mount leaves the namespace.
-pub(super) fn stop_propagation_to_node() -> io::Result<()> {
+fn stop_propagation_to_node() -> io::Result<()> {
     let flags = MsFlags::MS_SLAVE | MsFlags::MS_REC;
     mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
         .map_err(|error| failed(Path::new("/"), error.into()))
 }
 
-fn create_like(source: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn create_like(source: &Path, target: &Path) -> io::Result<()> {
     if source.is_dir() {
         return fs::create_dir_all(target);
     }

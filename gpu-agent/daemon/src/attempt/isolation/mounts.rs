@@ -13,15 +13,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::thread;
 
-use nix::sched::{CloneFlags, unshare};
 use rustix::fs::Mode;
 use specs::id::LeaseId;
 
 use super::devices;
 use super::entry::Namespaces;
-use super::mount_calls::{PathHandle, bind, cover, stop_propagation_to_node};
+use super::mount_calls::{PathHandle, bind, cover, in_private_namespace};
 use super::user::JobUser;
 use crate::THIS_PROGRAM;
 use crate::attempt::files::{self, Attempts};
@@ -89,12 +87,7 @@ pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
 impl MountPlan<'_> {
     /// Builds the namespaces on a thread of their own, which is the only one that enters them.
     pub(super) fn create(&self) -> Result<Namespaces, MountError> {
-        thread::scope(|scope| {
-            let builder = thread::Builder::new().name("mounts".into());
-            let thread = builder.spawn_scoped(scope, || self.build()).map_err(MountError::Node)?;
-            let panicked = MountError::Node(io::Error::other("a thread panicked"));
-            thread.join().unwrap_or(Err(panicked))
-        })
+        in_private_namespace(|| Ok(self.build())).map_err(MountError::Node)?
     }
 
     fn build(&self) -> Result<Namespaces, MountError> {
@@ -105,17 +98,12 @@ impl MountPlan<'_> {
     }
 
     fn mount_all(&self) -> io::Result<Namespaces> {
-        unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
-        stop_propagation_to_node()?;
         // The sources of mounts are opened before anything covers them.
         let attempt = PathHandle::open(self.attempts.path(self.lease))?;
         let shared = self.open_shared()?;
         let program = open_program();
 
-        // After `CLONE_FS`, the umask applies only to this thread.
-        rustix::process::umask(Mode::empty());
-        devices::replace(self.plan)?;
-        rustix::process::umask(Mode::from_raw_mode(0o022));
+        devices::create(self.plan, Path::new("/dev"), &self.plan.gpu_minors)?;
         for [name, target] in TEMPORARY_DIRECTORIES {
             if Path::new(target).is_dir() {
                 bind(&attempt.path().join(name), Path::new(target))?;
@@ -139,6 +127,7 @@ impl MountPlan<'_> {
             mount: File::open("/proc/thread-self/ns/mnt")?.into(),
             ipc: File::open("/proc/thread-self/ns/ipc")?.into(),
             root: PathHandle::open("/")?.into_fd(),
+            user: None,
         })
     }
 
@@ -194,24 +183,12 @@ impl MountPlan<'_> {
 
     fn show_attempt(&self, source: &Path, program: Option<&PathHandle>) -> io::Result<()> {
         let target = self.attempts.path(self.lease);
-        for name in [files::WORK, files::PRIVATE_CHECKPOINTS] {
-            bind(&source.join(name), &target.join(name))?;
-        }
-        for name in [files::HOSTS, files::MPICH_HOSTS] {
-            if let Ok(hosts) = fs::read(source.join(name)) {
-                fs::write(target.join(name), hosts)?;
-            }
-        }
+        show_attempt_files(source, &target)?;
         if !source.join(files::GANG).exists() {
             return Ok(());
         }
         bind(&source.join(files::GANG), &target.join(files::GANG))?;
-        let remote_shell = target.join(files::REMOTE_SHELL);
-        if let Some(program) = program {
-            return bind(&program.path(), &remote_shell);
-        }
-        fs::copy(THIS_PROGRAM, &remote_shell)?;
-        Ok(rustix::fs::chmod(&remote_shell, Mode::from_raw_mode(0o755))?)
+        show_program(program, &target.join(files::REMOTE_SHELL))
     }
 
     /// Programs such as `whoami`, `ssh` and PyTorch look up their user.
@@ -225,6 +202,28 @@ impl MountPlan<'_> {
     }
 }
 
+/// Shows the work folder, the checkpoint file and the host files of an attempt at `target`.
+pub(super) fn show_attempt_files(source: &Path, target: &Path) -> io::Result<()> {
+    for name in [files::WORK, files::PRIVATE_CHECKPOINTS] {
+        bind(&source.join(name), &target.join(name))?;
+    }
+    for name in [files::HOSTS, files::MPICH_HOSTS] {
+        if let Ok(hosts) = fs::read(source.join(name)) {
+            fs::write(target.join(name), hosts)?;
+        }
+    }
+    Ok(())
+}
+
+/// Shows the result of [`open_program`] at `target`, or else a copy of this program.
+pub(super) fn show_program(program: Option<&PathHandle>, target: &Path) -> io::Result<()> {
+    if let Some(program) = program {
+        return bind(&program.path(), target);
+    }
+    fs::copy(THIS_PROGRAM, target)?;
+    Ok(rustix::fs::chmod(target, Mode::from_raw_mode(0o755))?)
+}
+
 /// Covers a file in `/etc` with a copy that begins with the line.
 fn prepend_line(name: &str, line: &str) -> io::Result<()> {
     let original = Path::new("/etc").join(name);
@@ -236,7 +235,7 @@ fn prepend_line(name: &str, line: &str) -> io::Result<()> {
 
 /// This program's file, or the later release that has replaced it. None if there is no such file
 /// that all users may execute.
-fn open_program() -> Option<PathHandle> {
+pub(super) fn open_program() -> Option<PathHandle> {
     let link = fs::read_link(THIS_PROGRAM).ok()?;
     let path = link.to_str()?.trim_end_matches(" (deleted)");
     fs::metadata(path).ok().filter(|file| file.mode() & 0o001 != 0)?;

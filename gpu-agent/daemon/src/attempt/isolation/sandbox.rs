@@ -3,6 +3,7 @@
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -13,12 +14,14 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::AttemptCgroups;
+use super::container::{Container, ContainerBuilder, CreatedContainer};
 use super::disk_limit::DiskLimit;
-use super::entry::SandboxEntry;
+use super::entry::{Namespaces, SandboxEntry};
 use super::mount_calls::PathHandle;
 use super::mounts::{MountError, MountPlan, is_below_temporary_directory};
 use super::user::JobUser;
 use crate::attempt::files::{self, Attempts};
+use crate::attempt::image::store::HeldImage;
 use crate::attempt::protocol::{Assignment, IsolationPlan};
 use crate::attempt::refusal::Refusal;
 
@@ -32,6 +35,16 @@ pub(crate) struct Sandbox {
     cgroups: AttemptCgroups,
     disk: DiskLimit,
     home: PathBuf,
+    /// None if the tasks see the file systems of the node.
+    container: Option<Container>,
+}
+
+/// The file systems as the tasks see them.
+struct SandboxView {
+    namespaces: Namespaces,
+    home: PathBuf,
+    workdir: PathBuf,
+    container: Option<Container>,
 }
 
 /// The directories of the node that a job starts with.
@@ -49,6 +62,7 @@ impl Sandbox {
         attempts: &Attempts,
         assignment: &Assignment,
         plan: &IsolationPlan,
+        image: Option<HeldImage>,
     ) -> Result<Self, Refusal> {
         let lease = assignment.lease;
         let node = &assignment.node;
@@ -61,13 +75,10 @@ impl Sandbox {
             let why = format!("the agent's container on {node} has no user id {}", user.uid);
             Refusal::new(Cause::User, why)
         })?;
-        let JobDirectories { home, workdir, shared } =
-            JobDirectories::find(attempts, assignment, &user)?;
-        let mounts = MountPlan { plan, user: &user, attempts, lease, shared, workdir: &workdir };
-        let namespaces = mounts.create().map_err(|error| match error {
-            MountError::Workdir(error) => closed_workdir(assignment, &user, &error),
-            MountError::Node(error) => cannot_isolate(error),
-        })?;
+        let SandboxView { namespaces, home, workdir, container } = match image {
+            Some(image) => SandboxView::of_image(attempts, assignment, plan, &user, image)?,
+            None => SandboxView::of_node(attempts, assignment, plan, &user)?,
+        };
         let cgroups =
             AttemptCgroups::create(plan, attempts.cgroup_record(lease)).map_err(cannot_isolate)?;
         let entry = SandboxEntry {
@@ -81,10 +92,11 @@ impl Sandbox {
             } else {
                 OOM_SCORE_WITHOUT_GPUS
             },
+            unlimits_locked_memory: container.is_some(),
         };
         let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)
             .map_err(cannot_isolate)?;
-        Ok(Self { entry: Arc::new(entry), cgroups, disk, home })
+        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, container })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
@@ -97,6 +109,15 @@ impl Sandbox {
 
     pub(crate) fn home(&self) -> &Path {
         &self.home
+    }
+
+    pub(crate) fn container(&self) -> Option<&Container> {
+        self.container.as_ref()
+    }
+
+    /// The root directory of the container, if there is one.
+    pub(crate) fn container_root(&self) -> Option<BorrowedFd<'_>> {
+        self.container.as_ref().map(|_| self.entry.namespaces.root.as_fd())
     }
 
     /// A search path without the directories that are closed to the job's user. With them, a
@@ -118,6 +139,41 @@ impl Sandbox {
     /// The same when all processes have ended. May block on the disk.
     pub(crate) fn final_violation(&self) -> Option<Outcome> {
         self.cgroups.violation().or_else(|| self.disk.final_violation())
+    }
+}
+
+impl SandboxView {
+    fn of_node(
+        attempts: &Attempts,
+        assignment: &Assignment,
+        plan: &IsolationPlan,
+        user: &JobUser,
+    ) -> Result<Self, Refusal> {
+        let JobDirectories { home, workdir, shared } =
+            JobDirectories::find(attempts, assignment, user)?;
+        let lease = assignment.lease;
+        let mounts = MountPlan { plan, user, attempts, lease, shared, workdir: &workdir };
+        let namespaces = mounts.create().map_err(|error| match error {
+            MountError::Workdir(error) => closed_workdir(assignment, user, &error),
+            MountError::Node(error) => cannot_isolate(error),
+        })?;
+        Ok(Self { namespaces, home, workdir, container: None })
+    }
+
+    fn of_image(
+        attempts: &Attempts,
+        assignment: &Assignment,
+        isolation: &IsolationPlan,
+        user: &JobUser,
+        image: HeldImage,
+    ) -> Result<Self, Refusal> {
+        let (Some(plan), Some(spec)) = (&assignment.container, &assignment.launch.spec.container)
+        else {
+            return Err(Refusal::new(None, "the agent has planned no container"));
+        };
+        let builder = ContainerBuilder { attempts, assignment, isolation, plan, spec, user };
+        let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
+        Ok(Self { namespaces, home, workdir, container: Some(container) })
     }
 }
 

@@ -32,7 +32,7 @@ impl JobUser {
     ///
     /// # Errors
     /// Why the job must not run as the planned user.
-    pub(super) fn resolve(plan: &IsolationPlan) -> Result<Self, String> {
+    pub(crate) fn resolve(plan: &IsolationPlan) -> Result<Self, String> {
         match &plan.user_name {
             Some(name) => Self::named(name, plan.uid_min),
             None => Self::from_pool(plan.pool_uid),

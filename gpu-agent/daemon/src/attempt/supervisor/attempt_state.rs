@@ -236,6 +236,7 @@ mod tests {
             time_limit: None,
             limit: None,
             warn_at: None,
+            image: None,
         }
     }
 

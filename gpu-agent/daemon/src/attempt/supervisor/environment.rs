@@ -1,7 +1,7 @@
 //! The environment of a task. The manual's page `reference/environment.md` lists all variables.
 //!
-//! Later layers replace earlier ones: the agent's environment, defaults for launchers and
-//! frameworks, the job's own variables, and at last the variables that a job cannot set.
+//! Later layers replace earlier ones: the environment of the agent or of the image, defaults for
+//! launchers and frameworks, the job's own variables, and at last those that a job cannot set.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -15,16 +15,18 @@ use nix::unistd::{User, geteuid};
 use super::launcher_files::LauncherFiles;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::container::Container;
 use crate::attempt::isolation::sandbox::Sandbox;
+use specs::job::container::ARRAY_INDEX_VARIABLE;
+
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
+use crate::attempt::program::PATH_DEFAULT;
 use crate::attempt::protocol::Assignment;
 use crate::remote_shell;
 
 /// Variables that tasks inherit from the agent's environment.
 const INHERITED: &[&str] =
     &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
-/// The search path if the agent has none.
-const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Builds the environments of an attempt's tasks on this node.
 pub(super) struct Environment<'a> {
@@ -95,6 +97,9 @@ impl Environment<'_> {
         let world = World::of(self.assignment);
         let mut variables = Variables(inherited());
         match self.sandbox {
+            Some(sandbox) if let Some(container) = sandbox.container() => {
+                variables = of_container(container, sandbox);
+            }
             Some(sandbox) => set_job_user(&mut variables, sandbox),
             None => self.set_agent_user(&mut variables),
         }
@@ -162,7 +167,11 @@ impl Environment<'_> {
 
     /// Open MPI 4 reads `OMPI_MCA_`, Open MPI 5 `PRTE_MCA_`, and MPICH `HYDRA_`.
     fn set_mpi_defaults(&self, variables: &mut Variables) {
-        if self.sandbox.is_none() && geteuid().is_root() {
+        let is_root = match self.sandbox {
+            Some(sandbox) => sandbox.container().is_some_and(|container| container.is_root),
+            None => geteuid().is_root(),
+        };
+        if is_root {
             variables.set("OMPI_ALLOW_RUN_AS_ROOT", 1);
             variables.set("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", 1);
         }
@@ -238,7 +247,9 @@ impl Environment<'_> {
         variables.set("SPILLWAY_JOB_ID", assignment.job);
         variables.set("SPILLWAY_JOB_NAME", assignment.launch.spec.name());
         variables.set("SPILLWAY_EPOCH", assignment.epoch);
-        variables.set("SPILLWAY_ARRAY_INDEX", assignment.launch.array_index);
+        if assignment.launch.spec.repeated_element().is_none() {
+            variables.set(ARRAY_INDEX_VARIABLE, assignment.launch.array_index);
+        }
         variables.set("SPILLWAY_SITE", &assignment.launch.host);
         variables.set("SPILLWAY_HOME", &assignment.home);
         variables.set("SPILLWAY_NODE", &assignment.node);
@@ -275,6 +286,20 @@ fn set_job_user(variables: &mut Variables, sandbox: &Sandbox) {
     if let Some(path) = variables.0.get_mut(OsStr::new("PATH")) {
         *path = sandbox.usable_search_path(path);
     }
+}
+
+/// A container inherits nothing from the agent.
+fn of_container(container: &Container, sandbox: &Sandbox) -> Variables {
+    let mut variables = Variables(BTreeMap::new());
+    for (name, value) in container.env.iter().filter_map(|entry| entry.split_once('=')) {
+        variables.set(name, value);
+    }
+    variables.set_if_missing("PATH", PATH_DEFAULT);
+    variables.set_path("HOME", sandbox.home());
+    let name = if container.is_root { "root" } else { &sandbox.user().name };
+    variables.set_if_missing("USER", name);
+    variables.set_if_missing("LOGNAME", name);
+    variables
 }
 
 fn inherited() -> BTreeMap<OsString, OsString> {

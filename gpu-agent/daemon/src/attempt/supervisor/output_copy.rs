@@ -21,6 +21,7 @@ use specs::job::output_files::{Placeholders, placeholders};
 use specs::wire::agent::{Cause, LogStream};
 
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
@@ -60,21 +61,21 @@ struct Source {
 
 impl OutputCopy {
     /// Opens the files and starts to copy. None if the job names no file. The logs have to exist.
-    /// The files are opened and written with the rights of `user`, if there is one.
+    /// The files are opened and written with the rights of the sandbox's user, if there is one.
     pub(super) fn start(
         attempts: &Attempts,
         assignment: &Assignment,
         workdir: &Path,
-        user: Option<&JobUser>,
+        sandbox: Option<&Sandbox>,
     ) -> Result<Option<Self>, Refusal> {
-        let destinations = open_destinations(attempts, assignment, workdir, user)?;
+        let destinations = open_destinations(attempts, assignment, workdir, sandbox)?;
         if destinations.is_empty() {
             return Ok(None);
         }
         let control = Arc::new(Control::default());
         let shared = control.clone();
         let builder = thread::Builder::new().name("output-copy".into());
-        let user = user.cloned();
+        let user = sandbox.map(Sandbox::user).cloned();
         let spawned = builder.spawn(move || {
             let rights = user.as_ref().map(JobUser::assume_rights).transpose();
             let _rights = rights.map_err(|error| format!("cannot write output files: {error}"))?;
@@ -120,8 +121,9 @@ fn open_destinations(
     attempts: &Attempts,
     assignment: &Assignment,
     workdir: &Path,
-    user: Option<&JobUser>,
+    sandbox: Option<&Sandbox>,
 ) -> Result<Vec<Destination>, Refusal> {
+    let user = sandbox.map(Sandbox::user);
     let launch = &assignment.launch;
     let spec = &launch.spec;
     let files = &spec.output_files;
@@ -155,7 +157,7 @@ fn open_destinations(
                 continue;
             }
             let file =
-                open_file(&path, user).map_err(|error| unwritable(&path, assignment, &error))?;
+                open_file(&path, sandbox).map_err(|error| unwritable(&path, assignment, &error))?;
             by_path
                 .insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
         }
@@ -168,7 +170,8 @@ fn open_destinations(
 }
 
 fn unwritable(path: &Path, assignment: &Assignment, error: &io::Error) -> Refusal {
-    let why = format!("cannot write `{}` on {}: {error}", path.display(), assignment.node);
+    let place = if assignment.container.is_some() { "in the container on" } else { "on" };
+    let why = format!("cannot write `{}` {place} {}: {error}", path.display(), assignment.node);
     Refusal::new(Cause::Directory, why)
 }
 
@@ -184,17 +187,22 @@ fn truncate(file: &File, user: Option<&JobUser>) -> io::Result<()> {
     file.set_len(0)
 }
 
-fn open_file(path: &Path, user: Option<&JobUser>) -> io::Result<File> {
-    let _rights = user.map(JobUser::assume_rights).transpose()?;
+/// For a job with an image, the path is one in its container.
+fn open_file(path: &Path, sandbox: Option<&Sandbox>) -> io::Result<File> {
+    let _rights = sandbox.map(|it| it.user().assume_rights()).transpose()?;
     // Opening a named pipe would block without `NONBLOCK`.
     let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::CLOEXEC;
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
     let mode = Mode::from_raw_mode(0o666);
     // Links in `/proc/self/fd` would lead to the supervisor's own files.
-    let file = File::from(match openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS) {
-        // The call exists since Linux 5.6, and containers may filter it.
-        Err(Errno::NOSYS | Errno::PERM) => open(path, flags, mode)?,
-        other => other?,
+    let resolve = ResolveFlags::NO_MAGICLINKS;
+    let file = File::from(match sandbox.and_then(Sandbox::container_root) {
+        Some(root) => openat2(root, path, flags, mode, resolve | ResolveFlags::IN_ROOT)?,
+        None => match openat2(CWD, path, flags, mode, resolve) {
+            // The call exists since Linux 5.6, and containers may filter it.
+            Err(Errno::NOSYS | Errno::PERM) => open(path, flags, mode)?,
+            other => other?,
+        },
     });
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));

@@ -16,6 +16,7 @@ use specs::id::LeaseId;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
+use crate::attempt::image::store::HeldImage;
 use crate::attempt::isolation::entry::SandboxEntry;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::Assignment;
@@ -83,16 +84,17 @@ impl LogNote {
     }
 }
 
-/// Does all the work that may block on a disk. Fails if the attempt cannot be started.
+/// Does all the work that may block on a disk. Fails if the attempt cannot be started. The attempt's
+/// directory has to exist.
 pub(super) fn prepare(
     env: &Env,
     attempts: &Attempts,
     assignment: &Assignment,
+    image: Option<HeldImage>,
 ) -> Result<Plan, Refusal> {
     let spec = &assignment.launch.spec;
-    create_directory(env, attempts, assignment)?;
     let own = attempts.work(assignment.lease);
-    let workdir = if spec.workdir.is_empty() { own.clone() } else { PathBuf::from(&spec.workdir) };
+    let workdir = if spec.workdir.is_empty() { own } else { PathBuf::from(&spec.workdir) };
     let files = LauncherFiles::write(&attempts.path(assignment.lease), &assignment.launch)
         .map_err(|error| Refusal::new(Cause::Disk, format!("cannot write host files: {error}")))?;
     let listener = files.gang.as_ref().map(|_| attempts.listen_for_gang(assignment.lease));
@@ -100,7 +102,8 @@ pub(super) fn prepare(
         Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
     })?;
     let sandbox = match &assignment.isolation {
-        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan)?),
+        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan, image)?),
+        None if image.is_some() => return Err(Refusal::new(None, "a container needs a user")),
         None => {
             check_workdir(&workdir, assignment)?;
             None
@@ -108,6 +111,7 @@ pub(super) fn prepare(
     };
     let environment =
         Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref() };
+    let container = sandbox.as_ref().and_then(Sandbox::container);
     let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
     for rank in 0..spec.tasks_per_node {
@@ -122,7 +126,7 @@ pub(super) fn prepare(
         }
         tasks.push(Task {
             rank,
-            command: spec.command.clone(),
+            command: container.map_or(&spec.command, |it| &it.command).clone(),
             env: environment.of_task(rank),
             workdir: workdir.clone(),
             sandbox: sandbox.as_ref().map(Sandbox::entry),
@@ -144,12 +148,11 @@ pub(super) fn prepare(
         };
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
-    let user = sandbox.as_ref().map(Sandbox::user);
-    let output_copy = OutputCopy::start(attempts, assignment, &workdir, user)?;
+    let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
     Ok(Plan { tasks, output_drain, output_copy, pipe_thread, remote_shell, sandbox })
 }
 
-fn create_directory(
+pub(super) fn create_directory(
     env: &Env,
     attempts: &Attempts,
     assignment: &Assignment,
@@ -211,7 +214,12 @@ impl Task {
             Err(error) => error,
         };
         let is_over_limit = self.sandbox.is_some() && error.kind() == io::ErrorKind::OutOfMemory;
-        let (code, what) = if error.kind() == io::ErrorKind::NotFound {
+        let (code, what) = if error.kind() == io::ErrorKind::NotFound && program == "/bin/sh" {
+            (
+                NOT_FOUND,
+                "command not found; for an image without a shell, write `command` as a list".into(),
+            )
+        } else if error.kind() == io::ErrorKind::NotFound {
             (NOT_FOUND, "command not found".to_owned())
         } else if error.kind() == io::ErrorKind::PermissionDenied {
             (NOT_EXECUTABLE, "permission denied".to_owned())

@@ -18,14 +18,15 @@ use crate::controller::Controller;
 use crate::running::Agent;
 use crate::support::{AGENT, directory, eventually, launch, output, script, site};
 
-pub(super) const POOL_UID: u32 = 2_100_000_007;
-pub(super) const FOUR_GPUS: [&str; 2] = ["--declare", "b200:4"];
+pub(crate) const POOL_UID: u32 = 2_100_000_007;
+pub(crate) const FOUR_GPUS: [&str; 2] = ["--declare", "b200:4"];
 
 /// Runs in the test's directory. `/mnt` stands for shared storage.
 const SETUP: &str = "
 mkdir -p dev mnt/dev mnt/home/ada mnt/team mnt/closed spool/cron/crontabs
 mount -t tmpfs -o mode=755 tmpfs dev
 cp -a /dev/null /dev/zero /dev/urandom dev/
+mkdir dev/shm
 mknod dev/nvidiactl c 195 255
 for minor in 0 1 2 3; do mknod dev/nvidia$minor c 195 $minor; done
 mount --bind dev mnt/dev
@@ -44,24 +45,25 @@ mount --bind passwd /etc/passwd
 mount --bind group /etc/group
 ";
 
-pub(super) struct Machine {
-    pub(super) controller: Controller,
-    pub(super) agent: Agent,
-    pub(super) root: PathBuf,
+pub(crate) struct Machine {
+    pub(crate) controller: Controller,
+    pub(crate) agent: Agent,
+    pub(crate) root: PathBuf,
     last_lease: Cell<u64>,
+    args: Vec<String>,
     _sockets: Vec<UnixListener>,
     _guard: tempfile::TempDir,
 }
 
-pub(super) struct Finished {
-    pub(super) outcome: Outcome,
-    pub(super) stdout: String,
-    pub(super) stderr: String,
+pub(crate) struct Finished {
+    pub(crate) outcome: Outcome,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
 impl Machine {
     /// None where jobs cannot be isolated.
-    pub(super) fn start(args: &[&str]) -> Option<Self> {
+    pub(crate) fn start(args: &[&str]) -> Option<Self> {
         let machine = Self::start_after("", args)?;
         let isolation = machine.isolation();
         if !isolation.isolates(&RunAs::Pool) {
@@ -72,7 +74,7 @@ impl Machine {
     }
 
     /// Runs further shell commands before the agent. None without the right to mount.
-    pub(super) fn start_after(commands: &str, args: &[&str]) -> Option<Self> {
+    pub(crate) fn start_after(commands: &str, args: &[&str]) -> Option<Self> {
         let probe = Command::new("unshare").args(["--mount", "true"]).output();
         if !probe.is_ok_and(|it| it.status.success()) {
             report_skip("it needs root");
@@ -89,27 +91,30 @@ impl Machine {
         let agent =
             Agent::start_by(wrapper(&root, commands), &root.join("agent"), Some(&token), args, &[]);
         let last_lease = Cell::new(0);
-        Some(Self { controller, agent, root, last_lease, _sockets: sockets.into(), _guard: guard })
+        let args = args.iter().map(ToString::to_string).collect();
+        let sockets = sockets.into();
+        Some(Self { controller, agent, root, last_lease, args, _sockets: sockets, _guard: guard })
     }
 
     /// Starts another agent, after the previous one has exited.
-    pub(super) fn restart_agent(&mut self) {
+    pub(crate) fn restart_agent(&mut self) {
         self.agent.wait();
         self.controller.state().last = None;
         let directory = self.root.join("agent");
-        self.agent = Agent::start_by(wrapper(&self.root, ""), &directory, None, &FOUR_GPUS, &[]);
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        self.agent = Agent::start_by(wrapper(&self.root, ""), &directory, None, &args, &[]);
         self.isolation();
     }
 
-    pub(super) fn isolation(&self) -> NodeIsolation {
+    pub(crate) fn isolation(&self) -> NodeIsolation {
         self.controller.wait("a report", |report| report.isolation.clone())
     }
 
-    pub(super) fn attempt(&self, lease: LeaseId) -> PathBuf {
+    pub(crate) fn attempt(&self, lease: LeaseId) -> PathBuf {
         self.agent.directory.join(format!("attempts/{lease}"))
     }
 
-    pub(super) fn order(&self, launch: Launch) -> LeaseId {
+    pub(crate) fn order(&self, launch: Launch) -> LeaseId {
         self.last_lease.set(self.last_lease.get() + 1);
         let lease = LeaseId(self.last_lease.get());
         self.controller.order_launch(lease, launch);
@@ -117,7 +122,7 @@ impl Machine {
     }
 
     /// Starts a job on GPU 3 that runs `commands` and then sleeps.
-    pub(super) fn start_neighbour(&self, commands: &str) -> LeaseId {
+    pub(crate) fn start_neighbour(&self, commands: &str) -> LeaseId {
         let spec = script(&format!("{commands}; echo secret output; exec sleep 1000"));
         let gpus = vec![GpuIndex(3)];
         let lease = self.order(Launch { pool_uid: POOL_UID + 1, gpus, ..own(spec) });
@@ -125,29 +130,29 @@ impl Machine {
         lease
     }
 
-    pub(super) fn wait(&self, lease: LeaseId) -> Finished {
+    pub(crate) fn wait(&self, lease: LeaseId) -> Finished {
         let outcome = self.controller.wait_for_phase(lease, AttemptPhase::Ended).outcome.unwrap();
         let stderr = output(&self.agent.directory, &lease.to_string(), 0, LogStream::Stderr);
         Finished { outcome, stdout: self.stdout(lease), stderr }
     }
 
-    pub(super) fn run(&self, launch: Launch) -> Finished {
+    pub(crate) fn run(&self, launch: Launch) -> Finished {
         self.wait(self.order(launch))
     }
 
     /// The output of a job that has to succeed.
     #[track_caller]
-    pub(super) fn output(&self, launch: Launch) -> String {
+    pub(crate) fn output(&self, launch: Launch) -> String {
         let Finished { outcome, stdout, stderr } = self.run(launch);
         assert!(outcome.is_success(), "{outcome:?}\n{stdout}\n{stderr}");
         stdout
     }
 
-    pub(super) fn stdout(&self, lease: LeaseId) -> String {
+    pub(crate) fn stdout(&self, lease: LeaseId) -> String {
         output(&self.agent.directory, &lease.to_string(), 0, LogStream::Stdout)
     }
 
-    pub(super) fn cgroups(&self, lease: LeaseId) -> Vec<PathBuf> {
+    pub(crate) fn cgroups(&self, lease: LeaseId) -> Vec<PathBuf> {
         let record = fs::read_to_string(self.attempt(lease).join("cgroups")).unwrap();
         record.lines().map(PathBuf::from).collect()
     }
@@ -164,12 +169,12 @@ impl Drop for Machine {
 }
 
 /// The launch of a job of the node's own site, whose default is the pool.
-pub(super) fn own(spec: JobSpec) -> Launch {
+pub(crate) fn own(spec: JobSpec) -> Launch {
     let run_as = "pool".into();
     Launch { run_as, pool_uid: POOL_UID, host: site(), submitter: "ada".into(), ..launch(spec) }
 }
 
-pub(super) fn guest(spec: JobSpec) -> Launch {
+pub(crate) fn guest(spec: JobSpec) -> Launch {
     Launch { host: "giga".parse().unwrap(), ..own(spec) }
 }
 

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use specs::id::{GpuClass, JobId, NodeId, ReservationName};
 use specs::job::JobSpec;
+use specs::unit::{Millis, Timestamp};
 
 use super::Planner;
 use crate::command::PartPlan;
@@ -13,6 +14,10 @@ use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::rules::{self, cpu_jobs, fits};
 use crate::state::{Job, State};
+
+/// How long a job whose pull has failed waits for another node or for a grant, beyond the time
+/// after which it may spill.
+const PULL_FAILURE_AVOIDED: Millis = Millis(10_000);
 
 /// Selects reserved pools. In all cases, every reservation of a pool must admit the job.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +51,8 @@ impl Planner<'_, '_> {
             self.state.reservations.get(name).filter(|named| named.is_on(self.inputs.at))?;
             return self.take_reserved(request, key, &[], ReservedPools::Named(name));
         }
-        let excluded = excluded_nodes(self.state, self.capacity, request, &key.closed);
+        let excluded =
+            excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
         self.take_backfill(spec, key, excluded)
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
             .or_else(|| self.take_shared(spec, key, excluded))
@@ -144,18 +150,29 @@ pub(crate) fn hold_nodes(
     capacity.move_to(state, pool, &nodes);
 }
 
-/// The nodes that lack the job's working directory, provided that other nodes could ever hold it.
+/// The nodes that have refused the job, provided that other nodes could ever hold it. After a failed
+/// pull, other nodes and peers are preferred only for a while.
 pub(super) fn excluded_nodes<'a>(
     state: &State,
     capacity: &mut PlanView<'_>,
     request: Request<'a>,
     closed: &[GpuClass],
+    at: Timestamp,
 ) -> &'a [NodeId] {
     let avoided = request.job.avoided();
     if avoided.is_empty() {
         return &[];
     }
     let spec = &*request.pending.spec;
+    let job = request.job;
+    if job.is_pull_failure(job.last_cause_at_home()) {
+        if job.since_backoff(at) > state.terms().spill_after.plus(PULL_FAILURE_AVOIDED) {
+            return &[];
+        }
+        if fits::may_leave(state, spec) && !state.peers.is_empty() {
+            return avoided;
+        }
+    }
     let never =
         if closed.is_empty() { Vec::new() } else { rules::quota::never(state, request.job, spec) };
     if capacity.could_hold_elsewhere(avoided, spec, &never) { avoided } else { &[] }

@@ -27,17 +27,18 @@ use alloc::vec::Vec;
 use core::cell::{OnceCell, RefCell};
 use core::cmp::Reverse;
 
-use specs::id::{DataName, GpuClass, SiteId};
+use specs::id::{DataName, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts, Weights};
 use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
+use specs::wire::image::PullProgress;
 use specs::wire::peer::ClassCapacity;
 
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
 use crate::rules::capacity::could_hold;
-use crate::rules::{fits, peer_proofs, residency};
+use crate::rules::{fits, peer_proofs, registry, residency};
 use crate::state::{Job, Peer, State};
 use cost::{AgedSignals, SiteRates};
 
@@ -57,6 +58,9 @@ pub(crate) struct PeerStatus {
     pub signals: Option<SiteCosts>,
     pub data: BTreeSet<DataName>,
     pub outlook: Vec<ClassForecast>,
+    pub runs_images: bool,
+    /// The progress of the guests that pull their images there.
+    pub pulls: BTreeMap<JobId, PullProgress>,
     /// When the report arrived.
     pub at: Instant,
 }
@@ -224,7 +228,9 @@ impl<'a> Sites<'a> {
         let mut candidates = Vec::new();
         let may_leave = fits::may_leave(self.state, spec);
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
-            if fits::may_go(self.state, spec, &peer.site, peer.country) {
+            if fits::may_go(self.state, spec, &peer.site, peer.country)
+                && registry::unshared(self.state, job, spec, &peer.site).is_none()
+            {
                 self.add_candidates(job, spec, peer, run, &mut candidates);
             }
         }
@@ -256,6 +262,9 @@ impl<'a> Sites<'a> {
         let asks_for_proofs = needs_proof || peer_proofs::are_required(self.state, &peer.site);
         let no_report = PeerStatus::default();
         let status = self.status(&peer.site).unwrap_or(&no_report);
+        if spec.container.is_some() && !status.runs_images {
+            return;
+        }
         let rates = self.rates();
         let mut classes: BTreeSet<&GpuClass> = rates.held_at(&peer.site).collect();
         classes.extend(status.capacity.iter().map(|it| &it.class));

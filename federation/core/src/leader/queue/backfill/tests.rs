@@ -72,6 +72,8 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 first_port: 0,
                 pool_uid: 0,
                 hosts: Vec::new(),
+                credential: None,
+                image: None,
             };
             state.agreed.leases.insert(id, lease);
             id

@@ -1,0 +1,39 @@
+//! The tasks of an attempt start only when all its nodes have the same image, and a registry login
+//! reaches only peers that it was shared with. Source: decision 0061.
+
+use gpu_agent_core::KnownAttempt;
+use specs::wire::agent::Launch;
+
+use super::BrokenProperties;
+use crate::world::World;
+use crate::world::oracle::Executing;
+use crate::world::process::Process;
+
+pub(crate) fn on_start(world: &World, part: &Executing, process: &Process) -> BrokenProperties {
+    let Some(own) = &process.pull.image else { return Vec::new() };
+    let nodes = u64::from(process.spec.nodes);
+    let pulled = world.oracle.images.get(&(part.at.site, part.lease)).into_iter().flatten();
+    let mut broken = Vec::new();
+    if (pulled.filter(|(_, id)| **id == own.id).count() as u64) < nodes {
+        broken.push("image: all nodes of an attempt have the same before it starts");
+    }
+    let started = world.oracle.started.iter();
+    let started = started.filter(|(at, lease)| at.site == part.at.site && *lease == part.lease);
+    let is_driver = process.spec.launch.starts_on_first && process.node_rank == 0;
+    if is_driver && started.count() as u64 + 1 < nodes {
+        broken.push("launch: a driver starts after its workers");
+    }
+    let detail = format!("{} on {}", part.lease, world.node_name(part.at));
+    broken.into_iter().map(|rule| (rule, detail.clone())).collect()
+}
+
+pub(crate) fn on_launch(world: &World, known: &KnownAttempt, launch: &Launch) -> BrokenProperties {
+    let pair = (known.home.clone(), launch.host.clone());
+    if launch.credential.is_none()
+        || known.home == launch.host
+        || world.oracle.shared_logins.contains(&pair)
+    {
+        return Vec::new();
+    }
+    vec![("image: a login reaches only peers that it is shared with", format!("{pair:?}"))]
+}

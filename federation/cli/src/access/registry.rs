@@ -1,0 +1,172 @@
+//! `federation registry …`.
+
+use std::io::{self, BufRead, IsTerminal, Read};
+
+use clap::{Args, Subcommand};
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use serde_json::{Value, json};
+use specs::id::{AccountId, SiteId};
+use specs::job::image::registry_host;
+use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
+use specs::wire::client::{
+    Empty, RegistryLoginRequest, RegistryLoginView, RegistryLoginViews, RegistryLogoutRequest,
+};
+use specs::wire::image::{PASSWORD_BYTES_MAX, Password};
+use specs::wire::method::Method;
+
+use crate::app::App;
+use crate::error::{Failure, Outcome};
+use crate::options::FormatArgs;
+use crate::output::{Item, Listed, age, joined, moment_ms, note, texts};
+
+const FEATURE: &str = "registry logins";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RegistryCommand {
+    /// Store a login for the jobs of an account and its subaccounts; the password is read from stdin
+    Login(RegistryLoginArgs),
+    /// List the stored logins, without their passwords
+    #[command(visible_alias = "list")]
+    Ls(FormatArgs),
+    /// Remove a login
+    Logout(RegistryLoginName),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RegistryLoginName {
+    /// The registry, such as `nvcr.io` or `docker.io`
+    #[arg(value_name = "HOST", value_parser = registry_host)]
+    registry: String,
+    /// The account [default: that of your jobs]
+    #[arg(long, short = 'A')]
+    account: Option<AccountId>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RegistryLoginArgs {
+    #[command(flatten)]
+    name: RegistryLoginName,
+    /// The user name at the registry [default: the account's name; `$oauthtoken` for nvcr.io]
+    #[arg(long, short = 'u', value_name = "NAME")]
+    username: Option<String>,
+    /// Peers that receive the login with a job. Jobs that need it run at no other peer
+    #[arg(long, value_delimiter = ',', value_name = "PEER")]
+    share: Vec<SiteId>,
+    /// Has no effect; accepted for scripts that were written for `docker login`
+    #[arg(long = "password-stdin", hide = true)]
+    _password_stdin: bool,
+}
+
+pub(crate) async fn run(app: &App, command: RegistryCommand) -> Outcome<()> {
+    match command {
+        RegistryCommand::Login(args) => log_in(app, args).await,
+        RegistryCommand::Ls(format) => {
+            let mut client = app.client()?;
+            let views: RegistryLoginViews = client.read(Method::RegistryList, &Empty {}).await?;
+            let stale = client.close().await;
+            app.output(format).as_of(stale).list(&views.logins, Some(views.revision))
+        }
+        RegistryCommand::Logout(RegistryLoginName { registry, account }) => {
+            let mut client = app.client()?;
+            client.require_version(ClusterVersion::IMAGES, FEATURE).await?;
+            let request = RegistryLogoutRequest { registry, account };
+            let Empty {} = client.change(Method::RegistryLogout, &request).await?;
+            client.close().await;
+            note(&format!("the login for {} is removed", request.registry));
+            Ok(())
+        }
+    }
+}
+
+async fn log_in(app: &App, args: RegistryLoginArgs) -> Outcome<()> {
+    let request = RegistryLoginRequest {
+        password: read_password(&args.name.registry)?,
+        registry: args.name.registry,
+        account: args.name.account,
+        username: args.username.unwrap_or_default(),
+        shared_with: args.share,
+    };
+    let mut client = app.client()?;
+    client.require_version(ClusterVersion::IMAGES, FEATURE).await?;
+    let stored: RegistryLoginView = client.change(Method::RegistryLogin, &request).await?;
+    client.close().await;
+    let RegistryLoginView { registry, account, username, shared_with, .. } = stored;
+    let peers = if shared_with.is_empty() { "no peer".into() } else { joined(&shared_with) };
+    note(&format!(
+        "jobs of {account} log in to {registry} as {username}; the login is shared with {peers}. \
+         The registry checks it at the first pull"
+    ));
+    Ok(())
+}
+
+/// Reads one line from a terminal, and everything from a pipe: some passwords are JSON files.
+fn read_password(registry: &str) -> Outcome<Password> {
+    let stdin = io::stdin();
+    // Room for a line end, and one byte more to detect a password that is too long.
+    let mut input = stdin.lock().take(PASSWORD_BYTES_MAX as u64 + 3);
+    let mut text = String::new();
+    let read = if stdin.is_terminal() {
+        without_echo(|| {
+            note(&format!("password for {registry}:"));
+            input.read_line(&mut text)
+        })
+    } else {
+        input.read_to_string(&mut text)
+    };
+    read.map_err(|error| Failure::usage(format!("cannot read the password: {error}")))?;
+    let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
+    if password.is_empty() {
+        return Err(Failure::usage("standard input has no password")
+            .with_hint(format!("federation registry login {registry} -u NAME < FILE")));
+    }
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(Failure::usage(format!(
+            "the password is longer than {PASSWORD_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(Password(password.to_owned()))
+}
+
+fn without_echo(read: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
+    let stdin = io::stdin();
+    let original = tcgetattr(&stdin)?;
+    let mut silent = original.clone();
+    silent.local_modes.remove(LocalModes::ECHO);
+    tcsetattr(&stdin, OptionalActions::Now, &silent)?;
+    let result = read();
+    tcsetattr(&stdin, OptionalActions::Now, &original)?;
+    result
+}
+
+impl Listed for RegistryLoginView {
+    const KIND: &'static str = "RegistryLogin";
+    const HEADERS: &'static [&'static str] =
+        &["REGISTRY", "ACCOUNT", "USERNAME", "SHARED WITH", "AGE"];
+
+    fn row(&self, now: Timestamp) -> Vec<Item> {
+        let peers =
+            if self.shared_with.is_empty() { "-".into() } else { joined(&self.shared_with) };
+        vec![
+            Item::of(&self.registry),
+            Item::of(&self.account),
+            Item::of(&self.username),
+            Item::of(peers),
+            Item::of(age(self.updated_at, now)),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.registry.clone()
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "registry": self.registry,
+            "account": self.account.as_str(),
+            "username": self.username,
+            "shared_with": texts(&self.shared_with),
+            "updated_ms": moment_ms(self.updated_at),
+        })
+    }
+}

@@ -1,0 +1,83 @@
+//! Why nodes and peers cannot run a job with an image.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{Incarnation, NodeId};
+use specs::job::{JobFeature, JobSpec};
+
+use super::messages::{Reason, join, list};
+use crate::leader::Leader;
+use crate::rules::{fits, registry};
+use crate::state::{Job, Node, Peer, State};
+
+/// The most reasons that one answer lists.
+const OBSTACLES_MAX: usize = 4;
+
+/// Adds the nodes of this site that would suit the job if they could run its image.
+pub(super) fn name_nodes(state: &State, leader: &Leader, spec: &JobSpec, reason: &mut Reason) {
+    if spec.container.is_none() {
+        return;
+    }
+    let feature = if spec.is_cpu_only() { JobFeature::Image } else { JobFeature::ImageGpus };
+    let attribute = feature.attribute();
+    let mut by_obstacle: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
+    for node in state.nodes.values().filter(|node| would_suit(node, spec)) {
+        if !node.facts.attributes.contains_key(&attribute) {
+            by_obstacle.entry(obstacle(leader, node)).or_default().push(&node.id);
+        }
+    }
+    for (obstacle, nodes) in by_obstacle.iter().take(OBSTACLES_MAX) {
+        reason.constraint += &format!("; {} cannot run the image: {obstacle}", list(nodes));
+    }
+}
+
+fn would_suit(node: &Node, spec: &JobSpec) -> bool {
+    node.incarnation != Incarnation(0)
+        && (spec.is_cpu_only()
+            || node.gpus.iter().any(|gpu| fits::class_will_do(spec, &gpu.info.class)))
+}
+
+fn obstacle<'a>(leader: &'a Leader, node: &Node) -> &'a str {
+    match leader.container_support(&node.id) {
+        Some(support) if !support.obstacle.is_empty() => &support.obstacle,
+        Some(support) if !support.gpu_obstacle.is_empty() => &support.gpu_obstacle,
+        None if leader.node_version(&node.id).is_some() => "the agent is of an earlier release",
+        Some(_) | None => "the agent has not reported that it can",
+    }
+}
+
+/// The peer has reported, and does not know images.
+pub(super) fn earlier_release(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
+    let status = leader.told(&peer.site).filter(|status| !status.capacity.is_empty())?;
+    if spec.container.is_none() || status.runs_images {
+        return None;
+    }
+    Some(Reason::new(
+        "is of an earlier release, which cannot run images",
+        format!("an upgrade of {}, with `federation upgrade finalize`", peer.site),
+    ))
+}
+
+/// The job's registry login is not shared with the peer.
+pub(super) fn unshared_login(
+    state: &State,
+    job: &Job,
+    spec: &JobSpec,
+    peer: &Peer,
+) -> Option<Reason> {
+    let found = registry::unshared(state, job, spec, &peer.site)?;
+    let host = &found.key.registry;
+    let account = &found.key.account;
+    let peers: String = join(found.login.shared_with.iter().chain([&peer.site]), ",");
+    // A user name may contain `$`.
+    let username = found.login.username.replace('\'', r"'\''");
+    Some(Reason::new(
+        format!("the login of {account} for {host} is not shared with it"),
+        format!(
+            "federation registry login {host} --account {account} --share {peers} -u '{username}'"
+        ),
+    ))
+}

@@ -1,0 +1,262 @@
+//! The node's images, which its supervisors share through files and locks.
+//!
+//! ```text
+//!   images/storage        Podman's storage
+//!         /lock           shared by each attempt with an image; exclusive to delete the storage
+//!         /used/<id>      shared by each attempt that has the image; its time is the last use
+//!         /records/<id>   a `StoredImage`
+//!         /names/<key>    the id that a name had when one account last pulled it
+//!         /pulls/<key>    exclusive while a name is pulled; it holds the progress
+//!         /scratch/<key>  the downloads of that pull
+//! ```
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use fabric_quic::env::Env;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use specs::codec::Message;
+use specs::unit::Timestamp;
+
+use super::podman::Podman;
+pub(crate) use super::podman::StoredImage;
+use crate::attempt::directory_tree;
+use crate::attempt::files::Attempts;
+use crate::data_dir::atomic_file;
+
+/// Podman limits the path of its run directory to 50 bytes.
+const RUN_DIRECTORY: &str = "/run/spillway-images";
+const KEY_BYTES: usize = 12;
+const STORAGE: &str = "storage";
+const USED: &str = "used";
+const RECORDS: &str = "records";
+const NAMES: &str = "names";
+const PULLS: &str = "pulls";
+const SCRATCH: &str = "scratch";
+
+specs::message! {
+    /// The result of one account's last pull of a name.
+    pub struct NameRecord {
+        1 => id: String,
+        /// When that pull began.
+        2 => resolved_at: Timestamp,
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ImageStore {
+    env: Env,
+    attempts: Attempts,
+    directory: PathBuf,
+}
+
+/// An image that is not removed while this exists.
+pub(crate) struct HeldImage {
+    pub(crate) image: StoredImage,
+    /// The directory that has a subdirectory for each layer.
+    pub(crate) layers_directory: PathBuf,
+    _image_lock: File,
+    _store_lock: File,
+}
+
+/// The exclusive right to pull a name. Dropping it deletes the downloads.
+pub(super) struct PullSlot {
+    pub(super) lock: File,
+    pub(super) scratch: PathBuf,
+    path: PathBuf,
+}
+
+impl ImageStore {
+    /// The images beside an agent's attempts.
+    pub(crate) fn beside(env: &Env, attempts: &Attempts) -> Self {
+        let directory = attempts.directory().with_file_name("images");
+        Self { env: env.clone(), attempts: attempts.clone(), directory }
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// A file name for any bytes.
+    pub(super) fn key(&self, bytes: &[u8]) -> String {
+        self.env.crypto.sha256(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Creates the directories, and prevents the deletion of the storage until the result is
+    /// dropped.
+    pub(crate) fn open(&self) -> io::Result<File> {
+        for name in [USED, RECORDS, NAMES, PULLS, SCRATCH] {
+            DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(name))?;
+        }
+        lock(&self.directory.join("lock"), FlockOperation::LockShared)
+    }
+
+    pub(super) fn podman(&self) -> io::Result<Podman> {
+        let run_directory = self.run_directory();
+        DirBuilder::new().recursive(true).mode(0o700).create(&run_directory)?;
+        Podman::new(self.directory.join(STORAGE), run_directory)
+    }
+
+    fn run_directory(&self) -> PathBuf {
+        let key = self.key(self.directory.as_os_str().as_bytes());
+        Path::new(RUN_DIRECTORY).join(&key[..2 * KEY_BYTES])
+    }
+
+    /// Podman refuses a storage whose path has changed. To be called before the first pull.
+    pub(crate) fn discard_if_moved(&self) -> io::Result<()> {
+        let record = self.directory.join("path");
+        let path = self.directory.as_os_str().as_bytes();
+        match fs::read(&record) {
+            Ok(recorded) if recorded == path => return Ok(()),
+            Ok(_) => self.delete_storage()?,
+            Err(_) => {}
+        }
+        atomic_file::replace(&record, path)
+    }
+
+    /// None if another attempt pulls that name.
+    pub(super) fn try_begin_pull(&self, key: &str) -> io::Result<Option<PullSlot>> {
+        let path = self.directory.join(PULLS).join(key);
+        let Some(lock) = try_lock(&path)? else { return Ok(None) };
+        let scratch = self.directory.join(SCRATCH).join(key);
+        // A supervisor that was killed has left its downloads.
+        directory_tree::remove(&scratch)?;
+        fs::create_dir(&scratch)?;
+        Ok(Some(PullSlot { lock, scratch, path }))
+    }
+
+    /// What the holder of a [`PullSlot`] has written to its lock.
+    pub(super) fn read_pull(&self, key: &str) -> Vec<u8> {
+        fs::read(self.directory.join(PULLS).join(key)).unwrap_or_default()
+    }
+
+    pub(super) fn name(&self, key: &str) -> Option<NameRecord> {
+        NameRecord::decode(&fs::read(self.directory.join(NAMES).join(key)).ok()?).ok()
+    }
+
+    pub(super) fn set_name(&self, key: &str, record: &NameRecord) -> io::Result<()> {
+        atomic_file::fill(&self.directory.join(NAMES).join(key), &record.encode())
+    }
+
+    /// Fails if the storage does not have the image.
+    pub(super) fn hold(&self, id: &str) -> io::Result<HeldImage> {
+        let store_lock = self.open()?;
+        let image_lock = lock(&self.directory.join(USED).join(id), FlockOperation::LockShared)?;
+        image_lock.set_modified(UNIX_EPOCH + Duration::from_millis(self.env.clock.wall().0))?;
+        let record = self.directory.join(RECORDS).join(id);
+        let recorded = fs::read(&record).ok().and_then(|bytes| StoredImage::decode(&bytes).ok());
+        let image = match recorded.filter(|image| image.id == id) {
+            Some(image) => image,
+            None => {
+                let image = self.podman()?.inspect(id)?;
+                // Without the record, the next attempt asks Podman again.
+                let _ = atomic_file::fill(&record, &image.encode());
+                image
+            }
+        };
+        let layers_directory = self.directory.join(STORAGE).join("overlay");
+        Ok(HeldImage { image, layers_directory, _image_lock: image_lock, _store_lock: store_lock })
+    }
+
+    /// Deletes the downloads of killed pulls. If the disk is nearly full, removes unused images too.
+    pub(crate) fn free_space(&self) {
+        for key in names_in(&self.directory.join(SCRATCH)) {
+            drop(self.try_begin_pull(&key));
+        }
+        while self.attempts.is_nearly_full() {
+            if !self.remove_oldest() {
+                // Podman cannot list the layers of interrupted pulls, so they go with the rest.
+                if let Err(error) = self.delete_storage() {
+                    tracing::warn!(%error, "cannot delete the storage of images");
+                }
+                return;
+            }
+        }
+    }
+
+    /// Removes the least recently used image that no attempt has. False if there is none.
+    pub(super) fn remove_oldest(&self) -> bool {
+        let used = self.directory.join(USED);
+        let mut ids = names_in(&used);
+        ids.sort_by_cached_key(|id| fs::metadata(used.join(id)).and_then(|it| it.modified()).ok());
+        for id in ids {
+            let Ok(Some(_lock)) = try_lock(&used.join(&id)) else { continue };
+            let _ = fs::remove_file(self.directory.join(RECORDS).join(&id));
+            self.forget_names(&id);
+            match self.podman().and_then(|podman| podman.remove(&id)) {
+                Ok(()) => tracing::info!(id, "an image is removed: the disk is nearly full"),
+                Err(error) => tracing::warn!(id, %error, "cannot remove an image"),
+            }
+            return fs::remove_file(used.join(&id)).is_ok();
+        }
+        false
+    }
+
+    fn forget_names(&self, id: &str) {
+        for key in names_in(&self.directory.join(NAMES)) {
+            if self.name(&key).is_none_or(|record| record.id == id) {
+                let _ = fs::remove_file(self.directory.join(NAMES).join(key));
+            }
+        }
+    }
+
+    /// Does nothing while an attempt has an image or pulls one.
+    pub(super) fn delete_storage(&self) -> io::Result<()> {
+        if !self.directory.join(STORAGE).exists() {
+            return Ok(());
+        }
+        let Some(_lock) = try_lock(&self.directory.join("lock"))? else { return Ok(()) };
+        for name in [NAMES, RECORDS, USED] {
+            directory_tree::remove(&self.directory.join(name))?;
+        }
+        // A crash must not leave a part of the storage under its name.
+        let deleted = self.directory.join(SCRATCH).join(STORAGE);
+        directory_tree::remove(&deleted)?;
+        fs::rename(self.directory.join(STORAGE), &deleted)?;
+        directory_tree::remove(&self.run_directory())?;
+        directory_tree::remove(&deleted)
+    }
+}
+
+impl HeldImage {
+    pub(super) fn has_all_layers(&self) -> bool {
+        self.image.layers.iter().all(|it| self.layers_directory.join(it).join("diff").is_dir())
+    }
+}
+
+impl Drop for PullSlot {
+    fn drop(&mut self) {
+        // The agent deletes what is left.
+        let _ = directory_tree::remove(&self.scratch);
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn names_in(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// Takes an exclusive lock; none if another holder has the file.
+pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
+    match lock(path, FlockOperation::NonBlockingLockExclusive) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::WOULDBLOCK) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The holder of an exclusive lock may delete the file, so a lock counts only on a file that exists.
+fn lock(path: &Path, operation: FlockOperation) -> io::Result<File> {
+    loop {
+        let file = atomic_file::private().write(true).create(true).truncate(false).open(path)?;
+        flock(&file, operation)?;
+        if file.metadata()?.nlink() > 0 {
+            return Ok(file);
+        }
+    }
+}

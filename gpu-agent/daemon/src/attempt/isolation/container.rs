@@ -1,0 +1,227 @@
+//! The container of an attempt: the namespaces of its sandbox, built from an image. Decision 0061
+//! has the reasons.
+//!
+//! ```text
+//!   1 id_map     a user namespace: root is the job's user, other ids are a range of its own
+//!   2 overlay    the image's layers with mapped ids, below the attempt's writable layer
+//!   3 runtime    `runc create` adds /proc, /sys, /dev and the CDI edits, and runs the CDI hooks
+//!   4 root       the job's mounts, its work folder, and the files that the node provides in /etc
+//! ```
+//!
+//! The runtime's own process is killed before it executes anything. Tasks join its namespaces as
+//! they join those of any sandbox, so they are children of the supervisor, in the attempt's cgroups.
+//!
+//! # Invariants
+//! * All mounts exist only in namespaces that the supervisor holds, and the runtime can create no
+//!   cgroup. Nothing is left when the supervisor is killed.
+//! * The runtime and its hooks never see a mount of the job, nor the image's environment.
+//! * As root, the supervisor writes only to the writable layer.
+
+mod cdi;
+pub(crate) mod host;
+mod id_map;
+pub(crate) mod job_mounts;
+mod mount_tree;
+mod overlay;
+mod remote_shell_files;
+mod root;
+mod runtime;
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use rustix::thread::move_into_link_name_space;
+use specs::job::container::ContainerSpec;
+use specs::wire::agent::Cause;
+
+use super::devices;
+use super::entry::Namespaces;
+use super::mount_calls::{bind, in_private_namespace};
+use super::mounts::show_attempt_files;
+use super::user::JobUser;
+use crate::attempt::files::{self, Attempts};
+use crate::attempt::image::store::{HeldImage, StoredImage};
+use crate::attempt::protocol::{Assignment, ContainerPlan, IsolationPlan};
+use crate::attempt::refusal::Refusal;
+use cdi::{CdiEdits, CdiRegistry};
+use id_map::IdMap;
+use job_mounts::JobMount;
+use mount_tree::MountTree;
+use overlay::Stage;
+use root::{ContainerRoot, FileKind};
+
+/// What the tasks need to know of their container. Its image and its ids are reserved while this
+/// exists.
+pub(crate) struct Container {
+    pub(crate) command: Vec<String>,
+    /// `NAME=VALUE`, from the image and then from the CDI files.
+    pub(crate) env: Vec<String>,
+    /// The tasks have the id 0 inside.
+    pub(crate) is_root: bool,
+    _image: HeldImage,
+    _ids: Option<IdMap>,
+}
+
+/// The parts of a sandbox that a container provides.
+pub(super) struct CreatedContainer {
+    pub(super) container: Container,
+    pub(super) namespaces: Namespaces,
+    pub(super) home: PathBuf,
+    pub(super) workdir: PathBuf,
+}
+
+/// Describes the container of one attempt.
+pub(super) struct ContainerBuilder<'a> {
+    pub(super) attempts: &'a Attempts,
+    pub(super) assignment: &'a Assignment,
+    pub(super) isolation: &'a IsolationPlan,
+    pub(super) plan: &'a ContainerPlan,
+    pub(super) spec: &'a ContainerSpec,
+    pub(super) user: &'a JobUser,
+}
+
+impl ContainerBuilder<'_> {
+    pub(super) fn create(&self, image: HeldImage) -> Result<CreatedContainer, Refusal> {
+        let command = self.command(&image.image)?;
+        in_private_namespace(|| self.build(image, command)).map_err(|error| {
+            let why = format!("cannot create the container on {}: {error}", self.assignment.node);
+            Refusal::new(Refusal::cause_in_container(&error), why)
+        })
+    }
+
+    fn command(&self, image: &StoredImage) -> Result<Vec<String>, Refusal> {
+        let own = &self.assignment.launch.spec.command;
+        let command = if own.is_empty() { &image.command } else { own };
+        if command.is_empty() {
+            let why = format!("`{}` has no entry point; add `spec.run.command`", self.spec.image);
+            return Err(Refusal::new(Cause::Image, why));
+        }
+        Ok(command.clone())
+    }
+
+    /// Runs on a thread with a mount namespace of its own.
+    fn build(&self, image: HeldImage, command: Vec<String>) -> io::Result<CreatedContainer> {
+        check_architecture(&image.image)?;
+        let lease = self.assignment.lease;
+        let mounts = job_mounts::open(&self.spec.mounts, &self.plan.allowed_mounts, self.user)?;
+        let edits = self.cdi_edits()?;
+        let has_map = self.plan.maps_ids && !self.spec.keeps_user;
+        let ids = has_map.then(|| IdMap::create(self.user, lease.0)).transpose()?;
+        let private = self.attempts.private(lease);
+
+        let stage = Stage::create()?;
+        stage.mount_image(&image.layers_directory, &image.image.layers, &private, ids.as_ref())?;
+        let dev = stage.directory("dev")?;
+        devices::create(self.isolation, &dev, &[])?;
+        edits.create_devices(&dev)?;
+        if has_map {
+            self.open_to_all_users()?;
+        }
+        let attempt_files = self.stage_attempt_files(&stage)?;
+        let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
+        let created = runtime::create(&self.plan.runtime, &stage, &private, &edits, ids.as_ref())?;
+
+        move_into_link_name_space(created.mount_namespace.as_fd(), None)?;
+        let root = ContainerRoot { fd: created.root, user: self.user, is_mapped: has_map };
+        let work = self.attempts.work(lease);
+        root.add_system_files(&stage.node_files, &work)?;
+        self.attach(&root, mounts, attempt_files)?;
+        let home = if has_map { root_home(&root, &image.image) } else { None };
+        let workdir = self.workdir(&root, &image.image)?;
+        let user = ids.as_ref().map(|ids| ids.namespace.try_clone()).transpose()?;
+        Ok(CreatedContainer {
+            container: Container {
+                command,
+                env: image.image.env.iter().chain(&edits.env).cloned().collect(),
+                is_root: has_map || self.user.uid.is_root(),
+                _image: image,
+                _ids: ids,
+            },
+            namespaces: Namespaces { mount: created.mount_namespace, ipc, root: root.fd, user },
+            home: home.unwrap_or(work),
+            workdir,
+        })
+    }
+
+    fn cdi_edits(&self) -> io::Result<CdiEdits> {
+        if self.plan.cdi_devices.is_empty() {
+            return Ok(CdiEdits::default());
+        }
+        CdiRegistry::read(&self.plan.cdi_directories).edits(&self.plan.cdi_devices)
+    }
+
+    /// An entry point may switch to another user. On the node, only the agent reaches these folders.
+    fn open_to_all_users(&self) -> io::Result<()> {
+        let attempt = self.attempts.path(self.assignment.lease);
+        for name in [files::WORK, files::PRIVATE_CHECKPOINTS] {
+            fs::set_permissions(attempt.join(name), Permissions::from_mode(0o777))?;
+        }
+        Ok(())
+    }
+
+    /// The part of the attempt's directory that tasks see.
+    fn stage_attempt_files(&self, stage: &Stage) -> io::Result<MountTree> {
+        let source = self.attempts.path(self.assignment.lease);
+        let target = stage.directory("attempt")?;
+        show_attempt_files(&source, &target)?;
+        if source.join(files::GANG).exists() {
+            bind(&source.join(files::GANG), &target.join(files::GANG))?;
+            remote_shell_files::create(&target, &source)?;
+        }
+        MountTree::of_path(&target)
+    }
+
+    /// The attempt's files come last, so that no mount of the job covers them.
+    fn attach(
+        &self,
+        root: &ContainerRoot<'_>,
+        mounts: Vec<JobMount>,
+        attempt_files: MountTree,
+    ) -> io::Result<()> {
+        for JobMount { tree, target, kind } in mounts {
+            root.attach(tree, &target, kind)?;
+        }
+        root.attach(attempt_files, &self.attempts.path(self.assignment.lease), FileKind::Directory)
+    }
+
+    /// As in Docker and Kubernetes, a missing working directory is created.
+    fn workdir(&self, root: &ContainerRoot<'_>, image: &StoredImage) -> io::Result<PathBuf> {
+        let named = [&self.assignment.launch.spec.workdir, &image.workdir];
+        let Some(path) = named.into_iter().find(|path| !path.is_empty()) else {
+            return Ok(self.attempts.work(self.assignment.lease));
+        };
+        let path = Path::new("/").join(path);
+        root.create(&path, FileKind::Directory).and_then(|_| root.check_entry(&path)).map_err(
+            |error| io::Error::other(format!("cannot enter `{}`: {error}", path.display())),
+        )?;
+        Ok(path)
+    }
+}
+
+/// The image's `HOME`, where it may have installed programs and settings.
+fn root_home(root: &ContainerRoot<'_>, image: &StoredImage) -> Option<PathBuf> {
+    let named = image.env.iter().rev().find_map(|entry| entry.strip_prefix("HOME="));
+    let home = PathBuf::from(named.filter(|path| path.starts_with('/')).unwrap_or("/root"));
+    root.create(&home, FileKind::Directory).ok().map(|_| home)
+}
+
+fn check_architecture(image: &StoredImage) -> io::Result<()> {
+    let node = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        _ => return Ok(()),
+    };
+    let is_emulated = fs::read_dir("/proc/sys/fs/binfmt_misc").is_ok_and(|mut entries| {
+        entries.any(|it| it.is_ok_and(|it| it.file_name().to_string_lossy().starts_with("qemu-")))
+    });
+    if ["", node].contains(&image.architecture.as_str()) || is_emulated {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the image is for {}, and the node is {node}; build it with `--platform linux/{node}`",
+        image.architecture
+    )))
+}

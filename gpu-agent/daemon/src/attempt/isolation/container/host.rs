@@ -1,0 +1,265 @@
+//! The agent's side of containers: detects what the machine supports, and plans each attempt.
+//! Programs and CDI files that are installed later are noticed without a restart.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use rustix::thread::{CapabilitySet, capabilities};
+use specs::gpu::GpuInfo;
+use specs::id::GpuIndex;
+use specs::unit::Millis;
+use specs::wire::agent::Launch;
+use specs::wire::image::ContainerSupport;
+
+use super::cdi::{CdiRegistry, GENERATE_HINT};
+use super::id_map::IdMap;
+use super::job_mounts::AllowedMount;
+use super::overlay::Stage;
+use crate::attempt::image::Podman;
+use crate::attempt::image::store::ImageStore;
+use crate::attempt::isolation::mount_calls::in_private_namespace;
+use crate::attempt::protocol::ContainerPlan;
+use crate::attempt::{directory_tree, program};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const RUNTIMES: [&str; 2] = ["runc", "crun"];
+
+/// An operator's settings for containers.
+#[derive(Debug, Clone)]
+pub struct ContainerOptions {
+    pub mounts: Vec<AllowedMount>,
+    /// The name or path of `runc` or `crun`; none for the first that is installed.
+    pub runtime: Option<String>,
+    pub cdi_directories: Vec<String>,
+    pub allows_docker_images: bool,
+    pub allows_user_namespaces: bool,
+    pub pull_stall_max: Millis,
+}
+
+pub(crate) struct ContainerHost {
+    options: ContainerOptions,
+    latest: Arc<Mutex<Findings>>,
+}
+
+/// The result of the last probe.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Findings {
+    support: ContainerSupport,
+    runtime: PathBuf,
+    cdi_names: BTreeMap<GpuIndex, String>,
+}
+
+struct Prober {
+    options: ContainerOptions,
+    store: ImageStore,
+    gpus: Vec<GpuInfo>,
+    /// Why the agent cannot run jobs as other users; empty if it can.
+    isolation_obstacle: String,
+    /// The kernel is probed until it has passed once.
+    has_overlay: bool,
+    /// None before the CDI files were read.
+    cdi_versions: Option<Vec<FileVersion>>,
+    /// Why those files cannot be used; empty if they can.
+    cdi_obstacle: String,
+    /// The files of the driver that they name. An upgrade of the driver deletes some.
+    driver_files: Vec<PathBuf>,
+    findings: Findings,
+}
+
+#[derive(PartialEq, Eq)]
+struct FileVersion {
+    path: PathBuf,
+    len: u64,
+    modified: SystemTime,
+}
+
+impl ContainerHost {
+    /// Blocks for the first probe.
+    pub(crate) fn start(
+        options: &ContainerOptions,
+        store: ImageStore,
+        gpus: &[GpuInfo],
+        isolation_obstacle: &str,
+    ) -> io::Result<Self> {
+        let mut prober = Prober {
+            options: options.clone(),
+            store,
+            gpus: gpus.to_vec(),
+            isolation_obstacle: isolation_obstacle.to_owned(),
+            has_overlay: false,
+            cdi_versions: None,
+            cdi_obstacle: String::new(),
+            driver_files: Vec::new(),
+            findings: Findings::default(),
+        };
+        prober.probe();
+        let latest = Arc::new(Mutex::new(prober.findings.clone()));
+        let shared = Arc::downgrade(&latest);
+        thread::Builder::new().name("containers".into()).spawn(move || prober.run(&shared))?;
+        Ok(Self { options: options.clone(), latest })
+    }
+
+    pub(crate) fn support(&self) -> ContainerSupport {
+        lock(&self.latest).support.clone()
+    }
+
+    /// # Errors
+    /// Why the node cannot run this container.
+    pub(crate) fn plan(&self, launch: &Launch) -> Result<ContainerPlan, String> {
+        let findings = lock(&self.latest);
+        if !findings.support.obstacle.is_empty() {
+            return Err(findings.support.obstacle.clone());
+        }
+        let names = launch.gpus.iter().map(|gpu| findings.cdi_names.get(gpu).cloned());
+        let names: Option<Vec<String>> = names.collect();
+        Ok(ContainerPlan {
+            runtime: findings.runtime.display().to_string(),
+            maps_ids: findings.support.root_obstacle.is_empty(),
+            allowed_mounts: findings.support.mounts.clone(),
+            cdi_directories: self.options.cdi_directories.clone(),
+            cdi_devices: names.ok_or_else(|| findings.support.gpu_obstacle.clone())?,
+            allows_docker_images: self.options.allows_docker_images,
+            pull_stall_max: self.options.pull_stall_max,
+        })
+    }
+}
+
+impl Prober {
+    fn run(mut self, latest: &Weak<Mutex<Findings>>) {
+        loop {
+            thread::sleep(POLL_INTERVAL);
+            self.probe();
+            let Some(latest) = latest.upgrade() else { return };
+            lock(&latest).clone_from(&self.findings);
+        }
+    }
+
+    fn probe(&mut self) {
+        let before = self.findings.support.clone();
+        self.findings.support.mounts =
+            self.options.mounts.iter().map(ToString::to_string).collect();
+        self.findings.support.obstacle = self.probe_node().err().unwrap_or_default();
+        if self.findings.support.obstacle.is_empty() {
+            self.probe_cdi();
+        }
+        let ContainerSupport { obstacle, gpu_obstacle, .. } = &self.findings.support;
+        if *obstacle != before.obstacle && !obstacle.is_empty() {
+            tracing::info!(why = obstacle, "this node runs no container images");
+        } else if *gpu_obstacle != before.gpu_obstacle && !gpu_obstacle.is_empty() {
+            tracing::warn!(why = gpu_obstacle, "this node runs no container images with GPUs");
+        }
+    }
+
+    fn probe_node(&mut self) -> Result<(), String> {
+        if !self.isolation_obstacle.is_empty() {
+            return Err(self.isolation_obstacle.clone());
+        }
+        if !capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_PTRACE))
+        {
+            return Err("the agent lacks CAP_SYS_PTRACE".into());
+        }
+        program::find(Podman::PROGRAM).ok_or("Podman is not installed")?;
+        let runtime = match &self.options.runtime {
+            Some(name) => program::find(name).ok_or_else(|| format!("{name} is not installed"))?,
+            None => RUNTIMES.into_iter().find_map(program::find).ok_or("runc is not installed")?,
+        };
+        self.findings.support.runtime =
+            runtime.file_name().unwrap_or_default().display().to_string();
+        self.findings.runtime = runtime;
+        if self.has_overlay {
+            return Ok(());
+        }
+        self.store
+            .open()
+            .map(drop)
+            .and_then(|()| self.store.discard_if_moved())
+            .map_err(|error| format!("cannot create the storage of images: {error}"))?;
+        let mapped = if self.options.allows_user_namespaces {
+            IdMap::for_probe().and_then(|ids| self.probe_overlay(Some(&ids))).map_err(|error| {
+                format!("the kernel cannot map the ids of image layers here (Linux 5.19): {error}")
+            })
+        } else {
+            Err("the agent has `no_user_namespaces`".into())
+        };
+        if let Err(why) = mapped {
+            self.probe_overlay(None).map_err(|error| {
+                format!(
+                    "overlays need Linux 5.12, and the agent's directory on a local disk: {error}"
+                )
+            })?;
+            self.findings.support.root_obstacle = why;
+        }
+        self.has_overlay = true;
+        Ok(())
+    }
+
+    /// Mounts an image of one empty layer.
+    fn probe_overlay(&self, ids: Option<&IdMap>) -> io::Result<()> {
+        let directory = self.store.directory().join("probe");
+        directory_tree::remove(&directory)?;
+        fs::create_dir_all(directory.join("layer/diff"))?;
+        let layers = ["layer".to_owned()];
+        let mounted = in_private_namespace(|| {
+            Stage::create()?.mount_image(&directory, &layers, &directory, ids)
+        });
+        directory_tree::remove(&directory)?;
+        mounted
+    }
+
+    fn probe_cdi(&mut self) {
+        self.read_cdi_files();
+        self.findings.support.gpu_obstacle = match self.driver_files.iter().find(|it| !it.exists())
+        {
+            Some(path) => {
+                format!(
+                    "the CDI file is outdated: `{}` is missing; {GENERATE_HINT}",
+                    path.display()
+                )
+            }
+            None => self.cdi_obstacle.clone(),
+        };
+    }
+
+    fn read_cdi_files(&mut self) {
+        let paths = CdiRegistry::paths(&self.options.cdi_directories);
+        let versions: Vec<FileVersion> = paths.into_iter().filter_map(FileVersion::of).collect();
+        if self.gpus.is_empty() || self.cdi_versions.as_ref() == Some(&versions) {
+            return;
+        }
+        self.cdi_versions = Some(versions);
+        let registry = CdiRegistry::read(&self.options.cdi_directories);
+        let names = self.gpus.iter().filter_map(|gpu| Some((gpu.index, registry.name_of(gpu)?)));
+        self.findings.cdi_names = names.collect();
+        let names: Vec<String> = self.findings.cdi_names.values().cloned().collect();
+        self.driver_files = registry.edits(&names).unwrap_or_default().host_paths();
+        for error in &registry.errors {
+            tracing::warn!(error, "a CDI file is ignored");
+        }
+        let missing =
+            self.gpus.iter().find(|gpu| !self.findings.cdi_names.contains_key(&gpu.index));
+        self.cdi_obstacle = match (missing, registry.errors.first()) {
+            (None, _) => String::new(),
+            (Some(_), Some(error)) => format!("{error}; {GENERATE_HINT}"),
+            (Some(_), None) if registry.is_empty() => {
+                format!("there is no CDI file; {GENERATE_HINT}")
+            }
+            (Some(gpu), None) => format!("the CDI file lacks GPU {}; {GENERATE_HINT}", gpu.index),
+        };
+    }
+}
+
+impl FileVersion {
+    fn of(path: PathBuf) -> Option<Self> {
+        let file = fs::metadata(&path).ok()?;
+        Some(Self { path, len: file.len(), modified: file.modified().ok()? })
+    }
+}
+
+fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {
+    findings.lock().unwrap_or_else(PoisonError::into_inner)
+}
