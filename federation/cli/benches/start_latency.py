@@ -32,13 +32,13 @@ class Site:
         self.directory = directory
         self.daemons: list[subprocess.Popen[bytes]] = []
 
-    def start(self) -> None:
+    def start(self, *agent_flags: str) -> None:
         site = str(self.directory / "site")
         self.run("admin", "init", "--site=lab", "--trust=declared", "--listen", ADDRESS, "--dir", site)
         self.start_daemon("federation", "serve", "--dir", site)
         token = self.directory / "token"
         token.write_text(self.run("admin", "node", "enroll", "n1"))
-        agent = ["--dir", str(self.directory / "n1"), "--token-file", str(token)]
+        agent = ["--dir", str(self.directory / "n1"), "--token-file", str(token), *agent_flags]
         self.start_daemon("gpu-agent", "run", *agent, "--declare=b200:8", "--listen=127.0.0.1:0")
         for user in submitters():
             login = self.run("admin", "user", "add", user, "--role=submitter", "--account", user)

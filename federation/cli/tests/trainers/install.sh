@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs CPU builds of the frameworks that the examples use. Needs micromamba.
+# Installs CPU builds of the frameworks that the examples use. Needs micromamba, and mmdebstrap for the image.
 #
 #   install.sh DIR
 #
@@ -13,3 +13,5 @@ micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge \
 # An environment holds one MPI.
 micromamba create --yes --quiet --prefix "$prefix/mpich" --channel conda-forge python=3.12 mpich mpi4py
 micromamba create --yes --quiet --prefix "$prefix/openmpi4" --channel conda-forge python=3.12 openmpi=4 mpi4py
+"$(dirname "$0")/../../../../gpu-agent/daemon/tests/images/build.sh" "$prefix/debian.tar" '{}' \
+    'mmdebstrap --quiet --variant=apt --include=openmpi-bin,python3-mpi4py,python3-pip,python-is-python3 bookworm .'

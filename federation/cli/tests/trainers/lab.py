@@ -63,6 +63,10 @@ class Lab:
         numbers = range(1, nodes + 1)
         hosts = "".join(f"10.39.{number}.2 n{number}\n" for number in numbers)
         (self.directory / "hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
+        # Declared GPUs have no device files.
+        devices = [{"name": str(index)} for index in range(gpus)]
+        (self.directory / "cdi").mkdir()
+        (self.directory / "cdi/nvidia.json").write_text(json.dumps({"kind": "nvidia.com/gpu", "devices": devices}))
         self.shell(f"""
             mount --bind hosts /etc/hosts
             mount --bind /dev/null /etc/resolv.conf
@@ -114,6 +118,7 @@ class Lab:
         token.write_text(federation("node", "enroll", name))
         command = [*enter.split(), "gpu-agent", "run", "--declare", f"b200:{gpus}"]
         command += ["--dir", str(self.directory / name), "--token-file", str(token)]
+        command += ["--cdi-dirs", str(self.directory / "cdi")]
         return Daemon(command, self.directory / f"{name}.log")
 
     def wait_for_nodes(self) -> None:

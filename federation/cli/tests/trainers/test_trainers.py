@@ -11,6 +11,7 @@ from lab import Job, Lab, federation, wait_until
 from shutdown_benchmark import stop_gang
 
 EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/trainers"
+DEBIAN_IMAGE = f"oci-archive:{os.environ['TRAINERS']}/debian.tar"
 # The environments below $TRAINERS that have an MPI.
 MPI_ENVIRONMENTS = [".", "mpich", "openmpi4"]
 MPI_PROGRAM = """
@@ -121,6 +122,11 @@ class Trainers(unittest.TestCase):
     def check_example(self, name: str) -> None:
         for nodes in (1, 2):
             self.assert_world(Job(example(name, nodes)), 2 * nodes)
+
+    def test_mpirun_in_an_image(self) -> None:
+        # The nodes have no /usr/bin/python with mpi4py.
+        text = example("mpirun", 4).replace("mpirun python", "mpirun /usr/bin/python")
+        self.assert_world(Job(text.replace("  run:\n", f"  run:\n    image: {DEBIAN_IMAGE}\n")), 8)
 
     def test_torchrun(self) -> None:
         self.check_example("torchrun")
