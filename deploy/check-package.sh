@@ -57,7 +57,8 @@ is_ascending() { # versions…
     done
 }
 
-check "scripts pass shellcheck" shellcheck --external-sources deploy/*.sh deploy/stop-services deploy/debian/spillway.p*
+check "scripts pass shellcheck" shellcheck --external-sources deploy/*.sh deploy/stop-services deploy/debian/spillway.p* \
+    gpu-agent/daemon/tests/images/build.sh
 
 dpkg-deb --raw-extract target/package/spillway_*.deb "$scratch/deb"
 check_files deb "$scratch/deb" "$(dirname "$(find "$scratch/deb" -name spillway-agent.service)")"

@@ -16,6 +16,8 @@ URL:            https://github.com/spillway-fabric/spillway
 Requires(pre):  /usr/sbin/useradd
 Requires:       coreutils
 Recommends:     logrotate
+Suggests:       podman >= 4.3
+Suggests:       runc
 
 %description
 Sites lend each other GPUs, and jobs spill from a full site into another one.
