@@ -70,6 +70,14 @@ quantities! {
     Timestamp(u64);
 }
 
+impl Timestamp {
+    /// The time that has passed since `earlier`; zero if that is later.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Millis {
+        Millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
 impl Instant {
     /// The span since `earlier`, or zero if that lies ahead.
     #[must_use]

@@ -46,6 +46,8 @@ impl ClusterVersion {
     pub const ISOLATION: Self = Self(13);
     /// Container images and registry logins: `specs/decisions/0061-containers.md`.
     pub const IMAGES: Self = Self(14);
+    /// Recalls of guests, and the management of peers: `specs/decisions/0062-recalls.md`.
+    pub const RECALLS: Self = Self(15);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -81,6 +81,7 @@ fn an_earlier_release_reads_ends_with_causes() {
             endpoint: None,
             image: None,
             pull: None,
+            is_recalled: false,
         };
         let attempt = EarlierAttempt::decode(&attempt.encode()).unwrap().outcome.unwrap();
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();

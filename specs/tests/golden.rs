@@ -25,6 +25,8 @@ mod images;
 mod isolation;
 #[path = "golden/joins.rs"]
 mod joins;
+#[path = "golden/lending.rs"]
+mod lending;
 #[path = "golden/listing.rs"]
 mod listing;
 #[path = "golden/measures.rs"]
@@ -58,6 +60,7 @@ const SOURCES: &[&str] = &[
     "signals",
     "site",
     "site/isolation",
+    "site/lending",
     "wire/agent",
     "wire/client",
     "wire/client/audit",
@@ -67,6 +70,7 @@ const SOURCES: &[&str] = &[
     "wire/client/enrolment",
     "wire/client/gpu",
     "wire/client/job",
+    "wire/client/lending",
     "wire/client/node",
     "wire/client/quota",
     "wire/client/registry",

@@ -12,6 +12,7 @@ pub(crate) mod node_attributes;
 mod node_removal;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
+mod recalls;
 pub(crate) mod reservations;
 pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;
@@ -197,6 +198,7 @@ impl World {
             }
         }
         self.draw_image(site, &mut spec);
+        self.schedule_lending();
         let spec = Arc::new(spec);
         let request = format!("{site}-{}", self.sites[site].client.last_request);
         let request = RequestId::new(&request).expect("digits and a dash");
@@ -329,6 +331,9 @@ impl World {
                 | Operation::Reserve
                 | Operation::Limit
                 | Operation::Isolation
+                | Operation::Lend
+                | Operation::Depose
+                | Operation::Leave { .. }
                 | Operation::SwitchOff
                 | Operation::DeclareFenced { .. }
         );
@@ -337,6 +342,15 @@ impl World {
         }
         if operation == Operation::SwitchOff {
             self.switch_off(site);
+        }
+        if operation == Operation::Depose {
+            self.depose(site);
+        }
+        if let Operation::Leave { peer } = operation {
+            self.leave_peer(site, peer);
+        }
+        if operation == Operation::Lend {
+            self.change_lending(site);
         }
         if operation == Operation::Isolation {
             self.change_isolation(site);
@@ -402,7 +416,12 @@ impl World {
                 }
                 None
             }
-            Operation::Isolation | Operation::SwitchOff | Operation::DeclareFenced { .. } => None,
+            Operation::Isolation
+            | Operation::Lend
+            | Operation::Depose
+            | Operation::Leave { .. }
+            | Operation::SwitchOff
+            | Operation::DeclareFenced { .. } => None,
             Operation::Limit => {
                 let state = self.sites[site].log.latest().clone();
                 let command = time_limits::change(&mut self.rng_limits, &state, &self.knobs)?;

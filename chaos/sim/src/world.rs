@@ -307,6 +307,7 @@ pub(crate) struct World {
     pub(crate) rng_isolation: Rng,
     pub(crate) rng_cpu_jobs: Rng,
     pub(crate) rng_images: Rng,
+    pub(crate) rng_recalls: Rng,
     pub(crate) rng_fences: Rng,
     /// Draws site costs.
     pub(crate) rng_costs: Rng,
@@ -361,6 +362,7 @@ impl World {
             rng_isolation: Rng::of(seed, "settings for isolation"),
             rng_cpu_jobs: Rng::of(seed, "jobs without GPUs"),
             rng_images: Rng::of(seed, "container images"),
+            rng_recalls: Rng::of(seed, "recalls and peerings"),
             rng_fences: Rng::of(seed, "machines that are switched off"),
             rng_costs: Rng::of(seed, "what sites cost"),
             rng_reservations: Rng::of(seed, "what is reserved"),

@@ -26,7 +26,7 @@ use crate::replay::ReplayCommand;
 use crate::reservation::args::ReservationCommand;
 use crate::simulate::SimulateArgs;
 use crate::site::SiteCommand;
-use crate::site::lending::ListCommand;
+use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
 
 /// Run GPU jobs on a site and, when it is full, on the sites that lend to it.
@@ -88,7 +88,7 @@ pub(crate) enum Command {
     Grant(ListCommand),
     /// Jobs that run at another site than their home
     #[command(subcommand)]
-    Loan(ListCommand),
+    Loan(LoanCommand),
     /// How many GPUs organisations, projects and users may hold
     #[command(subcommand)]
     Quota(QuotaCommand),

@@ -4,7 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fabric_quic::pki::{Credentials, key_facts};
-use federation_core::{Command, FoundSite, SetIsolation, SetTrust, State, UpdateUser};
+use federation_core::{
+    Command, FoundSite, SetDefaultNotice, SetIsolation, SetTrust, State, UpdateUser,
+};
+use specs::site::NOTICE_MAX;
 use specs::site::SiteSpec;
 use specs::unit::Millis;
 use specs::wire::client::UserSet;
@@ -68,6 +71,8 @@ async fn found_once(
         let command = Command::UpdateUser(UpdateUser { change: known_keys_only() });
         shared.propose(command).await.map_err(|fault| fault.to_string())?;
     }
+    let command = Command::SetDefaultNotice(SetDefaultNotice { notice: Some(NOTICE_MAX) });
+    shared.propose(command).await.map_err(|fault| fault.to_string())?;
     // The trust comes last: it completes the founding, and no request is served before that.
     if let Some(policy) = spec.isolation.clone() {
         let command = Command::SetIsolation(SetIsolation { change: policy.into() });

@@ -351,6 +351,16 @@ fn recoveries(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Re
     gauges.many("spillway_peer_recovery_end_timestamp_seconds", help, ["peer"], peers)
 }
 
+fn recalls(state: &State, gauges: &Gauges) -> prometheus::Result<()> {
+    let help = "Guests of a peer that this site has recalled since the peer joined.";
+    let options = Opts::new("spillway_guests_recalled_total", help);
+    let counters = prometheus::IntCounterVec::new(options, &["peer"])?;
+    for peer in state.peers.keys() {
+        counters.with_label_values(&[peer.as_str()]).inc_by(state.peering(peer).recalls);
+    }
+    gauges.0.register(Box::new(counters))
+}
+
 fn peers(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let views = shared.with_view(|leader| federation_core::site_views(state, leader));
     views.iter().for_each(|view| shared.timings.expect_site(view.site.as_str(), !view.own));
@@ -397,6 +407,7 @@ fn peers(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
     let counter = IntCounter::new("spillway_exchanges_refused_total", help)?;
     counter.inc_by(refused);
     gauges.0.register(Box::new(counter))?;
+    recalls(state, gauges)?;
     let loans = peers.iter().flat_map(|view| {
         let site = view.site.to_string();
         [

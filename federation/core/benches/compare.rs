@@ -117,6 +117,7 @@ fn report(n: u64, number: u64) -> NodeReport {
         features: Vec::new(),
         containers: None,
         images: Vec::new(),
+        awaiting_output: Vec::new(),
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) mod image;
 pub(crate) mod invariant;
 mod isolation;
 pub(crate) mod job;
-mod lease;
+pub(crate) mod lease;
 #[cfg(feature = "next")]
 mod next_release;
 pub(crate) mod node;
@@ -122,6 +122,13 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordIsolation(it) => isolation::record(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
         Command::SetRegistryLogin(it) => registry::set_login(state, fx, it),
+        Command::RecallGuests(it) => peering::recall::recall(state, fx, it),
+        Command::SetLendRule(it) => peering::lend_rules::set(state, fx, it),
+        Command::SetDefaultNotice(it) => peering::lend_rules::set_default_notice(state, it),
+        Command::SetPeering(it) => peering::stages::set(state, fx, it),
+        Command::SetYieldingHomes(it) => peering::stages::set_yielding(state, it),
+        Command::WithdrawJobs(it) => peering::stages::withdraw_jobs(state, fx, it),
+        Command::RemovePeer(it) => peering::stages::remove(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),
         Command::EndOldTerms(it) => terms::end_old(state, it),

@@ -4,6 +4,7 @@
 mod access;
 mod image;
 mod isolation;
+mod lending;
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -33,6 +34,7 @@ use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 pub use access::*;
 pub use image::*;
 pub use isolation::*;
+pub use lending::*;
 
 specs::message! {
     /// Founds the site. Only the first one counts.
@@ -806,6 +808,13 @@ specs::choice! {
         150 => RecoverFromRollback(RecoverFromRollback),
         160 => RecordImage(RecordImage),
         161 => SetRegistryLogin(SetRegistryLogin),
+        170 => RecallGuests(RecallGuests),
+        171 => SetLendRule(SetLendRule),
+        172 => SetDefaultNotice(SetDefaultNotice),
+        173 => SetPeering(SetPeering),
+        174 => SetYieldingHomes(SetYieldingHomes),
+        175 => WithdrawJobs(WithdrawJobs),
+        176 => RemovePeer(RemovePeer),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

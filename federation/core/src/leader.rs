@@ -297,6 +297,7 @@ impl Leader {
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
         if is_check_due {
             peers.poll_grants(clock, state, &mut commands);
+            peers.poll_peerings(clock, state, nodes, &mut commands);
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));

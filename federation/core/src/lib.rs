@@ -70,6 +70,10 @@ pub use command::{
     RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
     SetRegistryLogin,
 };
+pub use command::{
+    RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
+    WithdrawJobs,
+};
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
 pub use leader::placement::capacity_index::{
@@ -105,6 +109,7 @@ pub use state::{
     PermitKind, RegistryLogin, RegistryLoginKey, Reservation, State, StopReason, Token, TokenKind,
     VerifiedProof,
 };
+pub use state::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
     gpu_views, gpu_views_of, grant_views, ids_from, if_submitted, job_state, job_status, job_view,
@@ -112,6 +117,7 @@ pub use view::client::{
     resolve_jobs_for, site_views,
 };
 pub use view::isolation::{guest_uid_views, isolation_settings};
+pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;

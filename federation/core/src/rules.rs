@@ -10,6 +10,7 @@ pub(crate) mod lend;
 pub(crate) mod peer_proofs;
 pub(crate) mod proofs;
 pub(crate) mod quota;
+pub(crate) mod recall;
 pub(crate) mod registry;
 pub(crate) mod reservation;
 pub(crate) mod residency;

@@ -10,6 +10,7 @@ pub(crate) mod index;
 mod job;
 mod lease;
 pub(crate) mod lease_spec;
+mod lending;
 pub(crate) mod maintenance;
 mod node;
 mod peer;
@@ -29,8 +30,8 @@ use alloc::vec::Vec;
 use specs::codec::{DecodeError, Message, OrDefault};
 use specs::gpu::HealthLimits;
 use specs::id::{
-    AccountId, ControllerId, DataName, Epoch, GpuIndex, GrantId, JobId, KeyId, LeaseId, NodeId,
-    RequestId, ReservationName, Revision, SiteId, TokenId, UserId,
+    AccountId, ControllerId, DataName, Epoch, GpuClass, GpuIndex, GrantId, JobId, KeyId, LeaseId,
+    NodeId, RequestId, ReservationName, Revision, SiteId, TokenId, UserId,
 };
 use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
@@ -57,6 +58,7 @@ pub(crate) use job::{
 pub use job::{Attempt, Job, JobPhase, Loan};
 pub(crate) use lease::LAPSED_MAX;
 pub use lease::{Lease, NodeAllocation, StopReason};
+pub use lending::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use maintenance::DrainNote;
 pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
@@ -146,6 +148,15 @@ specs::message! {
         102 => spent_uids: OrDefault<SpentUids>,
         /// Empty below [`ClusterVersion::IMAGES`].
         110 => registry_logins: Table<RegistryLoginKey, RegistryLogin>,
+        /// The notice of lend rules without terms. Absent below [`ClusterVersion::RECALLS`], like
+        /// the next four fields.
+        120 => default_notice: Option<Millis>,
+        /// Invariant: each key is the lease of a guest.
+        121 => recalls: Table<LeaseId, Recall>,
+        122 => recall_holds: Table<GpuClass, RecallHold>,
+        /// A peer without an entry has the defaults.
+        123 => peerings: Table<SiteId, Peering>,
+        124 => former_peers: Vec<FormerPeer>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -245,6 +256,11 @@ impl Default for State {
             guest_uids: Index::default(),
             spent_uids: OrDefault::default(),
             registry_logins: Table::default(),
+            default_notice: None,
+            recalls: Table::default(),
+            recall_holds: Table::default(),
+            peerings: Table::default(),
+            former_peers: Vec::new(),
             #[cfg(feature = "next")]
             notes: 0,
         })
@@ -395,6 +411,22 @@ impl State {
         let range = (node.clone(), LeaseId(0))..=(node.clone(), LeaseId(u64::MAX));
         let keys: Vec<LeaseId> = self.node_lapsed.range(range).map(|(key, ())| key.1).collect();
         keys.into_iter().filter_map(|id| self.lapsed.get(&id))
+    }
+
+    /// What this site has decided about the peer.
+    #[must_use]
+    pub fn peering(&self, peer: &SiteId) -> Peering {
+        self.peerings.get(peer).copied().unwrap_or_default()
+    }
+
+    /// The leases of all guests that have not ended.
+    pub(crate) fn guest_leases(&self) -> impl Iterator<Item = &Lease> {
+        self.guests.values().filter_map(|guest| self.leases.get(&guest.lease?))
+    }
+
+    /// The same for one home.
+    pub(crate) fn guest_leases_of(&self, home: &SiteId) -> impl Iterator<Item = &Lease> {
+        self.guests_of(home).filter_map(|guest| self.leases.get(&guest.lease?))
     }
 
     /// Jobs on loan to the peer.

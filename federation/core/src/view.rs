@@ -4,6 +4,7 @@ pub(crate) mod client;
 mod deadline;
 mod dependency;
 pub(crate) mod isolation;
+pub(crate) mod lending;
 mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;

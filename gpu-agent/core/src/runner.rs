@@ -156,6 +156,7 @@ pub struct Runner {
     machine: u64,
     isolation: Option<NodeIsolation>,
     containers: Option<ContainerSupport>,
+    awaiting_output: Vec<SiteId>,
     /// The images of the attempts that the site has not allowed to start yet.
     images: BTreeMap<LeaseId, ImageStatus>,
     last_question: HeartbeatSeq,
@@ -210,6 +211,7 @@ impl Runner {
             machine: 0,
             isolation: None,
             containers: None,
+            awaiting_output: Vec::new(),
             images: BTreeMap::new(),
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
@@ -393,6 +395,7 @@ impl Runner {
             follows_renames: true,
             isolation: self.isolation.clone(),
             containers: self.containers.clone(),
+            awaiting_output: self.awaiting_output.clone(),
             images: self.images.values().cloned().collect(),
         }
     }
@@ -403,6 +406,11 @@ impl Runner {
             None => !matches!(feature, JobFeature::Image | JobFeature::ImageGpus),
         });
         supported.map(|feature| feature.as_str().to_owned()).collect()
+    }
+
+    /// Sets the homes that have not received the output of an ended attempt yet.
+    pub fn set_awaiting_output(&mut self, homes: Vec<SiteId>) {
+        self.awaiting_output = homes;
     }
 
     /// Sets whether the node can run containers. By default it cannot.

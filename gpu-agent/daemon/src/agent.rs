@@ -173,6 +173,7 @@ impl Agent {
     fn report(&mut self, now: Instant) {
         self.runner.set_checkpoints(self.store.checkpoints());
         self.runner.set_containers(self.running.containers().support());
+        self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_trouble(self.trouble(now));
         self.store.scan_checkpoints(now, self.running.leases());
         let report = self.runner.ask(now).encode();

@@ -2,6 +2,7 @@
 //! init`.
 
 mod isolation;
+mod lending;
 
 use alloc::format;
 use alloc::string::String;
@@ -12,6 +13,7 @@ use crate::id::{Country, GpuClass, SiteId};
 use crate::unit::{GpuCount, Millis};
 
 pub use isolation::{GuestPolicy, IsolationChange, IsolationPolicy, IsolationSettings, UidRange};
+pub use lending::{LendTerms, NOTICE_MAX, Notice, PeeringStage};
 
 /// The clock rates of any two machines may differ by this many parts per thousand. The promise
 /// *never two copies* rests on this assumption alone. Commodity oscillators stay within 0.1; the
@@ -85,6 +87,9 @@ crate::message! {
         3 => gpus_max: GpuCount,
         /// GPUs of the class kept for the site's own jobs.
         4 => keep_free: GpuCount,
+        /// None for the site's default notice, as `site set --lend` leaves it. Absent below
+        /// [`ClusterVersion::RECALLS`](crate::version::ClusterVersion::RECALLS).
+        5 => terms: Option<LendTerms>,
     }
 
     /// Changes the settings of the site and returns them. Absent fields are unchanged.
@@ -109,6 +114,8 @@ crate::message! {
         3 => before: Option<Terms>,
         /// Absent from controllers of earlier releases.
         100 => isolation: Option<IsolationSettings>,
+        /// The notice of rules without terms.
+        110 => default_notice: Option<Millis>,
     }
 
     /// A site as its operator set it up.

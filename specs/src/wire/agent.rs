@@ -230,6 +230,8 @@ crate::message! {
         28 => containers: Option<ContainerSupport>,
         /// The attempts with an image that the site has not allowed to start yet.
         29 => images: Vec<ImageStatus>,
+        /// The homes that have not received the output of an ended attempt yet.
+        30 => awaiting_output: Vec<SiteId>,
     }
 
     /// How long an attempt may go on.

@@ -129,6 +129,10 @@ methods! {
     650 => RegistryLogin, "registry.login", Client, 0x1_0000, 10_000;
     651 => RegistryLogout, "registry.logout", Client, 4_096, 10_000;
     652 => RegistryList, "registry.list", Client, 4_096, 10_000;
+    660 => LendSet, "lend.set", Client, 4_096, 10_000;
+    661 => LoanRecall, "loan.recall", Client, 0x10_0000, 10_000;
+    662 => SitePause, "site.pause", Client, 4_096, 10_000;
+    663 => SiteLeave, "site.leave", Client, 4_096, 10_000;
     // Agents. `wire::agent`.
     200 => NodeReport, "node.report", Agent, 0x10_0000, 5_000;
     201 => NodeRelay, "node.relay", Agent, 0x10_4000, 5_000;

@@ -15,6 +15,7 @@ use crate::id::{
 use crate::job::NodeRequirements;
 use crate::job::packed::PackedSpec;
 use crate::signals::{ClassForecast, SiteCosts};
+use crate::site::{Notice, PeeringStage};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};
 use crate::wire::image::{PullProgress, RegistryCredential, ResolvedImage};
@@ -84,6 +85,9 @@ crate::message! {
         /// The GPUs that may be used, in order: as many as `gpus`. None from a host below
         /// `ClusterVersion::PEER_PROOFS`, and in agreed state below it.
         20 => which: Vec<SlotGpu>,
+        /// The notice for guests that start there now. None if the host recalls none of them, and
+        /// below `ClusterVersion::RECALLS`.
+        30 => notice: Option<Millis>,
     }
 
     /// GPUs of one node that a loan draws on a grant.
@@ -121,6 +125,8 @@ crate::message! {
         11 => image: Option<ResolvedImage>,
         /// Present while its nodes pull. It does not enter the home's log.
         12 => pull: Option<PullProgress>,
+        /// The host has recalled it. It may still be running.
+        13 => is_recalled: bool,
     }
 
     /// How much of a class a site has.
@@ -159,6 +165,8 @@ crate::message! {
         /// The list of attributes is complete. False from earlier releases, and if there are too
         /// many.
         37 => tells_attributes: bool,
+        /// In a report: the notice for guests of its recipient, as in [`Slot::notice`].
+        40 => notice: Option<Millis>,
     }
 
     /// The parts of a [`PeerReport`] that name classes, with sized classes (`a100-80gb`) in place of models (`a100`).
@@ -204,6 +212,8 @@ crate::message! {
         70 => sized: Option<SizedClasses>,
         /// The host has `ClusterVersion::IMAGES`.
         80 => runs_images: bool,
+        /// None from a host below `ClusterVersion::RECALLS`.
+        90 => stage: Option<PeeringStage>,
     }
 
     /// The part of a job that a host needs to admit a guest.
@@ -219,6 +229,9 @@ crate::message! {
         100 => account_generation: Revision,
         /// The login for the registry of the job's image, if the account shares it with this host.
         101 => credential: Option<RegistryCredential>,
+        /// The notice that the loan was drawn under. None from a home below
+        /// `ClusterVersion::RECALLS`.
+        110 => notice: Option<Notice>,
     }
 
     /// The order for one loan.

@@ -108,6 +108,8 @@ impl Method {
             | Self::BurnInStart
             | Self::HealthLimitsSet
             | Self::SiteProbe
+            | Self::SitePause
+            | Self::LoanRecall
             | Self::QuotaSet
             | Self::QuotaRemove
             | Self::AccountRemove
@@ -120,6 +122,8 @@ impl Method {
             Self::SiteInvite
             | Self::SiteJoin
             | Self::SiteSet
+            | Self::SiteLeave
+            | Self::LendSet
             | Self::LinkSet
             | Self::ControllerAdd
             | Self::ControllerRemove

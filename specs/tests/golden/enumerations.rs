@@ -6,6 +6,7 @@ use specs::gpu::{BoundUnit, BurnInEnd, BurnInTier, GpuState, InventorySource};
 use specs::isolation::{CgroupLayout, ResourceLimit};
 use specs::job::dependency::Condition;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
+use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, UserRole};
@@ -39,6 +40,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         InventorySource,
         JobClass,
         JobFeature,
+        PeeringStage,
         JobState,
         OutlierSeverity,
         LogStream,

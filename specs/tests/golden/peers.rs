@@ -3,6 +3,7 @@
 use specs::codec::Blob;
 use specs::id::{Epoch, GpuIndex, GrantId, HeartbeatSeq, Revision};
 use specs::job::packed::PackedSpec;
+use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::{DesiredState, LogStream};
 use specs::wire::client;
@@ -12,7 +13,7 @@ use super::values::{
     capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, signed_proof,
     site, site_probed, spec, telling_capacity,
 };
-use super::{Sample, images, sample, signals};
+use super::{Sample, images, lending, sample, signals};
 
 fn slot() -> peer::Slot {
     peer::Slot {
@@ -24,6 +25,7 @@ fn slot() -> peer::Slot {
         memory_mib: 0,
         node_gpus: GpuCount::ZERO,
         which: vec![],
+        notice: lending::SPAN,
     }
 }
 
@@ -76,6 +78,7 @@ fn guest_report() -> peer::GuestReport {
         endpoint: Some(endpoint()),
         image: Some(images::resolved()),
         pull: Some(images::PROGRESS),
+        is_recalled: true,
     }
 }
 
@@ -87,6 +90,7 @@ fn loan_body() -> peer::LoanBody {
         submitter: "ada@berlin".to_owned(),
         account_generation: Revision(58),
         credential: Some(images::credential()),
+        notice: Some(lending::NOTICE),
     }
 }
 
@@ -140,6 +144,7 @@ pub(crate) fn all() -> Vec<Sample> {
             addresses: vec!["g1.giga:7000".to_owned()],
             sized: Some(sized_classes()),
             runs_images: true,
+            stage: Some(PeeringStage::Paused),
         }),
         sample(&sized_classes()),
         sample(&loan_body()),

@@ -36,6 +36,7 @@ pub(crate) fn all() -> Vec<Sample> {
             lend: vec![lend_rule()],
             before: Some(terms()),
             isolation: Some(isolation::settings()),
+            default_notice: super::lending::SPAN,
         }),
     ]
 }

@@ -28,8 +28,8 @@ use specs::wire::client::{self, JobState, NodeState};
 use specs::wire::peer;
 
 use super::{
-    Sample, controllers, enrolment, images, isolation, joins, listing, measures, output, peers,
-    sample, settings, signals,
+    Sample, controllers, enrolment, images, isolation, joins, lending, listing, measures, output,
+    peers, sample, settings, signals,
 };
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -42,6 +42,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(settings::all());
     all.extend(output::all());
     all.extend(images::all());
+    all.extend(lending::all());
     all.extend(controllers::all());
     all.extend(reservations());
     all.extend(isolation::all());
@@ -236,6 +237,7 @@ pub(crate) fn lend_rule() -> LendRule {
         class: Some(class("h200")),
         gpus_max: GpuCount(2_000),
         keep_free: GpuCount(16),
+        terms: Some(lending::TERMS),
     }
 }
 
@@ -479,6 +481,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             isolation: Some(isolation::report()),
             containers: Some(images::support()),
             images: vec![images::status()],
+            awaiting_output: vec![site("berlin")],
         }),
         sample(&validity()),
         sample(&launch()),
@@ -801,6 +804,7 @@ pub(crate) fn capacity() -> peer::ClassCapacity {
         node_memory_mib_max: 0,
         attributes: vec![],
         tells_attributes: false,
+        notice: lending::SPAN,
     }
 }
 
@@ -843,6 +847,7 @@ pub(crate) fn site_view() -> client::SiteView {
         trouble: "its report is refused".to_owned(),
         link_errors: vec![link_error()],
         recovers_until: Some(Timestamp(1_790_000_000_002)),
+        peering: Some(lending::peering()),
     }
 }
 
@@ -890,19 +895,6 @@ pub(crate) fn grant_view() -> client::GrantView {
         nodes: vec![node("g03")],
         state: "recalled".to_owned(),
         gpus_verified: Some(GpuCount(31)),
-    }
-}
-
-pub(crate) fn loan_view() -> client::LoanView {
-    client::LoanView {
-        job: job(),
-        epoch: Epoch(2),
-        home: site("berlin"),
-        host: site("giga"),
-        grants: vec![GrantId(11), GrantId(12)],
-        gpus: GpuCount(8),
-        state: "running".to_owned(),
-        name: "llama-ft".to_owned(),
     }
 }
 
@@ -986,10 +978,11 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
             grants: vec![grant_view()],
             next: Blob(vec![8, 7]),
         }),
-        sample(&loan_view()),
+        sample(&lending::loan_view()),
+        sample(&client::RecalledGuests { guests: vec![lending::loan_view()] }),
         sample(&client::LoanViews {
             revision: Revision(84),
-            loans: vec![loan_view()],
+            loans: vec![lending::loan_view()],
             next: Blob(vec![8, 7]),
         }),
     ]

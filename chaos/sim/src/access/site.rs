@@ -161,7 +161,13 @@ fn site_spec(site: usize) -> SiteSpec {
         heard_percent_min: 0,
         spill_after: Millis::ZERO,
     };
-    let lend = LendRule { to: None, class: None, gpus_max: GpuCount(2), keep_free: GpuCount(0) };
+    let lend = LendRule {
+        to: None,
+        class: None,
+        gpus_max: GpuCount(2),
+        keep_free: GpuCount(0),
+        terms: None,
+    };
     SiteSpec {
         site: site_name(site),
         country: country("DE"),

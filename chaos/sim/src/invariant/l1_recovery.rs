@@ -5,6 +5,7 @@
 use federation_core::{Command, DeleteReservation, State};
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::{JobClass, JobSpec};
+use specs::site::{Notice, PeeringStage};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
@@ -146,6 +147,10 @@ fn left_over(world: &World) -> Vec<String> {
             ("guests", state.guests.len()),
             ("grants", state.grants.len()),
             ("held grants", state.held.len()),
+            (
+                "peers to leave",
+                state.peerings.values().filter(|it| it.stage == PeeringStage::Leaving).count(),
+            ),
             ("unanswered requests", usize::from(!site.client.is_served())),
             ("permits", {
                 let (retests, admissions) = federation_core::permitted(state);
@@ -213,7 +218,9 @@ fn is_peer(world: &World, one: usize, other: usize) -> bool {
 }
 
 fn has_peer(world: &World, site: usize, peer: usize) -> bool {
-    world.sites[site].log.latest().peers.contains(&world.sites[peer].name)
+    let state = world.sites[site].log.latest();
+    let name = &world.sites[peer].name;
+    state.peers.contains(name) && state.peering(name).stage == PeeringStage::Active
 }
 
 fn classes(state: &State) -> Vec<GpuClass> {
@@ -252,6 +259,7 @@ fn lends(state: &State, home: &SiteId, spec: &JobSpec, class: &GpuClass) -> bool
     let total = gpus.filter(|gpu| gpu.info.class == *class).count();
     rule.is_some_and(|rule| {
         let spare = (total as u64).saturating_sub(u64::from(rule.keep_free.0));
-        rule.gpus_max >= spec.gpus() && spare >= u64::from(spec.gpus().0)
+        let notice = Notice { span: rule.terms.map_or(state.default_notice, |terms| terms.notice) };
+        notice.suits(spec) && rule.gpus_max >= spec.gpus() && spare >= u64::from(spec.gpus().0)
     })
 }

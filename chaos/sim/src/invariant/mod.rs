@@ -37,3 +37,4 @@ mod yielding;
 
 /// Violations: the name of each property, and the details.
 pub(crate) type BrokenProperties = Vec<(&'static str, String)>;
+mod recalls;

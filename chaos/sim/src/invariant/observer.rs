@@ -166,6 +166,8 @@ impl World {
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
+        found.extend(super::recalls::on_commit(&entry.command, &before, &after));
+        self.count_recalls(site, &before, &after);
         let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);
         found.extend(preemption::on_commit(self, &entry.command, &before, &after));
@@ -303,6 +305,13 @@ impl World {
             | Command::RecordIsolation(_)
             | Command::RecordImage(_)
             | Command::SetRegistryLogin(_)
+            | Command::RecallGuests(_)
+            | Command::SetLendRule(_)
+            | Command::SetDefaultNotice(_)
+            | Command::SetPeering(_)
+            | Command::SetYieldingHomes(_)
+            | Command::WithdrawJobs(_)
+            | Command::RemovePeer(_)
             | Command::CallBackJobs(_)
             | Command::AdmitJobs(_)
             | Command::AdmitDependentJobs(_)

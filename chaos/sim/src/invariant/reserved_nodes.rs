@@ -7,6 +7,8 @@ use federation_core::{Command, JobPhase, Reservation, State};
 use specs::id::{AccountId, LeaseId, NodeId};
 use specs::unit::{Millis, Timestamp};
 
+use specs::version::ClusterVersion;
+
 use super::BrokenProperties;
 use crate::workload::accounts;
 
@@ -89,7 +91,10 @@ pub(crate) fn on_commit(command: &Command, before: &State, after: &State) -> Bro
     }
     for grant in after.grants.values() {
         for slot in grant.slots.iter().filter(|slot| !slot.gpus.is_empty()) {
-            if of(after, &slot.node).next().is_some() {
+            // Guests from before the reservation leave by its start.
+            let is_old =
+                before.grants.contains(&grant.id) && after.version >= ClusterVersion::RECALLS;
+            if of(after, &slot.node).next().is_some() && !is_old {
                 found.push((
                     RULE,
                     format!("{} has GPUs of {}, which is reserved", grant.id, slot.node),

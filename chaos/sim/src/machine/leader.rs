@@ -145,6 +145,9 @@ impl World {
             format!("{asker} is answered {question} by {home} at {revision}{hold}: {loans}")
         });
         self.note_addresses(&state, &orders.home, orders.revision, &orders.addresses);
+        if !orders.hold {
+            self.count_with_recalls(Mark::RecallsWithRenewal, at.site, Some(&orders.home));
+        }
         let controller = self.controller_mut(at);
         controller.targets.entry(orders.home.clone()).or_default().misses = 0;
         let Some(leadership) = &mut controller.leadership else { return };

@@ -272,6 +272,7 @@ impl World {
 
     /// Removes a process that has ended and stores its result.
     pub(super) fn end_process(&mut self, at: NodeRef, lease: LeaseId, outcome: Outcome) {
+        self.recall_at_exit(at.site, lease, &outcome);
         let wall = self.wall(self.node(at).machine);
         let Some(process) = self.node(at).processes.get(&lease).cloned() else { return };
         self.note(|world| {

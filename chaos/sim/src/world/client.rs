@@ -31,6 +31,11 @@ pub(crate) enum Operation {
     Reserve,
     Limit,
     Isolation,
+    Lend,
+    Depose,
+    Leave {
+        peer: usize,
+    },
     SwitchOff,
     DeclareFenced {
         node: usize,

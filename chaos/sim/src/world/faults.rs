@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    fn cut(&mut self, from: u64, to: u64, span: u64) {
+    pub(crate) fn cut(&mut self, from: u64, to: u64, span: u64) {
         let one_way = self.rng_faults.below(3);
         if one_way > 0 {
             self.mark(Mark::CutsOneWay);
@@ -150,7 +150,7 @@ impl World {
     }
 
     /// The controllers of a site, as bits.
-    fn controllers_of(&self, site: usize) -> u64 {
+    pub(crate) fn controllers_of(&self, site: usize) -> u64 {
         self.sites[site].controllers.iter().fold(0, |bits, it| bits | it.machine.bit())
     }
 
@@ -214,6 +214,7 @@ impl World {
             return;
         }
         self.mark(Mark::Elections);
+        self.count_with_recalls(Mark::RecallsWithElection, site, None);
         let at = CtlRef { site, ctl: alive[self.rng_log.index(alive.len())] };
         let in_flight = self.sites[site].log.in_flight();
         let survivors = self.rng_log.index(in_flight + 1);

@@ -128,6 +128,8 @@ pub(crate) struct Knobs {
     pub(crate) has_cpu_jobs: bool,
     /// Some jobs have an image, whose tag moves.
     pub(crate) has_images: bool,
+    /// Most sites lend with a notice, and operators recall guests and manage peers.
+    pub(crate) has_recalls: bool,
     /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
@@ -174,10 +176,10 @@ impl Knobs {
         };
         let is_calm = !is_tight && rng.chance(250);
         let is_quiet = is_calm || is_tight;
-        let is_spilling = is_tight || rng.chance(400);
+        let is_spilling = is_tight || rng.chance(400) || draw_recalls(seed);
         let faults = draw_faults(rng, is_calm, is_tight, is_spilling);
         Self {
-            sites: if rng.chance(600) { 2 } else { 3 },
+            sites: draw_sites(rng, seed),
             terms,
             report_every: Millis(report_every),
             peer_report_every: Millis(ask_peer),
@@ -226,6 +228,7 @@ impl Knobs {
             has_resumable_jobs: draw_resumable_jobs(seed),
             has_cpu_jobs: draw_cpu_jobs(seed),
             has_images: draw_cpu_jobs(seed) && Rng::of(seed, "images").chance(500),
+            has_recalls: draw_recalls(seed),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -291,6 +294,7 @@ impl Knobs {
             has_resumable_jobs: false,
             has_cpu_jobs: false,
             has_images: false,
+            has_recalls: false,
             shares_specs: true,
             patience: Millis(40_000),
             faults: Vec::new(),
@@ -333,6 +337,16 @@ fn draw_records_causes(seed: u64) -> bool {
 /// True if most of the seed's sites have the version with jobs without GPUs.
 fn draw_cpu_jobs(seed: u64) -> bool {
     draw_records_causes(seed) && Rng::of(seed, "no GPUs").chance(250)
+}
+
+fn draw_sites(rng: &mut Rng, seed: u64) -> usize {
+    let has_more = draw_recalls(seed) && Rng::of(seed, "a further site").chance(200);
+    usize::from(has_more) + if rng.chance(600) { 2 } else { 3 }
+}
+
+/// True if most of the seed's sites have the version with recalls.
+fn draw_recalls(seed: u64) -> bool {
+    draw_records_causes(seed) && Rng::of(seed, "recalls").chance(300)
 }
 
 /// True if most of the seed's sites have the version with `spec.resume`.

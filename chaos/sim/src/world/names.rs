@@ -3,7 +3,7 @@
 use specs::gpu::GpuClass;
 use specs::id::{Country, SiteId};
 
-pub(crate) const NAMES: [&str; 3] = ["berlin", "giga", "third"];
+pub(crate) const NAMES: [&str; 4] = ["berlin", "giga", "third", "west"];
 pub(crate) const COUNTRIES: [&str; 4] = ["DE", "FI", "US", "FR"];
 
 pub(crate) fn class(name: &str) -> GpuClass {

@@ -64,6 +64,8 @@ pub(crate) struct Oracle {
     pub(crate) images: BTreeMap<(usize, LeaseId), BTreeMap<NodeRef, String>>,
     /// The homes and peers between which a registry login was ever shared.
     pub(crate) shared_logins: BTreeSet<(SiteId, SiteId)>,
+    /// The events that each recall has coincided with.
+    pub(crate) recall_events: BTreeSet<(JobId, Epoch, &'static str)>,
     /// The attempt of each lease, by site.
     pub(crate) leases: BTreeMap<(usize, LeaseId), KnownAttempt>,
     pub(crate) truth: BTreeMap<(JobId, Epoch), Truth>,

@@ -109,8 +109,13 @@ impl Script {
 
     pub(crate) fn lend(&self, site: usize) -> Vec<LendRule> {
         let lends = self.shape(site).is_some_and(|(_, shape)| shape.lends);
-        let all =
-            LendRule { to: None, class: None, gpus_max: GpuCount(1_000), keep_free: GpuCount(0) };
+        let all = LendRule {
+            to: None,
+            class: None,
+            gpus_max: GpuCount(1_000),
+            keep_free: GpuCount(0),
+            terms: None,
+        };
         lends.then_some(all).into_iter().collect()
     }
 

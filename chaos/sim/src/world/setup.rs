@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use fabric_core::identity::Identity;
 use federation_core::{
-    AcceptNode, Command, FoundSite, IssueToken, SetHealthLimits, SetTrust, SetVersion, State,
-    TokenKind,
+    AcceptNode, Command, FoundSite, IssueToken, SetDefaultNotice, SetHealthLimits, SetTrust,
+    SetVersion, State, TokenKind,
 };
 use specs::codec::Blob;
 use specs::gpu::{GpuClass, GpuInfo};
@@ -219,6 +219,7 @@ fn draw_lend_rule(world: &mut World, to: Option<SiteId>) -> LendRule {
         class: None,
         gpus_max: GpuCount(world.rng.small(if world.knobs.is_spilling { 8 } else { 2 }, 24)),
         keep_free: GpuCount(if world.rng.chance(700) { 0 } else { world.rng.small(1, 4) }),
+        terms: None,
     }
 }
 
@@ -308,12 +309,21 @@ fn found_site(world: &mut World, index: usize) {
     allow_resumable_jobs(world, index);
     allow_isolation(world, index);
     allow_cpu_jobs(world, index);
-    // Some of the first site's peers keep an earlier version.
+    allow_images_and_recalls(world, index);
+    for (nth, node) in nodes.into_iter().enumerate() {
+        enrol(world, index, TokenId(nth as u128 + 1), node);
+    }
+}
+
+/// Some of the first site's peers keep an earlier version.
+fn allow_images_and_recalls(world: &mut World, index: usize) {
     if world.knobs.has_images && (index == 0 || world.rng_images.chance(700)) {
         raise_to(world, index, ClusterVersion::IMAGES);
     }
-    for (nth, node) in nodes.into_iter().enumerate() {
-        enrol(world, index, TokenId(nth as u128 + 1), node);
+    if world.knobs.has_recalls && (index == 0 || world.rng_recalls.chance(800)) {
+        raise_to(world, index, ClusterVersion::RECALLS);
+        let notice = Some(Millis(world.rng_recalls.range(1_000, 4_000)));
+        world.append_directly(index, Command::SetDefaultNotice(SetDefaultNotice { notice }));
     }
 }
 

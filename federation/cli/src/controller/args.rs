@@ -113,5 +113,5 @@ pub(crate) fn parse_lend(text: &str) -> Result<LendRule, String> {
     };
     let gpus_max = GpuCount(max.parse().map_err(|_| HINT)?);
     let keep_free = GpuCount(keep.parse().map_err(|_| HINT)?);
-    Ok(LendRule { to: None, class, gpus_max, keep_free })
+    Ok(LendRule { to: None, class, gpus_max, keep_free, terms: None })
 }

@@ -70,7 +70,15 @@ fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
         ("Nodes", joined(&view.nodes)),
         ("Repeated", repeats(view).unwrap_or_else(|| "-".into())),
         ("Jobs of others", others),
-        ("At its start", if view.evicts { "they are stopped" } else { "they run on" }.into()),
+        (
+            "At its start",
+            if view.evicts {
+                "they are stopped"
+            } else {
+                "they run on; guests of peers leave before"
+            }
+            .into(),
+        ),
         ("Made", format!("{} by {}", output::moment(view.made_at), view.by)),
     ]
 }

@@ -4,12 +4,14 @@ pub(crate) mod capacity;
 mod costs;
 mod data;
 mod decimal;
+mod lend_rules;
 pub(crate) mod lending;
 mod link;
 pub(crate) mod peering;
 mod probe;
 mod requests;
 pub(crate) mod settings;
+mod stages;
 mod weights;
 
 use clap::Subcommand;
@@ -58,6 +60,11 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
         SiteCommand::Show { name, format } => show(app, &name, app.output(format)).await,
         SiteCommand::Set(args) => settings::run(app, args).await,
         SiteCommand::Probe { name, format } => probe::run(app, name, format).await,
+        SiteCommand::Lend(command) => lend_rules::run(app, command).await,
+        SiteCommand::Pause { name } => stages::pause(app, name).await,
+        SiteCommand::Resume { name } => stages::resume(app, name).await,
+        SiteCommand::Drain(args) => stages::drain(app, args).await,
+        SiteCommand::Leave(args) => stages::leave(app, args).await,
         SiteCommand::Costs(command) => costs::run(app, command).await,
         SiteCommand::Weights(command) => weights::run(app, command).await,
         SiteCommand::Data(command) => data::run(app, command).await,
@@ -75,7 +82,7 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
     let now = app.env().clock.wall();
     output.as_of(stale).one(view, Some(views.revision), || {
         let country = view.country.map(|country| country.to_string());
-        vec![
+        let mut rows = vec![
             ("Site", view.site.to_string()),
             ("State", state(view).1.to_owned()),
             ("Trouble", view.trouble.clone()),
@@ -87,7 +94,9 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
             ("From it", link_error(view, true, now)),
             ("Loans given", view.loans_out.to_string()),
             ("Guests taken", view.guests_in.to_string()),
-        ]
+        ];
+        rows.extend(view.peering.iter().flat_map(stages::details));
+        rows
     })?;
     if output.format() == Format::Table && !view.capacity.is_empty() {
         output::line("", "\n")?;
@@ -146,6 +155,11 @@ fn state(view: &SiteView) -> (Mood, &'static str) {
     if view.recovers_until.is_some() {
         return (Mood::Busy, "recovering");
     }
+    if let Some(word) = view.peering.as_ref().and_then(|it| stages::stage_word(it.stage))
+        && !view.suspected
+    {
+        return (Mood::Busy, word);
+    }
     match (view.own, view.suspected, view.connected) {
         (true, _, _) => (Mood::Good, "own"),
         (false, true, _) => (Mood::Bad, "suspected"),
@@ -189,6 +203,7 @@ impl Listed for SiteView {
             "addresses": self.addresses,
             "loans_out": self.loans_out,
             "guests_in": self.guests_in,
+            "peering": self.peering.as_ref().map(stages::json),
             "trouble": self.trouble,
             "recovering": self.recovers_until.is_some(),
             "recovers_until_ms": self.recovers_until.map(moment_ms),
@@ -226,6 +241,23 @@ pub(crate) enum SiteCommand {
     },
     /// Change the terms of this site, what it lends and how it isolates jobs; without any, show them
     Set(SiteSetArgs),
+    /// List and change what this site lends, to whom, and with which notice
+    #[command(subcommand)]
+    Lend(lend_rules::LendCommand),
+    /// Send and lend nothing new to a peer; running jobs continue
+    Pause {
+        /// The peer
+        name: SiteId,
+    },
+    /// End a pause or a drain of a peer
+    Resume {
+        /// The peer
+        name: SiteId,
+    },
+    /// Pause a peer, recall its guests, and let this site's jobs there finish
+    Drain(stages::PeerDrainArgs),
+    /// Drain a peer, and then end the peering on both sides
+    Leave(stages::PeerLeaveArgs),
     /// Measure the way to a peer, both ways: is UDP let through, packets, rate, clocks
     Probe {
         /// The peer

@@ -151,7 +151,8 @@ fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 3] {
 fn lend_text(rule: &LendRule) -> String {
     let class = rule.class.as_ref().map_or_else(|| "all".into(), ToString::to_string);
     let keep = if rule.keep_free.0 == 0 { String::new() } else { format!(":{}", rule.keep_free) };
-    format!("{class}={}{keep}", rule.gpus_max)
+    let peer = rule.to.as_ref().map(|peer| format!(" to {peer}")).unwrap_or_default();
+    format!("{class}={}{keep}{peer}", rule.gpus_max)
 }
 
 fn json(settings: &SiteSettings) -> serde_json::Value {

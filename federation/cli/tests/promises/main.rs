@@ -37,6 +37,7 @@ mod nodes;
 mod partitions;
 mod peering;
 mod preemption;
+mod recalls;
 mod reservation;
 mod scripts;
 mod settings_files;

@@ -37,6 +37,7 @@ mod invitation;
 mod job;
 mod job_check;
 mod job_status;
+mod lending;
 mod listing;
 mod login;
 mod logs;
@@ -316,6 +317,9 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::ControllerTransfer => controller::transfer(shared, request).await,
         Method::ControllerMove => controller::move_to(shared, request).await,
         Method::QuotaSet | Method::QuotaRemove => quota::change(shared, request).await,
+        Method::LendSet => lending::set_rule(shared, request).await,
+        Method::LoanRecall => lending::recall(shared, request).await,
+        Method::SitePause | Method::SiteLeave => lending::set_stage(shared, request).await,
         Method::RegistryLogin => registry::log_in(shared, request).await,
         Method::RegistryLogout => registry::log_out(shared, request).await,
         Method::ReservationMake | Method::ReservationEnd => reserve::change(shared, request).await,

@@ -19,7 +19,9 @@ pub(crate) async fn show(shared: &Shared) -> Result<Bytes, Fault> {
 
 /// Applies the requested changes, and returns the settings.
 pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let SiteSetRequest { terms, lend, isolation } = decode(request)?;
+    let SiteSetRequest { terms, mut lend, isolation } = decode(request)?;
+    // Terms are set with the rule's own method, which checks them.
+    lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
     let state = shared.confirm().await?;
     check_version(&state, "changing a site's terms", ClusterVersion::ENDINGS)?;
     terms
@@ -48,5 +50,6 @@ fn settings(state: &State) -> SiteSettings {
     let longest = state.longest_terms();
     let lend = state.site.as_ref().map(|site| site.lend.clone()).unwrap_or_default();
     let before = Some(longest).filter(|longest| *longest != terms);
-    SiteSettings { terms, lend, before, isolation: Some(isolation_settings(state)) }
+    let isolation = Some(isolation_settings(state));
+    SiteSettings { terms, lend, before, isolation, default_notice: state.default_notice }
 }

@@ -20,10 +20,10 @@ const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login reg
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
-    reservation.end";
+    reservation.end site.pause loan.recall";
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
-    upgrade.rehearse user.add user.set user.remove user.token";
+    upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set";
 
 /// No request decodes from these bytes, so a permitted call changes nothing.
 const MALFORMED: &[u8] = &[0xff];

@@ -295,5 +295,6 @@ pub(crate) fn report(node: &NodeId, question: u64) -> NodeReport {
         features: Vec::new(),
         containers: None,
         images: Vec::new(),
+        awaiting_output: Vec::new(),
     }
 }

@@ -103,7 +103,8 @@ pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
             | StopReason::Superseded
             | StopReason::Unsound
             | StopReason::Preempted
-            | StopReason::FirstEnded,
+            | StopReason::FirstEnded
+            | StopReason::Recalled,
         )
         | None => return,
     };

@@ -52,9 +52,15 @@ fn uids_have_one_account(state: &State, found: &mut Vec<Violation>) {
             push(found, name, alloc::format!("{uid} is allocated twice, or can be"));
         }
     }
+    for id in state.recalls.keys().filter(|id| !state.leases.contains(id)) {
+        push(found, "a recall has a lease", alloc::format!("{id}"));
+    }
     // Another site could join under the name of a removed peer, and would inherit its ids.
     for guest in state.guest_uids.keys().filter(|guest| !state.peers.contains(&guest.home)) {
-        push(found, name, alloc::format!("{} has ids and is no peer", guest.home));
+        // A join with another authority removes those of a former peer.
+        if state.former_peers.iter().all(|former| former.site != guest.home) {
+            push(found, name, alloc::format!("{} has ids and is no peer", guest.home));
+        }
     }
 }
 

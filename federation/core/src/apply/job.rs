@@ -190,6 +190,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         preempted: None,
         yielded: None,
         image: None,
+        is_recalled: false,
     });
 }
 
@@ -227,7 +228,8 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         return;
     }
     service::record_service(job, end, at);
-    let preempted = job.attempt(end.epoch).is_some_and(Attempt::is_preempted);
+    let preempted =
+        job.attempt(end.epoch).is_some_and(Attempt::is_preempted) || is_recalled(job, end);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {
@@ -245,6 +247,14 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
     end_if_reservation_ended(state, fx, end.job, at);
+}
+
+/// A recall restarts a job as a preemption does. For a job that is not preemptible, it is an
+/// eviction.
+fn is_recalled(job: &Job, end: &AttemptEnd) -> bool {
+    end.outcome.cause() == Some(Cause::Evicted)
+        && job.attempt(end.epoch).is_some_and(|attempt| attempt.is_recalled)
+        && job.spec().is_preemptible()
 }
 
 /// Records the late result of an earlier attempt. The job ends with it as soon as the current

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{Incarnation, LeaseId, NodeId};
+use specs::id::{GpuClass, Incarnation, LeaseId, NodeId};
 use specs::job::host_list;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -56,7 +56,7 @@ fn assign(state: &mut State, fx: &mut Effects, assignment: &Assignment, at: Time
 fn assign_here(
     state: &mut State,
     fx: &mut Effects,
-    mut job: Job,
+    job: Job,
     plan: &LeasePlan,
     at: Timestamp,
 ) -> bool {
@@ -69,6 +69,18 @@ fn assign_here(
     if rules::quota::check(state, &Charge::new(&job, &job.spec(), class.clone())).is_err() {
         return false;
     }
+    start_here(state, fx, job, plan, class, at)
+}
+
+/// Starts the job's next attempt without a check.
+pub(crate) fn start_here(
+    state: &mut State,
+    fx: &mut Effects,
+    mut job: Job,
+    plan: &LeasePlan,
+    class: Option<GpuClass>,
+    at: Timestamp,
+) -> bool {
     let Some(own) = state.own().cloned() else { return false };
     let nodes = plan.parts.iter().map(|part| part.node.clone()).collect();
     let id = LeaseId(state.last_lease.0 + 1);
@@ -92,6 +104,7 @@ fn assign_here(
         pool_uid: uid_pool::for_job(state, &job.account()),
         image: None,
         credential: None,
+        terms: None,
     };
     state.queue.remove(&key);
     quota::charge(state, &job);
@@ -219,6 +232,7 @@ pub(crate) fn end_part(
     let stop = reason_to_stop(lease, node, outcome);
     free_gpus(state, report.lease, node);
     state.node_leases.remove(&(node.clone(), report.lease));
+    peering::recall::handle_part_end(state, fx, report.lease, node);
     fx.insert(Effect::SyncNode(node.clone()));
     fx.insert(Effect::Plan);
     if ended {
@@ -259,6 +273,16 @@ fn free_gpus(state: &mut State, lease: LeaseId, node: &NodeId) {
     node.alone = node.alone.filter(|user| *user != lease);
 }
 
+/// In a leader's copy of the state: frees the lease's GPUs, and reclaims the idle granted GPUs of
+/// its nodes.
+pub(crate) fn vacate(view: &mut State, lease: &Lease) {
+    for part in &lease.parts {
+        free_gpus(view, lease.id, &part.node);
+        view.node_leases.remove(&(part.node.clone(), lease.id));
+        peering::reclaim::on_node(view, &mut Effects::default(), &part.node, |_| true);
+    }
+}
+
 /// The outcome of the whole lease, and the node of the part that decided it.
 fn overall_outcome(lease: &Lease) -> (Outcome, Option<NodeId>) {
     let all = lease.parts.iter().filter_map(|part| Some((part.outcome.as_ref()?, &part.node)));
@@ -297,6 +321,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     let saved = lease.parts.iter().filter_map(|part| part.outcome.as_ref());
     end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).max().unwrap_or_default();
     eviction::name_cause(lease, &mut end.outcome);
+    peering::recall::name_cause(state, lease, &mut end.outcome);
     // A gang is also stopped when one of its parts reaches the time limit.
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {
         retry::imply_limit(state.version, lease.spec.time_limit, &mut end);
@@ -317,6 +342,7 @@ fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
             job::end_attempt(state, fx, &end, at);
         }
     } else {
+        peering::recall::handle_end(state, &lease, &end, at);
         end_guest(state, fx, &lease, &end);
     }
 }
@@ -403,6 +429,7 @@ fn end_guest(state: &mut State, fx: &mut Effects, lease: &Lease, end: &AttemptEn
         gpus: lease.spec.gpus(),
         ended_in: state.revision,
         image: lease.image.clone(),
+        is_recalled: lease.stop == Some(StopReason::Recalled),
     };
     state.agreed.guests.insert(key, guest);
     fx.insert(Effect::SyncPeer(lease.home.clone()));

@@ -15,7 +15,7 @@
 //!   starts there only if its time limit ends it in time, so never without a limit.
 //! * No two reservations have a node at the same time.
 //! * A reserved node is never granted, even before the reservation begins, because a grant has no
-//!   end.
+//!   end. GPUs that guests use stay granted until the guests have left.
 //! * Only an evicting reservation stops jobs ([`crate::apply::eviction`]). Until an hour before it
 //!   begins, any job may start on its nodes.
 
@@ -136,6 +136,7 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReserv
     nodes.sort();
     for node in &nodes {
         state.reserved.insert((node.clone(), command.name.clone()), ());
+        super::peering::reclaim::on_node(state, fx, node, |_| true);
     }
     let reservation = Reservation {
         number: state.revision,
@@ -175,6 +176,9 @@ fn recheck(state: &State, command: &CreateReservation) -> Result<(), Fault> {
                     ReservationConflict::Busy(_) => fault.with_hint(
                         "`--ignore-jobs` lets it run on, `--stop-jobs` stops it at the start",
                     ),
+                    ReservationConflict::Guest(job) => fault.with_hint(alloc::format!(
+                        "start it later, or first drain the node and run `federation loan recall {job}`"
+                    )),
                     ReservationConflict::Granted(_) => fault.with_hint(alloc::format!(
                         "`federation node drain {id} --deadline 1h`: its guests leave, and the grant goes back \
                          soon after; then reserve it"

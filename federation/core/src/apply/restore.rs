@@ -141,6 +141,7 @@ pub(super) fn restore_after(
         agreed.last_grant = GrantId(floor.max(agreed.last_grant.0));
     }
     agreed.grants = Table::default();
+    agreed.recalls = Table::default();
     // Hosts report what this site holds; a grant that is gone must not be drawn on meanwhile.
     agreed.held = Table::default();
     // A token that was used since the backup could be used again.

@@ -119,9 +119,10 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
             return Err(Fault::new(FaultCode::Conflict, message));
         }
         peer.addresses.clone_from(&record.addresses);
+        super::peering::stages::handle_rejoin(state, fx, &record.site);
         return Ok(());
     }
-    let peer = Peer {
+    let mut peer = Peer {
         site: record.site.clone(),
         country: record.country,
         ca: record.ca.clone(),
@@ -132,6 +133,7 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
         shows: false,
         moved: Revision(0),
     };
+    super::peering::stages::handle_join(state, &mut peer);
     state.agreed.peers.insert(record.site.clone(), peer);
     fx.insert(Effect::SyncTrust);
     fx.insert(Effect::SyncPeer(record.site.clone()));

@@ -39,7 +39,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetSite) -> Rep
 
 /// Recalls the grants that the lend rules no longer allow. Nothing new starts on them, and running
 /// guests continue until they end.
-fn recall(state: &mut State, fx: &mut Effects) {
+pub(super) fn recall(state: &mut State, fx: &mut Effects) {
     for id in rules::lend::closed(state) {
         let Some(grant) = state.agreed.grants.get_mut(&id) else { continue };
         grant.recalled = true;

@@ -24,7 +24,7 @@ use crate::state::State;
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::IMAGES;
+const NEWEST: ClusterVersion = ClusterVersion::RECALLS;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -111,6 +111,13 @@ impl Command {
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
             Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
+            Self::RecallGuests(_)
+            | Self::SetLendRule(_)
+            | Self::SetDefaultNotice(_)
+            | Self::SetPeering(_)
+            | Self::SetYieldingHomes(_)
+            | Self::WithdrawJobs(_)
+            | Self::RemovePeer(_) => ClusterVersion::RECALLS,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)

@@ -34,6 +34,7 @@ pub(crate) fn empty(class: &GpuClass) -> ClassCapacity {
         node_memory_mib_max: 0,
         attributes: Vec::new(),
         tells_attributes: true,
+        notice: None,
     }
 }
 

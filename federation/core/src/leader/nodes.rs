@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SignedProof;
-use specs::id::{GpuIndex, NodeId};
+use specs::id::{GpuIndex, NodeId, SiteId};
 use specs::unit::{Instant, Timestamp};
 use specs::wire::agent::{AttemptReport, NodeReport};
 use specs::wire::image::PullProgress;
@@ -266,6 +266,13 @@ impl Nodes {
     /// None unless a node of the lease lacks its image.
     pub(crate) fn pull_progress(&self, lease: &Lease) -> Option<PullProgress> {
         images::progress(&self.tracked, lease)
+    }
+
+    /// The number of reachable nodes that have output for the home.
+    pub(crate) fn awaiting_output(&self, state: &State, home: &SiteId) -> usize {
+        let reachable = state.nodes.values().filter(|node| node.suspicion.is_none());
+        let tracked = reachable.filter_map(|node| self.get(&node.id));
+        tracked.filter(|node| node.awaiting_output.contains(home)).count()
     }
 
     pub(crate) fn outliers(&self) -> &OutlierWatch {

@@ -3,6 +3,8 @@
 //! home answers with orders.
 
 mod apply_orders;
+mod departure;
+mod due_recalls;
 mod homes;
 pub(crate) mod hosts;
 mod messages;
@@ -18,6 +20,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
+use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
 use specs::wire::peer::{
@@ -33,6 +36,7 @@ use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
 use crate::rules::{peer_proofs, resources};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, GuestKey, Lease, State};
+use departure::DepartureTimers;
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;
 use withdraw_loans::UnsentLoans;
@@ -54,6 +58,7 @@ pub(crate) struct Peers {
 struct TrackedPeer {
     host: TrackedHost,
     home: TrackedHome,
+    departure: DepartureTimers,
 }
 
 impl Peers {
@@ -93,6 +98,21 @@ impl Peers {
         commands.extend(reclaim::on_barred_nodes(state).map(Command::ReclaimGpus));
     }
 
+    /// Recalls the guests whose time has come, and advances the departures from peers.
+    pub(crate) fn poll_peerings(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        nodes: &Nodes,
+        commands: &mut Vec<Command>,
+    ) {
+        due_recalls::poll(state, clock.at, commands);
+        self.tracked.retain(|site, _| state.peers.contains(site));
+        for (site, TrackedPeer { host, home, departure }) in &mut self.tracked {
+            commands.extend(departure.poll(clock, state, nodes, site, host, home.answered_at()));
+        }
+    }
+
     pub(crate) fn host(&self, peer: &SiteId) -> Option<&TrackedHost> {
         self.tracked.get(peer).map(|peer| &peer.host)
     }
@@ -119,6 +139,11 @@ impl Peers {
             let message = format!("site {} is not joined", report.host);
             return Err(Fault::new(FaultCode::Forbidden, message));
         };
+        // The peer counts as silent from now on, so its loans expire.
+        if state.peering(&report.host).stage == PeeringStage::Forced {
+            let message = format!("the peering with {} is ending", report.host);
+            return Err(Fault::new(FaultCode::Busy, message));
+        }
         if report.revision < peer.seen {
             return Err(Fault::new(FaultCode::Conflict, OUTDATED_REPORT));
         }
@@ -258,6 +283,7 @@ impl Peers {
         mut report: PeerReport,
     ) -> PeerReport {
         self.next_question = HeartbeatSeq(report.question.0 + 1);
+        report.stage = self.entry(home).departure.stage(clock.now, state, home);
         let tracked = &mut self.entry(home).home;
         for key in tracked.take_requested_proofs() {
             let Some(proof) = nodes.proof(&key.node, key.index) else { continue };

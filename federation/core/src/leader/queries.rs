@@ -9,6 +9,7 @@ use specs::id::{GpuIndex, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::agent::Checkpoint;
 use specs::wire::image::{ContainerSupport, PullProgress};
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
@@ -276,5 +277,20 @@ impl Leader {
             violations.extend(details.into_iter().map(|detail| Violation { invariant, detail }));
         }
         violations
+    }
+}
+
+/// Guests.
+impl Leader {
+    /// The last checkpoints of the guests that have reported one.
+    pub(crate) fn guest_checkpoints(&self, state: &State) -> Vec<Checkpoint> {
+        let times = self.nodes.checkpoints();
+        let guests = state.guest_leases();
+        guests.filter_map(|it| Some(Checkpoint { lease: it.id, at: times.of(it)? })).collect()
+    }
+
+    /// The number of nodes that have output for the home.
+    pub(crate) fn awaiting_output(&self, state: &State, home: &SiteId) -> usize {
+        self.nodes.awaiting_output(state, home)
     }
 }

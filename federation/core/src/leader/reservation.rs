@@ -39,7 +39,7 @@ impl UnreservableGpus {
         match why {
             ReservationConflict::NoGpus => {}
             ReservationConflict::Unusable | ReservationConflict::Unsound => self.unusable += gpus,
-            ReservationConflict::Granted(_) => self.granted += gpus,
+            ReservationConflict::Granted(_) | ReservationConflict::Guest(_) => self.granted += gpus,
             ReservationConflict::Reserved(_) => self.reserved += gpus,
             ReservationConflict::Busy(job) => {
                 self.busy += gpus;

@@ -2,8 +2,10 @@
 
 mod burn_in_requests;
 mod call_backs;
+mod home_shares;
 mod idle_grants;
 mod last_plan;
+mod recalls;
 mod unplaced_jobs;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -36,9 +38,11 @@ use crate::command::{Assignment, Command, CommitPlan};
 use crate::rules::fits;
 use crate::state::{Job, State};
 use call_backs::CallBackPlanner;
+use home_shares::HomeShares;
 use idle_grants::for_homes::HomeReclaimer;
 use idle_grants::for_own_jobs::OwnJobReclaimer;
 use last_plan::LastPlan;
+use recalls::RecallPlanner;
 use unplaced_jobs::UnplacedJobs;
 
 /// The state that one scheduling round leaves for the next.
@@ -56,6 +60,8 @@ pub(crate) struct Scheduler {
     call_backs: CallBackPlanner,
     own_job_reclaimer: OwnJobReclaimer,
     home_reclaimer: HomeReclaimer,
+    recalls: RecallPlanner,
+    home_shares: HomeShares,
 }
 
 impl Scheduler {
@@ -80,7 +86,8 @@ impl Scheduler {
     ///
     /// 1. The indexes are updated to the state.
     /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
-    /// 3. For the waiting jobs, granted GPUs are reclaimed, jobs are preempted and GPUs are tested.
+    /// 3. For the waiting jobs, guests are recalled, granted GPUs are reclaimed, jobs are preempted
+    ///    and GPUs are tested.
     /// 4. Jobs are called back from peers.
     /// 5. GPUs that no job of this site waits for are lent.
     /// 6. Nodes are held for the first waiting job. The next plan respects that hold.
@@ -137,6 +144,7 @@ impl Scheduler {
 
         self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
         self.backfill.drop_claimed(self.preemption.claims());
+        self.backfill.drop_claimed(self.recalls.claims());
         if let Some(capacity) = indexes.cpu_capacity() {
             let pending_jobs = &self.pending_jobs;
             self.cpu_backfill.record_waiting(now, state, capacity, waiting_cpu_jobs, pending_jobs);
@@ -159,7 +167,8 @@ impl Scheduler {
             at: clock.at,
             reign: clock.reign,
             capacity,
-            claims: self.preemption.claims().to_vec(),
+            claims: [self.preemption.claims(), self.recalls.claims()].concat(),
+            recalling: self.recalls.jobs(),
             hold: self.backfill.hold().cloned(),
             cpu_hold: self.cpu_backfill.hold().cloned(),
             returning: self.call_backs.returning(state),
@@ -181,6 +190,7 @@ impl Scheduler {
         let result = PlanResult {
             waiting: &plan.waiting,
             spilling_soon: &plan.spilling_soon,
+            recalling: &[],
             may_spill: &plan.may_spill,
             sites,
             assignments: &plan.assignments,
@@ -189,11 +199,12 @@ impl Scheduler {
             checkpoints: nodes.checkpoints(),
             since: inputs.reign,
         };
+        let mut commands = self.recalls.propose(state, inputs, &result);
+        let result = PlanResult { recalling: &self.recalls.jobs(), ..result };
         let preemptions = self.preemption.propose(inputs.now, inputs.at, state, &result);
         let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
         let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
 
-        let mut commands = Vec::new();
         commands.extend(reclaim.map(Command::ReclaimGpus));
         commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
         commands.extend(burn_ins.into_iter().map(Command::RequestBurnIns));
@@ -209,25 +220,29 @@ impl Scheduler {
         capacity: &mut PlanView<'_>,
         commands: &mut Vec<Command>,
     ) {
-        if !peers.has_demand() {
-            return;
-        }
-        let needed = self.classes_needed_here(state, capacity);
-        if capacity.classes().all(|class| needed.contains(class)) {
-            return;
-        }
+        let needed = if peers.has_demand() {
+            self.classes_needed_here(state, capacity)
+        } else {
+            BTreeSet::new()
+        };
+        let mut closed = needed.clone();
         let mut unmet = Vec::new();
-        for peer in state.peers.values().filter(|peer| peer.suspicion.is_none()) {
-            let demand = peers.demand_of(&peer.site);
+        let has_spare = peers.has_demand() && !capacity.classes().all(|it| needed.contains(it));
+        let homes = if has_spare { self.home_shares.in_order(state) } else { Vec::new() };
+        for home in homes {
+            let demand = peers.demand_of(home);
             if demand.is_empty() {
                 continue;
             }
-            let covered = lend::cover(state, &peer.site, demand, &needed, capacity, clock.at);
+            let covered = lend::cover(state, home, demand, &closed, capacity, clock.at);
             commands.extend(covered.grant.map(Command::CreateGrant));
             if !covered.unmet.is_empty() {
-                unmet.push((peer.site.clone(), covered.unmet));
+                closed.extend(self.home_shares.entitlement(home).cloned());
+                unmet.push((home.clone(), covered.unmet));
             }
         }
+        let yielding = self.home_shares.review(clock, state, &unmet, &needed);
+        commands.extend(yielding.map(Command::SetYieldingHomes));
         let reclaim = self.home_reclaimer.poll(clock, state, &unmet, &needed);
         commands.extend(reclaim.map(Command::ReclaimGpus));
     }
@@ -241,7 +256,8 @@ impl Scheduler {
         let mut specs: Vec<Arc<JobSpec>> = distinct.map(|pending| pending.spec.clone()).collect();
 
         let held = self.backfill.hold().map(|hold| hold.job);
-        let preempting = self.preemption.claims().iter().map(|claim| claim.job);
+        let claims = self.preemption.claims().iter().chain(self.recalls.claims());
+        let preempting = claims.map(|claim| claim.job);
         let next = held.into_iter().chain(preempting).chain(self.own_job_reclaimer.awaiting());
         specs.extend(next.filter_map(|id| state.jobs.get(&id)).map(|job| job.spec()));
 
@@ -292,7 +308,7 @@ impl Scheduler {
         backfill.review(clock.now, clock.at, view, &barred);
         cpu_backfill.review(clock.now, clock.at, view, &barred);
         let inputs = FairShareInputs {
-            claims: preemption.claims().to_vec(),
+            claims: [preemption.claims(), self.recalls.claims()].concat(),
             hold: backfill.hold().cloned(),
             cpu_hold: cpu_backfill.hold().cloned(),
             ..self.fair_share_inputs(clock, view, indexes, peers)

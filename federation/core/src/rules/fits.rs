@@ -250,6 +250,9 @@ pub(crate) fn loan_fits(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Time
     if peer.suspicion.is_some() || !may_go {
         return false;
     }
+    if state.peering(&plan.peer).is_paused() || !super::recall::notice_of(state, plan).suits(spec) {
+        return false;
+    }
     if !spec.needs.fit_a_loan() {
         let facts =
             loan_nodes(&plan.slots).map(|(node, _)| held_slot(state, plan, node)?.facts.as_deref());

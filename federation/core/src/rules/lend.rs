@@ -4,9 +4,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, GrantId, SiteId};
-use specs::site::LendRule;
-use specs::unit::GpuCount;
+use specs::site::{LendRule, LendTerms};
+use specs::unit::{GpuCount, Timestamp};
 
+use super::recall;
 use crate::state::{Grant, GrantSlot, State};
 
 pub(crate) fn count(gpus: usize) -> GpuCount {
@@ -16,6 +17,60 @@ pub(crate) fn count(gpus: usize) -> GpuCount {
 fn is_under(state: &State, rule: &LendRule, home: &SiteId, class: &GpuClass) -> bool {
     rule.to.as_ref().is_none_or(|to| to == home)
         && rule.class.as_ref().is_none_or(|it| it.covers_at(state.version, class))
+}
+
+/// The rule that applies to the home's GPUs of a class: the first that matches.
+pub(crate) fn rule_for<'a>(
+    state: &'a State,
+    home: &SiteId,
+    class: &GpuClass,
+) -> Option<&'a LendRule> {
+    state.site.as_ref()?.lend.iter().find(|rule| is_under(state, rule, home, class))
+}
+
+/// True if such GPUs count against the rule's limit. Those under a peer's own rule do not count
+/// against a rule for all peers.
+pub(crate) fn counts_against(
+    state: &State,
+    rule: &LendRule,
+    home: &SiteId,
+    class: &GpuClass,
+) -> bool {
+    let has_own_rule = state.version >= recall::SINCE
+        && rule.to.is_none()
+        && rule_for(state, home, class).is_some_and(|rule| rule.to.is_some());
+    is_under(state, rule, home, class) && !has_own_rule
+}
+
+/// The terms for the home's next guest on GPUs of that class.
+pub(crate) fn terms(state: &State, home: &SiteId, class: &GpuClass) -> LendTerms {
+    let terms = rule_for(state, home, class).and_then(|rule| rule.terms);
+    terms.unwrap_or(LendTerms::with_notice(state.default_notice))
+}
+
+/// The home's weight: that of the most general rule for it, or else of that for all peers.
+pub(crate) fn weight(state: &State, home: &SiteId) -> u32 {
+    let rules = state.site.iter().flat_map(|site| &site.lend);
+    let own = rules.clone().rfind(|rule| rule.to.as_ref() == Some(home));
+    let rule = own.or_else(|| rules.clone().rfind(|rule| rule.to.is_none()));
+    rule.and_then(|rule| rule.terms).map_or(1, |terms| terms.weight.max(1))
+}
+
+/// The GPUs of the class that are granted to any home.
+pub(crate) fn granted_of(state: &State, class: &GpuClass) -> GpuCount {
+    let slots = state.grants.values().flat_map(|grant| &grant.slots);
+    count(slots.filter(|slot| slot.class == *class).map(|slot| slot.gpus.len()).sum())
+}
+
+/// The most GPUs of the class that may be granted while a recall holds some; none without a hold.
+pub(crate) fn left_after_recall(
+    state: &State,
+    class: &GpuClass,
+    free: GpuCount,
+    at: Timestamp,
+) -> Option<GpuCount> {
+    let hold = state.recall_holds.get(class).filter(|hold| hold.is_active(at))?;
+    Some(free.minus(hold.gpus).max(hold.lent.minus(granted_of(state, class))))
 }
 
 /// The GPUs that may still be granted to one home. A rule's limit is shared by all classes and
@@ -49,6 +104,12 @@ impl<'a, F: Fn(&GpuClass) -> GpuCount> LendBudget<'a, F> {
         left.min(*spare.or_insert_with(|| (self.free)(class).minus(rule.keep_free)))
     }
 
+    /// Lowers what is left of the class.
+    pub(crate) fn limit(&mut self, class: &GpuClass, gpus: GpuCount) {
+        let left = self.left(class).min(gpus);
+        self.spare.insert(class.clone(), left);
+    }
+
     pub(crate) fn take(&mut self, class: &GpuClass, gpus: GpuCount) {
         let Some((position, _)) = self.rule(class) else { return };
         if let Some(left) = self.under_rule.get_mut(&position) {
@@ -65,7 +126,7 @@ fn granted(state: &State, rule: &LendRule) -> GpuCount {
     let mut sum = GpuCount::ZERO;
     for grant in state.grants.values() {
         for slot in &grant.slots {
-            if is_under(state, rule, &grant.home, &slot.class) {
+            if counts_against(state, rule, &grant.home, &slot.class) {
                 sum = sum.plus(count(slot.gpus.len()));
             }
         }

@@ -69,6 +69,7 @@ pub(crate) enum ReservationConflict {
     Unusable,
     Unsound,
     Granted(u32),
+    Guest(JobId),
     Reserved(ReservationName),
     Busy(JobId),
 }
@@ -80,6 +81,7 @@ impl fmt::Display for ReservationConflict {
             Self::Unusable => write!(f, "it is drained, not heard or not enrolled yet"),
             Self::Unsound => write!(f, "none of its GPUs is sound"),
             Self::Granted(gpus) => write!(f, "{gpus} of its GPUs are granted to a peer"),
+            Self::Guest(job) => write!(f, "the notice of the guest {job} ends after the start"),
             Self::Reserved(name) => write!(f, "it is reserved in that time ({name})"),
             Self::Busy(job) => write!(f, "{job} may run into that time"),
         }
@@ -110,14 +112,21 @@ pub(crate) fn hindrance(
         return Err(ReservationConflict::Unusable);
     }
     let granted = node.gpus.iter().filter(|gpu| gpu.grant.is_some()).count();
-    if granted > 0 {
+    if state.version >= super::recall::SINCE {
+        let mut guests = state.leases_of(&node.id).filter(|lease| !state.is_own(&lease.home));
+        if let Some(guest) = guests.find(|lease| !can_leave(state, lease, window)) {
+            return Err(ReservationConflict::Guest(guest.job));
+        }
+    } else if granted > 0 {
         return Err(ReservationConflict::Granted(u32::try_from(granted).unwrap_or(u32::MAX)));
     }
     if let Some((name, _)) = of_node(state, &node.id).find(|(_, other)| window.overlaps(other)) {
         return Err(ReservationConflict::Reserved(name.clone()));
     }
     if !window.beside_jobs
-        && let Some(lease) = state.leases_of(&node.id).find(|lease| may_stay(state, lease, window))
+        && let Some(lease) = state
+            .leases_of(&node.id)
+            .find(|lease| may_stay(state, lease, window) && !can_leave(state, lease, window))
     {
         return Err(ReservationConflict::Busy(lease.job));
     }
@@ -126,6 +135,20 @@ pub(crate) fn hindrance(
         Ok(0) if !window.evicts && !is_cpu_node => Err(ReservationConflict::Unsound),
         gpus => Ok(GpuCount(gpus.unwrap_or(u32::MAX))),
     }
+}
+
+/// True for a guest whose notice or time limit ends before the reservation begins.
+fn can_leave(state: &State, lease: &Lease, window: &Window<'_>) -> bool {
+    if state.is_own(&lease.home) {
+        return false;
+    }
+    if lease.stop.is_some() && window.at.0.saturating_add(lease.spec.grace.0) <= window.start.0 {
+        return true;
+    }
+    let notice = lease.terms.as_ref().map_or(Millis::ZERO, |terms| terms.notice);
+    let stops_at = super::recall::protected_until(lease).map(|until| until.max(window.at));
+    stops_at.is_some_and(|at| at.0.saturating_add(notice.0) <= window.start.0)
+        || !may_stay(state, lease, window)
 }
 
 /// True if the lease belongs to another account and may still run when the reservation begins.

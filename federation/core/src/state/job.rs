@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
+use specs::site::Notice;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -80,6 +81,8 @@ specs::message! {
         4 => phase: GuestPhase,
         /// As its host last reported it. Absent below [`ClusterVersion::FEATURES`].
         10 => endpoint: Option<JobEndpoint>,
+        /// The shortest notice of its slots. Absent below [`ClusterVersion::RECALLS`].
+        20 => notice: Option<Notice>,
     }
 
     /// A job in its final state.
@@ -105,6 +108,9 @@ specs::message! {
         80 => yielded: Option<YieldReason>,
         /// Absent below [`ClusterVersion::IMAGES`].
         110 => image: Option<Box<ResolvedImage>>,
+        /// Its host has recalled it, or its home has drained the peering. Never below
+        /// [`ClusterVersion::RECALLS`].
+        120 => is_recalled: bool,
     }
 
     /// The record that an attempt was preempted.

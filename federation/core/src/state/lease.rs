@@ -12,6 +12,7 @@ use specs::wire::agent::{AttemptPhase, Ending, Outcome};
 use specs::wire::image::{RegistryCredential, ResolvedImage};
 
 use super::lease_spec::LeaseSpec;
+use super::lending::GuestTerms;
 
 /// Maximum number of lapsed leases retained for late results; the oldest are dropped first.
 pub(crate) const LAPSED_MAX: usize = 65_536;
@@ -44,6 +45,8 @@ specs::message! {
         110 => image: Option<Box<ResolvedImage>>,
         /// The login that a guest's home has shared, with the password sealed.
         111 => credential: Option<Box<RegistryCredential>>,
+        /// Present for a guest that has a notice. Absent below [`ClusterVersion::RECALLS`].
+        120 => terms: Option<Box<GuestTerms>>,
     }
 
     /// The part of a lease that one node runs.
@@ -88,6 +91,8 @@ specs::enumeration! {
         /// The tasks of its first node have ended, and the job ends with them. Never below
         /// [`ClusterVersion::FEATURES`].
         10 => FirstEnded = "first-ended",
+        /// Its host has recalled the guest. Never below [`ClusterVersion::RECALLS`].
+        11 => Recalled = "recalled",
     }
 }
 
@@ -100,6 +105,11 @@ impl Lease {
     /// True for the node with rank 0.
     pub(crate) fn is_first(&self, node: &NodeId) -> bool {
         self.parts.first().is_some_and(|part| &part.node == node)
+    }
+
+    /// When its last node started; none before the first did.
+    pub(crate) fn started_at(&self) -> Option<Timestamp> {
+        self.parts.iter().map(|part| part.started_at).max().filter(|at| *at != Timestamp(0))
     }
 
     /// True while a node lacks the job's image.

@@ -69,6 +69,8 @@ specs::message! {
         11 => ended_in: Revision,
         /// The image of its lease. Absent below `ClusterVersion::IMAGES`.
         110 => image: Option<Box<ResolvedImage>>,
+        /// Never below `ClusterVersion::RECALLS`.
+        120 => is_recalled: bool,
     }
 
     /// Identifies an attempt of a home's job.

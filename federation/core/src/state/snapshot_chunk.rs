@@ -198,6 +198,9 @@ tables! {
     100 => identities: Plain,
     101 => guest_uids: Plain,
     110 => registry_logins: Plain,
+    121 => recalls: Plain,
+    122 => recall_holds: Plain,
+    123 => peerings: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -472,7 +472,9 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             addresses: own_addresses(state),
             capacity: capacity(state),
             loans_out: saturating_u32(state.peer_loans.len()),
-            guests_in: saturating_u32(state.guests.len()),
+            guests_in: saturating_u32(
+                state.peers.keys().flat_map(|it| state.guests_of(it)).count(),
+            ),
             signals: leader.and_then(|(leader, _)| leader.own_signals(state)),
             data: state.data_sets.iter().map(|(name, set)| data_view(name, Some(set))).collect(),
             link: None,
@@ -481,6 +483,7 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             trouble: String::new(),
             link_errors: Vec::new(),
             recovers_until: None,
+            peering: None,
         });
     }
     for peer in state.peers.values() {
@@ -507,6 +510,7 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             trouble: String::new(),
             link_errors: Vec::new(),
             recovers_until: None,
+            peering: super::lending::peering_view(state, leader.map(|it| it.0), &peer.site),
         });
     }
     views
@@ -571,8 +575,7 @@ pub fn loan_views<'a>(
     state: &'a State,
     after: Option<&'a LoanPlace>,
 ) -> impl Iterator<Item = LoanView> + use<'a> {
-    let own = state.own().cloned().unwrap_or_else(unnamed);
-    let home = own.clone();
+    let home = state.own().cloned().unwrap_or_else(unnamed);
     let mut outlines = Outlines::default();
     let given = state.peers.keys().flat_map(|peer| state.loans_to(peer));
     let given = given.filter(move |(job, loan)| {
@@ -589,24 +592,21 @@ pub fn loan_views<'a>(
             host: loan.peer.clone(),
             grants: loan.slots.iter().map(|slot| slot.grant).collect(),
             gpus: spec.gpus(),
-            state: if loan.stop.is_some() { "stopping".into() } else { loan.phase.to_string() },
+            state: match job.attempt(job.epoch) {
+                _ if loan.stop.is_some() => "stopping".into(),
+                Some(attempt) if attempt.is_recalled => "recalled".into(),
+                Some(_) | None => loan.phase.to_string(),
+            },
             name: spec.name().into(),
+            notice: loan.notice.and_then(|notice| notice.span),
+            recall: None,
         }
     });
     let taken = state.guests.values().filter(move |guest| {
         let GuestKey { home, job, epoch } = guest.key.clone();
         after.is_none_or(|after| LoanPlace { is_taken: true, peer: home, job, epoch } > *after)
     });
-    let taken = taken.map(move |guest| LoanView {
-        job: guest.key.job,
-        epoch: guest.key.epoch,
-        home: guest.key.home.clone(),
-        host: own.clone(),
-        grants: Vec::new(),
-        gpus: guest.gpus,
-        state: guest.phase.to_string(),
-        name: guest.name.clone(),
-    });
+    let taken = taken.filter_map(|guest| super::lending::guest_view(state, guest));
     given.chain(taken)
 }
 

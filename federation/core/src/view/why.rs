@@ -8,6 +8,7 @@ mod blocking_leases;
 mod cpu_shortage;
 mod home_site;
 mod images;
+mod lending;
 pub(crate) mod messages;
 pub(crate) mod node_shortage;
 mod peer_capacity;

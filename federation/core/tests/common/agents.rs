@@ -234,6 +234,7 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         features: Vec::new(),
         containers: None,
         images: Vec::new(),
+        awaiting_output: Vec::new(),
     }
 }
 

@@ -91,8 +91,13 @@ impl SiteBuilder<'_> {
     }
 
     pub(crate) fn build(self) -> Site {
-        let lend =
-            LendRule { to: None, class: None, gpus_max: GpuCount(64), keep_free: GpuCount(0) };
+        let lend = LendRule {
+            to: None,
+            class: None,
+            gpus_max: GpuCount(64),
+            keep_free: GpuCount(0),
+            terms: None,
+        };
         let spec = SiteSpec {
             site: self.name.parse().unwrap(),
             country: "DE".parse().unwrap(),
@@ -130,6 +135,11 @@ impl Site {
     /// A site with the builder's defaults.
     pub(crate) fn new(name: &str) -> Self {
         Self::builder(name).build()
+    }
+
+    /// See [`SiteBuilder::suspect_silence`].
+    pub(crate) fn suspect_silence(&mut self) {
+        self.options.suspects_silence = true;
     }
 
     pub(crate) fn instant(&self) -> Instant {

@@ -62,6 +62,7 @@ fn lend(site: &mut Site, class: &str, gpus: u32) {
         class: Some(class.parse().unwrap()),
         gpus_max: GpuCount(gpus),
         keep_free: GpuCount(0),
+        terms: None,
     };
     let lend = Some(LendRules { rules: vec![rule] });
     site.apply(Command::SetSite(SetSite { terms: TermsChange::default(), lend }));

@@ -188,8 +188,8 @@ fn a_guest_holds_its_gpus_until_it_ends() {
         giga.poll();
         giga.why_at(10, "giga")
     };
-    let expected = "no node has 8 GPUs free; 7 of 8 GPUs that would do are free; a guest of berlin uses 1 \
-                    until it ends";
+    let expected =
+        "no node has 8 GPUs free; 7 of 8 GPUs that would do are free; a guest of berlin uses 1";
     assert_eq!(constraint, expected);
     let lease = giga.state.leases.values().next().unwrap().clone();
     let expected = format!("the end of {} of berlin, or spec.resources.gpus.count of 7", lease.job);

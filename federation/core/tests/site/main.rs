@@ -16,6 +16,7 @@ mod loans;
 mod lowered_rights;
 mod maintenance;
 mod progress;
+mod recalls;
 mod reports;
 mod rollback;
 

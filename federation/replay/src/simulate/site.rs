@@ -405,6 +405,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         features: Vec::new(),
         containers: None,
         images: Vec::new(),
+        awaiting_output: Vec::new(),
     }
 }
 

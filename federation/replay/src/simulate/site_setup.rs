@@ -173,6 +173,7 @@ impl SiteSetup {
             class: None,
             gpus_max: GpuCount(rule.gpus.of(self.gpus())),
             keep_free: GpuCount(rule.keep_free),
+            terms: None,
         });
         rules.collect()
     }

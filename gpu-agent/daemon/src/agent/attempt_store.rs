@@ -2,7 +2,7 @@
 //! them, and scans their checkpoints. Nothing here blocks on the disk.
 
 use fabric_quic::env::Env;
-use specs::id::LeaseId;
+use specs::id::{LeaseId, SiteId};
 use specs::unit::{Instant, Timestamp};
 use specs::wire::agent::Checkpoint;
 
@@ -50,6 +50,11 @@ impl AttemptStore {
     /// Makes the attempt's output readable.
     pub(super) fn handle_start(&self, assignment: &Assignment) {
         self.log_index.begin(assignment);
+    }
+
+    /// See [`Uploader::awaiting_homes`].
+    pub(super) fn awaiting_homes(&self) -> Vec<SiteId> {
+        self.uploads.awaiting_homes()
     }
 
     /// Marks the attempt's output as complete, uploads it, and deletes its temporary files.

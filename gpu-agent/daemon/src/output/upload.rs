@@ -4,7 +4,7 @@
 //! next process, for at most a day. It does not delay the report of the attempt's end. An agent
 //! that leaves waits briefly for pending uploads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use fabric_quic::connection::CallError;
 use fabric_quic::env::Env;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{LeaseId, NodeId};
+use specs::id::{LeaseId, NodeId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogStream;
 use specs::wire::method::Method;
@@ -40,6 +40,7 @@ pub(crate) struct Uploader {
     /// How many of the queued attempts are uploaded.
     uploaded: watch::Receiver<usize>,
     queued: usize,
+    unsent: watch::Receiver<BTreeMap<LeaseId, SiteId>>,
 }
 
 impl Uploader {
@@ -50,9 +51,16 @@ impl Uploader {
         let attempts = Arc::new(attempts.clone());
         let node = node.clone();
         let link = link.clone();
-        let upload = Upload { env: env.clone(), attempts, node, link };
+        let (homes, unsent) = watch::channel(BTreeMap::new());
+        let upload = Upload { env: env.clone(), attempts, node, link, homes };
         env.spawn(upload.run(receiver, done));
-        Self { ended, uploaded, queued: 0 }
+        Self { ended, uploaded, queued: 0, unsent }
+    }
+
+    /// The homes to which an upload has begun, and may still succeed.
+    pub(crate) fn awaiting_homes(&self) -> Vec<SiteId> {
+        let homes: BTreeSet<SiteId> = self.unsent.borrow().values().cloned().collect();
+        homes.into_iter().collect()
     }
 
     /// Queues an attempt that has ended.
@@ -74,6 +82,7 @@ struct Upload {
     attempts: Arc<Attempts>,
     node: NodeId,
     link: Link,
+    homes: watch::Sender<BTreeMap<LeaseId, SiteId>>,
 }
 
 /// An attempt whose output is not uploaded yet.
@@ -109,7 +118,11 @@ impl Upload {
             }
             let Some((lease, _)) = next else { continue };
             let Some(mut pending) = all.remove(&lease) else { continue };
-            match self.send(lease, pending.tries).await {
+            let sent = self.send(lease, pending.tries).await;
+            if sent.as_ref().err().is_none_or(is_refusal) {
+                self.homes.send_modify(|homes| drop(homes.remove(&lease)));
+            }
+            match sent {
                 Ok(()) => done.send_modify(|count| *count += usize::from(pending.is_queued)),
                 Err(fault) => {
                     tracing::debug!(%lease, %fault, "its output is not home yet");
@@ -134,6 +147,7 @@ impl Upload {
         if pieces.is_empty() {
             return Ok(());
         }
+        self.homes.send_modify(|homes| drop(homes.insert(lease, record.home.clone())));
         for pieces in in_messages(pieces) {
             let AttemptRecord { job, epoch, ref home, .. } = record;
             let tail = OutputTail { job, epoch, node: self.node.clone(), pieces };
@@ -153,6 +167,11 @@ impl Upload {
         }
         Ok(())
     }
+}
+
+/// True if the home has answered that it does not take the output.
+fn is_refusal(fault: &Fault) -> bool {
+    [FaultCode::NotFound, FaultCode::Forbidden, FaultCode::InvalidArgument].contains(&fault.code)
 }
 
 /// Ended attempts whose output is still to be uploaded.

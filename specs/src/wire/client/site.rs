@@ -41,6 +41,8 @@ crate::message! {
         40 => link_errors: Vec<LinkError>,
         /// Present while it recovers from a restore: the expected end, or zero if that is unknown.
         41 => recovers_until: Option<Timestamp>,
+        /// None for the own site, and below `ClusterVersion::RECALLS`.
+        50 => peering: Option<super::PeeringView>,
     }
 
     /// Why one direction of the link to a peer did not work.
@@ -141,6 +143,9 @@ crate::message! {
         6 => gpus: GpuCount,
         7 => state: String,
         8 => name: String,
+        /// None if the host's own jobs do not recall it.
+        10 => notice: Option<Millis>,
+        11 => recall: Option<super::RecallView>,
     }
 
     pub struct LoanViews {

@@ -43,6 +43,8 @@ enum Subject<'a> {
     User(&'a UserId),
     Key(KeyId),
     RegistryLogin(&'a RegistryLoginKey),
+    /// A peer that the command does not name itself.
+    Home(SiteId),
     Site,
 }
 
@@ -143,6 +145,12 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::AcceptPeer(it) => Subject::Peer(&it.peer.site),
         Command::AddPeer(it) => Subject::Peer(&it.peer.site),
         Command::SetLink(it) => Subject::Peer(&it.peer),
+        Command::SetPeering(it) => Subject::Peer(&it.peer),
+        Command::RecallGuests(it) => {
+            let homes = it.stopped.iter().filter_map(|id| state.leases.get(id));
+            let homes: BTreeSet<&SiteId> = homes.map(|lease| &lease.home).collect();
+            return homes.into_iter().map(|home| Subject::Home(home.clone())).collect();
+        }
         Command::AddController(it) => {
             let known = state.controllers.values().find(|known| known.request == it.request);
             let next = ControllerId(state.last_controller.0 + 1);
@@ -206,6 +214,7 @@ impl fmt::Display for Subject<'_> {
             Self::User(name) => write!(f, "user/{name}"),
             Self::Key(id) => write!(f, "key/{id}"),
             Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.registry, key.account),
+            Self::Home(id) => Subject::Peer(id).fmt(f),
             Self::Site => f.write_str("site"),
         }
     }
@@ -221,6 +230,7 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::Gpu(node, index) => found.of_gpu(state, node, *index),
         Subject::Token(id) => found.of_token(state, *id),
         Subject::Peer(id) => found.of_peer(state, id),
+        Subject::Home(id) => found.of_peer(state, id),
         Subject::Controller(id) => found.of_controller(state, *id),
         Subject::Account(id) => found.of_account(state, id),
         Subject::Reservation(name) => found.of_reservation(state, name),
@@ -292,6 +302,11 @@ impl AuditAttributes {
         let peer = state.peers.get(id)?;
         self.set("country", peer.country);
         self.set_list("addresses", &peer.addresses);
+        if let Some(peering) = state.peerings.get(id) {
+            self.set("stage", peering.stage);
+            self.set_some("deadline_ms", peering.deadline.map(|at| at.0));
+            self.set("recalls", peering.recalls);
+        }
         self.set_some("link_mbit_per_second", state.links.get(id).map(|it| it.mbit_per_second));
         Some(())
     }
@@ -382,6 +397,10 @@ impl AuditAttributes {
             let peer = rule.to.as_ref().map_or("all", SiteId::as_str);
             let class = rule.class.as_ref().map_or("all", |class| class.as_str());
             self.set_list(&format!("lend.{peer}.{class}"), [rule.gpus_max, rule.keep_free]);
+            let Some(terms) = rule.terms else { continue };
+            self.set_some(&format!("lend.{peer}.{class}.notice_ms"), terms.notice);
+            self.set(&format!("lend.{peer}.{class}.min_run_ms"), terms.min_run);
+            self.set(&format!("lend.{peer}.{class}.weight"), terms.weight);
         }
         self.of_isolation(state);
         self.of_health_limits(state);

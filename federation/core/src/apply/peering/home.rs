@@ -57,6 +57,8 @@ pub(crate) fn assign_there(
         stop: None,
         phase: GuestPhase::Admitted,
         endpoint: None,
+        notice: (state.version >= rules::recall::SINCE)
+            .then(|| rules::recall::notice_of(state, plan)),
     });
     apply::quota::charge(state, &job);
     // The loan carries the generation of the account's identity.
@@ -95,7 +97,7 @@ fn undraw(state: &mut State, peer: &SiteId, slots: &[LoanSlot], needs: &NodeRequ
 }
 
 /// Ends the current attempt, which is a loan.
-fn end_loan(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
+pub(super) fn end_loan(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
     let Some(job) = state.jobs.get(&end.job) else { return };
     if let JobPhase::Loaned(loan) = &job.phase {
         let peer = loan.peer.clone();
@@ -170,14 +172,15 @@ fn record_guest(
     if let Some(image) = &report.image {
         attempt.image = Some(Box::new(image.clone()));
     }
+    attempt.is_recalled |= report.is_recalled;
     let current = job.epoch == report.epoch;
     let keeps_endpoint = state.agreed.version >= ClusterVersion::FEATURES;
-    let mut is_stopping = false;
+    let mut stop = None;
     let on_loan = match &mut job.phase {
         JobPhase::Loaned(loan) if current && loan.peer == *host => {
             loan.phase = report.phase;
             loan.endpoint = report.endpoint.clone().filter(|_| keeps_endpoint);
-            is_stopping = loan.stop.is_some();
+            stop = loan.stop;
             true
         }
         JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {
@@ -196,8 +199,9 @@ fn record_guest(
     };
     if let Some(attempt) = job.attempt(report.epoch) {
         yielding::excuse_gang_failure(attempt, &mut end);
+        super::stages::name_cause(attempt, stop, &mut end.outcome);
     }
-    if !is_stopping {
+    if stop.is_none() {
         retry::imply_limit(state.version, time_limit, &mut end);
     }
     if on_loan {

@@ -6,9 +6,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::id::{GpuIndex, GrantId, LeaseId, NodeId, Revision, SiteId};
+use specs::id::{GpuClass, GpuIndex, GrantId, LeaseId, NodeId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, NodeRequirements, OnPartition};
+use specs::site::Notice;
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{DesiredState, Ending, Outcome};
@@ -29,6 +30,9 @@ pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, command: &Create
     let known = state.peers.get(&command.home).is_some_and(|peer| peer.suspicion.is_none());
     if !known || command.slots.is_empty() {
         return Reply::NoOp("the home is suspected, or unknown");
+    }
+    if state.peering(&command.home).is_paused() {
+        return Reply::NoOp("the peering is paused");
     }
     for slot in &command.slots {
         if !is_free(state, slot) {
@@ -105,7 +109,7 @@ pub(crate) fn expire_grant(state: &mut State, fx: &mut Effects, command: &Expire
 }
 
 /// Removes a grant, unless a guest uses it.
-fn remove_grant(state: &mut State, fx: &mut Effects, id: GrantId) -> Reply {
+pub(super) fn remove_grant(state: &mut State, fx: &mut Effects, id: GrantId) -> Reply {
     let Some(grant) = state.grants.get(&id).cloned() else {
         return Reply::NoOp("there is no such grant");
     };
@@ -327,6 +331,9 @@ fn pick_all(
             let detail = alloc::format!("node {} does not isolate jobs", slot.node);
             return Admission::Refuse(recalled(state, slot.grant, &detail));
         }
+        if let Some(detail) = changed_terms(state, home, body, slot) {
+            return Admission::Refuse(recalled(state, slot.grant, &detail));
+        }
         match pick(state, slot, &spec.needs, at) {
             Pick::Some(gpus) => parts.entry(slot.node.clone()).or_default().extend(gpus),
             Pick::Busy => return Admission::Later,
@@ -359,6 +366,23 @@ fn pick_all(
         gpus: parts.remove(node).unwrap_or_default(),
     });
     Admission::Admit(ordered.collect())
+}
+
+/// What this site has changed since the home drew the loan.
+fn changed_terms(state: &State, home: &SiteId, body: &LoanBody, slot: &LoanSlot) -> Option<String> {
+    if rules::recall::is_closed(state, home, &slot.node) {
+        return Some(alloc::format!("node {} takes no further guest of {home}", slot.node));
+    }
+    let notice =
+        Notice { span: rules::lend::terms(state, home, granted_class(state, slot)).notice };
+    notice.is_shorter_than(body.notice?).then(|| "the notice has become shorter".into())
+}
+
+/// A home of an earlier release names a model where the grant has a sized class.
+fn granted_class<'a>(state: &'a State, slot: &'a LoanSlot) -> &'a GpuClass {
+    let gpus = state.nodes.get(&slot.node).into_iter().flat_map(|node| &node.gpus);
+    let mut classes = gpus.filter(|gpu| gpu.grant == Some(slot.grant)).map(|gpu| &gpu.info.class);
+    classes.find(|class| slot.class.covers_at(state.version, class)).unwrap_or(&slot.class)
 }
 
 /// The decision on a loan from before this site's restore. If a term bounds it, it has expired,
@@ -431,6 +455,7 @@ fn admit(
         gpus: GpuCount::ZERO,
         ended_in: state.revision,
         image: None,
+        is_recalled: false,
     };
     if let Some(spec) = order.body.as_ref().and_then(|body| specs.read(&body.spec)) {
         guest.name = spec.name().into();
@@ -445,12 +470,16 @@ fn admit(
             guest.ended_in = Revision(0);
             guest.lease = Some(id);
             guest.nodes = parts.iter().map(|part| part.node.clone()).collect();
+            let Some(slot) = body.slots.first() else { return };
+            let class = granted_class(state, slot);
+            let (terms, spec) = super::recall::admit(state, home, class, &body.spec, at);
             let lease = Lease {
                 id,
+                terms,
                 home: home.clone(),
                 job: order.job,
                 epoch: order.epoch,
-                spec: state.lease_spec(&body.spec),
+                spec: state.lease_spec(&spec),
                 array_index: body.array_index,
                 parts: Vec::new(),
                 stop: None,

@@ -2,5 +2,8 @@
 
 pub(crate) mod home;
 pub(crate) mod host;
+pub(crate) mod lend_rules;
 pub(crate) mod proofs;
+pub(crate) mod recall;
 pub(crate) mod reclaim;
+pub(crate) mod stages;

@@ -6,6 +6,7 @@
 //! * Only a GPU without a lease is reclaimed.
 //! * CPU and memory that guests use stay with their home's grants until they end.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::id::{GpuIndex, GrantId, NodeId};
@@ -16,7 +17,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{GrantPart, ReclaimGpus, Reply};
 use crate::rules::resources;
-use crate::state::{Gpu, Grant, Node, State};
+use crate::state::{Gpu, Grant, Node, Peering, State};
 
 /// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::ENDINGS;
@@ -49,6 +50,24 @@ pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, command: &ReclaimGpus
     }
     fx.insert(Effect::Plan);
     Reply::Done
+}
+
+/// Reclaims the idle granted GPUs of one node that `is_wanted` selects.
+pub(crate) fn on_node(
+    state: &mut State,
+    fx: &mut Effects,
+    node: &NodeId,
+    is_wanted: impl Fn(&Gpu) -> bool,
+) {
+    let mut by_grant: BTreeMap<GrantId, Vec<GpuIndex>> = BTreeMap::new();
+    for gpu in state.nodes.get(node).into_iter().flat_map(|node| &node.gpus) {
+        if let Some(grant) = gpu.grant.filter(|_| is_wanted(gpu)) {
+            by_grant.entry(grant).or_default().push(gpu.info.index);
+        }
+    }
+    let parts =
+        by_grant.into_iter().map(|(grant, gpus)| GrantPart { grant, node: node.clone(), gpus });
+    reclaim(state, fx, &ReclaimGpus { parts: parts.collect() });
 }
 
 /// The part's GPUs that have no guest, and whose CPU and memory no guest uses.
@@ -91,13 +110,16 @@ pub(crate) fn recalled(state: &State, grant: GrantId, detail: &str) -> Outcome {
     if was_granted && state.version >= SINCE { outcome.by(Cause::Recalled) } else { outcome }
 }
 
-/// The command that reclaims all that can be reclaimed on nodes that bar guests, if there is any.
+/// The command that reclaims all idle GPUs on which no guest may start, if there are any.
 pub(crate) fn on_barred_nodes(state: &State) -> Option<ReclaimGpus> {
-    if state.isolation().guests == GuestPolicy::Any {
+    let has_closed = !state.reserved.is_empty() || state.peerings.values().any(Peering::is_paused);
+    if state.isolation().guests == GuestPolicy::Any && !has_closed {
         return None;
     }
-    let mut command =
-        idle(state, |_, node, _| state.nodes.get(node).is_some_and(|node| node.bars_guests()));
+    let mut command = idle(state, |grant, node, _| {
+        state.nodes.get(node).is_some_and(|node| node.bars_guests())
+            || crate::rules::recall::is_closed(state, &grant.home, node)
+    });
     command.parts.retain(|part| !reclaimable(state, part).is_empty());
     (!command.parts.is_empty()).then_some(command)
 }

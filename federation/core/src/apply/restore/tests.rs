@@ -37,7 +37,8 @@ struct World {
 impl World {
     fn found() -> Self {
         let gpus_max = GpuCount(64);
-        let lend = LendRule { to: None, class: None, gpus_max, keep_free: GpuCount(0) };
+        let lend =
+            LendRule { to: None, class: None, gpus_max, keep_free: GpuCount(0), terms: None };
         let site = "berlin".parse().unwrap();
         let country = "DE".parse().unwrap();
         let spec = Arc::new(SiteSpec {
@@ -127,6 +128,7 @@ impl World {
             features: Vec::new(),
             containers: None,
             images: Vec::new(),
+            awaiting_output: Vec::new(),
         };
         let commands = self.leader.handle_node_report(self.now, AT, &self.state, &report).unwrap();
         for command in commands {
@@ -341,6 +343,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             submitter: "eva".into(),
             account_generation: Revision(0),
             credential: None,
+            notice: None,
         });
         let order = LoanOrder {
             job: JobId(9),

@@ -91,7 +91,8 @@ fn is_evicted_gang(lease: &Lease) -> bool {
             | StopReason::Preempted
             | StopReason::Drained
             | StopReason::Reserved
-            | StopReason::Left,
+            | StopReason::Left
+            | StopReason::Recalled,
         ) => lease.parts.len() > 1,
     }
 }

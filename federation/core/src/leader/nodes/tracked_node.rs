@@ -4,10 +4,11 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{BurnInResult, GpuReport, SignedProof};
-use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId};
+use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId, SiteId};
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 use specs::wire::image::ContainerSupport;
@@ -62,6 +63,8 @@ pub(crate) struct TrackedNode {
     pub version: String,
     pub abilities: Option<AgentAbilities>,
     pub containers: Option<ContainerSupport>,
+    /// The homes that wait for output from the node.
+    pub awaiting_output: Vec<SiteId>,
     /// The progress of the pulls on the node.
     pub downloaded_bytes: BTreeMap<LeaseId, u64>,
 }
@@ -96,6 +99,7 @@ impl TrackedNode {
             .iter()
             .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?.clone())))
             .collect();
+        self.awaiting_output.clone_from(&report.awaiting_output);
         if self.containers != report.containers {
             self.containers.clone_from(&report.containers);
         }

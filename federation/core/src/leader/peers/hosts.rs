@@ -67,6 +67,10 @@ impl TrackedHost {
             }));
         }
         commands.extend(address::news(state, peer, report.revision, &report.addresses));
+        // A report that acknowledges no answer may be from before a new join.
+        if is_heard {
+            commands.extend(super::departure::follow(state, report).map(Command::SetPeering));
+        }
         if let Some(suspicion) = peer.suspicion.filter(|_| is_heard) {
             let peer = report.host.clone();
             commands.push(Command::ClearPeerSuspicion(ClearPeerSuspicion { peer, suspicion }));
@@ -174,6 +178,7 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
         data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
+        stage: report.stage,
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         at: now,
     }
@@ -185,6 +190,7 @@ fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
     let mut updates: Vec<GuestReport> = unrecorded.cloned().collect();
     for guest in &mut updates {
         guest.pull = None;
+        guest.is_recalled &= state.version >= ClusterVersion::RECALLS;
         guest.image.take_if(|it| state.version < ClusterVersion::IMAGES || !it.is_well_formed());
         if let Some(outcome) = &mut guest.outcome {
             outcome.cut_to(state.version);
@@ -199,7 +205,10 @@ fn is_unrecorded(state: &State, host: &SiteId, guest: &GuestReport) -> bool {
     };
     match &job.phase {
         JobPhase::Loaned(loan) if job.epoch == guest.epoch => {
-            loan.peer == *host && loan.phase != guest.phase
+            let is_new_recall = guest.is_recalled
+                && state.version >= ClusterVersion::RECALLS
+                && job.attempt(guest.epoch).is_some_and(|attempt| !attempt.is_recalled);
+            loan.peer == *host && (loan.phase != guest.phase || is_new_recall)
         }
         JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => {
             let exited = guest.outcome.as_ref().is_some_and(|it| is_caused_by_job(state, it));
@@ -213,11 +222,12 @@ fn is_unrecorded(state: &State, host: &SiteId, guest: &GuestReport) -> bool {
 /// lists of GPUs.
 fn storable_grants<'a>(state: &State, reports: &'a [GrantReport]) -> Cow<'a, [GrantReport]> {
     let mut slots = reports.iter().flat_map(|grant| &grant.slots);
-    if state.version >= peer_proofs::SINCE && slots.all(is_well_formed) {
+    if state.version >= ClusterVersion::RECALLS && slots.all(is_well_formed) {
         return Cow::Borrowed(reports);
     }
     let mut grants = reports.to_vec();
     for slot in grants.iter_mut().flat_map(|grant| &mut grant.slots) {
+        slot.notice.take_if(|_| state.version < ClusterVersion::RECALLS);
         if state.version < peer_proofs::SINCE || !is_well_formed(slot) {
             slot.which.clear();
         }

@@ -17,7 +17,7 @@ use specs::wire::peer::{
 
 use crate::apply::address::own_addresses;
 use crate::leader::orders::endpoint_of;
-use crate::rules::{cpu_jobs, peer_proofs, registry, residency, resources};
+use crate::rules::{cpu_jobs, lend, peer_proofs, recall, registry, residency, resources};
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
@@ -30,8 +30,11 @@ pub(super) fn report(
     home: &SiteId,
     question: HeartbeatSeq,
     answered: HeartbeatSeq,
-    capacity: Vec<ClassCapacity>,
+    mut capacity: Vec<ClassCapacity>,
 ) -> Option<PeerReport> {
+    for class in &mut capacity {
+        class.notice = lend::terms(state, home, &class.class).notice;
+    }
     let site = state.site.as_ref()?;
     let peer = state.peers.get(home)?;
     let guests = state.guests_of(home).map(|guest| GuestReport {
@@ -49,6 +52,7 @@ pub(super) fn report(
             .and_then(|lease| endpoint_of(state, lease)),
         image: guest.image.as_deref().cloned(),
         pull: None,
+        is_recalled: guest.is_recalled,
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
     let data_sets = state.data_sets.iter().filter(|(_, set)| set.held);
@@ -72,17 +76,19 @@ pub(super) fn report(
         addresses: own_addresses(state),
         sized: None,
         runs_images: state.version >= ClusterVersion::IMAGES,
+        stage: None,
     })
 }
 
 fn grant_report(state: &State, grant: &Grant) -> GrantReport {
-    let slots = grant.slots.iter().map(|slot| slot_report(state, slot));
+    let slots = grant.slots.iter().map(|slot| slot_report(state, &grant.home, slot));
     GrantReport { grant: grant.id, slots: slots.collect(), recalled: grant.recalled }
 }
 
-fn slot_report(state: &State, slot: &GrantSlot) -> Slot {
+fn slot_report(state: &State, home: &SiteId, slot: &GrantSlot) -> Slot {
     let node = state.nodes.get(&slot.node);
-    let usable = node.filter(|node| node.takes_guests());
+    let usable =
+        node.filter(|node| node.takes_guests() && !recall::is_closed(state, home, &node.id));
     let gpus = usable.into_iter().flat_map(|node| &node.gpus).filter(|gpu| is_offered(slot, gpu));
     let carried = usable.map(|node| resources::carried(node, |gpu| is_offered(slot, gpu)));
     let (cpu_milli, memory_mib) = carried.unwrap_or_default().numbers();
@@ -103,6 +109,7 @@ fn slot_report(state: &State, slot: &GrantSlot) -> Slot {
         memory_mib,
         node_gpus: GpuCount(node_gpus.unwrap_or(0)),
         which: peer_proofs::told(state.version, gpus),
+        notice: lend::terms(state, home, &slot.class).notice,
     }
 }
 
@@ -192,6 +199,7 @@ pub(super) fn add_specs(
             submitter: job.submitter.clone(),
             account_generation: identity.map_or(Revision(0), |identity| identity.generation),
             credential,
+            notice: loan.notice,
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

@@ -42,6 +42,11 @@ pub(crate) fn cover(
         capacity.classes().map(|class| (class.clone(), capacity.free(class))).collect();
     let mut budget =
         LendBudget::of(state, home, |class| free.get(class).copied().unwrap_or_default());
+    for (class, free) in &free {
+        if let Some(left) = rules::lend::left_after_recall(state, class, *free, at) {
+            budget.limit(class, left);
+        }
+    }
     let no_needs = NodeRequirements::default();
     let mut unmet = Vec::new();
     // Free GPUs of these nodes count among the GPUs that the lend rules keep free.

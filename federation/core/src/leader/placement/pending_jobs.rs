@@ -129,6 +129,10 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
     }
+    // The grace period and `preemptible` decide which notices suit the job.
+    if spec.is_preemptible() {
+        put_present(&spec.grace, 9, &mut bytes);
+    }
     // The account's login for the registry decides which peers may run the job.
     let registry = spec.container.as_ref().and_then(|container| container.registry());
     if let Some(account) = &spec.account

@@ -230,7 +230,8 @@ impl<'a, 'view> Planner<'a, 'view> {
         if pending.spec.reservation.is_some() {
             return Decision::Wait(WaitReason::NoCapacityInReservation { closed: key.closed });
         }
-        let at_peer = self.peers.as_mut().map(|peers| peers.place(request, &key, self.capacity));
+        let peers = self.peers.as_mut().filter(|_| !self.inputs.recalling.contains(&job.id));
+        let at_peer = peers.map(|peers| peers.place(request, &key, self.capacity));
         let spill = match at_peer {
             Some(PeerDecision::Loan(class, loan)) => {
                 return self.start(request, class, AssignmentPlace::There(loan));

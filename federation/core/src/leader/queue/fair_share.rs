@@ -53,6 +53,8 @@ pub(crate) struct FairShareInputs {
     pub capacity: BTreeMap<GpuClass, u64>,
     /// Preemptions in progress. Their jobs come first in the queue, in this order.
     pub claims: Vec<PendingPreemption>,
+    /// The jobs for which guests are leaving. They do not spill.
+    pub recalling: Vec<JobId>,
     /// The nodes that backfill holds. Their job comes next.
     pub hold: Option<BackfillHold>,
     /// The same for a job without GPUs. These nodes are held only against other such jobs.

@@ -33,7 +33,7 @@ use crate::state::{Job, Lease, State, StopReason};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// After this time, the reachable nodes have reported their checkpoints to a new leader.
-const CHECKPOINTS_KNOWN_AFTER: Millis = Millis(2_000);
+pub(crate) const CHECKPOINTS_KNOWN_AFTER: Millis = Millis(2_000);
 /// The maximum number of waiting jobs in one search.
 const CANDIDATES_MAX: usize = 64;
 /// How many sets of victims are tried if the rules forbid stopping a whole set together.
@@ -96,6 +96,8 @@ pub(crate) struct PlanResult<'a> {
     pub waiting: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
     pub spilling_soon: &'a [JobId],
+    /// Waiting jobs for which guests are leaving.
+    pub recalling: &'a [JobId],
     /// Waiting jobs that may spill, and for how long they have been allowed to.
     pub may_spill: &'a [(JobId, Millis)],
     pub sites: &'a Sites<'a>,
@@ -208,7 +210,10 @@ fn candidates<'a>(
             continue;
         };
         let spec = &*pending.spec;
-        if plan.spilling_soon.contains(id) || !supports_preemption(&spec.needs) {
+        if plan.spilling_soon.contains(id)
+            || plan.recalling.contains(id)
+            || !supports_preemption(&spec.needs)
+        {
             continue;
         }
         let may_preempt = spec.priority > lowest
@@ -236,7 +241,7 @@ fn has_guarantees(state: &State) -> bool {
 /// True if the search can predict which nodes will fit after a preemption. It never frees GPU
 /// fractions, does not search for several colocated groups, and cannot know which proofs will still
 /// be valid.
-fn supports_preemption(needs: &NodeRequirements) -> bool {
+pub(crate) fn supports_preemption(needs: &NodeRequirements) -> bool {
     let together = needs.together.as_ref().filter(|it| it.required);
     let is_of_whole_gpus = needs.gpu_milli == 0 && !needs.exclusive;
     is_of_whole_gpus && needs.proof.is_none() && together.is_none_or(|it| it.group_nodes == 0)

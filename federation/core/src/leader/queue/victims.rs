@@ -13,17 +13,15 @@ use core::cmp::Reverse;
 
 use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::JobSpec;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Timestamp;
 
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::fits::{self, NodeRequests};
+use crate::rules::recall;
 use crate::rules::{self, cpu_jobs};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Lease, Node, State};
-
-/// The time that a job needs to resume from its checkpoint.
-const RESTART: Millis = Millis(60_000);
 
 /// The cost of a preemption. Fields are compared in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,13 +34,9 @@ pub(crate) struct PreemptionCost {
 }
 
 impl PreemptionCost {
-    /// Work is lost since the last checkpoint, or since the start if none was reported.
     fn of(lease: &Lease, at: Timestamp, saved_at: Option<Timestamp>) -> Self {
         let gpus = u64::from(lease.spec.gpus().0);
-        let starts = lease.parts.iter().map(|part| part.started_at);
-        let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
-        let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
-        Self { lost_work: gpus.saturating_mul(lost.plus(RESTART).0), gpus, displacement: 0 }
+        Self { lost_work: recall::lost_work(lease, at, saved_at), gpus, displacement: 0 }
     }
 
     /// A job that may yield saves its work when it is stopped.

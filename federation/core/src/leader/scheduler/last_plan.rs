@@ -10,7 +10,7 @@ use specs::unit::{GpuCount, Instant, Millis};
 use crate::state::charge::{GpuUse, UseKey};
 use crate::state::index::{DrawKey, QueueKey};
 use crate::state::table::{Index, Table};
-use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, State};
+use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, Peering, State};
 
 /// A plan is repeated after this long even if its inputs are unchanged, because waiting jobs become
 /// eligible for peers with time.
@@ -27,6 +27,7 @@ pub(crate) struct LastPlan {
     queue: Index<QueueKey, Millis>,
     nodes: Table<NodeId, Node>,
     peers: Table<SiteId, Peer>,
+    peerings: Table<SiteId, Peering>,
     held: Table<BorrowedGrantKey, BorrowedGrant>,
     drawn: Index<DrawKey, GpuCount>,
     quotas: Table<AccountId, Quota>,
@@ -44,6 +45,7 @@ impl LastPlan {
             queue: state.queue.clone(),
             nodes: state.nodes.clone(),
             peers: state.peers.clone(),
+            peerings: state.peerings.clone(),
             held: state.held.clone(),
             drawn: state.drawn.clone(),
             quotas: state.quotas.clone(),
@@ -60,6 +62,7 @@ impl LastPlan {
             && (self.is_partial || self.queue.is_same(&state.queue))
             && self.nodes.is_same(&state.nodes)
             && self.peers.is_same(&state.peers)
+            && self.peerings.is_same(&state.peerings)
             && self.held.is_same(&state.held)
             && self.drawn.is_same(&state.drawn)
             && self.quotas.is_same(&state.quotas)

@@ -168,7 +168,7 @@ fn describe_unusable(nodes: &[DegradedNode<'_>]) -> String {
     text
 }
 
-/// Counts the GPUs of the nodes by their use. Guests hold their GPUs until they end.
+/// Counts the GPUs of the nodes by their use.
 fn describe_use(state: &State, spec: &JobSpec, nodes: &[&Node], with_free: bool) -> String {
     let mut total = 0u32;
     let mut free = 0u32;
@@ -193,8 +193,8 @@ fn describe_use(state: &State, spec: &JobSpec, nodes: &[&Node], with_free: bool)
     }
     for (home, gpus) in guests {
         text += &match gpus {
-            1 => format!("; a guest of {home} uses 1 until it ends"),
-            _ => format!("; guests of {home} use {gpus} until they end"),
+            1 => format!("; a guest of {home} uses 1"),
+            _ => format!("; guests of {home} use {gpus}"),
         };
     }
     for (home, gpus) in idle {

@@ -40,6 +40,8 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let open = candidates.clone().find(|it| !closed.contains(&it.class));
         let candidate = open.or_else(|| candidates.next());
         let reason = not_considered(state, leader, now, spec, peer)
+            .or_else(|| super::lending::paused(state, &sites, peer))
+            .or_else(|| super::lending::short_notice(state, &sites, spec, peer))
             .or_else(|| images::earlier_release(leader, spec, peer))
             .or_else(|| images::unshared_login(state, job, spec, peer))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))

@@ -32,17 +32,21 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         return view::dependency::why(state, job);
     }
     let mut found = Vec::new();
-    if let Some(stopping) = victims_stopping(state, job) {
+    if let Some(stopping) =
+        victims_stopping(state, job).or_else(|| super::lending::leaving_guests(state, at, job))
+    {
         found.push(stopping);
     } else if let Err(limit) = PlannedUse::default().closed(state, job, &spec) {
         let Reason { constraint, change } = quota::describe(state, &limit, &spec);
         found.push(QueueWhy { constraint, change });
     } else {
         found.extend(held_nodes(state, leader.backfill_for(job), at, job));
+        found.extend(super::lending::protected_guests(state, at, &spec));
     }
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));
     found.extend(last_yield(job).or_else(|| last_preemption(at, job)));
+    found.extend(super::lending::last_recall(job));
     found.extend(next_attempt(at, job));
     found.extend(deadline::why(state, leader, at, job));
     found

@@ -30,6 +30,7 @@ use core::cmp::Reverse;
 use specs::id::{DataName, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts, Weights};
+use specs::site::{Notice, PeeringStage};
 use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
 use specs::wire::image::PullProgress;
@@ -38,7 +39,7 @@ use specs::wire::peer::ClassCapacity;
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
 use crate::rules::capacity::could_hold;
-use crate::rules::{fits, peer_proofs, registry, residency};
+use crate::rules::{fits, peer_proofs, recall, registry, residency};
 use crate::state::{Job, Peer, State};
 use cost::{AgedSignals, SiteRates};
 
@@ -59,6 +60,7 @@ pub(crate) struct PeerStatus {
     pub data: BTreeSet<DataName>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
+    pub stage: Option<PeeringStage>,
     /// The progress of the guests that pull their images there.
     pub pulls: BTreeMap<JobId, PullProgress>,
     /// When the report arrived.
@@ -131,6 +133,8 @@ struct Rates {
     of: BTreeMap<(SiteId, GpuClass), (MicroEuro, Vec<String>)>,
     /// Classes of grants that are held at a peer.
     held: BTreeSet<(SiteId, GpuClass)>,
+    /// The shortest notice of those grants.
+    notices: BTreeMap<(SiteId, GpuClass), Notice>,
 }
 
 impl Rates {
@@ -177,10 +181,14 @@ impl<'a> Sites<'a> {
     fn find_rates(&self) -> Rates {
         let state = self.state;
         let weights = weights(state);
-        let mut held = BTreeSet::new();
+        let mut notices: BTreeMap<(SiteId, GpuClass), Notice> = BTreeMap::new();
         for (key, grant) in state.held.iter().filter(|(_, it)| !it.recalled && !it.returned) {
-            held.extend(grant.slots.iter().map(|slot| (key.host.clone(), slot.class.clone())));
+            for slot in &grant.slots {
+                let notice = notices.entry((key.host.clone(), slot.class.clone())).or_default();
+                *notice = notice.shorter(Notice { span: slot.notice });
+            }
         }
+        let held: BTreeSet<(SiteId, GpuClass)> = notices.keys().cloned().collect();
         let mut classes: BTreeSet<GpuClass> = held.iter().map(|(_, class)| class.clone()).collect();
         for status in state.peers.keys().filter_map(|site| self.status(site)) {
             classes.extend(status.capacity.iter().map(|capacity| capacity.class.clone()));
@@ -196,7 +204,7 @@ impl<'a> Sites<'a> {
                 of.insert((site, class.clone()), (rate, known.stale));
             }
         }
-        Rates { weights, of, held }
+        Rates { weights, of, held, notices }
     }
 
     /// The cost figures of a peer or of this site.
@@ -229,6 +237,7 @@ impl<'a> Sites<'a> {
         let may_leave = fits::may_leave(self.state, spec);
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
             if fits::may_go(self.state, spec, &peer.site, peer.country)
+                && !self.is_paused(&peer.site)
                 && registry::unshared(self.state, job, spec, &peer.site).is_none()
             {
                 self.add_candidates(job, spec, peer, run, &mut candidates);
@@ -239,6 +248,22 @@ impl<'a> Sites<'a> {
         let patience = self.patience(job, spec, run, candidates.first());
         let least = self.state.terms().spill_after;
         SiteScores { candidates, patience, least, run, home }
+    }
+
+    /// True if either side has paused the peering.
+    fn is_paused(&self, peer: &SiteId) -> bool {
+        let stage = self.status(peer).and_then(|status| status.stage);
+        self.state.peering(peer).is_paused() || stage >= Some(PeeringStage::Paused)
+    }
+
+    /// The notice for a job that starts at the peer now. A site that cannot store notices ignores
+    /// them.
+    pub(crate) fn notice(&self, peer: &SiteId, class: &GpuClass) -> Notice {
+        let mut capacity = self.status(peer).into_iter().flat_map(|status| &status.capacity);
+        let reported = capacity.find(|it| it.class == *class).and_then(|it| it.notice);
+        let reported = Notice { span: reported.filter(|_| self.state.version >= recall::SINCE) };
+        let held = self.rates().notices.get(&(peer.clone(), class.clone()));
+        reported.shorter(held.copied().unwrap_or_default())
     }
 
     fn home_rate(&self, class: &GpuClass) -> MicroEuro {
@@ -276,7 +301,7 @@ impl<'a> Sites<'a> {
                 could_hold(it, spec) && (!asks_for_proofs || it.proven >= spec.gpus())
             });
             let is_held = rates.held.contains(&(peer.site.clone(), class.clone()));
-            if !could_hold && !is_held {
+            if (!could_hold && !is_held) || !self.notice(&peer.site, class).suits(spec) {
                 continue;
             }
             let free = capacity.map_or(GpuCount::ZERO, |it| it.free);

@@ -74,6 +74,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 hosts: Vec::new(),
                 credential: None,
                 image: None,
+                terms: None,
             };
             state.agreed.leases.insert(id, lease);
             id

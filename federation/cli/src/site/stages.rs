@@ -1,0 +1,144 @@
+//! `federation site pause`, `resume`, `drain` and `leave`.
+
+use clap::Args;
+use serde_json::{Value, json};
+use specs::id::SiteId;
+use specs::site::PeeringStage;
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, LoanViews, PeeringRequest, PeeringView};
+use specs::wire::method::Method;
+
+use super::lend_rules::parse_span_or_zero;
+use crate::app::App;
+use crate::client::pages;
+use crate::error::Outcome;
+use crate::options::FormatArgs;
+use crate::output::{moment, moment_ms, note};
+
+#[derive(Debug, Args)]
+pub(crate) struct PeerDrainArgs {
+    /// The peer
+    name: SiteId,
+    /// After this time, stop protected guests, and bring this site's jobs home
+    #[arg(long, value_name = "SPAN", value_parser = parse_span_or_zero)]
+    deadline: Option<Millis>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PeerLeaveArgs {
+    #[command(flatten)]
+    drain: PeerDrainArgs,
+    /// End the peering without the peer; lists the jobs whose end or output is lost
+    #[arg(long, conflicts_with = "deadline")]
+    force: bool,
+    /// List the jobs at either site, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub(super) async fn pause(app: &App, peer: SiteId) -> Outcome<()> {
+    set(app, &PeeringRequest { peer: peer.clone(), stage: PeeringStage::Paused, deadline: None })
+        .await?;
+    note(&format!("nothing new is sent or lent to {peer}; running jobs continue"));
+    Ok(())
+}
+
+pub(super) async fn resume(app: &App, peer: SiteId) -> Outcome<()> {
+    set(app, &PeeringRequest { peer: peer.clone(), stage: PeeringStage::Active, deadline: None })
+        .await?;
+    note(&format!(
+        "this site has resumed its peering with {peer}; a pause at {peer} ends only there"
+    ));
+    Ok(())
+}
+
+pub(super) async fn drain(app: &App, args: PeerDrainArgs) -> Outcome<()> {
+    let PeerDrainArgs { name, deadline } = args;
+    set(app, &PeeringRequest { peer: name.clone(), stage: PeeringStage::Draining, deadline })
+        .await?;
+    note(&format!("{name} is being drained; `federation site show {name}` lists what is left"));
+    Ok(())
+}
+
+pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
+    let PeerDrainArgs { name, deadline } = args.drain;
+    if args.force || args.dry_run {
+        list_jobs(app, &name, args.format).await?;
+    }
+    if args.dry_run {
+        note("nothing is changed");
+        return Ok(());
+    }
+    let stage = if args.force { PeeringStage::Forced } else { PeeringStage::Leaving };
+    set(app, &PeeringRequest { peer: name.clone(), stage, deadline }).await?;
+    if args.force {
+        note(&format!("jobs of this site at {name} restart when their loans have expired"));
+    }
+    note(&format!(
+        "this site is leaving {name}; `federation site show {name}` lists what it waits for"
+    ));
+    Ok(())
+}
+
+async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> {
+    let mut client = app.client()?;
+    let LoanViews { revision, mut loans, .. } = pages::loans(&mut client).await?;
+    client.close().await;
+    loans.retain(|loan| (loan.home == *peer) != (loan.host == *peer));
+    if loans.is_empty() {
+        return Ok(());
+    }
+    note("with --force, the end and the output of these attempts do not reach their homes:");
+    app.output(format).list(&loans, Some(revision))
+}
+
+async fn set(app: &App, request: &PeeringRequest) -> Outcome<()> {
+    let mut client = app.client()?;
+    client.require_version(ClusterVersion::RECALLS, "pausing, draining and leaving peers").await?;
+    let leaves = request.stage >= PeeringStage::Leaving;
+    let method = if leaves { Method::SiteLeave } else { Method::SitePause };
+    let Empty {} = client.change(method, request).await?;
+    client.close().await;
+    Ok(())
+}
+
+/// The stage as users name it; none while the peering is active.
+pub(super) fn stage_word(stage: PeeringStage) -> Option<&'static str> {
+    match stage {
+        PeeringStage::Active => None,
+        PeeringStage::Paused => Some("paused"),
+        PeeringStage::Draining => Some("draining"),
+        PeeringStage::Leaving
+        | PeeringStage::Drained
+        | PeeringStage::Agreed
+        | PeeringStage::Forced => Some("leaving"),
+    }
+}
+
+/// The rows of `site show`. Empty ones are not printed.
+pub(super) fn details(view: &PeeringView) -> Vec<(&'static str, String)> {
+    let is_drained = view.stage == PeeringStage::Draining && view.waits_for.is_empty();
+    let own = if is_drained { Some("drained") } else { stage_word(view.stage) };
+    vec![
+        ("Peering", own.unwrap_or_default().into()),
+        ("At the peer", view.peer_stage.and_then(stage_word).unwrap_or_default().into()),
+        ("Deadline", view.deadline.map(moment).unwrap_or_default()),
+        ("Waits for", view.waits_for.join("; ")),
+        ("Guests recalled", view.recalls.to_string()),
+        ("GPU-hours lent", (view.lent_gpu_seconds / 3_600).to_string()),
+    ]
+}
+
+pub(super) fn json(view: &PeeringView) -> Value {
+    json!({
+        "stage": stage_word(view.stage).unwrap_or("active"),
+        "peer_stage": view.peer_stage.map(|stage| stage_word(stage).unwrap_or("active")),
+        "deadline_ms": view.deadline.map(moment_ms),
+        "waits_for": view.waits_for,
+        "recalls": view.recalls,
+        "lent_gpu_seconds": view.lent_gpu_seconds,
+    })
+}

@@ -1,0 +1,72 @@
+//! Changes lend rules, recalls guests, and pauses, drains or leaves peers.
+
+use bytes::Bytes;
+use federation_core::{
+    Command, RecallGuests, RecallReason, SetPeering, State, find_guests, lend_rule_command,
+    rehearse_recalls,
+};
+use specs::fault::{Fault, FaultCode};
+use specs::site::PeeringStage;
+use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, LendRuleRequest, PeeringRequest, RecalledGuests};
+use specs::wire::method::Method;
+
+use crate::access::audited;
+use crate::service::quota::check_version;
+use crate::service::{ClientRequest, decode, encode};
+use crate::shared::Shared;
+
+pub(crate) async fn set_rule(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let change: LendRuleRequest = decode(request)?;
+    let state = confirm(shared, "changing a single lend rule").await?;
+    let at = shared.env.clock.wall();
+    let command =
+        shared.with_leader(|leader, _| lend_rule_command(&state, leader, &change, at))??;
+    let command = Command::SetLendRule(command);
+    let guests = rehearse_recalls(&state, &command)?;
+    if !change.is_dry_run {
+        audited::propose(shared, request, command).await?;
+    }
+    Ok(encode(&RecalledGuests { guests }))
+}
+
+pub(crate) async fn recall(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let state = confirm(shared, "recalling guests").await?;
+    let command = Command::RecallGuests(RecallGuests {
+        reason: RecallReason::Operator,
+        stopped: find_guests(&state, &decode(request)?)?,
+        ending: Vec::new(),
+        job: None,
+        at: shared.env.clock.wall(),
+    });
+    let guests = rehearse_recalls(&state, &command)?;
+    audited::propose(shared, request, command).await?;
+    Ok(encode(&RecalledGuests { guests }))
+}
+
+/// The method decides which stages the caller may set.
+pub(crate) async fn set_stage(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let PeeringRequest { peer, stage, deadline } = decode(request)?;
+    let is_allowed = if request.method == Method::SiteLeave {
+        [PeeringStage::Leaving, PeeringStage::Forced].contains(&stage)
+    } else {
+        stage <= PeeringStage::Draining
+    };
+    if !is_allowed {
+        let message = format!("{} cannot set the stage {stage}", request.method);
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    confirm(shared, "pausing, draining or leaving a peer").await?;
+    let now = shared.env.clock.wall();
+    let deadline = deadline.map(|span| Timestamp(now.0.saturating_add(span.0)));
+    let command = Command::SetPeering(SetPeering { peer, stage, deadline });
+    audited::propose(shared, request, command).await?;
+    Ok(encode(&Empty {}))
+}
+
+async fn confirm(shared: &Shared, feature: &str) -> Result<State, Fault> {
+    let state = shared.confirm().await?;
+    check_version(&state, feature, ClusterVersion::RECALLS)?;
+    Ok(state)
+}

@@ -1,0 +1,212 @@
+//! Changes one lend rule, and takes back what is lent beyond the new limits.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{GpuClass, LeaseId, SiteId};
+use specs::site::LendRule;
+use specs::unit::{GpuCount, Timestamp};
+
+use super::{recall, reclaim};
+use crate::apply::effect::{Effect, Effects};
+use crate::apply::terms;
+use crate::command::{GrantPart, ReclaimGpus, Reply, SetDefaultNotice, SetLendRule};
+use crate::rules::lend::{count, counts_against, rule_for};
+use crate::rules::recall::{SINCE, class_of, is_recallable, lost_work, protected_until};
+use crate::state::{Recall, RecallReason, State};
+
+const RULES_MAX: usize = 1_024;
+
+/// One idle granted GPU, or all GPUs of one guest.
+struct LentGpus<'a> {
+    home: &'a SiteId,
+    class: &'a GpuClass,
+    gpus: GpuCount,
+    user: LentTo,
+    is_taken: bool,
+}
+
+enum LentTo {
+    Nobody(GrantPart),
+    Guest(LeaseId),
+}
+
+pub(crate) fn set_default_notice(state: &mut State, command: &SetDefaultNotice) -> Reply {
+    if state.version < SINCE {
+        return Reply::NoOp("the site's version has no notices");
+    }
+    state.agreed.default_notice = command.notice;
+    Reply::Done
+}
+
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetLendRule) -> Reply {
+    let Some(site) = state.site.as_deref().filter(|_| state.version >= SINCE) else {
+        return Reply::NoOp("the site's version changes no single lend rule");
+    };
+    let mut site = site.clone();
+    let before = site.lend.len();
+    site.lend.retain(|rule| rule.to != command.to || rule.class != command.class);
+    if let Err(fault) = check(state, command, site.lend.len() < before, site.lend.len()) {
+        return Reply::Refused(fault);
+    }
+    site.lend.extend(command.rule.clone());
+    site.lend.sort_by_key(|rule| {
+        let classes = rule.class.as_ref().map(|class| class.covered(state.version).len());
+        (rule.to.is_none(), classes.unwrap_or(usize::MAX))
+    });
+    state.agreed.site = Some(site.into());
+    terms::recall(state, fx);
+    enforce(state, fx, command);
+    for peer in state.peers.keys() {
+        fx.insert(Effect::SyncPeer(peer.clone()));
+    }
+    fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+fn check(state: &State, command: &SetLendRule, existed: bool, others: usize) -> Result<(), Fault> {
+    let Some(rule) = &command.rule else {
+        let fault = Fault::new(FaultCode::NotFound, "there is no rule for this peer and class");
+        return if existed {
+            Ok(())
+        } else {
+            Err(fault.with_hint("see `federation site lend ls`"))
+        };
+    };
+    if let Some(peer) = &rule.to {
+        super::stages::check_peer(state, peer)?;
+    }
+    if let Some(terms) = &rule.terms {
+        terms.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
+    }
+    if others >= RULES_MAX {
+        return Err(Fault::new(
+            FaultCode::Conflict,
+            format!("a site has at most {RULES_MAX} rules"),
+        ));
+    }
+    Ok(())
+}
+
+/// Guests that earlier rules have marked, and that still run, are chosen anew.
+fn enforce(state: &mut State, fx: &mut Effects, command: &SetLendRule) {
+    let pending = state
+        .recalls
+        .iter()
+        .filter(|(_, recall)| recall.reason == RecallReason::Rules && recall.stopped_at.is_none());
+    for id in pending.map(|(id, _)| *id).collect::<Vec<_>>() {
+        state.agreed.recalls.remove(&id);
+    }
+    let mut idle = Vec::new();
+    for user in beyond_limits(state, command) {
+        match user {
+            LentTo::Nobody(part) => idle.push(part),
+            LentTo::Guest(id) => recall_guest(state, fx, id, command.at),
+        }
+    }
+    reclaim::reclaim(state, fx, &ReclaimGpus { parts: idle });
+}
+
+fn recall_guest(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
+    let reason = RecallReason::Rules;
+    if state.leases.get(&id).is_some_and(|it| it.stop.is_none() && is_recallable(it, at)) {
+        return recall::stop(state, fx, id, Recall { reason, job: None, stopped_at: Some(at) });
+    }
+    recall::mark(state, id, reason, None);
+}
+
+fn beyond_limits(state: &State, command: &SetLendRule) -> Vec<LentTo> {
+    let mut lent = all_lent(state, command);
+    for gpus in &mut lent {
+        gpus.is_taken = rule_for(state, gpus.home, gpus.class).is_none();
+    }
+    let totals = totals(state);
+    for rule in state.site.iter().flat_map(|site| &site.lend) {
+        take(state, &mut lent, rule, rule.gpus_max, |it| {
+            counts_against(state, rule, it.home, it.class)
+        });
+        for (class, total) in totals.iter().filter(|_| rule.keep_free > GpuCount::ZERO) {
+            take(state, &mut lent, rule, total.minus(rule.keep_free), |it| it.class == *class);
+        }
+    }
+    lent.into_iter().filter(|gpus| gpus.is_taken).map(|gpus| gpus.user).collect()
+}
+
+/// All that is lent and not about to return: idle GPUs first, then guests by the end of their
+/// protection and by the work that they would lose.
+fn all_lent<'a>(state: &'a State, command: &SetLendRule) -> Vec<LentGpus<'a>> {
+    let mut lent = Vec::new();
+    for part in reclaim::idle(state, |_, _, _| true).parts {
+        let Some(grant) = state.grants.get(&part.grant) else { continue };
+        let gpus = state.nodes.get(&part.node).into_iter().flat_map(|node| &node.gpus);
+        for gpu in gpus.filter(|gpu| part.gpus.contains(&gpu.info.index)) {
+            lent.push(LentGpus {
+                home: &grant.home,
+                class: &gpu.info.class,
+                gpus: GpuCount(1),
+                user: LentTo::Nobody(GrantPart { gpus: [gpu.info.index].into(), ..part.clone() }),
+                is_taken: false,
+            });
+        }
+    }
+    let at = command.at;
+    let saved: BTreeMap<_, _> = command.checkpoints.iter().map(|it| (it.lease, it.at)).collect();
+    let mut guests: Vec<_> =
+        state.guest_leases().filter(|lease| !state.recalls.contains(&lease.id)).collect();
+    guests.sort_by_cached_key(|lease| {
+        let stops_at = protected_until(lease).map_or(Timestamp(u64::MAX), |until| until.max(at));
+        (lease.stop.is_none(), stops_at, lost_work(lease, at, saved.get(&lease.id).copied()))
+    });
+    for lease in guests {
+        let Some(class) = class_of(state, lease) else { continue };
+        let user = LentTo::Guest(lease.id);
+        lent.push(LentGpus {
+            home: &lease.home,
+            class,
+            gpus: lease.spec.gpus(),
+            user,
+            is_taken: false,
+        });
+    }
+    lent
+}
+
+/// The usable GPUs of each class.
+fn totals(state: &State) -> BTreeMap<&GpuClass, GpuCount> {
+    let mut totals: BTreeMap<&GpuClass, usize> = BTreeMap::new();
+    for node in state.nodes.values().filter(|node| node.is_usable()) {
+        for gpu in node.gpus.iter().filter(|gpu| gpu.is_fit()) {
+            *totals.entry(&gpu.info.class).or_default() += 1;
+        }
+    }
+    totals.into_iter().map(|(class, gpus)| (class, count(gpus))).collect()
+}
+
+/// Takes GPUs to which the rule applies, in order, until the counted ones are within the limit.
+fn take(
+    state: &State,
+    lent: &mut [LentGpus<'_>],
+    rule: &LendRule,
+    limit: GpuCount,
+    is_counted: impl Fn(&LentGpus<'_>) -> bool,
+) {
+    let counted: Vec<_> = lent.iter_mut().filter(|it| !it.is_taken && is_counted(it)).collect();
+    let mut left = counted.iter().fold(GpuCount::ZERO, |sum, it| sum.plus(it.gpus));
+    let mut taken = Vec::new();
+    for gpus in counted.into_iter().filter(|it| rule_for(state, it.home, it.class) == Some(rule)) {
+        if left <= limit {
+            break;
+        }
+        left = left.minus(gpus.gpus);
+        taken.push(gpus);
+    }
+    // A large guest may have made smaller ones unnecessary.
+    for gpus in taken.into_iter().rev() {
+        gpus.is_taken = left.plus(gpus.gpus) > limit;
+        if !gpus.is_taken {
+            left = left.plus(gpus.gpus);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Recalls guests for this site's own jobs, and claims their nodes until the GPUs are free.
+//!
+//! The planner itself decides whether a recall helps, on copies of the state without those guests.
+//! So a job may have any requirement. Claims are not in the log: each search derives them from the
+//! guests that are leaving.
+
+mod search;
+mod victims;
+
+use alloc::vec::Vec;
+
+use specs::id::JobId;
+use specs::unit::{Instant, Millis};
+
+use crate::command::Command;
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::held_nodes::PendingPreemption;
+use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
+use crate::rules::fits;
+use crate::rules::recall::{SINCE, is_recallable};
+use crate::state::State;
+use search::{RecallSearch, SearchIndexes};
+
+/// The least interval between two searches.
+const SEARCH_INTERVAL: Millis = Millis(200);
+/// The same for a search that also counts on preemptions, which visits all leases.
+const MIXED_INTERVAL: Millis = Millis(2_000);
+/// An interval grows by one millisecond for this many leases that a search visits.
+const LEASES_PER_MILLI: usize = 10;
+/// Most waiting jobs that one search considers.
+const JOBS_MAX: usize = 256;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RecallPlanner {
+    searched_at: Option<Instant>,
+    mixed_at: Option<Instant>,
+    indexes: SearchIndexes,
+    /// In queue order.
+    claims: Vec<PendingPreemption>,
+}
+
+impl RecallPlanner {
+    pub(crate) fn claims(&self) -> &[PendingPreemption] {
+        &self.claims
+    }
+
+    /// The jobs for which guests are leaving.
+    pub(crate) fn jobs(&self) -> Vec<JobId> {
+        self.claims.iter().map(|claim| claim.job).collect()
+    }
+
+    /// After a plan, proposes recalls for the jobs that wait.
+    pub(crate) fn propose(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        plan: &PlanResult<'_>,
+    ) -> Vec<Command> {
+        let FairShareInputs { now, at, reign, .. } = *inputs;
+        self.claims.retain(|claim| plan.waiting.contains(&claim.job));
+        if state.version < SINCE || plan.waiting.is_empty() || state.guests.is_empty() {
+            self.claims.clear();
+            return Vec::new();
+        }
+        if !is_due(now, self.searched_at, SEARCH_INTERVAL, state.guests.len()) {
+            return Vec::new();
+        }
+        self.searched_at = Some(now);
+        self.claims.clear();
+        let may_stop = now.since(reign) >= CHECKPOINTS_KNOWN_AFTER;
+        let guests = state
+            .guest_leases()
+            .filter(|lease| lease.stop.is_none() && may_stop && is_recallable(lease, at));
+        let guests: Vec<_> = guests.collect();
+        if guests.is_empty() && state.recalls.is_empty() {
+            return Vec::new();
+        }
+        let mut search = RecallSearch::new(state, inputs, plan, &mut self.indexes, guests);
+        for id in plan.waiting.iter().take(JOBS_MAX) {
+            let Some(job) = state.jobs.get(id) else { continue };
+            let Some(pending) = plan.pending_jobs.get(*id) else { continue };
+            if !fits::may_be_here(state, &pending.spec) {
+                continue;
+            }
+            let request = Request { job, pending };
+            if search.serve(request) {
+                continue;
+            }
+            if is_due(now, self.mixed_at, MIXED_INTERVAL, state.leases.len())
+                && search.serve_with_preemptions(request)
+            {
+                self.mixed_at = Some(now);
+            }
+        }
+        let found = search.finish();
+        self.claims = found.claims;
+        found.commands
+    }
+}
+
+fn is_due(now: Instant, last: Option<Instant>, interval: Millis, leases: usize) -> bool {
+    let interval = interval.plus(Millis((leases / LEASES_PER_MILLI) as u64));
+    last.is_none_or(|last| now.since(last) >= interval)
+}

@@ -1,0 +1,432 @@
+//! One search for guests to recall. Each job's choice accounts for all earlier ones.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, JobId, LeaseId, NodeId};
+use specs::unit::{Millis, Timestamp};
+
+use super::victims::{self, GuestSet, RecallCandidate};
+use crate::apply::effect::Effects;
+use crate::apply::lease::{commit_plan, start_here, vacate};
+use crate::apply::peering::reclaim;
+use crate::apply::preemption::{PreemptionCase, StopsUnderWay, still_there};
+use crate::command::{
+    Command, CommitPlan, GrantPart, LeasePlan, PartPlan, RecallGuests, ReclaimGpus,
+};
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::capacity::plan_view::NodeFilter;
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::placement::plan::Planner;
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::held_nodes::PendingPreemption;
+use crate::leader::queue::preemption::{PlanResult, supports_preemption};
+use crate::rules::quota::PlannedUse;
+use crate::rules::recall::{class_of, ends_by, lost_work};
+use crate::state::{Lease, RecallReason, State};
+
+/// Most jobs of one search for which victims are chosen.
+const CHOICES_MAX: usize = 64;
+
+/// The capacity of the two kinds of views. Each follows its views in time linear in their
+/// differences.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SearchIndexes {
+    trial: Capacity,
+    without_guests: Capacity,
+}
+
+#[derive(Default)]
+pub(super) struct SearchResult {
+    pub commands: Vec<Command>,
+    pub claims: Vec<PendingPreemption>,
+}
+
+pub(super) struct RecallSearch<'a> {
+    state: &'a State,
+    inputs: &'a FairShareInputs,
+    indexes: &'a mut SearchIndexes,
+    /// The state once the recalled guests have left and the earlier jobs have started.
+    view: State,
+    /// The same without all of `guests`; none until a job needs it.
+    without_guests: Option<State>,
+    guests: Vec<RecallCandidate<'a>>,
+    /// The nodes that guests are leaving.
+    vacated: BTreeSet<NodeId>,
+    /// Earlier jobs that still wait, and for which nodes are held.
+    holders: Vec<JobId>,
+    /// Requests that no recall helps.
+    hopeless: BTreeSet<Arc<[u8]>>,
+    choices: usize,
+    result: SearchResult,
+}
+
+struct Place {
+    class: GpuClass,
+    parts: Vec<PartPlan>,
+}
+
+/// A place for a job, and the leases that have to end for it.
+struct Clearance<'a> {
+    place: Place,
+    leases: Vec<&'a Lease>,
+}
+
+impl<'a> RecallSearch<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        inputs: &'a FairShareInputs,
+        plan: &PlanResult<'_>,
+        indexes: &'a mut SearchIndexes,
+        guests: Vec<&'a Lease>,
+    ) -> Self {
+        let at = inputs.at;
+        let mut view = state.clone();
+        let assignments = plan.assignments.to_vec();
+        commit_plan(
+            &mut view,
+            &mut Effects::default(),
+            &CommitPlan { base: state.revision, assignments, at },
+        );
+        let mut view = reclaim::without_idle(&view);
+        let mut vacated = BTreeSet::new();
+        let recalled = state.recalls.keys().filter_map(|id| state.leases.get(id));
+        for lease in recalled.filter(|lease| lease.stop.is_some()) {
+            vacate(&mut view, lease);
+            vacated.extend(lease.parts.iter().map(|part| part.node.clone()));
+        }
+        let guests = guests.into_iter().map(|lease| RecallCandidate {
+            lease,
+            lost_work: lost_work(lease, at, plan.checkpoints.of(lease)),
+        });
+        Self {
+            state,
+            inputs,
+            indexes,
+            view,
+            without_guests: None,
+            guests: guests.collect(),
+            vacated,
+            holders: Vec::new(),
+            hopeless: BTreeSet::new(),
+            choices: 0,
+            result: SearchResult::default(),
+        }
+    }
+
+    pub(super) fn finish(self) -> SearchResult {
+        self.result
+    }
+
+    /// Finds the job a place, with recalls if necessary. Returns false if there is none.
+    pub(super) fn serve(&mut self, request: Request<'_>) -> bool {
+        if let Some(place) = self.place(&self.view.clone(), request) {
+            self.occupy(request, place);
+            return true;
+        }
+        // Jobs of this site are already being preempted for it.
+        let is_preempting = still_there(self.state, request.job).next().is_some();
+        let Some(recall) = (!is_preempting).then(|| self.find_victims(request)).flatten() else {
+            if self.inputs.gpu_holders().any(|holder| holder == request.job.id) {
+                self.holders.push(request.job.id);
+            }
+            return false;
+        };
+        let longest_grace = recall.leases.iter().map(|lease| lease.spec.grace).max();
+        let sooner = self.without_recall(request, longest_grace.unwrap_or_default());
+        let stops = sooner.is_none();
+        let clearance = sooner.unwrap_or(recall);
+        self.propose(request, &clearance, stops);
+        self.occupy(request, clearance.place);
+        true
+    }
+
+    /// Recalls guests for a job that also has to preempt jobs of this site. The preemption follows
+    /// once the guests have left. Returns false if no search was made.
+    pub(super) fn serve_with_preemptions(&mut self, request: Request<'_>) -> bool {
+        if self.guests.is_empty() || !supports_preemption(&request.pending.spec.needs) {
+            return false;
+        }
+        let preemptible = self.preemptible(request);
+        let view = without(&self.view, preemptible.iter().copied());
+        if preemptible.is_empty() || self.place(&view, request).is_some() {
+            return true;
+        }
+        let bare = without(&view, self.guests.iter().map(|guest| guest.lease));
+        if self.place(&bare, request).is_some()
+            && let Some(clearance) = self.cheapest(&view, request)
+        {
+            self.propose(request, &clearance, true);
+        }
+        true
+    }
+
+    fn preemptible(&self, request: Request<'_>) -> Vec<&'a Lease> {
+        let Self { state, inputs, .. } = *self;
+        let spec = &request.pending.spec;
+        let mut cases: BTreeMap<&GpuClass, Option<PreemptionCase<'_>>> = BTreeMap::new();
+        let lower = state
+            .leases
+            .values()
+            .filter(|lease| state.is_own(&lease.home) && lease.spec.priority < spec.priority);
+        let allowed = lower.filter(|lease| {
+            let Some(class) = class_of(state, lease) else { return false };
+            let case = cases.entry(class).or_insert_with(|| {
+                PreemptionCase::new(
+                    state,
+                    request.job,
+                    spec,
+                    class,
+                    StopsUnderWay::default(),
+                    inputs.at,
+                )
+            });
+            lease.stop.is_some() || case.as_ref().is_some_and(|case| case.may_stop(lease))
+        });
+        allowed.collect()
+    }
+
+    fn find_victims(&mut self, request: Request<'_>) -> Option<Clearance<'a>> {
+        let ask = &request.pending.ask;
+        if self.guests.is_empty() || self.choices >= CHOICES_MAX || self.hopeless.contains(ask) {
+            return None;
+        }
+        let leases = self.guests.iter().map(|guest| guest.lease);
+        let bare = self.without_guests.get_or_insert_with(|| without(&self.view, leases));
+        let capacity = &mut self.indexes.without_guests;
+        if place(capacity, bare, self.inputs, &self.holders, request).is_none() {
+            // Quota and excluded nodes are not part of a request.
+            if self.state.quotas.is_empty() && request.job.avoided().is_empty() {
+                self.hopeless.insert(ask.clone());
+            }
+            return None;
+        }
+        self.choices += 1;
+        self.cheapest(&self.view.clone(), request)
+    }
+
+    /// Recalls the cheapest sets until the job fits, and then spares the guests that it does not
+    /// need.
+    fn cheapest(&mut self, view: &State, request: Request<'_>) -> Option<Clearance<'a>> {
+        let sets = victims::sets(view, &request.pending.spec, &self.guests);
+        let mut too_few = 0;
+        let mut enough = 1;
+        let mut found = loop {
+            if let Some(place) = self.place_without(view, sets.get(..enough)?, request) {
+                break place;
+            }
+            if enough == sets.len() {
+                return None;
+            }
+            too_few = enough;
+            enough = sets.len().min(enough * 2);
+        };
+        while enough - too_few > 1 {
+            let middle = too_few.midpoint(enough);
+            match self.place_without(view, &sets[..middle], request) {
+                Some(place) => {
+                    found = place;
+                    enough = middle;
+                }
+                None => too_few = middle,
+            }
+        }
+        let mut guests: Vec<_> = sets[..enough].iter().flat_map(|set| set.guests.clone()).collect();
+        guests.sort_by_key(|guest| (u64::MAX - guest.lost_work, guest.lease.id));
+        guests.dedup_by_key(|guest| guest.lease.id);
+        let leases = guests.into_iter().map(|guest| guest.lease).collect();
+        Some(self.spare(view, request, Clearance { place: found, leases }))
+    }
+
+    /// Leaves out each lease that the job can do without, in order.
+    fn spare(
+        &mut self,
+        view: &State,
+        request: Request<'_>,
+        mut clearance: Clearance<'a>,
+    ) -> Clearance<'a> {
+        clearance.keep_relevant();
+        let cleared = without(view, clearance.leases.iter().copied());
+        let parts: BTreeMap<&NodeId, usize> =
+            clearance.place.parts.iter().map(|part| (&part.node, part.gpus.len())).collect();
+        // A trial is linear in the leases, so those whose GPUs are certainly needed get none.
+        let doubtful = clearance.leases.iter().copied().filter(|lease| {
+            lease.parts.iter().all(|part| {
+                let free = cleared.nodes.get(&part.node).map_or(0, |node| node.free().count());
+                parts.get(&part.node).is_none_or(|needed| free >= needed + part.gpus.len())
+            })
+        });
+        for spared in doubtful.collect::<Vec<_>>() {
+            let others = clearance.leases.iter().copied().filter(|lease| lease.id != spared.id);
+            let leases: Vec<&Lease> = others.collect();
+            if let Some(place) = self.place(&without(view, leases.iter().copied()), request) {
+                clearance = Clearance { place, leases };
+            }
+        }
+        clearance.keep_relevant();
+        clearance
+    }
+
+    /// A place that becomes free by itself no later than recalled guests would have left.
+    fn without_recall(&mut self, request: Request<'_>, grace: Millis) -> Option<Clearance<'a>> {
+        let latest = Timestamp(self.inputs.at.0.saturating_add(grace.0));
+        let ending = self.state.leases.values().filter(|lease| {
+            let is_stopping = lease.stop.is_some() && lease.spec.grace <= grace;
+            let is_in_time = is_stopping || ends_by(lease).is_some_and(|end| end <= latest);
+            is_in_time && self.is_present(lease) && self.is_reachable(lease)
+        });
+        let leases: Vec<&Lease> = ending.collect();
+        if leases.is_empty() {
+            return None;
+        }
+        let place = self.place(&without(&self.view, leases.iter().copied()), request)?;
+        let mut clearance = Clearance { place, leases };
+        clearance.keep_relevant();
+        Some(clearance)
+    }
+
+    fn is_present(&self, lease: &Lease) -> bool {
+        lease.parts.iter().any(|it| self.view.node_leases.contains(&(it.node.clone(), lease.id)))
+    }
+
+    fn is_reachable(&self, lease: &Lease) -> bool {
+        let mut nodes = lease.parts.iter().filter_map(|part| self.state.nodes.get(&part.node));
+        nodes.all(|node| node.suspicion.is_none())
+    }
+
+    /// Proposes the recall, and reclaims the idle GPUs that the job needs beside the guests' own.
+    fn propose(&mut self, request: Request<'_>, clearance: &Clearance<'a>, stops: bool) {
+        let state = self.state;
+        let guests = clearance.leases.iter().filter(|lease| !state.is_own(&lease.home));
+        let mut ids: Vec<LeaseId> = guests.map(|lease| lease.id).collect();
+        self.guests.retain(|guest| !ids.contains(&guest.lease.id));
+        for lease in &clearance.leases {
+            vacate(&mut self.view, lease);
+            if !state.is_own(&lease.home) {
+                self.vacated.extend(lease.parts.iter().map(|part| part.node.clone()));
+            }
+        }
+        self.without_guests.take_if(|_| !stops);
+        ids.retain(|id| stops || !state.recalls.contains(id));
+        if ids.is_empty() {
+            return;
+        }
+        let mut command = RecallGuests {
+            reason: RecallReason::OwnJob,
+            stopped: Vec::new(),
+            ending: Vec::new(),
+            job: Some(request.job.id),
+            at: self.inputs.at,
+        };
+        let list = if stops { &mut command.stopped } else { &mut command.ending };
+        *list = ids;
+        self.result.commands.push(Command::RecallGuests(command));
+    }
+
+    /// Starts the job in the views. If guests are leaving its nodes, claims them.
+    fn occupy(&mut self, request: Request<'_>, place: Place) {
+        let Place { class, parts } = place;
+        if parts.iter().any(|part| self.vacated.contains(&part.node)) {
+            self.result.claims.push(PendingPreemption {
+                job: request.job.id,
+                nodes: parts.iter().map(|part| part.node.clone()).collect(),
+                class: class.clone(),
+                gpus: request.pending.spec.gpus_per_node.0,
+                victims: Vec::new(),
+            });
+            self.reclaim_idle(request, &parts);
+        }
+        let plan = LeasePlan { parts };
+        for view in [&mut self.view].into_iter().chain(&mut self.without_guests) {
+            let job = request.job.clone();
+            start_here(
+                view,
+                &mut Effects::default(),
+                job,
+                &plan,
+                Some(class.clone()),
+                self.inputs.at,
+            );
+        }
+    }
+
+    /// Otherwise a new guest could start on them while the others leave.
+    fn reclaim_idle(&mut self, request: Request<'_>, parts: &[PartPlan]) {
+        let needs = &request.pending.spec.needs;
+        let needs_all = needs.ask_beside_gpus() || needs.exclusive;
+        let mut command = ReclaimGpus { parts: Vec::new() };
+        for part in parts {
+            let gpus = self.state.nodes.get(&part.node).into_iter().flat_map(|node| &node.gpus);
+            for gpu in gpus.filter(|gpu| needs_all || part.gpus.contains(&gpu.info.index)) {
+                let Some(grant) = gpu.grant.filter(|_| !gpu.is_leased()) else { continue };
+                let gpus = [gpu.info.index].into();
+                command.parts.push(GrantPart { grant, node: part.node.clone(), gpus });
+            }
+        }
+        if !command.parts.is_empty() {
+            self.result.commands.push(Command::ReclaimGpus(command));
+        }
+    }
+
+    fn place_without(
+        &mut self,
+        view: &State,
+        sets: &[GuestSet<'_>],
+        request: Request<'_>,
+    ) -> Option<Place> {
+        let leases = sets.iter().flat_map(|set| &set.guests).map(|guest| guest.lease);
+        self.place(&without(view, leases), request)
+    }
+
+    fn place(&mut self, view: &State, request: Request<'_>) -> Option<Place> {
+        place(&mut self.indexes.trial, view, self.inputs, &self.holders, request)
+    }
+}
+
+impl Clearance<'_> {
+    /// Leaves out the leases that have no part on the job's nodes.
+    fn keep_relevant(&mut self) {
+        let nodes: BTreeSet<&NodeId> = self.place.parts.iter().map(|part| &part.node).collect();
+        self.leases.retain(|lease| lease.parts.iter().any(|part| nodes.contains(&part.node)));
+    }
+}
+
+fn without<'a>(view: &State, leases: impl Iterator<Item = &'a Lease>) -> State {
+    let mut view = view.clone();
+    let distinct: BTreeMap<LeaseId, &Lease> = leases.map(|lease| (lease.id, lease)).collect();
+    for lease in distinct.values() {
+        vacate(&mut view, lease);
+    }
+    view
+}
+
+/// Where the planner would start the job. A proof that is too old counts as renewed, because a GPU
+/// can be tested only after its guest has left.
+fn place(
+    capacity: &mut Capacity,
+    view: &State,
+    inputs: &FairShareInputs,
+    holders: &[JobId],
+    request: Request<'_>,
+) -> Option<Place> {
+    let pending = request.pending;
+    let closed = PlannedUse::default().closed_to(view, &pending.charge, &pending.spec).ok()?;
+    let key = pending.key(closed);
+    capacity.follow(view);
+    let mut capacity = capacity.plan_view(view);
+    let mut planner = Planner::new(view, inputs, &mut capacity);
+    for holder in holders {
+        planner.hold_nodes(*holder);
+    }
+    if let Some((class, parts)) = planner.place_at_home(request, &key) {
+        return Some(Place { class, parts });
+    }
+    pending.spec.needs.proof?;
+    let filter = NodeFilter { closed: &key.closed, excluded: &pending.excluded };
+    let parts = capacity.take_unproven(&pending.spec, filter, inputs.at)?;
+    let mut gpus =
+        parts.iter().filter_map(|part| view.nodes.get(&part.node)).flat_map(|it| &it.gpus);
+    let class = crate::apply::quota::class_of(view, &parts)?;
+    gpus.any(|gpu| gpu.proven.is_some()).then(|| Place { class, parts: parts.clone() })
+}

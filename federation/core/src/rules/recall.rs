@@ -1,0 +1,70 @@
+//! When a guest may be recalled, what that costs, and whose GPUs leave their grants.
+
+use specs::id::{GpuClass, NodeId, SiteId};
+use specs::site::Notice;
+use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
+
+use super::reservation;
+use crate::command::LoanPlan;
+use crate::state::{BorrowedGrantKey, Lease, State};
+
+/// The site version that introduces this feature.
+pub(crate) const SINCE: ClusterVersion = ClusterVersion::RECALLS;
+/// The time that a job needs to resume from its checkpoint.
+const RESTART: Millis = Millis(60_000);
+
+/// The time from which the guest may be recalled; none if it has no notice. Until it starts, its
+/// minimum run counts from its admission.
+pub(crate) fn protected_until(lease: &Lease) -> Option<Timestamp> {
+    let terms = lease.terms.as_deref()?;
+    if terms.min_run == Millis::ZERO {
+        return Some(Timestamp(0));
+    }
+    let started_at = lease.started_at().unwrap_or(terms.admitted_at);
+    Some(Timestamp(started_at.0.saturating_add(terms.min_run.0)))
+}
+
+pub(crate) fn is_recallable(lease: &Lease, at: Timestamp) -> bool {
+    protected_until(lease).is_some_and(|until| until <= at)
+}
+
+/// The time by which the attempt's time limit has certainly ended it.
+pub(crate) fn ends_by(lease: &Lease) -> Option<Timestamp> {
+    let started_at = lease.started_at().filter(|_| lease.spec.time_limit > Millis::ZERO)?;
+    Some(Timestamp(started_at.0.saturating_add(lease.spec.time_limit.plus(lease.spec.grace).0)))
+}
+
+/// The GPU-milliseconds that a stop costs: the work since the last checkpoint, or since the start
+/// if none was reported, and the time to restart.
+pub(crate) fn lost_work(lease: &Lease, at: Timestamp, saved_at: Option<Timestamp>) -> u64 {
+    let starts = lease.parts.iter().map(|part| part.started_at);
+    let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
+    let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
+    u64::from(lease.spec.gpus().0).saturating_mul(lost.plus(RESTART).0)
+}
+
+/// The class of the lease's GPUs.
+pub(crate) fn class_of<'a>(state: &'a State, lease: &Lease) -> Option<&'a GpuClass> {
+    let part = lease.parts.iter().find(|part| part.outcome.is_none())?;
+    let mut gpus = state.nodes.get(&part.node)?.gpus.iter();
+    gpus.find(|gpu| part.gpus.contains(&gpu.info.index)).map(|gpu| &gpu.info.class)
+}
+
+/// True if no further guest of the home may start on the node, even on granted GPUs.
+pub(crate) fn is_closed(state: &State, home: &SiteId, node: &NodeId) -> bool {
+    state.version >= SINCE
+        && (state.peering(home).is_paused() || reservation::is_reserved(state, node))
+}
+
+/// At the home: the shortest notice of the slots that the loan draws on.
+pub(crate) fn notice_of(state: &State, plan: &LoanPlan) -> Notice {
+    let mut notice = Notice::default();
+    for drawn in &plan.slots {
+        let key = BorrowedGrantKey { host: plan.peer.clone(), grant: drawn.grant };
+        let mut slots = state.held.get(&key).into_iter().flat_map(|held| &held.slots);
+        let slot = slots.find(|slot| slot.node == drawn.node && slot.class == drawn.class);
+        notice = notice.shorter(Notice { span: slot.and_then(|slot| slot.notice) });
+    }
+    notice
+}

@@ -1,0 +1,96 @@
+//! The reasons for a wait that follow from recalls, notices and paused peerings.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::job::JobSpec;
+use specs::site::PeeringStage;
+use specs::unit::Timestamp;
+use specs::wire::client::QueueWhy;
+
+use super::messages::{Reason, list, span};
+use crate::leader::placement::sites::Sites;
+use crate::rules::{fits, recall};
+use crate::state::{Job, Lease, Peer, State};
+use crate::view::lending::recall_view;
+
+/// The guests that leave for the job, and its latest start.
+pub(super) fn leaving_guests(state: &State, at: Timestamp, job: &Job) -> Option<QueueWhy> {
+    let recalls = state.recalls.iter().filter(|(_, recall)| recall.job == Some(job.id));
+    let guests: Vec<&Lease> = recalls.filter_map(|(id, _)| state.leases.get(id)).collect();
+    let ends = guests.iter().map(|it| recall_view(state, it)?.ends_by);
+    let latest = ends.max_by_key(|end| end.unwrap_or(Timestamp(u64::MAX)))?;
+    let names: Vec<String> =
+        guests.iter().map(|it| format!("{} ({}) of {}", it.job, it.spec.name(), it.home)).collect();
+    let change = match latest {
+        Some(end) => format!("time: it starts in at most {}", span(end.since(at))),
+        None => "their end".into(),
+    };
+    Some(QueueWhy { constraint: format!("guests are leaving for it: {}", list(&names)), change })
+}
+
+/// The guests on GPUs that the job could use, and that its site may not recall now.
+pub(super) fn protected_guests(state: &State, at: Timestamp, spec: &JobSpec) -> Option<QueueWhy> {
+    if state.version < recall::SINCE || spec.is_cpu_only() || !fits::may_be_here(state, spec) {
+        return None;
+    }
+    let protected = state.guest_leases().filter(|lease| {
+        lease.stop.is_none()
+            && !recall::is_recallable(lease, at)
+            && recall::class_of(state, lease)
+                .is_some_and(|class| fits::may_take(state, spec, class))
+    });
+    let ends: Vec<Option<Timestamp>> = protected.map(recall::protected_until).collect();
+    let constraint = match ends.iter().flatten().min() {
+        Some(end) => format!("the first for another {}", span(end.since(at))),
+        None => "until they end".into(),
+    };
+    (!ends.is_empty()).then(|| QueueWhy {
+        constraint: format!("lend rules protect {} of the guests here, {constraint}", ends.len()),
+        change: "time, or `federation loan recall`".into(),
+    })
+}
+
+/// The host has recalled the job's last attempt.
+pub(super) fn last_recall(job: &Job) -> Option<QueueWhy> {
+    let attempt = job.attempts.last().filter(|attempt| attempt.is_recalled)?;
+    Some(QueueWhy { constraint: attempt.outcome.as_ref()?.detail.clone(), change: String::new() })
+}
+
+pub(super) fn paused(state: &State, sites: &Sites<'_>, peer: &Peer) -> Option<Reason> {
+    let site = &peer.site;
+    let stage = state.peering(site).stage;
+    if stage >= PeeringStage::Leaving {
+        return Some(Reason::new("the peering is ending", ""));
+    }
+    if stage >= PeeringStage::Paused {
+        let constraint = format!("the peering is {stage}");
+        return Some(Reason::new(constraint, format!("federation site resume {site}")));
+    }
+    sites.status(site)?.stage.filter(|stage| *stage >= PeeringStage::Paused)?;
+    Some(Reason::new("it has paused the peering", format!("`federation site resume` at {site}")))
+}
+
+/// The peer's notice excludes the job from every class that it could use there.
+pub(super) fn short_notice(
+    state: &State,
+    sites: &Sites<'_>,
+    spec: &JobSpec,
+    peer: &Peer,
+) -> Option<Reason> {
+    let classes = sites.status(&peer.site)?.capacity.iter().map(|it| &it.class);
+    let usable = classes.filter(|class| fits::may_take(state, spec, class));
+    let notices: Vec<_> = usable.map(|class| sites.notice(&peer.site, class)).collect();
+    if notices.iter().any(|notice| notice.suits(spec)) {
+        return None;
+    }
+    let notice = span(notices.iter().filter_map(|notice| notice.span).max()?);
+    let rule = format!("its lend rule recalls guests with a notice of {notice}");
+    if !spec.is_preemptible() {
+        let change = "`spec.preemptible: true`, or a rule with `--notice none` there";
+        return Some(Reason::new(format!("{rule}, and the job is not preemptible"), change));
+    }
+    let constraint = format!("{rule}, and the job needs {} to save", span(spec.grace));
+    Some(Reason::new(constraint, format!("`spec.time.grace` of at most {notice}")))
+}

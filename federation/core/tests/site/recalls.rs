@@ -1,0 +1,6 @@
+//! A host takes its GPUs back: recalls, lend rules, shares of homes, and the end of a peering.
+
+mod lab;
+mod own_jobs;
+mod peerings;
+mod rules;
