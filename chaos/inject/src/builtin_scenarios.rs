@@ -35,6 +35,7 @@ const BUILTIN: &[(&str, &str)] = builtin! {
     "gpu-fails"
     "gpu-morning"
     "guest-holds-the-grant"
+    "guests-recalled"
     "host-is-busy"
     "job-crashes-often"
     "jobs-that-stay"
