@@ -61,12 +61,17 @@ async fn job_that_fills_the_disk_ends_whatever_it_has_requested() {
     let above_its_share = machine.run(own(script("head -c 100M /dev/zero >/tmp/file; sleep 1")));
     assert!(above_its_share.outcome.is_success(), "{:?}", above_its_share.outcome);
     for disk_mib in [0, 1 << 20] {
+        let seen_by_agent = format!("/proc/{}/root", machine.agent.pid().as_raw_pid());
+        let attempts = format!("{seen_by_agent}{}/attempts", machine.agent.directory.display());
+        eventually("the space of the last job", || {
+            let disk = rustix::fs::statvfs(&attempts).ok()?;
+            (disk.f_bavail * disk.f_frsize > 150 << 20).then_some(())
+        });
         let spec = JobSpec { disk_mib, ..script("cat /dev/zero >file; sleep 1000") };
         let lease = machine.order(own(spec));
         let outcome = machine.wait(lease).outcome;
         assert_eq!(outcome.cause(), Some(Cause::DiskLimit), "{outcome:?}");
         assert!(outcome.detail.contains("nearly full"), "{}", outcome.detail);
-        let seen_by_agent = format!("/proc/{}/root", machine.agent.pid().as_raw_pid());
         let work = machine.attempt(lease).join("work");
         let file = format!("{seen_by_agent}{}/file", work.display());
         eventually("the removal of its files", || fs::metadata(&file).is_err().then_some(()));
