@@ -14,6 +14,11 @@ use super::{NODE_PROGRAMS, build_image, container, in_busybox, launch_in, machin
 use crate::isolation::machine::{Machine, POOL_UID};
 use crate::support::script;
 
+/// The user id of a file below `/mnt`.
+fn owner(machine: &Machine, name: &str) -> u32 {
+    fs::metadata(machine.root.join("mnt").join(name)).unwrap().uid()
+}
+
 #[track_caller]
 fn refusal(machine: &Machine, launch: Launch, cause: Cause) -> String {
     let outcome = machine.run(launch).outcome;
@@ -112,21 +117,20 @@ async fn root_installs_a_package_that_creates_a_user() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_on_mounts_belong_to_the_jobs_user() {
     let Some(machine) = machine(&["--mounts=/mnt/team"]) else { return };
-    let owner = |name: &str| fs::metadata(machine.root.join("mnt").join(name)).unwrap().uid();
     let text = "touch /s/by-root /s/given; chown 5 /s/given; stat -c %u /s/by-root /s/given";
     assert_eq!(machine.output(in_busybox(&["/mnt/scratch:/s"], text)), "0\n5\n");
-    assert_eq!(owner("scratch/by-root"), POOL_UID);
-    assert!(owner("scratch/given") > 1 << 30);
+    assert_eq!(owner(&machine, "scratch/by-root"), POOL_UID);
+    assert!(owner(&machine, "scratch/given") > 1 << 30);
 
     let keeping = ContainerSpec { keeps_user: true, ..container("busybox", &["/mnt/scratch:/s"]) };
     let text = "id -u; whoami; touch /s/by-self $HOME/a /tmp/a && ! touch /etc/passwd";
     let output = machine.output(launch_in(keeping, script(text)));
     assert_eq!(output, format!("{POOL_UID}\nspillway-{POOL_UID}\n"));
-    assert_eq!(owner("scratch/by-self"), POOL_UID);
+    assert_eq!(owner(&machine, "scratch/by-self"), POOL_UID);
 
     let by_group = in_busybox(&["/mnt/team"], "touch /mnt/team/by-ada");
     machine.output(Launch { run_as: "submitter".into(), ..by_group });
-    assert_eq!(owner("team/by-ada"), 61_001);
+    assert_eq!(owner(&machine, "team/by-ada"), 61_001);
 }
 
 #[tokio::test(flavor = "multi_thread")]
