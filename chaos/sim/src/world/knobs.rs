@@ -346,7 +346,7 @@ fn draw_sites(rng: &mut Rng, seed: u64) -> usize {
 
 /// True if most of the seed's sites have the version with recalls.
 fn draw_recalls(seed: u64) -> bool {
-    draw_records_causes(seed) && Rng::of(seed, "recalls").chance(300)
+    draw_records_causes(seed) && Rng::of(seed, "recalls").chance(400)
 }
 
 /// True if most of the seed's sites have the version with `spec.resume`.

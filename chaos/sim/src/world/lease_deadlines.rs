@@ -38,6 +38,10 @@ impl LeaseDeadlines {
         self.obeyed = orders.revision;
         let Some(asked) = self.asked.remove(&orders.question) else { return };
         for order in orders.leases.iter().filter(|it| it.want == DesiredState::Run) {
+            // An agent ignores an order without a launch for a lease that it does not know.
+            if order.launch.is_none() && !self.until.contains_key(&order.lease) {
+                continue;
+            }
             let term = match order.validity.kind {
                 ValidityKind::NodeLease => orders.lease_term,
                 ValidityKind::Until => orders.lease_term.min(order.validity.remaining),
