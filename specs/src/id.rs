@@ -196,6 +196,8 @@ names! {
     SiteId[NAME_ROOM], "site name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A machine with an agent, unique within its site: `n01`.
     NodeId[NAME_ROOM], "node name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
+    /// A process that stores the files of jobs, unique within its site: `store-1`.
+    StoreId[NAME_ROOM], "store name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A person or a service that talks to a site: `admin`.
     UserId[NAME_ROOM], "user name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A tenant's name for a job; need not be unique.
@@ -227,7 +229,7 @@ macro_rules! exact {
 }
 
 // People write a `GpuClass` in many ways: see `crate::gpu`.
-exact! { SiteId NodeId UserId JobName AccountId ReservationName DataName RequestId }
+exact! { SiteId NodeId StoreId UserId JobName AccountId ReservationName DataName RequestId }
 
 impl From<&JobName> for LegacyJobName {
     /// `Align_Reads` becomes `align-reads`.

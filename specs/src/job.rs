@@ -4,6 +4,7 @@
 pub mod container;
 mod cpu_only;
 pub mod dependency;
+pub mod files;
 pub mod first_exit;
 pub mod host_list;
 pub mod image;
@@ -277,6 +278,8 @@ crate::message! {
         81 => disk_mib: u32,
         /// Absent below [`ClusterVersion::IMAGES`].
         82 => container: Option<Box<ContainerSpec>>,
+        /// Absent below [`ClusterVersion::FILES`].
+        83 => files: Option<Box<files::FileSpec>>,
     }
 }
 
@@ -290,6 +293,7 @@ crate::enumeration! {
         4 => NoGpus = "no-gpus",
         5 => Image = "image",
         6 => ImageGpus = "image-gpus",
+        7 => Files = "files",
     }
 }
 
@@ -316,6 +320,7 @@ impl JobFeature {
             Self::NoGpus => "`spec.resources.gpus.count: 0`",
             Self::Image => "`spec.run.image`",
             Self::ImageGpus => "`spec.run.image` with GPUs",
+            Self::Files => "`spec.inputs`, `outputs` or `checkpoint`",
         }
     }
 
@@ -327,6 +332,7 @@ impl JobFeature {
             Self::OutputFiles => ClusterVersion::WORKFLOWS,
             Self::NoGpus => ClusterVersion::ISOLATION,
             Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
+            Self::Files => ClusterVersion::FILES,
         }
     }
 }
@@ -509,6 +515,7 @@ impl JobSpec {
             resume: None,
             disk_mib: 0,
             container: None,
+            files: None,
         };
         spec.set_name(name);
         spec
@@ -565,7 +572,8 @@ impl JobSpec {
         let no_gpus = self.is_cpu_only().then_some(JobFeature::NoGpus);
         let image = self.container.as_ref().map(|_| JobFeature::Image);
         let image_gpus = image.filter(|_| !self.is_cpu_only()).map(|_| JobFeature::ImageGpus);
-        [starts, ends, files, no_gpus, image, image_gpus].into_iter().flatten()
+        let transfers = self.files.as_ref().map(|_| JobFeature::Files);
+        [starts, ends, files, no_gpus, image, image_gpus, transfers].into_iter().flatten()
     }
 
     /// Adds the node attributes that the job's features require.
@@ -605,9 +613,10 @@ impl JobSpec {
             | Cause::Recalled
             | Cause::Evicted
             | Cause::Container
+            | Cause::Store
             | Cause::Registry => true,
             // Another attempt would end in the same way.
-            Cause::Image | Cause::RegistryLogin => false,
+            Cause::Image | Cause::RegistryLogin | Cause::Inputs => false,
             // These end a job, not an attempt.
             Cause::Dependency | Cause::Reservation => false,
         }
@@ -616,6 +625,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.files.is_some() {
+            return ClusterVersion::FILES;
+        }
         if self.container.is_some() {
             return ClusterVersion::IMAGES;
         }
@@ -693,6 +705,9 @@ impl JobSpec {
         if version < ClusterVersion::IMAGES {
             self.container = None;
         }
+        if version < ClusterVersion::FILES {
+            self.files = None;
+        }
     }
 
     /// When it should have ended, if it was admitted then.
@@ -743,6 +758,7 @@ impl JobSpec {
         self.needs.check(self.nodes, self.gpus_per_node)?;
         self.check_features()?;
         self.check_dependencies()?;
+        self.check_files()?;
         self.check_output_files()?;
         self.check_reservation()?;
         self.check_resume()?;
@@ -764,13 +780,24 @@ impl JobSpec {
         Ok(())
     }
 
+    fn check_files(&self) -> Result<(), JobSpecError> {
+        let Some(files) = &self.files else { return Ok(()) };
+        if !self.workdir.is_empty() {
+            let reason = "a job with `inputs`, `outputs` or `checkpoint` starts in its work folder; \
+                          leave `workdir` out";
+            return Err(JobSpecError { path: "spec.run.workdir", reason: reason.into() });
+        }
+        files.check().map_err(|error| JobSpecError { path: error.path, reason: error.reason })
+    }
+
     fn check_output_files(&self) -> Result<(), JobSpecError> {
         let files = &self.output_files;
+        // A job with files can send output files home from its work folder.
+        let workdir = if self.files.is_some() { "." } else { &self.workdir };
         for (path, pattern) in
             [("spec.run.stdout", &files.stdout), ("spec.run.stderr", &files.stderr)]
         {
-            check_pattern(pattern, &self.workdir)
-                .map_err(|reason| JobSpecError { path, reason })?;
+            check_pattern(pattern, workdir).map_err(|reason| JobSpecError { path, reason })?;
         }
         Ok(())
     }

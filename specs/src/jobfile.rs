@@ -18,6 +18,7 @@ mod data;
 #[cfg(feature = "files")]
 mod document;
 mod error;
+mod files;
 #[cfg(feature = "files")]
 mod foreign_formats;
 mod gpu_model;
@@ -46,10 +47,10 @@ pub use foreign_formats::batch_directive;
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_settings, read_settings_as};
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
-pub use quantity::{number_or_text, parse_span, span_or_hint};
+pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{
-    OneOrMany, RawArray, RawData, RawGpus, RawHealth, RawJobFile, RawMetadata, RawPlacement,
-    RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime, RawTopology,
+    OneOrMany, RawArray, RawData, RawGpus, RawHealth, RawInput, RawJobFile, RawMetadata,
+    RawPlacement, RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime, RawTopology,
 };
 pub use value::closest;
 

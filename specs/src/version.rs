@@ -48,6 +48,8 @@ impl ClusterVersion {
     pub const IMAGES: Self = Self(14);
     /// Recalls of guests, and the management of peers: `specs/decisions/0062-recalls.md`.
     pub const RECALLS: Self = Self(15);
+    /// Stores, and the files of jobs: `specs/decisions/0063-files.md`.
+    pub const FILES: Self = Self(16);
 
     #[must_use]
     pub fn next(self) -> Self {

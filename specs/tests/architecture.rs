@@ -51,6 +51,16 @@ const CRATES: &[Rule] = &[
     Rule { path: "fabric/quic", may_use: &["specs", "fabric/core"], kind: Kind::Shell },
     Rule { path: "fabric/daemon", may_use: &["specs", "fabric/quic"], kind: Kind::Shell },
     Rule {
+        path: "fabric/files",
+        may_use: &["specs", "fabric/quic", "fabric/daemon"],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "federation/store",
+        may_use: &["specs", "fabric/quic", "fabric/daemon", "fabric/files"],
+        kind: Kind::Shell,
+    },
+    Rule {
         path: "federation/controller",
         may_use: &["specs", "federation/core", "federation/wal", "fabric/quic", "fabric/daemon"],
         kind: Kind::Shell,
@@ -60,7 +70,14 @@ const CRATES: &[Rule] = &[
     Rule {
         path: "gpu-agent/daemon",
         // The emulator as a file that the program carries, and in tests: it stands in for the driver.
-        may_use: &["specs", "gpu-agent/core", "gpu-agent/emulator", "fabric/quic", "fabric/daemon"],
+        may_use: &[
+            "specs",
+            "gpu-agent/core",
+            "gpu-agent/emulator",
+            "fabric/quic",
+            "fabric/daemon",
+            "fabric/files",
+        ],
         kind: Kind::Shell,
     },
     Rule {
@@ -76,6 +93,8 @@ const CRATES: &[Rule] = &[
             "federation/core",
             "federation/controller",
             "federation/replay",
+            "federation/store",
+            "fabric/files",
             "fabric/quic",
             "fabric/daemon",
         ],

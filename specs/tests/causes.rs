@@ -52,6 +52,8 @@ fn outcome(cause: Cause) -> Outcome {
         | Cause::RegistryLogin
         | Cause::Registry
         | Cause::Container
+        | Cause::Store
+        | Cause::Inputs
         | Cause::Recalled => Ending::Refused,
         Cause::Node => Ending::Lost,
         Cause::Lease => Ending::Fenced,

@@ -31,6 +31,8 @@ const AFTER_TAG: u32 = 62;
 const RESERVATION_TAG: u32 = 64;
 /// The number of [`JobSpec::resume`] on the wire.
 const RESUME_TAG: u32 = 80;
+/// The number of [`JobSpec::files`] on the wire.
+const FILES_TAG: u32 = 83;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
@@ -249,6 +251,12 @@ impl PackedSpec {
     #[must_use]
     pub fn resume(&self) -> Option<ResumePolicy> {
         self.field(RESUME_TAG)
+    }
+
+    /// The files that travel with the job. Decodes only this field.
+    #[must_use]
+    pub fn files(&self) -> Option<super::files::FileSpec> {
+        self.field(FILES_TAG)
     }
 
     /// True if the spec has dependencies. Does not decode them.

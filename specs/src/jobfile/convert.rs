@@ -84,6 +84,7 @@ fn spec(
     let data = data(&raw.data)?;
     let deadline = deadline(&raw.time)?;
     let container = container(&raw.run)?;
+    let files = super::files::files(&raw)?;
     let gpus = raw.resources.gpus;
     let on_partition = one_of(
         "spec.onPartition",
@@ -103,6 +104,7 @@ fn spec(
         workdir: workdir(&raw.run)?,
         command: command(raw.run.command, container.is_some())?,
         container,
+        files,
         grace: span("spec.time.grace", raw.time.grace.as_deref(), GRACE_DEFAULT)?,
         time_limit: time_limit(raw.time.limit.as_deref())?,
         retries: number("spec.retry.max", raw.retry.max, RETRIES_DEFAULT)?,
@@ -127,6 +129,7 @@ fn spec(
         reservation: reservation(raw.reservation.as_deref())?,
         ..JobSpec::named(&name)
     };
+    super::files::imply_dependencies(&mut spec);
     spec.require_features();
     Ok(spec)
 }

@@ -56,7 +56,8 @@ pub fn span_or_hint(text: &str) -> Result<Millis, String> {
 }
 
 /// A number of MiB with a binary unit. None if it is anything else.
-pub(super) fn parse_mib(text: &str) -> Option<u64> {
+#[must_use]
+pub fn parse_mib(text: &str) -> Option<u64> {
     let (digits, mib) =
         SIZES.iter().find_map(|(unit, mib)| Some((text.strip_suffix(unit)?, *mib)))?;
     let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());

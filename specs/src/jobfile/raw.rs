@@ -101,6 +101,43 @@ pub struct RawSpec {
     #[serde(default)]
     #[cfg_attr(test, schemars(length(max = job::DATA_MAX)))]
     pub data: Vec<RawData>,
+    /// Files that are placed in the job's work folder before it starts, at whichever site.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = job::files::PATHS_MAX)))]
+    pub inputs: Vec<RawInput>,
+    /// Files and folders in the work folder that are sent home when the job ends.
+    pub outputs: Option<OneOrMany>,
+    /// Files that are sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`, and that its
+    /// next attempt starts with.
+    pub checkpoint: Option<RawCheckpoint>,
+}
+
+/// A file or a folder from the submitter's machine, or from the results of another job.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawInput {
+    /// The id or the name of the job whose results are read. This job starts after it.
+    pub job: Option<String>,
+    /// A path relative to the job file; with `job`, a path in that job's outputs.
+    pub from: String,
+    /// The path in the work folder; the last component of `from` if absent.
+    pub to: Option<String>,
+}
+
+/// Where the job saves its checkpoints.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawCheckpoint {
+    /// A file or a folder in the work folder.
+    pub path: String,
+    /// How many checkpoints the home retains; 1 if absent.
+    #[cfg_attr(test, schemars(range(min = 1, max = job::files::KEEP_MAX)))]
+    pub keep: Option<u64>,
+    /// True if each node saves a part. All nodes then write the same label, such as the step, to
+    /// `$SPILLWAY_CHECKPOINT_FILE`.
+    pub sharded: Option<bool>,
 }
 
 /// Where and how often a job can resume from its checkpoints.

@@ -1,11 +1,13 @@
 //! Messages between agents and controllers. The agent sends a [`NodeReport`]. The leader responds
 //! with [`NodeOrders`], read from a state that is newer than the report's arrival.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::parts::{FileOrders, PendingFiles, StartFiles};
 use crate::codec::{Blob, OrDefault};
 use crate::gpu::{BurnInPermit, GpuInfo, GpuReport, InventorySource};
 use crate::id::{
@@ -83,6 +85,10 @@ crate::enumeration! {
         /// The job's or the node's: the node cannot create the container, for example because it
         /// does not allow a mount.
         20 => Container = "container",
+        /// No store delivered the job's inputs or its checkpoint to the node.
+        21 => Store = "store",
+        /// The job's: an input is gone, or cannot be placed in its work folder.
+        22 => Inputs = "inputs",
     }
 
     /// The phase of an attempt on a node.
@@ -232,6 +238,8 @@ crate::message! {
         29 => images: Vec<ImageStatus>,
         /// The homes that have not received the output of an ended attempt yet.
         30 => awaiting_output: Vec<SiteId>,
+        /// The attempts whose files no store has yet.
+        31 => pending_files: Vec<PendingFiles>,
     }
 
     /// How long an attempt may go on.
@@ -270,6 +278,8 @@ crate::message! {
         25 => pool_uid: u32,
         /// The login for the registry of the job's image, if its account has one.
         26 => credential: Option<RegistryCredential>,
+        /// Present for a job with files.
+        27 => files: Option<Box<StartFiles>>,
     }
 
     /// Where the programs of a job can be reached.
@@ -330,6 +340,8 @@ crate::message! {
         /// agent's default.
         61 => report_after: Millis,
         62 => reboot: Option<RebootOrder>,
+        /// Present while the node has a job with files, or reports pending files.
+        63 => files: Option<FileOrders>,
     }
 
     /// A controller that does not answer an agent.
@@ -475,6 +487,9 @@ impl Outcome {
         let cause = self.cause()?;
         let is_later = cause.is_exceeded_limit() || cause == Cause::User;
         if is_later && version < ClusterVersion::ISOLATION {
+            return self.implied_cause();
+        }
+        if matches!(cause, Cause::Store | Cause::Inputs) && version < ClusterVersion::FILES {
             return self.implied_cause();
         }
         if cause.is_of_container() && version < ClusterVersion::IMAGES {

@@ -88,6 +88,7 @@ impl ContainerSupport {
             JobFeature::StartsOnFirst
             | JobFeature::EndsWithFirst
             | JobFeature::OutputFiles
+            | JobFeature::Files
             | JobFeature::NoGpus => true,
         }
     }

@@ -15,6 +15,10 @@ pub enum Plane {
     Peer,
     /// A controller of the same site.
     Raft,
+    /// A store of the site calls a controller.
+    Store,
+    /// A user or an agent of the site, or a store of any joined site, calls a store.
+    Files,
     /// A caller without a certificate that holds a one-time token.
     Token,
 }
@@ -133,6 +137,25 @@ methods! {
     661 => LoanRecall, "loan.recall", Client, 0x10_0000, 10_000;
     662 => SitePause, "site.pause", Client, 4_096, 10_000;
     663 => SiteLeave, "site.leave", Client, 4_096, 10_000;
+    670 => StoreEnrol, "store.enrol", Client, 16_384, 10_000;
+    671 => StoreList, "store.list", Client, 4_096, 10_000;
+    672 => StoreRemove, "store.remove", Client, 4_096, 10_000;
+    673 => UploadPrepare, "upload.prepare", Client, 0x10_0000, 10_000;
+    674 => FilesList, "files.list", Client, 4_096, 35_000;
+    675 => FilesSnapshot, "files.snapshot", Client, 4_096, 10_000;
+    676 => FilesRemove, "files.remove", Client, 4_096, 10_000;
+    // Stores. `wire::store`.
+    700 => StoreReport, "store.report", Store, 0x100_0000, 5_000;
+    701 => StoreAccess, "store.access", Store, 16_384, 10_000;
+    702 => StoreRecord, "store.record", Store, 16_384, 10_000;
+    // Callers of a store; the bodies belong to `fabric-files`.
+    710 => FolderOpen, "folder.open", Files, 4_096, 30_000;
+    711 => BlockGet, "block.get", Files, 4_096, 300_000;
+    712 => FolderBegin, "folder.begin", Files, 16_384, 30_000;
+    713 => FolderOffer, "folder.offer", Files, 0x100_0000, 300_000;
+    714 => BlockPut, "block.put", Files, 0x41_0000, 300_000;
+    715 => FolderCommit, "folder.commit", Files, 4_096, 300_000;
+    716 => FolderHold, "folder.hold", Files, 0x100_0000, 10_000;
     // Agents. `wire::agent`.
     200 => NodeReport, "node.report", Agent, 0x10_0000, 5_000;
     201 => NodeRelay, "node.relay", Agent, 0x10_4000, 5_000;

@@ -8,6 +8,8 @@ pub mod listing;
 pub mod method;
 pub mod node;
 pub mod output;
+pub mod parts;
 pub mod peer;
 pub mod permission;
 pub mod revocation;
+pub mod store;

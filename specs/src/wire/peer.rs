@@ -6,6 +6,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::parts::{PeerFiles, SnapshotOrder, StartFiles};
 use crate::codec::{Blob, DecodeError, Field, Reader, Value, Wire, put_present};
 use crate::gpu::SignedProof;
 use crate::id::{
@@ -214,6 +215,8 @@ crate::message! {
         80 => runs_images: bool,
         /// None from a host below `ClusterVersion::RECALLS`.
         90 => stage: Option<PeeringStage>,
+        /// None from a host below `ClusterVersion::FILES`.
+        100 => files: Option<PeerFiles>,
     }
 
     /// The part of a job that a host needs to admit a guest.
@@ -232,6 +235,8 @@ crate::message! {
         /// The notice that the loan was drawn under. None from a home below
         /// `ClusterVersion::RECALLS`.
         110 => notice: Option<Notice>,
+        /// Present for a job with files.
+        120 => files: Option<Box<StartFiles>>,
     }
 
     /// The order for one loan.
@@ -277,6 +282,7 @@ crate::message! {
         20 => show: Vec<ProofKey>,
         /// Where the home's controllers are reached, as in [`PeerReport::addresses`].
         50 => addresses: Vec<String>,
+        60 => snapshots: Vec<SnapshotOrder>,
     }
 
     /// Prompts a host to report immediately.
@@ -386,7 +392,8 @@ impl Field for Loans {
                 let slots = body.slots.clone();
                 let submitter = body.submitter.clone();
                 let credential = body.credential.clone();
-                let body = Some(LoanBody { spec, slots, submitter, credential, ..*body });
+                let files = body.files.clone();
+                let body = Some(LoanBody { spec, slots, submitter, credential, files, ..*body });
                 put_present(&LoanOrder { body, ..*order }, tag, out);
             } else {
                 put_present(order, tag, out);

@@ -84,6 +84,8 @@ impl Method {
             | Self::UpgradeStatus
             | Self::QuotaList
             | Self::RegistryList
+            | Self::StoreList
+            | Self::FilesList
             | Self::ReservationList => Permission::Read,
             Self::TokenList
             | Self::UserList
@@ -94,6 +96,9 @@ impl Method {
             | Self::JobCheck
             | Self::JobCancel
             | Self::JobSet
+            | Self::UploadPrepare
+            | Self::FilesSnapshot
+            | Self::FilesRemove
             | Self::RegistryLogin
             | Self::RegistryLogout => Permission::ManageJobs,
             Self::NodeRemove
@@ -123,6 +128,8 @@ impl Method {
             | Self::SiteJoin
             | Self::SiteSet
             | Self::SiteLeave
+            | Self::StoreEnrol
+            | Self::StoreRemove
             | Self::LendSet
             | Self::LinkSet
             | Self::ControllerAdd
@@ -169,6 +176,16 @@ impl Method {
             | Self::OutputRead
             | Self::AuditFetch
             | Self::MemberCheck
+            | Self::StoreReport
+            | Self::StoreAccess
+            | Self::StoreRecord
+            | Self::FolderOpen
+            | Self::BlockGet
+            | Self::FolderBegin
+            | Self::FolderOffer
+            | Self::BlockPut
+            | Self::FolderCommit
+            | Self::FolderHold
             | Self::JoinRedeem
             | Self::EnrolRedeem
             | Self::CertificateRenew

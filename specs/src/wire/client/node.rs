@@ -58,6 +58,8 @@ crate::message! {
         100 => isolation: Option<NodeIsolationView>,
         /// Absent until the agent has reported to this leader, and for an earlier release.
         101 => containers: Option<ContainerSupport>,
+        /// The number of attempts whose files wait on the node.
+        102 => pending_files: u32,
     }
 
     /// How a node isolates jobs under the site's current settings.

@@ -21,6 +21,8 @@ crate::message! {
         11 => priority_default: Option<u32>,
         /// None leaves it as it is. Controllers of earlier releases ignore it.
         120 => cpus: Option<CpuLimit>,
+        /// Likewise.
+        130 => storage: Option<super::files::StorageLimit>,
     }
 
     /// The limit for the CPUs of an account's jobs without GPUs.
@@ -63,6 +65,9 @@ crate::message! {
         120 => used_cpu_milli: u64,
         /// Like `lately`, for the same.
         121 => lately_cpu_milli: u64,
+        /// The stored files of the account and its subaccounts, and their limit.
+        130 => stored_bytes: u64,
+        131 => storage_max_bytes: Option<u64>,
     }
 
     /// The Unix user id that a peer's account has at this site.

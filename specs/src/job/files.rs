@@ -1,0 +1,250 @@
+//! The files that travel with a job: its inputs, its outputs and its checkpoints.
+//! `specs/decisions/0063-files.md` describes the protocol.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
+use crate::id::{AccountId, JobId, SiteId};
+
+/// Most entries of `spec.inputs`, and of `spec.outputs`.
+pub const PATHS_MAX: usize = 64;
+/// Most jobs whose results one job reads, elements of arrays included.
+pub const SOURCE_JOBS_MAX: usize = 1_000;
+/// Longest path inside a folder, in bytes.
+pub const PATH_BYTES_MAX: usize = 4_000;
+/// Most checkpoints that are retained for one job.
+pub const KEEP_MAX: u32 = 100;
+/// The `keep` of a job file that has none.
+pub const KEEP_DEFAULT: u32 = 1;
+
+/// A BLAKE3 digest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Digest(pub [u8; 32]);
+
+crate::message! {
+    /// Identifies a stored folder. Folders share content only if all fields but the digest are
+    /// equal, so a digest gives no access to the files of another account or job.
+    #[derive(PartialOrd, Ord)]
+    pub struct FolderId {
+        1 => home: SiteId,
+        2 => account: AccountId,
+        /// The job that wrote it; none for an upload.
+        3 => job: Option<JobId>,
+        /// The digest of its manifest.
+        4 => digest: Digest,
+    }
+
+    /// A folder with its size.
+    pub struct Folder {
+        1 => id: FolderId,
+        2 => bytes: u64,
+        /// Regular files and symbolic links.
+        3 => files: u64,
+    }
+
+    /// An input from the submitter's machine.
+    pub struct Upload {
+        /// As the submitter wrote it. Only the submitting command reads it.
+        1 => from: String,
+        /// The path in the work folder; empty for the work folder itself.
+        2 => to: String,
+        /// None until it is uploaded. A site admits no such job.
+        3 => folder: Option<Folder>,
+        /// The only entry of the folder if `from` is a file; otherwise empty.
+        4 => file_name: String,
+    }
+
+    /// An input from the results of another job.
+    pub struct JobInput {
+        /// An id or a name.
+        1 => job: String,
+        2 => from: String,
+        3 => to: String,
+        /// What `job` refers to. The home resolves it once, at admission.
+        4 => sources: Vec<SourceJob>,
+    }
+
+    #[derive(Copy)]
+    pub struct SourceJob {
+        1 => job: JobId,
+        /// Present if several elements of an array are read. Each gets a folder of this name.
+        2 => array_index: Option<u32>,
+    }
+
+    pub struct CheckpointSpec {
+        1 => path: String,
+        /// The number of complete checkpoints that the home retains.
+        2 => keep: u32,
+        /// Each node has a part of a checkpoint. Otherwise one node has all of it.
+        3 => is_sharded: bool,
+    }
+
+    /// Paths are relative to the work folder, in the form that [`normalize`] returns.
+    #[derive(Default)]
+    pub struct FileSpec {
+        1 => uploads: Vec<Upload>,
+        2 => job_inputs: Vec<JobInput>,
+        3 => outputs: Vec<String>,
+        4 => checkpoint: Option<CheckpointSpec>,
+    }
+}
+
+/// A field of a job file that breaks a rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileSpecError {
+    pub path: &'static str,
+    pub reason: String,
+}
+
+impl FileSpec {
+    /// True if the job sends files home.
+    #[must_use]
+    pub fn sends_files(&self) -> bool {
+        !self.outputs.is_empty() || self.checkpoint.is_some()
+    }
+
+    /// The jobs whose results it reads.
+    pub fn source_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.job_inputs.iter().flat_map(|input| &input.sources).map(|source| source.job)
+    }
+
+    /// The folders that were uploaded.
+    pub fn uploaded(&self) -> impl Iterator<Item = &Folder> {
+        self.uploads.iter().filter_map(|upload| upload.folder.as_ref())
+    }
+
+    /// Checks the rules that the types do not enforce.
+    ///
+    /// # Errors
+    /// The first rule that is broken.
+    pub fn check(&self) -> Result<(), FileSpecError> {
+        self.check_inputs().map_err(|reason| FileSpecError { path: "spec.inputs", reason })?;
+        self.check_outputs().map_err(|reason| FileSpecError { path: "spec.outputs", reason })?;
+        let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
+        if !(1..=KEEP_MAX).contains(&checkpoint.keep) {
+            let reason = format!("{} is not between 1 and {KEEP_MAX}", checkpoint.keep);
+            return Err(FileSpecError { path: "spec.checkpoint.keep", reason });
+        }
+        let path = "spec.checkpoint.path";
+        if checkpoint.path.is_empty() {
+            let reason = "is the whole work folder; name a file or a folder in it".into();
+            return Err(FileSpecError { path, reason });
+        }
+        check_normal(&checkpoint.path).map_err(|reason| FileSpecError { path, reason })
+    }
+
+    fn check_inputs(&self) -> Result<(), String> {
+        let count = self.uploads.len() + self.job_inputs.len();
+        if count > PATHS_MAX {
+            return Err(format!("{count} entries are more than {PATHS_MAX}"));
+        }
+        if self.source_jobs().count() > SOURCE_JOBS_MAX {
+            return Err(format!("names more than {SOURCE_JOBS_MAX} jobs"));
+        }
+        for upload in &self.uploads {
+            if upload.from.is_empty() || upload.from.len() > PATH_BYTES_MAX {
+                return Err(format!("`from` has 1 to {PATH_BYTES_MAX} bytes"));
+            }
+            check_normal(&upload.to)?;
+            check_normal(&upload.file_name)?;
+        }
+        for input in &self.job_inputs {
+            check_normal(&input.from)?;
+            check_normal(&input.to)?;
+        }
+        let uploaded = self.uploads.iter().map(|upload| &upload.to);
+        let targets: Vec<&String> =
+            uploaded.chain(self.job_inputs.iter().map(|it| &it.to)).collect();
+        for (position, to) in targets.iter().enumerate() {
+            if !to.is_empty() && targets[..position].contains(to) {
+                return Err(format!("two inputs go to `{to}`"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_outputs(&self) -> Result<(), String> {
+        if self.outputs.len() > PATHS_MAX {
+            return Err(format!("{} entries are more than {PATHS_MAX}", self.outputs.len()));
+        }
+        for (position, output) in self.outputs.iter().enumerate() {
+            check_normal(output)?;
+            let mut earlier = self.outputs[..position].iter();
+            if let Some(other) = earlier.find(|it| is_within(output, it) || is_within(it, output)) {
+                return Err(format!("`{}` and `{}` overlap", shown(other), shown(output)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A relative path without `.`, empty components and a final slash. The folder itself is empty.
+///
+/// # Errors
+/// The path is absolute or too long, or contains `..` or a control character.
+pub fn normalize(path: &str) -> Result<String, String> {
+    if path.len() > PATH_BYTES_MAX {
+        return Err(format!("a path has at most {PATH_BYTES_MAX} bytes"));
+    }
+    if path.chars().any(char::is_control) {
+        return Err(format!("`{}` contains a control character", path.escape_debug()));
+    }
+    if path.starts_with('/') || path.split('/').any(|name| name == "..") {
+        return Err(format!("`{path}` is not a path inside the job's work folder"));
+    }
+    let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    Ok(names.join("/"))
+}
+
+fn check_normal(path: &str) -> Result<(), String> {
+    if normalize(path)? == path { Ok(()) } else { Err(format!("`{path}` is not in normal form")) }
+}
+
+/// True if `path` is `folder` or lies below it. Both are in normal form.
+#[must_use]
+pub fn is_within(path: &str, folder: &str) -> bool {
+    let rest = path.strip_prefix(folder);
+    folder.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// A path in normal form, as a job file has it.
+#[must_use]
+pub fn shown(path: &str) -> &str {
+    if path.is_empty() { "." } else { path }
+}
+
+/// A number of bytes for people: `512 B`, `1.5 GiB`.
+#[must_use]
+pub fn size_text(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let Some((shift, unit)) = units.into_iter().find(|(shift, _)| bytes >> shift > 0) else {
+        return format!("{bytes} B");
+    };
+    let tenths = (u128::from(bytes) * 10 + (1 << (shift - 1))) >> shift;
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Value for Digest {
+    const WIRE: Wire = Wire::Bytes;
+    fn put(&self, out: &mut Vec<u8>) {
+        put_delimited(&self.0, out);
+    }
+    fn get(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.bytes()?.try_into().map(Self).map_err(|_| DecodeError::Invalid("digest"))
+    }
+}

@@ -1,0 +1,77 @@
+//! Converts `spec.inputs`, `spec.outputs` and `spec.checkpoint`.
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::error::{JobFileError, Path};
+use super::raw::{OneOrMany, RawCheckpoint, RawInput, RawSpec};
+use crate::job::JobSpec;
+use crate::job::dependency::{Condition, Dependency};
+use crate::job::files::{CheckpointSpec, FileSpec, JobInput, KEEP_DEFAULT, Upload, normalize};
+
+/// [`JobSpec::check`] checks the limits.
+pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError> {
+    let mut files = FileSpec::default();
+    for (index, input) in raw.inputs.iter().enumerate() {
+        add_input(&mut files, input, &Path::of("spec.inputs").index(index))?;
+    }
+    let outputs = match &raw.outputs {
+        None => &[],
+        Some(OneOrMany::One(output)) => core::slice::from_ref(output),
+        Some(OneOrMany::Many(outputs)) => outputs.as_slice(),
+    };
+    for (index, output) in outputs.iter().enumerate() {
+        files.outputs.push(literal_path(output, Path::of("spec.outputs").index(index))?);
+    }
+    files.checkpoint = raw.checkpoint.as_ref().map(checkpoint).transpose()?;
+    Ok((files != FileSpec::default()).then(|| Box::new(files)))
+}
+
+fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), JobFileError> {
+    if input.from.is_empty() {
+        return Err(JobFileError::new(path.clone().key("from"), "is empty"));
+    }
+    let name = input.from.rsplit('/').find(|name| !name.is_empty()).filter(|name| *name != "..");
+    let to = input.to.as_deref().or(name).unwrap_or(".");
+    let to = literal_path(to, path.clone().key("to"))?;
+    let Some(job) = &input.job else {
+        let from = input.from.clone();
+        files.uploads.push(Upload { from, to, folder: None, file_name: String::new() });
+        return Ok(());
+    };
+    let dependency = Dependency { job: job.clone(), condition: Condition::Ok };
+    dependency.check().map_err(|it| JobFileError::new(path.clone().key("job"), it.to_string()))?;
+    let from = literal_path(&input.from, path.clone().key("from"))?;
+    files.job_inputs.push(JobInput { job: job.clone(), from, to, sources: Vec::new() });
+    Ok(())
+}
+
+fn checkpoint(raw: &RawCheckpoint) -> Result<CheckpointSpec, JobFileError> {
+    Ok(CheckpointSpec {
+        path: literal_path(&raw.path, Path::of("spec.checkpoint.path"))?,
+        keep: raw.keep.map_or(KEEP_DEFAULT, |keep| u32::try_from(keep).unwrap_or(u32::MAX)),
+        is_sharded: raw.sharded.unwrap_or(false),
+    })
+}
+
+/// A pattern would match nothing, and the job's results would be lost after it has run.
+fn literal_path(text: &str, path: Path) -> Result<String, JobFileError> {
+    if text.is_empty() {
+        return Err(JobFileError::new(path, "is empty").with_hint("`.` is the whole work folder"));
+    }
+    if text.contains(['*', '?', '$']) || text.starts_with('~') {
+        return Err(JobFileError::new(path, "patterns, variables and `~` are not expanded")
+            .with_hint("name a file or a folder, relative to the job's work folder"));
+    }
+    normalize(text).map_err(|reason| JobFileError::new(path, reason))
+}
+
+/// A job starts after the jobs whose results it reads. A condition in `spec.after` takes precedence.
+pub(super) fn imply_dependencies(spec: &mut JobSpec) {
+    for input in spec.files.iter().flat_map(|files| &files.job_inputs) {
+        if !spec.after.all.iter().any(|dependency| dependency.job == input.job) {
+            spec.after.0.all.push(Dependency { job: input.job.clone(), condition: Condition::Ok });
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Requests and views for stores and for the files of jobs.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use crate::codec::Blob;
+use crate::id::{AccountId, Epoch, JobId, Revision, StoreId};
+use crate::job::files::Folder;
+use crate::job::{JobSpec, PlacementSpec};
+use crate::unit::{Millis, Timestamp};
+use crate::wire::parts::{NodeFolder, StoreAddress};
+
+crate::enumeration! {
+    /// Where the results of a job are.
+    pub enum ResultState {
+        /// The job has no outputs, or it ended without an attempt whose end counts.
+        1 => Absent = "absent",
+        /// The job has not ended.
+        2 => Expected = "expected",
+        3 => InTransit = "in-transit",
+        4 => WaitsForSpace = "waits-for-space",
+        5 => AtHome = "at-home",
+        /// Some or all of them cannot arrive.
+        6 => Lost = "lost",
+        /// They were deleted or evicted.
+        7 => Gone = "gone",
+    }
+}
+
+crate::message! {
+    /// Admits a store, and requests its certificate. It may be repeated with the same key.
+    pub struct StoreEnrol {
+        1 => name: StoreId,
+        2 => csr: Blob,
+    }
+
+    pub struct StoreEnrolled {
+        1 => certificate: Blob,
+        2 => controllers: Vec<String>,
+    }
+
+    /// Begins or continues the removal of a store.
+    pub struct StoreRemove {
+        1 => name: StoreId,
+        /// Removes it at once. Files that no other store has are lost.
+        2 => force: bool,
+        /// Cancels a removal that is not complete.
+        3 => undo: bool,
+    }
+
+    pub struct StoreRemoved {
+        1 => is_done: bool,
+        /// The files that only this store has, or had.
+        2 => sole_bytes: u64,
+        3 => sole_folders: u64,
+        /// Why the last move failed; usually empty.
+        4 => obstacle: String,
+    }
+
+    pub struct StoreView {
+        1 => store: StoreAddress,
+        2 => is_up: bool,
+        3 => max_bytes: u64,
+        /// Zero until the store has reported to this leader.
+        4 => used_bytes: u64,
+        /// The time since its last report.
+        5 => heard: Option<Millis>,
+        /// Attempts of guests whose files it has yet to send home.
+        6 => pending: u64,
+    }
+
+    pub struct StoreViews {
+        1 => revision: Revision,
+        2 => stores: Vec<StoreView>,
+    }
+
+    /// Asks where the inputs of a job may be uploaded.
+    pub struct UploadPrepare {
+        1 => spec: Arc<JobSpec>,
+    }
+
+    pub struct UploadTarget {
+        1 => account: AccountId,
+        2 => stores: Vec<StoreAddress>,
+        /// The job's policy, with the restrictions of its inputs.
+        3 => placement: PlacementSpec,
+    }
+
+    pub struct JobFilesQuery {
+        /// As [`JobSelector::text`](super::job::JobSelector::text).
+        1 => text: String,
+        /// Skips the elements of an array below this index.
+        2 => first_index: u32,
+        /// Wait this long while the results or the snapshot of the first job are in transit.
+        3 => wait: Millis,
+    }
+
+    pub struct CheckpointView {
+        1 => epoch: Epoch,
+        2 => label: String,
+        3 => saved_at: Timestamp,
+        /// By rank.
+        4 => parts: Vec<NodeFolder>,
+    }
+
+    pub struct JobFilesView {
+        1 => job: JobId,
+        2 => array_index: u32,
+        /// The uploads that are still stored.
+        3 => uploads: Vec<Folder>,
+        4 => result_state: ResultState,
+        5 => results: Vec<NodeFolder>,
+        /// What the results wait for, or what is missing from them.
+        6 => result_note: String,
+        /// Complete checkpoints, the newest last.
+        7 => checkpoints: Vec<CheckpointView>,
+        /// Why the newest checkpoint was discarded or is not at home; usually empty.
+        8 => checkpoint_note: String,
+        /// The last requested snapshot, once all nodes have sent it.
+        9 => snapshot: Vec<NodeFolder>,
+        10 => awaits_snapshot: bool,
+        11 => snapshot_note: String,
+    }
+
+    pub struct JobFilesViews {
+        1 => revision: Revision,
+        2 => jobs: Vec<JobFilesView>,
+        /// The stores that are up.
+        3 => stores: Vec<StoreAddress>,
+        /// The `first_index` of the next page.
+        4 => next_index: Option<u32>,
+    }
+
+    /// The limit for the stored files of an account and its subaccounts.
+    #[derive(Copy)]
+    pub struct StorageLimit {
+        /// None removes the limit.
+        1 => max_bytes: Option<u64>,
+    }
+}

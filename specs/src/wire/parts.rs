@@ -1,0 +1,191 @@
+//! Messages about the files of attempts, between agents, stores, controllers and peers.
+//! `specs/decisions/0063-files.md` describes the protocol.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
+use crate::job::files::Folder;
+use crate::unit::Timestamp;
+
+/// Longest label of a checkpoint, in bytes.
+pub const LABEL_BYTES_MAX: usize = 128;
+/// Longest note of a part, and longest obstacle of pending files, in bytes.
+pub const NOTE_BYTES_MAX: usize = 300;
+/// Most attempts with pending files in one report.
+pub const PENDING_MAX: usize = 20_000;
+/// Most stores of a site.
+pub const STORES_MAX: usize = 64;
+
+crate::enumeration! {
+    pub enum PartKind {
+        /// A checkpoint, or this node's shard of one.
+        1 => Checkpoint = "checkpoint",
+        /// A checkpoint was not sent. The note has the reason.
+        2 => Discarded = "discarded",
+        /// The attempt has ended on this node. `saved_at` names its last checkpoint.
+        3 => End = "end",
+        /// The outputs after the attempt's end.
+        4 => Result = "result",
+        /// A copy of the outputs of a running attempt.
+        5 => Snapshot = "snapshot",
+    }
+}
+
+crate::message! {
+    /// What one node of an attempt sends to the job's home.
+    pub struct Part {
+        1 => kind: PartKind,
+        2 => home: SiteId,
+        3 => job: JobId,
+        4 => epoch: Epoch,
+        5 => node: NodeId,
+        6 => rank: u32,
+        /// None if it has no files.
+        7 => folder: Option<Folder>,
+        /// When the job announced the checkpoint, by the node's clock.
+        8 => saved_at: Timestamp,
+        /// Empty unless the checkpoint is sharded.
+        9 => label: String,
+        /// What is missing or was left out, for people.
+        10 => note: String,
+        /// Files of a result could not be read.
+        11 => is_incomplete: bool,
+        /// The attempt ended by itself on this node, so its end may count even if it is late.
+        12 => has_exited: bool,
+        /// The request that a snapshot answers.
+        13 => request: Revision,
+    }
+
+    /// Files of an attempt that a node or a store holds, and that are not at their home yet.
+    pub struct PendingFiles {
+        1 => home: SiteId,
+        2 => job: JobId,
+        3 => epoch: Epoch,
+        4 => bytes: u64,
+        /// Why the last transfer failed; usually empty.
+        5 => obstacle: String,
+        /// The obstacle is a full store or a quota.
+        6 => waits_for_space: bool,
+    }
+
+    /// Where a store is reached.
+    pub struct StoreAddress {
+        1 => name: StoreId,
+        2 => address: String,
+        /// Callers refuse a store with another key.
+        3 => key: KeyId,
+        /// Its directory, if nodes may read it in place.
+        4 => shared_dir: String,
+        /// It is being removed, and takes no new files.
+        5 => is_draining: bool,
+    }
+
+    /// A folder, and the node that wrote it.
+    pub struct NodeFolder {
+        /// None for an upload.
+        1 => node: Option<NodeId>,
+        2 => folder: Folder,
+    }
+
+    /// An input of an attempt: the path `from` in the union of the parts, placed at `to`.
+    pub struct InputFiles {
+        1 => parts: Vec<NodeFolder>,
+        2 => from: String,
+        3 => to: String,
+    }
+
+    /// The files that an attempt starts with. A node may read only these.
+    pub struct StartFiles {
+        /// The job's account at its home.
+        1 => account: AccountId,
+        2 => inputs: Vec<InputFiles>,
+        /// The parts of the last complete checkpoint, by rank.
+        3 => checkpoint: Vec<Folder>,
+    }
+
+    /// An attempt on a node that sends files home.
+    pub struct SendingAttempt {
+        1 => lease: LeaseId,
+        /// The latest request for a snapshot; zero if there is none.
+        2 => snapshot: Revision,
+    }
+
+    /// The part of a node's orders that concerns files.
+    #[derive(Default)]
+    pub struct FileOrders {
+        /// The stores that are up.
+        1 => stores: Vec<StoreAddress>,
+        2 => attempts: Vec<SendingAttempt>,
+    }
+
+    /// The part of a host's report that concerns files.
+    #[derive(Default)]
+    pub struct PeerFiles {
+        /// The stores that are up.
+        1 => stores: Vec<StoreAddress>,
+        /// What its reachable nodes and stores hold for the recipient.
+        2 => pending: Vec<PendingFiles>,
+    }
+
+    /// A home's request for a copy of the outputs of a running guest.
+    #[derive(Copy)]
+    pub struct SnapshotOrder {
+        1 => job: JobId,
+        2 => request: Revision,
+    }
+}
+
+impl StartFiles {
+    /// All folders that it names.
+    pub fn folders(&self) -> impl Iterator<Item = &Folder> {
+        let parts = self.inputs.iter().flat_map(|input| &input.parts);
+        parts.map(|part| &part.folder).chain(&self.checkpoint)
+    }
+}
+
+impl Part {
+    /// A part without files.
+    #[must_use]
+    pub fn empty(kind: PartKind, home: SiteId, job: JobId, epoch: Epoch, node: NodeId) -> Self {
+        Self {
+            kind,
+            home,
+            job,
+            epoch,
+            node,
+            rank: 0,
+            folder: None,
+            saved_at: Timestamp(0),
+            label: String::new(),
+            note: String::new(),
+            is_incomplete: false,
+            has_exited: false,
+            request: Revision(0),
+        }
+    }
+
+    /// Check this before storing or using a received value.
+    #[must_use]
+    pub fn is_well_formed(&self) -> bool {
+        let is_own = self
+            .folder
+            .as_ref()
+            .is_none_or(|folder| folder.id.home == self.home && folder.id.job == Some(self.job));
+        let fits_kind = match self.kind {
+            PartKind::Checkpoint => self.folder.is_some(),
+            PartKind::Discarded | PartKind::End => self.folder.is_none(),
+            PartKind::Result | PartKind::Snapshot => true,
+        };
+        is_own
+            && fits_kind
+            && self.label.len() <= LABEL_BYTES_MAX
+            && self.note.len() <= NOTE_BYTES_MAX
+    }
+}
+
+/// The text, shortened to [`NOTE_BYTES_MAX`].
+#[must_use]
+pub fn short_note(text: &str) -> String {
+    text[..text.floor_char_boundary(NOTE_BYTES_MAX)].into()
+}

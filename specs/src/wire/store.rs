@@ -1,0 +1,134 @@
+//! Messages between a store and the leader of its site. As for an agent, the store reports its
+//! state and the leader responds with orders.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::parts::{Part, PendingFiles, StoreAddress};
+use crate::codec::Blob;
+use crate::id::{KeyId, Revision, SiteId};
+use crate::job::PlacementSpec;
+use crate::job::files::{Folder, FolderId};
+
+/// Most folders in one page of an inventory, and in one order to delete.
+pub const PAGE_FOLDERS_MAX: usize = 2_000;
+
+crate::message! {
+    /// The folders of the store's own site in a range of ids.
+    pub struct InventoryPage {
+        /// The range begins after this id; none for the beginning.
+        1 => after: Option<FolderId>,
+        /// The range ends with the last of `folders`, unless this is set.
+        2 => is_last: bool,
+        3 => folders: Vec<FolderId>,
+        /// The revision of orders that the store had received before it read the page.
+        4 => as_of: Revision,
+    }
+
+    /// The order to copy a folder to a peer, and to keep it there.
+    pub struct TransferOrder {
+        1 => folder: Folder,
+        /// The store's own site means another store of that site.
+        2 => to: SiteId,
+        /// The policy of the job that needs it. The receiver checks it.
+        3 => placement: Option<PlacementSpec>,
+    }
+
+    pub struct TransferStatus {
+        1 => folder: FolderId,
+        2 => to: SiteId,
+        /// The receiver has confirmed within the last seconds that it has all of it.
+        3 => is_done: bool,
+        4 => missing_bytes: u64,
+        /// Zero until it is measured.
+        5 => bytes_per_second: u64,
+        /// Why the last try failed; usually empty.
+        6 => obstacle: String,
+    }
+
+    pub struct StoreReport {
+        /// `host:port`. For an empty host the leader uses the address of the connection.
+        1 => address: String,
+        2 => max_bytes: u64,
+        3 => used_bytes: u64,
+        4 => shared_dir: String,
+        /// The last era of the site in which the store has recorded all its folders.
+        5 => era: u64,
+        6 => page: Option<InventoryPage>,
+        7 => transfers: Vec<TransferStatus>,
+        /// What it holds for other homes.
+        8 => pending: Vec<PendingFiles>,
+    }
+
+    /// A site and its stores that are up.
+    pub struct SiteStores {
+        1 => site: SiteId,
+        /// The certificate of its authority, DER.
+        2 => ca: Blob,
+        3 => stores: Vec<StoreAddress>,
+    }
+
+    pub struct StoreOrders {
+        1 => revision: Revision,
+        /// Each restore begins a later era.
+        2 => era: u64,
+        3 => controllers: Vec<String>,
+        /// The other stores of the site.
+        4 => siblings: Vec<StoreAddress>,
+        5 => peers: Vec<SiteStores>,
+        6 => transfers: Vec<TransferOrder>,
+        /// Folders that the site's log does not have in this store.
+        7 => delete: Vec<FolderId>,
+    }
+
+    /// What a sender offers to a store. It has a folder, a part or both.
+    pub struct WriteRequest {
+        /// Equal to the part's folder, if there is a part.
+        1 => folder: Option<Folder>,
+        2 => part: Option<Part>,
+        /// The policy of the job, for an upload and for a copy to a peer.
+        3 => placement: Option<PlacementSpec>,
+    }
+
+    /// A user, an agent or a store, as the certificate of its connection to a store names it.
+    pub struct StoreCaller {
+        /// Its SPIFFE id.
+        1 => identity: String,
+        2 => key: KeyId,
+    }
+
+    /// Asks whether a caller may read or write a folder.
+    pub struct AccessQuery {
+        1 => caller: StoreCaller,
+        2 => access: FolderAccess,
+        /// The space that the store lacks for the write.
+        3 => short_bytes: u64,
+    }
+
+    pub struct AccessGranted {
+        /// The store's folders that were evicted for the write.
+        1 => evicted: Vec<FolderId>,
+    }
+
+    /// Asks the leader to record what a store has synced.
+    pub struct StoreRecord {
+        /// None if the store repeats a record after a restore.
+        1 => caller: Option<StoreCaller>,
+        2 => write: WriteRequest,
+    }
+}
+
+crate::choice! {
+    pub enum FolderAccess {
+        1 => Read(FolderId),
+        2 => Write(alloc::boxed::Box<WriteRequest>),
+    }
+}
+
+impl WriteRequest {
+    /// The request for a part and its folder.
+    #[must_use]
+    pub fn of_part(part: Part) -> Self {
+        Self { folder: part.folder.clone(), part: Some(part), placement: None }
+    }
+}
