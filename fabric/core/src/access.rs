@@ -24,10 +24,23 @@ pub fn allowed(
         && match (method.plane(), caller.role()) {
             (Plane::Client, Role::User | Role::Controller)
             | (Plane::Agent, Role::Agent)
+            | (Plane::Store, Role::Store)
+            | (Plane::Files, Role::User | Role::Agent)
             | (Plane::Node | Plane::Raft, Role::Controller) => same_site,
             (Plane::Peer, Role::Controller) => !same_site,
-            (Plane::Token, Role::Controller | Role::Agent | Role::User | Role::Anonymous) => true,
-            (Plane::Client, Role::Agent | Role::Anonymous)
+            // The store asks its leader what such a caller may do.
+            (Plane::Files, Role::Store)
+            | (
+                Plane::Token,
+                Role::Controller | Role::Agent | Role::Store | Role::User | Role::Anonymous,
+            ) => true,
+            (Plane::Store, Role::Controller | Role::Agent | Role::User | Role::Anonymous)
+            | (Plane::Files, Role::Controller | Role::Anonymous)
+            | (
+                Plane::Client | Plane::Agent | Plane::Node | Plane::Raft | Plane::Peer,
+                Role::Store,
+            )
+            | (Plane::Client, Role::Agent | Role::Anonymous)
             | (Plane::Agent, Role::Controller | Role::User | Role::Anonymous)
             | (Plane::Node | Plane::Raft | Plane::Peer, Role::Agent)
             | (Plane::Node | Plane::Raft | Plane::Peer, Role::User | Role::Anonymous) => false,
@@ -42,7 +55,7 @@ pub fn allowed(
 pub fn allowed_on_behalf(method: Method, caller: &Identity) -> Result<(), Fault> {
     match caller.role() {
         Role::Controller => Ok(()),
-        Role::Agent | Role::User | Role::Anonymous => Err(Fault::new(
+        Role::Agent | Role::Store | Role::User | Role::Anonymous => Err(Fault::new(
             FaultCode::Forbidden,
             format!("{caller} may not call {method} on behalf of another"),
         )),
@@ -53,14 +66,19 @@ pub fn allowed_on_behalf(method: Method, caller: &Identity) -> Result<(), Fault>
 fn serving_role(plane: Plane) -> Role {
     match plane {
         Plane::Node => Role::Agent,
-        Plane::Client | Plane::Agent | Plane::Peer | Plane::Raft | Plane::Token => Role::Controller,
+        Plane::Files => Role::Store,
+        Plane::Client | Plane::Agent | Plane::Store | Plane::Peer | Plane::Raft | Plane::Token => {
+            Role::Controller
+        }
     }
 }
 
 fn forbidden(method: Method, caller: &Identity, own: Role) -> Fault {
     let hint = match caller.role() {
         Role::Anonymous => "no certificate was shown; use one that the site issued",
-        Role::Controller | Role::Agent | Role::User => "the certificate's role does not allow it",
+        Role::Controller | Role::Agent | Role::Store | Role::User => {
+            "the certificate's role does not allow it"
+        }
     };
     let message = format!("{caller} may not call {method} at this {own}");
     Fault::new(FaultCode::Forbidden, message).with_hint(hint)
@@ -71,23 +89,26 @@ mod tests {
     use alloc::string::String;
     use alloc::vec::Vec;
 
-    use specs::id::{ControllerId, NodeId, UserId};
+    use specs::id::{ControllerId, NodeId, StoreId, UserId};
 
     use super::*;
 
-    const ROLES: [Role; 4] = [Role::Controller, Role::Agent, Role::User, Role::Anonymous];
+    const ROLES: [Role; 5] =
+        [Role::Controller, Role::Agent, Role::Store, Role::User, Role::Anonymous];
 
     fn callers() -> Vec<(&'static str, Identity)> {
         let [own, other] = ["berlin", "giga"].map(|site| SiteId::new(site).unwrap());
         let mut callers = Vec::from([("nobody", Identity::Anonymous)]);
         for (names, site) in [
-            (["controller", "agent", "user"], own),
-            (["peer's controller", "peer's agent", "peer's user"], other),
+            (["controller", "agent", "user", "store"], own),
+            (["peer's controller", "peer's agent", "peer's user", "peer's store"], other),
         ] {
             let id = ControllerId(1);
             callers.push((names[0], Identity::Controller { site: site.clone(), id }));
             let node = NodeId::new("n01").unwrap();
             callers.push((names[1], Identity::Agent { site: site.clone(), node }));
+            let name = StoreId::new("s1").unwrap();
+            callers.push((names[3], Identity::Store { site: site.clone(), name }));
             let user = UserId::new("admin").unwrap();
             callers.push((names[2], Identity::User { site, user }));
         }
@@ -102,6 +123,8 @@ mod tests {
             Plane::Node => (Role::Agent, &["controller"]),
             Plane::Peer => (Role::Controller, &["peer's controller"]),
             Plane::Raft => (Role::Controller, &["controller"]),
+            Plane::Store => (Role::Controller, &["store"]),
+            Plane::Files => (Role::Store, &["agent", "user", "store", "peer's store"]),
             Plane::Token => (
                 Role::Controller,
                 &[
@@ -112,6 +135,8 @@ mod tests {
                     "peer's controller",
                     "peer's agent",
                     "peer's user",
+                    "store",
+                    "peer's store",
                 ],
             ),
         }

@@ -1,13 +1,13 @@
 //! The identity of a process. An identity is written as a SPIFFE id in a certificate's only URI
 //! name: `spiffe://<site>/controller/<n>`, `spiffe://<site>/agent/<node>`,
-//! `spiffe://<site>/user/<name>`.
+//! `spiffe://<site>/store/<name>`, `spiffe://<site>/user/<name>`.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use core::fmt;
 use core::str::FromStr;
 
-use specs::id::{ControllerId, NodeId, SiteId, UserId};
+use specs::id::{ControllerId, NodeId, SiteId, StoreId, UserId};
 
 const SCHEME: &str = "spiffe://";
 /// Longest accepted URI. SPIFFE's own limit is 2,048.
@@ -18,6 +18,7 @@ const URI_LEN_MAX: usize = 256;
 pub enum Role {
     Controller,
     Agent,
+    Store,
     User,
     Anonymous,
 }
@@ -27,6 +28,7 @@ impl fmt::Display for Role {
         f.pad(match self {
             Self::Controller => "controller",
             Self::Agent => "agent",
+            Self::Store => "store",
             Self::User => "user",
             Self::Anonymous => "anonymous",
         })
@@ -44,6 +46,10 @@ pub enum Identity {
         site: SiteId,
         node: NodeId,
     },
+    Store {
+        site: SiteId,
+        name: StoreId,
+    },
     User {
         site: SiteId,
         user: UserId,
@@ -54,7 +60,7 @@ pub enum Identity {
 
 /// Text that is not an identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not the id of a controller, an agent or a user")]
+#[error("`{text}` is not the id of a controller, an agent, a store or a user")]
 pub struct ParseIdentityError {
     text: String,
 }
@@ -65,6 +71,7 @@ impl Identity {
         match self {
             Self::Controller { .. } => Role::Controller,
             Self::Agent { .. } => Role::Agent,
+            Self::Store { .. } => Role::Store,
             Self::User { .. } => Role::User,
             Self::Anonymous => Role::Anonymous,
         }
@@ -74,9 +81,10 @@ impl Identity {
     #[must_use]
     pub fn site(&self) -> Option<&SiteId> {
         match self {
-            Self::Controller { site, .. } | Self::Agent { site, .. } | Self::User { site, .. } => {
-                Some(site)
-            }
+            Self::Controller { site, .. }
+            | Self::Agent { site, .. }
+            | Self::Store { site, .. }
+            | Self::User { site, .. } => Some(site),
             Self::Anonymous => None,
         }
     }
@@ -87,6 +95,7 @@ impl Identity {
         match self {
             Self::Controller { site, id } => Some(format!("{SCHEME}{site}/controller/{}", id.0)),
             Self::Agent { site, node } => Some(format!("{SCHEME}{site}/agent/{node}")),
+            Self::Store { site, name } => Some(format!("{SCHEME}{site}/store/{name}")),
             Self::User { site, user } => Some(format!("{SCHEME}{site}/user/{user}")),
             Self::Anonymous => None,
         }
@@ -120,6 +129,7 @@ fn parse_parts(uri: &str) -> Option<Identity> {
             Some(Identity::Controller { site, id: ControllerId(name.parse::<u64>().ok()?) })
         }
         "agent" => Some(Identity::Agent { site, node: NodeId::new(name).ok()? }),
+        "store" => Some(Identity::Store { site, name: StoreId::new(name).ok()? }),
         "user" => Some(Identity::User { site, user: UserId::new(name).ok()? }),
         _ => None,
     }

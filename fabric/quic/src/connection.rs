@@ -388,7 +388,8 @@ pub(crate) fn priority(method: Method) -> i32 {
     }
     match method.plane() {
         Plane::Raft => 2,
-        Plane::Agent | Plane::Node | Plane::Peer => 1,
+        Plane::Agent | Plane::Node | Plane::Peer | Plane::Store => 1,
+        Plane::Files => i32::from(![Method::BlockGet, Method::BlockPut].contains(&method)),
         Plane::Client | Plane::Token => 0,
     }
 }

@@ -240,7 +240,7 @@ impl Endpoint {
         let shared = &self.inner.shared;
         shared.own.set(credentials);
         match credentials.identity().role() {
-            Role::Controller | Role::Agent => {}
+            Role::Controller | Role::Agent | Role::Store => {}
             Role::User | Role::Anonymous => return Ok(()),
         }
         if self.inner.listening.swap(true, Ordering::Relaxed) {
@@ -250,8 +250,8 @@ impl Endpoint {
         let verifier = Verifier::of_clients(crypto, shared.trust.clone());
         let tls = tls::server(&shared.env, shared.own.clone(), verifier)
             .map_err(|error| BindError::Tls(error.to_string()))?;
-        let config =
-            server_config(&shared.env, tls).map_err(|error| BindError::Tls(error.to_string()))?;
+        let config = server_config(&shared.env, tls, credentials.identity().role())
+            .map_err(|error| BindError::Tls(error.to_string()))?;
         self.inner.quinn.set_server_config(Some(config));
         Ok(())
     }
@@ -289,6 +289,7 @@ impl Endpoint {
         let own = self.identity();
         let is_far = match expect {
             Expect::Controller { site } => own.role() == Role::User || own.site() != Some(site),
+            Expect::Store { site, .. } => own.role() == Role::User || own.site() != Some(site),
             Expect::Member { .. } | Expect::Agent { .. } | Expect::Pin(_) => false,
         };
         if is_far { FAR_KEEP_ALIVE_SPAN } else { KEEP_ALIVE_SPAN }
@@ -394,16 +395,18 @@ impl Endpoint {
         let keep_alive = self.keep_alive(&expect);
         let (own, watch) = match expect {
             Expect::Pin(_) => (None, Watch::Pinned),
-            Expect::Controller { .. } | Expect::Member { .. } | Expect::Agent { .. } => {
-                (Some(shared.own.clone()), Watch::Trust(Usage::Server))
-            }
+            Expect::Controller { .. }
+            | Expect::Member { .. }
+            | Expect::Agent { .. }
+            | Expect::Store { .. } => (Some(shared.own.clone()), Watch::Trust(Usage::Server)),
         };
         let changes = shared.trust.changes();
         let crypto = shared.env.crypto.clone();
         let verifier = Verifier::of_server(crypto, shared.trust.clone(), expect);
         let refusal = verifier.refusal();
         let tls = tls::client(&shared.env, own, verifier).map_err(ConnectError::broken)?;
-        let config = client_config(tls, keep_alive).map_err(ConnectError::broken)?;
+        let config =
+            client_config(tls, keep_alive, self.identity().role()).map_err(ConnectError::broken)?;
         let connecting =
             self.dialer(address)?.connect_with(config, address, SERVER_NAME).map_err(|error| {
                 if error == quinn::ConnectError::EndpointStopping {
@@ -518,7 +521,7 @@ async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
 fn is_of_many(connection: &Connection) -> bool {
     match connection.peer().role() {
         Role::Agent | Role::Anonymous => true,
-        Role::Controller | Role::User => false,
+        Role::Controller | Role::Store | Role::User => false,
     }
 }
 

@@ -428,7 +428,7 @@ impl Credentials {
     /// processes at a time, and one could be made to break the connections of another.
     pub(crate) fn lasting_secret(&self, env: &Env) -> Option<[u8; 32]> {
         match self.identity.role() {
-            Role::Controller | Role::Agent => {}
+            Role::Controller | Role::Agent | Role::Store => {}
             Role::User | Role::Anonymous => return None,
         }
         let key = env.crypto.sha256(self.key.der().secret_der());

@@ -32,7 +32,8 @@ pub const PROBE: &str = "probe";
 /// The class for a request that one controller forwards to another.
 #[must_use]
 pub fn class_of(method: Method) -> &'static str {
-    let waits = [Method::JobWait, Method::JobLogs, Method::NodeLogs, Method::PeerLogs];
+    let waits =
+        [Method::FilesList, Method::JobWait, Method::JobLogs, Method::NodeLogs, Method::PeerLogs];
     let is_large = [Method::PeerOutput, Method::OutputKeep, Method::OutputRead, Method::AuditFetch];
     match () {
         () if waits.contains(&method) => WAITS,

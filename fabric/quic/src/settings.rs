@@ -1,14 +1,18 @@
 //! The numbers of the transport, each with its reason.
 
+mod low_delay;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
+use fabric_core::identity::Role;
+use quinn::congestion::{ControllerFactory, CubicConfig};
 use quinn::{ClientConfig, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt};
 use quinn_proto::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn_proto::{HashedConnectionIdGenerator, TimeSource};
 use specs::unit::Millis;
 
+use self::low_delay::LowDelayConfig;
 use crate::crypto::{AddressKey, ResetKey};
 use crate::env::{Clock, Env};
 use crate::pki::LEAF_LIFETIME;
@@ -63,10 +67,14 @@ const INCOMING_BUFFER_TOTAL: u64 = 32 << 20;
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
 /// Only the dialer sends keep-alives.
-fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
+fn transport(keep_alive: Option<Millis>, role: Role) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW);
+    let mut congestion: Arc<dyn ControllerFactory + Send + Sync> = Arc::new(congestion);
+    if role == Role::Store {
+        congestion = Arc::new(LowDelayConfig { inner: congestion });
+    }
     let idle = u32::try_from(IDLE_SPAN.0).map_or(IdleTimeout::from(VarInt::MAX), |millis| {
         IdleTimeout::from(VarInt::from_u32(millis))
     });
@@ -83,14 +91,14 @@ fn transport(keep_alive: Option<Millis>) -> Arc<TransportConfig> {
         // Responses of equal priority are sent in request order, which lets pipelined readers
         // progress.
         .send_fairness(false)
-        .congestion_controller_factory(Arc::new(congestion))
+        .congestion_controller_factory(congestion)
         .allow_spin(false)
         .datagram_receive_buffer_size(None)
         .enable_segmentation_offload(true);
     Arc::new(transport)
 }
 
-/// Raises the stream and flow control limits for a controller.
+/// Raises the stream and flow control limits for a controller or a store.
 pub(crate) fn widen(connection: &quinn::Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(CONTROLLER_REQUESTS_MAX));
     connection.set_receive_window(VarInt::from_u32(CONTROLLER_WINDOW));
@@ -115,12 +123,13 @@ pub(crate) fn endpoint_config(env: &Env, secret: Option<[u8; 32]>) -> EndpointCo
 pub(crate) fn server_config(
     env: &Env,
     tls: rustls::ServerConfig,
+    role: Role,
 ) -> Result<ServerConfig, NoInitialCipherSuite> {
     let address_key = AddressKey { crypto: env.crypto.clone(), key: env.random_bytes() };
     let tls = Arc::new(QuicServerConfig::try_from(tls)?);
     let mut config = ServerConfig::new(tls, Arc::new(address_key));
     config
-        .transport_config(transport(None))
+        .transport_config(transport(None, role))
         // A gateway assigns another port when its mapping has expired.
         .migration(true)
         .max_incoming(INCOMING_MAX)
@@ -133,9 +142,10 @@ pub(crate) fn server_config(
 pub(crate) fn client_config(
     tls: rustls::ClientConfig,
     keep_alive: Millis,
+    role: Role,
 ) -> Result<ClientConfig, NoInitialCipherSuite> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
-    config.transport_config(transport(Some(keep_alive)));
+    config.transport_config(transport(Some(keep_alive), role));
     Ok(config)
 }
 

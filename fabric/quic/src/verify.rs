@@ -34,6 +34,8 @@ pub enum Expect {
     Member { site: SiteId, id: ControllerId },
     /// The agent of one node.
     Agent { site: SiteId, node: NodeId },
+    /// One store of a site.
+    Store { site: SiteId, name: specs::id::StoreId },
     /// A controller whose authority's public key has this SHA-256: what a token pins. Nothing else
     /// is trusted, and no certificate is shown to the other side, which need not know ours.
     Pin([u8; 32]),
@@ -45,6 +47,7 @@ impl fmt::Display for Expect {
             Self::Controller { site } => write!(f, "a controller of {site}"),
             Self::Member { site, id } => write!(f, "controller {id} of {site}"),
             Self::Agent { site, node } => write!(f, "the agent of {node} in {site}"),
+            Self::Store { site, name } => write!(f, "the store {name} of {site}"),
             Self::Pin(_) => write!(f, "a controller of the token's site"),
         }
     }
@@ -60,11 +63,18 @@ impl Expect {
             (Self::Agent { site, node }, Identity::Agent { site: at, node: who }) => {
                 site == at && node == who
             }
+            (Self::Store { site, name }, Identity::Store { site: at, name: found }) => {
+                site == at && name == found
+            }
             (Self::Pin(_), other) => other.role() == Role::Controller,
             (
-                Self::Controller { .. } | Self::Member { .. } | Self::Agent { .. },
+                Self::Controller { .. }
+                | Self::Member { .. }
+                | Self::Agent { .. }
+                | Self::Store { .. },
                 Identity::Controller { .. }
                 | Identity::Agent { .. }
+                | Identity::Store { .. }
                 | Identity::User { .. }
                 | Identity::Anonymous,
             ) => false,
@@ -106,9 +116,13 @@ pub(crate) fn verify_chain(
     }
     let anchor = match expect {
         Some(Expect::Pin(pin)) => pinned_anchor(crypto, rest, pin, site)?,
-        Some(Expect::Controller { .. } | Expect::Member { .. } | Expect::Agent { .. }) | None => {
-            trust.anchor(site)?.clone()
-        }
+        Some(
+            Expect::Controller { .. }
+            | Expect::Member { .. }
+            | Expect::Agent { .. }
+            | Expect::Store { .. },
+        )
+        | None => trust.anchor(site)?.clone(),
     };
     verify_path(crypto, leaf, rest, &anchor, usage, now)?;
     if let Some(expect) = expect {

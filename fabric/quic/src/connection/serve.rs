@@ -170,7 +170,8 @@ fn up(
     quinn
         .export_keying_material(&mut exporter, EXPORTER_LABEL, b"")
         .map_err(|_| ConnectError::Broken("TLS gives no exporter".into()))?;
-    if matches!(peer, Identity::Controller { .. }) {
+    let is_store = matches!(shared.own.identity(), Identity::Store { .. }) && peer_key.is_some();
+    if is_store || matches!(peer, Identity::Controller { .. } | Identity::Store { .. }) {
         widen(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);

@@ -1,0 +1,81 @@
+//! Blocks: the units in which folders are stored, verified and sent. An encoded block is one byte
+//! for its encoding, followed by its content.
+
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::Digest;
+
+/// Most bytes of a block's content.
+pub const BLOCK_BYTES_MAX: usize = 4 << 20;
+
+const PLAIN: u8 = 0;
+const ZSTD: u8 = 1;
+/// The fastest standard level: a store has to keep up with a link.
+const ZSTD_LEVEL: i32 = 1;
+/// A block is compressed only if a sample of this size shrinks by an eighth. Model weights do not.
+const SAMPLE_BYTES: usize = 64 << 10;
+
+specs::message! {
+    #[derive(Copy)]
+    pub struct BlockRef {
+        /// Of its content, not of its encoding.
+        1 => digest: Digest,
+        2 => bytes: u32,
+    }
+}
+
+#[must_use]
+pub fn digest(bytes: &[u8]) -> Digest {
+    Digest(*blake3::hash(bytes).as_bytes())
+}
+
+impl BlockRef {
+    /// `content` has at most [`BLOCK_BYTES_MAX`] bytes.
+    #[must_use]
+    pub fn of(content: &[u8]) -> Self {
+        Self { digest: digest(content), bytes: u32::try_from(content.len()).unwrap_or(u32::MAX) }
+    }
+
+    /// The content of an encoded block.
+    ///
+    /// # Errors
+    /// It is not this block.
+    pub fn decode_block(&self, encoded: &[u8]) -> Result<Vec<u8>, Fault> {
+        let content = content_of(encoded, (self.bytes as usize).min(BLOCK_BYTES_MAX));
+        content.filter(|content| Self::of(content) == *self).ok_or_else(|| {
+            Fault::new(
+                FaultCode::Internal,
+                format!("block {} does not match its digest", self.digest),
+            )
+        })
+    }
+}
+
+/// True if an encoded block has content with this digest, of any size.
+#[must_use]
+pub fn has_digest(encoded: &[u8], expected: Digest) -> bool {
+    content_of(encoded, BLOCK_BYTES_MAX).is_some_and(|content| digest(&content) == expected)
+}
+
+fn content_of(encoded: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+    match encoded.split_first()? {
+        (&PLAIN, content) => Some(content.to_vec()),
+        // A sender must not use more space than the block is accounted for.
+        (&ZSTD, frame) if frame.len() < bytes_max => zstd::bulk::decompress(frame, bytes_max).ok(),
+        _ => None,
+    }
+}
+
+#[must_use]
+pub fn encode(content: &[u8]) -> Vec<u8> {
+    let middle = &content[content.len().saturating_sub(SAMPLE_BYTES) / 2..];
+    let sample = &middle[..middle.len().min(SAMPLE_BYTES)];
+    match compress(sample).and_then(|_| compress(content)) {
+        Some(frame) => [&[ZSTD][..], &frame].concat(),
+        None => [&[PLAIN], content].concat(),
+    }
+}
+
+fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
+    let frame = zstd::bulk::compress(bytes, ZSTD_LEVEL).ok()?;
+    (frame.len() < bytes.len() - bytes.len() / 8).then_some(frame)
+}

@@ -1,0 +1,206 @@
+//! An open directory, below which no operation follows a symbolic link.
+
+use std::any::Any;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fabric_daemon::beside;
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
+use specs::fault::{Fault, FaultCode};
+
+use crate::manifest::{Entry, MODE_BITS};
+use crate::path;
+
+/// Gives the calling thread the rights of a user until the result is dropped.
+pub type Rights = Arc<dyn Fn() -> io::Result<Box<dyn Any>> + Send + Sync>;
+
+/// Cheap to clone. Its methods block.
+#[derive(Clone)]
+pub struct Directory {
+    handle: Arc<OwnedFd>,
+    path: PathBuf,
+    rights: Option<Rights>,
+}
+
+impl Directory {
+    /// The path itself is trusted, and may contain links.
+    ///
+    /// # Errors
+    /// It is not a directory that this process may enter.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let handle = Arc::new(rustix::fs::open(path, flags, Mode::empty())?);
+        Ok(Self { handle, path: path.canonicalize()?, rights: None })
+    }
+
+    /// Makes [`Directory::run`] use the rights of another user.
+    #[must_use]
+    pub fn with_rights(self, rights: Option<Rights>) -> Self {
+        Self { rights, ..self }
+    }
+
+    /// Runs blocking work on a thread of its own, with the directory's rights.
+    ///
+    /// # Errors
+    /// That of `work`, or the thread cannot be started.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let directory = self.clone();
+        run_blocking(move || directory.with_own_rights(work)).await
+    }
+
+    pub(crate) fn with_own_rights<T>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let rights = self.rights.as_ref().map(|assume| assume()).transpose();
+        let _rights = rights.map_err(|error| io_fault("use the user's rights for", b"", &error))?;
+        work(self)
+    }
+
+    pub(crate) fn absolute_path(&self) -> &[u8] {
+        self.path.as_os_str().as_bytes()
+    }
+
+    pub(crate) fn open_beneath(
+        &self,
+        path: &[u8],
+        flags: OFlags,
+        mode: Mode,
+    ) -> io::Result<OwnedFd> {
+        let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let whole = os(if path.is_empty() { b"." } else { path });
+        match rustix::fs::openat2(&*self.handle, whole, flags, mode, resolve) {
+            // Before Linux 5.6, and under some seccomp filters.
+            Err(Errno::NOSYS | Errno::PERM | Errno::AGAIN) => self.open_stepwise(path, flags, mode),
+            opened => Ok(opened?),
+        }
+    }
+
+    fn open_stepwise(&self, path: &[u8], flags: OFlags, mode: Mode) -> io::Result<OwnedFd> {
+        if path.is_empty() {
+            return Ok(rustix::fs::openat(&*self.handle, ".", flags, mode)?);
+        }
+        path::check(path).map_err(io::Error::other)?;
+        let step = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut parent = self.handle.try_clone()?;
+        for name in path::components(path::parent(path)) {
+            parent = rustix::fs::openat(&parent, os(name), step, Mode::empty())?;
+        }
+        Ok(rustix::fs::openat(&parent, os(path::name(path)), flags, mode)?)
+    }
+
+    pub(crate) fn open_parent(&self, path: &[u8]) -> io::Result<OwnedFd> {
+        self.open_beneath(path::parent(path), OFlags::PATH | OFlags::DIRECTORY, Mode::empty())
+    }
+
+    /// Opens a regular file for reading.
+    ///
+    /// # Errors
+    /// Also if it is something else.
+    pub fn open_file(&self, path: &[u8]) -> io::Result<File> {
+        // Without the second flag, a named pipe would block.
+        let file = File::from(self.open_beneath(
+            path,
+            OFlags::RDONLY | OFlags::NONBLOCK,
+            Mode::empty(),
+        )?);
+        if file.metadata()?.is_file() {
+            Ok(file)
+        } else {
+            Err(io::Error::other("not a regular file"))
+        }
+    }
+
+    /// Creates a file in place of any other file or link of that name.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn create_file(&self, path: &[u8], mode: u32) -> io::Result<File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let mode = Mode::from_raw_mode(mode & MODE_BITS);
+        let handle = match self.open_beneath(path, flags, mode) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.remove_file(path)?;
+                self.open_beneath(path, flags, mode)?
+            }
+            created => created?,
+        };
+        rustix::fs::fchmod(&handle, mode)?;
+        Ok(handle.into())
+    }
+
+    /// Creates a directory unless it exists. Its owner may always write to it.
+    ///
+    /// # Errors
+    /// Also if something else has its name.
+    pub fn create_directory(&self, path: &[u8], mode: u32) -> io::Result<()> {
+        let mode = Mode::from_raw_mode(mode & MODE_BITS) | Mode::RWXU;
+        let created = rustix::fs::mkdirat(self.open_parent(path)?, os(path::name(path)), mode);
+        if created != Err(Errno::EXIST) {
+            created?;
+        }
+        let handle = self.open_beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+        if created.is_ok() {
+            rustix::fs::fchmod(handle, mode)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a link in place of any file or other link of that name.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn create_link(&self, link: &Entry) -> io::Result<()> {
+        let path = &link.path.0;
+        let parent = self.open_parent(path)?;
+        match self.remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        Ok(rustix::fs::symlinkat(os(&link.target.0), parent, os(path::name(path)))?)
+    }
+
+    pub(crate) fn remove_file(&self, path: &[u8]) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(self.open_parent(path)?, os(path::name(path)), AtFlags::empty())?)
+    }
+
+    /// Both paths are in one directory.
+    pub(crate) fn rename(&self, from: &[u8], to: &[u8]) -> io::Result<()> {
+        let parent = self.open_parent(to)?;
+        Ok(rustix::fs::renameat(&parent, os(path::name(from)), &parent, os(path::name(to)))?)
+    }
+}
+
+pub(crate) fn os(bytes: &[u8]) -> &OsStr {
+    OsStr::from_bytes(bytes)
+}
+
+/// Runs blocking work on a thread of its own.
+///
+/// # Errors
+/// That of `work`, or the thread cannot be started.
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    let done = beside::run("files", work).await;
+    done.map_err(|error| Fault::new(FaultCode::Busy, format!("cannot start a thread: {error}")))?
+}
+
+/// `disk-full` for a full disk or quota, and otherwise `internal`.
+#[must_use]
+pub fn io_fault(action: &str, path: &[u8], error: &io::Error) -> Fault {
+    let is_full =
+        [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind());
+    let code = if is_full { FaultCode::DiskFull } else { FaultCode::Internal };
+    Fault::new(code, format!("cannot {action} `{}`: {error}", path::display(path)))
+}

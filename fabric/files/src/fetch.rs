@@ -1,0 +1,170 @@
+//! Reads a folder from the stores of a site. An interrupted block is requested again.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use fabric_quic::connection::{CallError, Connection};
+use fabric_quic::pool::Pool;
+use futures::{StreamExt, TryStreamExt, stream};
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::job::files::Folder;
+use specs::unit::{Instant, Millis};
+use specs::wire::method::Method;
+use specs::wire::parts::StoreAddress;
+use tokio::sync::{Mutex, watch};
+
+use crate::block::{BLOCK_BYTES_MAX, BlockRef};
+use crate::directory::run_blocking;
+use crate::manifest::{Entry, Manifest, read_listing};
+use crate::protocol::{
+    BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
+};
+use crate::send::BLOCKS_IN_FLIGHT;
+
+const RETRY_PAUSE: Millis = Millis(500);
+
+/// The stores of a site, for a caller of that site. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Stores {
+    pub pool: Pool,
+    pub site: SiteId,
+    pub addresses: watch::Receiver<Vec<StoreAddress>>,
+    /// How long a request is repeated while it fails.
+    pub patience: Millis,
+    /// Read the directory of a store directly if it is shared and mounted here.
+    pub reads_in_place: bool,
+}
+
+/// An open folder with its checked entries.
+pub struct RemoteFolder {
+    stores: Stores,
+    folder: Folder,
+    session: Mutex<Option<ReadSession>>,
+    pub(crate) manifest: Manifest,
+    pub entries: Vec<Entry>,
+}
+
+#[derive(Clone)]
+struct ReadSession {
+    connection: Connection,
+    id: u64,
+    renew_at: Instant,
+    shared_dir: Option<PathBuf>,
+}
+
+impl Stores {
+    /// Reads the folder's manifest and listing.
+    ///
+    /// # Errors
+    /// No store provides it within the patience, or it is not valid.
+    pub async fn open(&self, folder: &Folder) -> Result<RemoteFolder, Fault> {
+        let (session, manifest) = self.with_retries(|| self.open_at_any(folder)).await?;
+        let session = Mutex::new(Some(session));
+        let mut remote = RemoteFolder {
+            stores: self.clone(),
+            folder: folder.clone(),
+            session,
+            manifest,
+            entries: Vec::new(),
+        };
+        let blocks = stream::iter((0..).zip(remote.manifest.listing.clone()));
+        let blocks = blocks.map(|(position, block)| remote.block(position, block));
+        let blocks: Vec<Vec<u8>> = blocks.buffered(BLOCKS_IN_FLIGHT).try_collect().await?;
+        let folder = folder.clone();
+        remote.entries =
+            run_blocking(move || read_listing(&folder, blocks.into_iter().map(Ok))).await?;
+        Ok(remote)
+    }
+
+    async fn open_at_any(&self, folder: &Folder) -> Result<(ReadSession, Manifest), Fault> {
+        let addresses = self.addresses.borrow().clone();
+        let mut last = Fault::new(FaultCode::Unreachable, "no store that has the files is up");
+        for store in &addresses {
+            match self.open_at(store, folder).await {
+                Ok(opened) => return Ok(opened),
+                Err(fault) if fault.code == FaultCode::NotFound => {}
+                Err(fault) => last = fault,
+            }
+        }
+        Err(last)
+    }
+
+    async fn open_at(
+        &self,
+        store: &StoreAddress,
+        folder: &Folder,
+    ) -> Result<(ReadSession, Manifest), Fault> {
+        let connection = connect(&self.pool, &self.site, store).await?;
+        let renew_at = self.now().after(Millis(READ_SESSION_SPAN.0 / 2));
+        let opened: FolderOpened = call(&connection, Method::FolderOpen, &folder.id).await?;
+        let manifest = Manifest::read(&opened.manifest.0, folder)?;
+        let is_shared = self.reads_in_place && !store.shared_dir.is_empty();
+        let shared_dir = is_shared.then(|| PathBuf::from(&store.shared_dir));
+        Ok((ReadSession { connection, id: opened.session, renew_at, shared_dir }, manifest))
+    }
+
+    async fn with_retries<T, F: Future<Output = Result<T, Fault>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Fault> {
+        let mut failing_since = None;
+        loop {
+            let fault = match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(fault) => fault,
+            };
+            let since = *failing_since.get_or_insert(self.now());
+            if !fault.code.is_retryable() || self.now().since(since) >= self.patience {
+                return Err(fault);
+            }
+            self.pool.endpoint().env().sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn now(&self) -> Instant {
+        self.pool.endpoint().env().clock.now()
+    }
+}
+
+impl RemoteFolder {
+    /// The verified content of a block.
+    pub(crate) async fn block(&self, position: u32, block: BlockRef) -> Result<Vec<u8>, Fault> {
+        self.stores.with_retries(|| self.try_block(position, block)).await
+    }
+
+    async fn try_block(&self, position: u32, block: BlockRef) -> Result<Vec<u8>, Fault> {
+        let session = self.session().await?;
+        if let Some(directory) = &session.shared_dir {
+            let path = directory.join(block_path(scope_of(&self.folder.id), block.digest));
+            if let Some(content) = run_blocking(move || Ok(read_in_place(&path, block))).await? {
+                return Ok(content);
+            }
+        }
+        let request = BlockRequest { session: session.id, position }.encode();
+        match session.connection.call(Method::BlockGet, request, None).await {
+            Ok(encoded) => run_blocking(move || block.decode_block(&encoded)).await,
+            Err(error) => {
+                self.session.lock().await.take_if(|current| current.id == session.id);
+                Err(CallError::into_fault(error))
+            }
+        }
+    }
+
+    async fn session(&self) -> Result<ReadSession, Fault> {
+        let mut current = self.session.lock().await;
+        if let Some(session) = current.as_ref().filter(|it| self.stores.now() < it.renew_at) {
+            return Ok(session.clone());
+        }
+        let (session, _) = self.stores.open_at_any(&self.folder).await?;
+        Ok(current.insert(session).clone())
+    }
+}
+
+fn read_in_place(path: &Path, block: BlockRef) -> Option<Vec<u8>> {
+    let mut encoded = Vec::with_capacity(block.bytes as usize + 1);
+    File::open(path).ok()?.take(BLOCK_BYTES_MAX as u64 + 1).read_to_end(&mut encoded).ok()?;
+    block.decode_block(&encoded).ok()
+}

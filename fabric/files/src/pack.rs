@@ -1,0 +1,228 @@
+//! Computes the manifest of a directory, and reads its blocks from the files on demand.
+//!
+//! Small files share a block. Where a block ends depends on the file there and not on the files
+//! before it, so a change of one file changes one or two blocks.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+
+use specs::codec::{Message, put_present};
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::{Digest, Folder, FolderId};
+
+use crate::block::{self, BLOCK_BYTES_MAX, BlockRef};
+use crate::directory::{Directory, io_fault};
+use crate::manifest::{BLOCKS_MAX, Entry, EntryKind, Manifest, count_files};
+use crate::path;
+use crate::scan::{Skipped, reason_of};
+use crate::send::FolderSource;
+
+/// The mean size of a block of small files. A file of this size has blocks of its own.
+const SHARED_BLOCK_BYTES: u64 = 512 << 10;
+/// The mean number of entries in a listing block.
+const LISTED_PER_BLOCK: u64 = 2_048;
+
+/// A directory with its manifest.
+pub struct PackedFolder {
+    directory: Directory,
+    manifest: Manifest,
+    listing: Vec<Vec<u8>>,
+    /// The files that have content, with the offset of each in the content of all.
+    files: Vec<PackedFile>,
+    /// The offset of each content block.
+    block_starts: Vec<u64>,
+    file_count: u64,
+    /// Files that could not be opened, and are not part of the folder.
+    pub skipped: Vec<Skipped>,
+}
+
+struct PackedFile {
+    path: Vec<u8>,
+    start: u64,
+    bytes: u64,
+}
+
+/// Cuts a stream of bytes into blocks.
+#[derive(Default)]
+struct BlockCutter {
+    open: Vec<u8>,
+    blocks: Vec<BlockRef>,
+}
+
+impl PackedFolder {
+    /// Reads every file once. `entries` are those of a finished scan.
+    ///
+    /// # Errors
+    /// A file has changed or cannot be read to its end, or the folder is too large.
+    pub fn of(directory: &Directory, entries: Vec<Entry>) -> Result<Self, Fault> {
+        check_blocks(entries.iter().map(|it| it.bytes / BLOCK_BYTES_MAX as u64).sum())?;
+        let mut cutter = BlockCutter::default();
+        let mut listed = Vec::with_capacity(entries.len());
+        let mut skipped = Vec::new();
+        for mut entry in entries {
+            if entry.kind == EntryKind::File {
+                match directory.open_file(&entry.path.0) {
+                    Ok(file) => entry.digest = Some(cutter.add_file(file, &entry)?),
+                    Err(error) => {
+                        skipped.push(Skipped { path: entry.path.0, reason: reason_of(&error) });
+                        continue;
+                    }
+                }
+            }
+            listed.push(entry);
+        }
+        cutter.cut();
+        let listing = listing_blocks(&listed);
+        check_blocks((listing.len() + cutter.blocks.len()) as u64)?;
+        Ok(Self {
+            directory: directory.clone(),
+            block_starts: starts(cutter.blocks.iter().map(|block| block.bytes.into())),
+            manifest: Manifest {
+                listing: listing.iter().map(|it| BlockRef::of(it)).collect(),
+                content: cutter.blocks,
+            },
+            listing,
+            file_count: count_files(&listed),
+            files: packed_files(listed),
+            skipped,
+        })
+    }
+
+    /// The folder, with the fields of `owner` other than its digest.
+    #[must_use]
+    pub fn folder(&self, owner: FolderId) -> Folder {
+        Folder {
+            id: FolderId { digest: block::digest(&self.manifest.encode()), ..owner },
+            bytes: self.files.last().map_or(0, |last| last.start + last.bytes),
+            files: self.file_count,
+        }
+    }
+
+    fn read_content(&self, start: u64, block: BlockRef) -> Result<Vec<u8>, Fault> {
+        let mut content = vec![0; block.bytes as usize];
+        let end = start + u64::from(block.bytes);
+        let first = self.files.partition_point(|file| file.start + file.bytes <= start);
+        let mut rest = content.as_mut_slice();
+        for file in self.files[first..].iter().take_while(|file| file.start < end) {
+            let offset = start.saturating_sub(file.start);
+            let len = usize::try_from(file.bytes - offset).unwrap_or(usize::MAX).min(rest.len());
+            let (piece, after) = rest.split_at_mut(len);
+            let read =
+                self.directory.open_file(&file.path).and_then(|it| it.read_exact_at(piece, offset));
+            read.map_err(|error| read_fault(&file.path, &error))?;
+            rest = after;
+        }
+        if BlockRef::of(&content) != block {
+            let path = self.files.get(first).map_or(&[][..], |file| &file.path);
+            return Err(changed(&format!("`{}` or a file after it", path::display(path))));
+        }
+        Ok(content)
+    }
+}
+
+impl FolderSource for PackedFolder {
+    fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        let Some(index) = (position as usize).checked_sub(self.listing.len()) else {
+            return Ok(block::encode(&self.listing[position as usize]));
+        };
+        let start = self.block_starts[index];
+        let block = self.manifest.content[index];
+        Ok(block::encode(&self.directory.with_own_rights(|_| self.read_content(start, block))?))
+    }
+}
+
+impl BlockCutter {
+    fn add_file(&mut self, mut file: File, entry: &Entry) -> Result<Digest, Fault> {
+        let path = &entry.path.0;
+        let is_large = entry.bytes >= SHARED_BLOCK_BYTES;
+        if is_large || self.open.len() as u64 + entry.bytes > BLOCK_BYTES_MAX as u64 {
+            self.cut();
+        }
+        let mut hasher = blake3::Hasher::new();
+        let mut left = entry.bytes;
+        while left > 0 {
+            let len = usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES_MAX);
+            let begin = self.open.len();
+            self.open.resize(begin + len, 0);
+            file.read_exact(&mut self.open[begin..]).map_err(|error| read_fault(path, &error))?;
+            hasher.update(&self.open[begin..]);
+            left -= len as u64;
+            if is_large {
+                self.cut();
+            }
+        }
+        if file.read(&mut [0]).map_err(|error| read_fault(path, &error))? > 0 {
+            return Err(changed(&format!("`{}`", path::display(path))));
+        }
+        if path_hash(path) % SHARED_BLOCK_BYTES < entry.bytes {
+            self.cut();
+        }
+        Ok(Digest(*hasher.finalize().as_bytes()))
+    }
+
+    fn cut(&mut self) {
+        if !self.open.is_empty() {
+            self.blocks.push(BlockRef::of(&self.open));
+            self.open.clear();
+        }
+    }
+}
+
+fn listing_blocks(entries: &[Entry]) -> Vec<Vec<u8>> {
+    let mut blocks = Vec::new();
+    let mut open = Vec::new();
+    for entry in entries {
+        put_present(entry, 1, &mut open);
+        if path_hash(&entry.path.0).is_multiple_of(LISTED_PER_BLOCK)
+            || open.len() > BLOCK_BYTES_MAX / 2
+        {
+            blocks.push(std::mem::take(&mut open));
+        }
+    }
+    blocks.extend(Some(open).filter(|open| !open.is_empty()));
+    blocks
+}
+
+fn packed_files(mut entries: Vec<Entry>) -> Vec<PackedFile> {
+    entries.retain(|entry| entry.bytes > 0);
+    let starts = starts(entries.iter().map(|entry| entry.bytes));
+    let files = entries.into_iter().zip(starts);
+    files
+        .map(|(entry, start)| PackedFile { path: entry.path.0, start, bytes: entry.bytes })
+        .collect()
+}
+
+/// The offsets of consecutive pieces with these sizes.
+pub(crate) fn starts(sizes: impl Iterator<Item = u64>) -> Vec<u64> {
+    sizes.scan(0, |next, size| Some(std::mem::replace(next, *next + size))).collect()
+}
+
+fn path_hash(path: &[u8]) -> u64 {
+    block::digest(path).0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+fn check_blocks(count: u64) -> Result<(), Fault> {
+    if count <= BLOCKS_MAX as u64 {
+        return Ok(());
+    }
+    let message = format!(
+        "the files need more than {BLOCKS_MAX} blocks of at most 4 MiB, which is the limit"
+    );
+    Err(Fault::new(FaultCode::InvalidArgument, message))
+}
+
+fn read_fault(path: &[u8], error: &io::Error) -> Fault {
+    if [io::ErrorKind::UnexpectedEof, io::ErrorKind::NotFound].contains(&error.kind()) {
+        return changed(&format!("`{}`", path::display(path)));
+    }
+    io_fault("read", path, error)
+}
+
+fn changed(what: &str) -> Fault {
+    Fault::new(FaultCode::Internal, format!("{what} has changed while it was read"))
+}

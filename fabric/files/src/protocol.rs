@@ -1,0 +1,134 @@
+//! The messages between a store and its callers.
+//!
+//! ```text
+//!   write:  folder.begin ─▶ folder.offer ─▶ block.put … ─▶ folder.commit
+//!   read:   folder.open ─▶ block.get …
+//! ```
+//!
+//! The store asks its leader at `begin` and `open`. The session that it returns is valid on that
+//! connection only. A sender that was interrupted begins again, and is told which blocks are missing.
+
+use std::path::PathBuf;
+
+use fabric_quic::connection::{CallError, Connection};
+use fabric_quic::pool::{BULK, Pool};
+use fabric_quic::verify::Expect;
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::job::files::{Digest, FolderId};
+use specs::unit::Millis;
+use specs::wire::method::Method;
+use specs::wire::parts::StoreAddress;
+
+use crate::block;
+
+/// How long a session for reading is valid.
+pub const READ_SESSION_SPAN: Millis = Millis(120_000);
+
+specs::message! {
+    /// Answers `folder.open`, whose request is a [`FolderId`].
+    pub struct FolderOpened {
+        1 => session: u64,
+        2 => manifest: Blob,
+    }
+
+    /// Answered with the encoded block.
+    pub struct BlockRequest {
+        1 => session: u64,
+        2 => position: u32,
+    }
+
+    /// Answers `folder.begin`, whose request is a `WriteRequest`.
+    pub struct WriteBegun {
+        1 => session: u64,
+        /// The store lacks the folder, so `folder.offer` comes next.
+        2 => needs_content: bool,
+    }
+
+    pub struct FolderOffer {
+        1 => session: u64,
+        2 => manifest: Blob,
+    }
+
+    /// Answers an offer. The store has reserved space for these blocks.
+    pub struct MissingBlocks {
+        1 => positions: Vec<u32>,
+    }
+
+    pub struct BlockPut {
+        1 => session: u64,
+        2 => position: u32,
+        3 => encoded: Blob,
+    }
+
+    pub struct FolderCommit {
+        1 => session: u64,
+    }
+
+    /// From a home: the folders that a host's store is to keep. In the answer: those that it has.
+    pub struct HeldFolders {
+        1 => folders: Vec<FolderId>,
+    }
+}
+
+/// Identifies the folders that may share blocks with this one.
+#[must_use]
+pub fn scope_of(id: &FolderId) -> Digest {
+    block::digest(&FolderId { digest: Digest::default(), ..id.clone() }.encode())
+}
+
+/// Where a store keeps an encoded block, relative to its directory.
+#[must_use]
+pub fn block_path(scope: Digest, block: Digest) -> PathBuf {
+    format!("blocks/{scope}/{block}").into()
+}
+
+/// The connection to a store.
+///
+/// # Errors
+/// `unreachable`, also if the other end has another key than the site has recorded.
+pub async fn connect(
+    pool: &Pool,
+    site: &SiteId,
+    store: &StoreAddress,
+) -> Result<Connection, Fault> {
+    let name = &store.name;
+    let expect = Expect::Store { site: site.clone(), name: name.clone() };
+    let connection = pool.get(&store.address, &expect, BULK).await;
+    let connection = connection.map_err(|why| unreachable(format!("the store {name}: {why}")))?;
+    if connection.peer_key().is_none_or(|key| key.id != store.key) {
+        connection.close("another key was expected");
+        return Err(unreachable(format!(
+            "the store {name} has another key than its site has recorded"
+        )));
+    }
+    Ok(connection)
+}
+
+fn unreachable(message: String) -> Fault {
+    Fault::new(FaultCode::Unreachable, message)
+}
+
+/// # Errors
+/// The other side's fault, or no readable answer.
+pub async fn call<A: Message>(
+    connection: &Connection,
+    method: Method,
+    request: &impl Message,
+) -> Result<A, Fault> {
+    let answer =
+        connection.call(method, request.encode(), None).await.map_err(CallError::into_fault)?;
+    A::decode(&answer).map_err(|error| {
+        Fault::new(
+            FaultCode::VersionMismatch,
+            format!("the answer to {method} cannot be read: {error}"),
+        )
+    })
+}
+
+/// True if the receiver will never take what was sent, so that the sender may delete it.
+#[must_use]
+pub fn is_refusal(fault: &Fault) -> bool {
+    [FaultCode::Conflict, FaultCode::Forbidden, FaultCode::InvalidArgument].contains(&fault.code)
+}

@@ -1,0 +1,255 @@
+//! Lists the entries of a directory, without reading files.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, StatxTimestamp};
+use specs::codec::Blob;
+use specs::fault::{Fault, FaultCode};
+
+use crate::directory::{Directory, os};
+use crate::manifest::{ENTRIES_MAX, Entry, EntryKind, MODE_BITS};
+use crate::path;
+
+/// An entry without its digest. Times are in nanoseconds since 1970.
+#[derive(Debug, Clone)]
+pub struct ScannedEntry {
+    pub entry: Entry,
+    /// None if the file system does not record it.
+    pub created: Option<u64>,
+    /// When its content, its name or its metadata last changed.
+    pub changed: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SkipReason {
+    Missing,
+    /// A socket, a named pipe or a device.
+    Special,
+    /// A link with this target.
+    LeadsOutside(String),
+    Unreadable(String),
+}
+
+/// Something that cannot be part of the folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Skipped {
+    pub path: Vec<u8>,
+    pub reason: SkipReason,
+}
+
+#[derive(Debug, Default)]
+pub struct Scan {
+    /// Ordered by path, once the scan is finished.
+    pub entries: Vec<ScannedEntry>,
+    pub skipped: Vec<Skipped>,
+}
+
+impl Scan {
+    /// Lists the paths `roots`, all that is below them, and the directories above them.
+    ///
+    /// # Errors
+    /// There are too many entries.
+    pub fn of_roots(directory: &Directory, roots: &[String]) -> Result<Self, Fault> {
+        let mut scan = Self::default();
+        let mut unlisted = Vec::new();
+        for root in roots.iter().map(String::as_bytes) {
+            let kind = if root.is_empty() {
+                Some(EntryKind::Directory)
+            } else {
+                scan.add_root(directory, root)
+            };
+            if kind == Some(EntryKind::Directory) {
+                unlisted.push(root.to_vec());
+            }
+        }
+        while let Some(path) = unlisted.pop() {
+            if let Err(error) = scan.add_children(directory, &path, roots, &mut unlisted) {
+                scan.skip(&path, reason_of(&error));
+            }
+            scan.check_size()?;
+        }
+        Ok(scan.finish())
+    }
+
+    fn add_root(&mut self, directory: &Directory, root: &[u8]) -> Option<EntryKind> {
+        let mut found = Self::default();
+        for path in path::ancestors(root).chain([root]) {
+            let kind = found.add(directory, path);
+            let reason = match found.skipped.pop().map(|skipped| skipped.reason) {
+                None if kind != Some(EntryKind::Link) => continue,
+                None | Some(SkipReason::LeadsOutside(_)) => {
+                    SkipReason::Unreadable(format!("`{}` is a symbolic link", path::display(path)))
+                }
+                Some(reason) => reason,
+            };
+            self.skip(root, reason);
+            return None;
+        }
+        self.entries.append(&mut found.entries);
+        self.entries.last().map(|last| last.entry.kind)
+    }
+
+    fn add_children(
+        &mut self,
+        directory: &Directory,
+        path: &[u8],
+        roots: &[String],
+        unlisted: &mut Vec<Vec<u8>>,
+    ) -> io::Result<()> {
+        let handle =
+            directory.open_beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+        for child in Dir::read_from(&handle)? {
+            let child = child?;
+            let name = child.file_name().to_bytes();
+            if name == b"." || name == b".." || self.entries.len() > ENTRIES_MAX {
+                continue;
+            }
+            let child = path::join(path, name);
+            if self.record(&child, describe(directory, &handle, &child, roots))
+                == Some(EntryKind::Directory)
+            {
+                unlisted.push(child);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds one entry whose parent is added too. Returns its kind unless it is skipped.
+    pub fn add(&mut self, directory: &Directory, path: &[u8]) -> Option<EntryKind> {
+        let parent = directory.open_parent(path).map_err(|error| reason_of(&error));
+        let whole = [String::new()];
+        self.record(path, parent.and_then(|parent| describe(directory, &parent, path, &whole)))
+    }
+
+    fn record(
+        &mut self,
+        path: &[u8],
+        found: Result<ScannedEntry, SkipReason>,
+    ) -> Option<EntryKind> {
+        match found {
+            Ok(scanned) => {
+                let kind = scanned.entry.kind;
+                self.entries.push(scanned);
+                Some(kind)
+            }
+            Err(reason) => {
+                self.skip(path, reason);
+                None
+            }
+        }
+    }
+
+    fn skip(&mut self, path: &[u8], reason: SkipReason) {
+        self.skipped.push(Skipped { path: path.to_vec(), reason });
+    }
+
+    /// # Errors
+    /// There are too many entries.
+    pub fn check_size(&self) -> Result<(), Fault> {
+        if self.entries.len() <= ENTRIES_MAX {
+            return Ok(());
+        }
+        let message = format!("there are more than {ENTRIES_MAX} files, which is the limit");
+        Err(Fault::new(FaultCode::InvalidArgument, message))
+    }
+
+    #[must_use]
+    pub fn finish(mut self) -> Self {
+        self.entries.sort_unstable_by(|one, other| one.entry.path.0.cmp(&other.entry.path.0));
+        self.entries.dedup_by(|one, other| one.entry.path == other.entry.path);
+        self
+    }
+
+    #[must_use]
+    pub fn into_entries(self) -> Vec<Entry> {
+        self.entries.into_iter().map(|scanned| scanned.entry).collect()
+    }
+}
+
+fn describe(
+    directory: &Directory,
+    parent: impl AsFd,
+    path: &[u8],
+    roots: &[String],
+) -> Result<ScannedEntry, SkipReason> {
+    path::check(path).map_err(|why| SkipReason::Unreadable(format!("its path {why}")))?;
+    let name = os(path::name(path));
+    let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
+    let status = rustix::fs::statx(&parent, name, AtFlags::SYMLINK_NOFOLLOW, wanted)
+        .map_err(|errno| reason_of(&errno.into()))?;
+    let mut entry = entry_of(path, &status).ok_or(SkipReason::Special)?;
+    if entry.kind == EntryKind::Link {
+        let target = rustix::fs::readlinkat(&parent, name, Vec::new());
+        let target = target.map_err(|errno| reason_of(&errno.into()))?.into_bytes();
+        entry.target = Blob(portable_target(directory, path, target, roots)?);
+    }
+    let has_birth = StatxFlags::from_bits_retain(status.stx_mask).contains(StatxFlags::BTIME);
+    let created = has_birth.then(|| nanos(status.stx_btime));
+    Ok(ScannedEntry { entry, created, changed: nanos(status.stx_ctime) })
+}
+
+fn entry_of(path: &[u8], status: &Statx) -> Option<Entry> {
+    let kinds = [
+        (FileType::RegularFile, EntryKind::File),
+        (FileType::Directory, EntryKind::Directory),
+        (FileType::Symlink, EntryKind::Link),
+    ];
+    let file_type = FileType::from_raw_mode(status.stx_mode.into());
+    let (_, kind) = kinds.into_iter().find(|(known, _)| *known == file_type)?;
+    let is_file = kind == EntryKind::File;
+    Some(Entry {
+        path: Blob(path.to_vec()),
+        kind,
+        mode: u32::from(status.stx_mode) & MODE_BITS,
+        bytes: if is_file { status.stx_size } else { 0 },
+        digest: None,
+        target: Blob::default(),
+        modified: if is_file { nanos(status.stx_mtime) } else { 0 },
+    })
+}
+
+/// A target that means the same on another machine. An absolute one becomes relative.
+fn portable_target(
+    directory: &Directory,
+    path: &[u8],
+    target: Vec<u8>,
+    roots: &[String],
+) -> Result<Vec<u8>, SkipReason> {
+    let destination = path::resolve_link(directory.absolute_path(), path, &target)
+        .filter(|it| roots.iter().any(|root| path::below(it, root.as_bytes()).is_some()));
+    let Some(destination) = destination else {
+        return Err(SkipReason::LeadsOutside(path::display(&target)));
+    };
+    Ok(if path::is_safe_link(path, &target) {
+        target
+    } else {
+        path::relative_target(path, &destination)
+    })
+}
+
+fn nanos(time: StatxTimestamp) -> u64 {
+    let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
+    seconds.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec.into())
+}
+
+pub(crate) fn reason_of(error: &io::Error) -> SkipReason {
+    if error.kind() == io::ErrorKind::NotFound {
+        return SkipReason::Missing;
+    }
+    SkipReason::Unreadable(error.to_string())
+}
+
+impl std::fmt::Display for Skipped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let path = path::display(&self.path);
+        match &self.reason {
+            SkipReason::Missing => write!(f, "`{path}` does not exist"),
+            SkipReason::Special => write!(f, "`{path}` is a socket, a pipe or a device"),
+            SkipReason::LeadsOutside(target) => {
+                write!(f, "`{path}` is a symbolic link that leads outside, to `{target}`")
+            }
+            SkipReason::Unreadable(why) => write!(f, "cannot read `{path}`: {why}"),
+        }
+    }
+}
