@@ -118,6 +118,7 @@ fn report(n: u64, number: u64) -> NodeReport {
         containers: None,
         images: Vec::new(),
         awaiting_output: Vec::new(),
+        pending_files: Vec::new(),
     }
 }
 

@@ -10,9 +10,10 @@ pub(crate) mod burn_in;
 mod costs;
 mod dependency;
 pub(crate) mod effect;
-mod era;
+pub(crate) mod era;
 pub(crate) mod eviction;
 pub(crate) mod features;
+mod files;
 pub(crate) mod gang_driver;
 pub(crate) mod health;
 pub(crate) mod image;
@@ -129,6 +130,16 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetYieldingHomes(it) => peering::stages::set_yielding(state, it),
         Command::WithdrawJobs(it) => peering::stages::withdraw_jobs(state, fx, it),
         Command::RemovePeer(it) => peering::stages::remove(state, fx, it),
+        Command::EnrolStore(it) => files::stores::enrol(state, it),
+        Command::UpdateStore(it) => files::stores::update(state, fx, it),
+        Command::RemoveStore(it) => files::stores::remove(state, fx, it),
+        Command::RecordFolder(it) => files::parts::record(state, fx, it),
+        Command::LoseFolders(it) => files::folders::lose(state, fx, it),
+        Command::EvictFolders(it) => files::folders::evict(state, it),
+        Command::DeleteJobFiles(it) => files::folders::delete_of_jobs(state, it),
+        Command::EndFileWaits(it) => files::waits::end(state, fx, it),
+        Command::RequestSnapshots(it) => files::parts::request_snapshots(state, fx, it),
+        Command::SetStorageLimit(it) => files::folders::set_limit(state, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),
         Command::EndOldTerms(it) => terms::end_old(state, it),

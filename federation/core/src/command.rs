@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod files;
 mod image;
 mod isolation;
 mod lending;
@@ -32,6 +33,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub use files::*;
 pub use image::*;
 pub use isolation::*;
 pub use lending::*;
@@ -815,6 +817,16 @@ specs::choice! {
         174 => SetYieldingHomes(SetYieldingHomes),
         175 => WithdrawJobs(WithdrawJobs),
         176 => RemovePeer(RemovePeer),
+        180 => EnrolStore(EnrolStore),
+        181 => UpdateStore(UpdateStore),
+        182 => RemoveStore(RemoveStore),
+        183 => RecordFolder(RecordFolder),
+        184 => LoseFolders(LoseFolders),
+        185 => EvictFolders(EvictFolders),
+        186 => DeleteJobFiles(DeleteJobFiles),
+        187 => EndFileWaits(EndFileWaits),
+        188 => RequestSnapshots(RequestSnapshots),
+        189 => SetStorageLimit(SetStorageLimit),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

@@ -20,6 +20,7 @@ mod alarm;
 pub(crate) mod archive;
 pub(crate) mod class_capacity;
 mod clock;
+pub(crate) mod files;
 mod heartbeat;
 mod indexes;
 pub(crate) mod nodes;
@@ -56,6 +57,7 @@ use rollback::RollbackWatch;
 use scheduler::Scheduler;
 
 pub use alarm::Alarm;
+pub use files::transfers::StoreNews;
 pub use indexes::Standby;
 pub use outliers::watch::ComparedCounts;
 
@@ -76,6 +78,7 @@ pub struct Leader {
     nodes: Nodes,
     peers: Peers,
     indexes: Indexes,
+    files: files::Files,
     scheduler: Scheduler,
     archivist: Archivist,
     old_terms: OldTermsTimer,
@@ -95,6 +98,7 @@ impl Leader {
             nodes: Nodes::default(),
             peers: Peers::new(reign),
             indexes: Indexes::default(),
+            files: files::Files::default(),
             scheduler: Scheduler::default(),
             archivist: Archivist::default(),
             old_terms: OldTermsTimer::default(),
@@ -158,7 +162,9 @@ impl Leader {
         self.at = at;
         self.follow_era(now, state);
         self.rollback.check_node_report(at, state, report)?;
-        self.nodes.handle_report(self.clock(now), state, report)
+        let commands = self.nodes.handle_report(self.clock(now), state, report)?;
+        self.files.in_transit.handle_node_report(now, state, report);
+        Ok(commands)
     }
 
     /// The answer to an agent's report, from a state that was read after the report arrived.
@@ -176,6 +182,7 @@ impl Leader {
             return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
         }
         orders.tell_earlier = self.nodes.outliers().requests_history(&report.node);
+        orders.files = self.file_orders(state, report);
         Some(orders)
     }
 
@@ -194,7 +201,9 @@ impl Leader {
         self.at = at;
         self.follow_era(now, state);
         self.rollback.check_peer_report(at, state, report)?;
-        self.peers.handle_report(self.clock(now), state, report)
+        let commands = self.peers.handle_report(self.clock(now), state, report)?;
+        self.files.in_transit.handle_peer_report(now, state, report);
+        Ok(commands)
     }
 
     /// As a home: handles the proofs of [`Leader::proofs_to_check`], each with the result of its
@@ -235,6 +244,7 @@ impl Leader {
         let capacity = self.indexes.class_capacity(state);
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
+        report.files = self.peer_files(state, home);
         let free = self.indexes.free_for_peers(state);
         report.outlook = self.scheduler.forecast(self.at, state, free);
         Some(self.peers.finish_report(self.clock(now), state, &self.nodes, home, report))
@@ -258,6 +268,7 @@ impl Leader {
             return Vec::new();
         };
         self.at = at;
+        self.files.in_transit.handle_peer_orders(orders);
         if handled.demand_changed {
             self.scheduler.invalidate_plan();
         }
@@ -284,6 +295,9 @@ impl Leader {
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
             self.peers.poll_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
+            if self.files.stores.poll_liveness(now, state) {
+                self.scheduler.set_file_locations(self.files.stores.locations());
+            }
             // Once applied, these commands start further timers, which the next poll must see.
             self.checked_at = commands.is_empty().then_some(now);
         }
@@ -293,11 +307,20 @@ impl Leader {
             }
             return (commands, alarms);
         }
-        let Self { nodes, peers, indexes, scheduler, .. } = self;
+        let Self { nodes, peers, indexes, scheduler, files, .. } = self;
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
         if is_check_due {
             peers.poll_grants(clock, state, &mut commands);
-            peers.poll_peerings(clock, state, nodes, &mut commands);
+            peers.poll_peerings(
+                clock,
+                state,
+                |home| {
+                    nodes.awaiting_output(state, home) > 0
+                        || files.pending_for(state, home).next().is_some()
+                },
+                &mut commands,
+            );
+            commands.extend(files.in_transit.poll(clock, state).map(Command::EndFileWaits));
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));

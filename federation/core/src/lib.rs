@@ -71,6 +71,10 @@ pub use command::{
     SetRegistryLogin,
 };
 pub use command::{
+    DeleteJobFiles, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders, RecordFolder,
+    RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore, WriteOrigin,
+};
+pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,
 };
@@ -84,11 +88,14 @@ pub use leader::placement::capacity_index::{
 pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
-pub use leader::{Alarm, ComparedCounts, Leader, Standby};
+pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews};
 pub use rules::access::{
     KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
     invalid_key, principal_of,
 };
+pub use rules::files::access::{FolderCaller, check_read, check_write};
+pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
+pub use rules::files::space::{SpaceShortage, select_evictions, sole_folders};
 pub use rules::health::asks_for_proofs;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
@@ -109,6 +116,9 @@ pub use state::{
     PermitKind, RegistryLogin, RegistryLoginKey, Reservation, State, StopReason, Token, TokenKind,
     VerifiedProof,
 };
+pub use state::{
+    FileWait, FileWaitKind, JobFiles, Store, StoredCheckpoint, StoredFolder, StoredPart,
+};
 pub use state::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
@@ -116,6 +126,7 @@ pub use view::client::{
     job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
     resolve_jobs_for, site_views,
 };
+pub use view::files::{job_files_view, store_views};
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::progress::{JobEvent, JobProgress};

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod capacity;
 pub(crate) mod cpu_jobs;
+pub(crate) mod files;
 pub(crate) mod fits;
 pub(crate) mod health;
 pub(crate) mod isolation;

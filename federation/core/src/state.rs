@@ -6,6 +6,7 @@ pub(crate) mod charge;
 pub(crate) mod cpu_memory;
 pub(crate) mod dependencies;
 pub(crate) mod few;
+pub(crate) mod files;
 pub(crate) mod index;
 mod job;
 mod lease;
@@ -29,10 +30,12 @@ use alloc::vec::Vec;
 
 use specs::codec::{DecodeError, Message, OrDefault};
 use specs::gpu::HealthLimits;
+use specs::id::StoreId;
 use specs::id::{
     AccountId, ControllerId, DataName, Epoch, GpuClass, GpuIndex, GrantId, JobId, KeyId, LeaseId,
     NodeId, RequestId, ReservationName, Revision, SiteId, TokenId, UserId,
 };
+use specs::job::files::FolderId;
 use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
@@ -52,6 +55,9 @@ use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
+pub use files::{
+    FileWait, FileWaitKind, JobFiles, Store, StoredCheckpoint, StoredFolder, StoredPart,
+};
 pub(crate) use job::{
     ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
 };
@@ -157,6 +163,13 @@ specs::message! {
         /// A peer without an entry has the defaults.
         123 => peerings: Table<SiteId, Peering>,
         124 => former_peers: Vec<FormerPeer>,
+        /// Empty below [`ClusterVersion::FILES`], like the next four fields.
+        130 => stores: Table<StoreId, Store>,
+        131 => folders: Table<FolderId, StoredFolder>,
+        /// Each job with `spec.files` has an entry.
+        132 => job_files: Table<JobId, JobFiles>,
+        133 => file_waits: Table<JobId, FileWait>,
+        134 => storage_limits: Index<AccountId, u64>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -198,6 +211,8 @@ pub struct State {
     pub(crate) holder_keys: Index<(KeyHolder, KeyId), ()>,
     /// The keys in the revocation list.
     pub(crate) revoked_keys: Index<KeyId, ()>,
+    /// The bytes of the folders of each account and its subaccounts.
+    pub(crate) stored_bytes: Index<AccountId, u64>,
     /// The total number of GPUs of all nodes.
     pub(crate) gpus: u32,
 }
@@ -261,6 +276,11 @@ impl Default for State {
             recall_holds: Table::default(),
             peerings: Table::default(),
             former_peers: Vec::new(),
+            stores: Table::default(),
+            folders: Table::default(),
+            job_files: Table::default(),
+            file_waits: Table::default(),
+            storage_limits: Index::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })
@@ -313,6 +333,7 @@ impl State {
         let queue = queue.into_iter().collect();
         let ended = ended.into_iter().collect();
         Self {
+            stored_bytes: files::index_stored_bytes(&agreed.folders),
             holder_keys: access::index_holders(&agreed),
             revoked_keys: access::index_revoked(&agreed),
             agreed,

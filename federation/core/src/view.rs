@@ -3,6 +3,7 @@
 pub(crate) mod client;
 mod deadline;
 mod dependency;
+pub(crate) mod files;
 pub(crate) mod isolation;
 pub(crate) mod lending;
 mod next_step;

@@ -67,6 +67,14 @@ fn check_scope(
         let message = format!("there is no account {}", it.key.account);
         return Err(Fault::new(FaultCode::NotFound, message));
     }
+    if let Command::DeleteJobFiles(it) = command {
+        let records = it.jobs.iter().filter_map(|job| state.job_files.get(job));
+        let uploads = it.uploads.iter().map(|id| &id.account);
+        let mut accounts = records.map(|record| &record.account).chain(uploads);
+        if accounts.any(|account| !principal.sees_account(account)) {
+            return Err(Fault::new(FaultCode::NotFound, "there are no such files"));
+        }
+    }
     check_jobs(state, principal, changed_jobs(command))?;
     if let Command::SetTimeLimit(it) = command
         && !principal.role.includes(UserRole::Operator)
@@ -82,6 +90,10 @@ fn changed_jobs(command: &Command) -> &[JobId] {
     if let Command::CancelJobs(it) = command {
         &it.jobs
     } else if let Command::SetTimeLimit(it) = command {
+        &it.jobs
+    } else if let Command::DeleteJobFiles(it) = command {
+        &it.jobs
+    } else if let Command::RequestSnapshots(it) = command {
         &it.jobs
     } else if let Command::CancelJob(it) = command {
         core::slice::from_ref(&it.job)

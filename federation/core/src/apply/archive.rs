@@ -38,6 +38,7 @@ pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
             state.ended.remove(&key);
         }
         state.agreed.jobs.remove(id);
+        super::files::folders::collect_garbage(state, *id);
         state.agreed.archived += 1;
     }
     let over: Vec<&RequestId> = command.requests.iter().filter(|id| is_over(state, id)).collect();
@@ -64,6 +65,7 @@ pub(crate) fn may_leave(state: &State, job: &Job) -> bool {
     let mut leases = job.attempts.iter().map(|attempt| &attempt.lease);
     job.has_ended()
         && job.kept.is_none()
+        && !state.file_waits.contains(&job.id)
         && !leases.any(|lease| state.leases.contains(lease) || state.lapsed.contains(lease))
 }
 

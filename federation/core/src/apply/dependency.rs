@@ -159,6 +159,9 @@ fn release_if_satisfied(state: &mut State, fx: &mut Effects, admission: Revision
     }
     for id in unblock(state, admission) {
         let Some(job) = state.agreed.jobs.get(&id) else { continue };
+        if state.agreed.is_blocked(job) {
+            continue;
+        }
         state.queue.insert(job.queue_key(), job.spec.time_limit());
         fx.insert(Effect::Plan);
     }

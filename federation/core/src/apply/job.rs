@@ -12,10 +12,12 @@ use specs::wire::client::JobState;
 
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
+use super::files::waits;
 use super::retry::{self, RetryDecision};
 use super::{dependency, lease, quota, service, usage};
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
+use crate::state::charge::account_of;
 use crate::state::index::EndKey;
 use crate::state::{
     ATTEMPTS_MAX, Attempt, Ended, Job, JobPhase, Queued, RequestRecord, State, StopReason,
@@ -43,6 +45,13 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     if let Err(fault) = rules::reservation::check_named(state, &command.spec, &command.submitter) {
         return Reply::Refused(fault);
     }
+    let files = command.spec.files();
+    if let Some(files) = &files {
+        let account = account.unwrap_or_else(|| account_of(&command.submitter));
+        if let Err(fault) = rules::files::inputs::check_admission(state, files, &account) {
+            return Reply::Refused(fault);
+        }
+    }
     if command.jobs.iter().any(|id| state.jobs.contains(id)) {
         return Reply::Refused(Fault::new(FaultCode::Internal, "the stamped job id is taken"));
     }
@@ -52,6 +61,9 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
         let job = Job { array_index, ..new };
         state.queue.insert(job.queue_key(), job.spec.time_limit());
         state.agreed.jobs.insert(id, job);
+    }
+    if let Some(files) = &files {
+        waits::handle_admission(state, command, files);
     }
     let record = RequestRecord { jobs: command.jobs.as_slice().into() };
     state.agreed.requests.insert(command.request.clone(), record);
@@ -123,7 +135,7 @@ pub(crate) fn stop_lease(state: &mut State, fx: &mut Effects, id: LeaseId, reaso
 }
 
 /// Ends the job permanently.
-fn end_job(
+pub(super) fn end_job(
     state: &mut State,
     fx: &mut Effects,
     id: JobId,
@@ -169,6 +181,7 @@ pub(super) fn mark_ended(
     for lease in leases {
         lease::forget_lapsed(state, lease);
     }
+    waits::handle_job_end(state, id);
 }
 
 /// Begins a new attempt with the next epoch.
@@ -233,6 +246,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {
+            waits::choose_results(state, end);
             return end_job(state, fx, end.job, last, end.outcome.clone(), at);
         }
         Some(RetryDecision::Again { is_loss }) => is_loss,
@@ -246,6 +260,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     }
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
+    waits::handle_retry(state, end);
     end_if_reservation_ended(state, fx, end.job, at);
 }
 
@@ -276,6 +291,8 @@ pub(crate) fn record_late_result(
         return;
     }
     record_end(job, end);
+    waits::choose_results(state, end);
+    let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if let JobPhase::Queued(_) = job.phase {
         end_job(state, fx, end.job, retry::last_state(&end.outcome), end.outcome.clone(), at);
         return;

@@ -105,6 +105,7 @@ pub(crate) fn start_here(
         image: None,
         credential: None,
         terms: None,
+        files: super::files::waits::handle_placement(state, &job),
     };
     state.queue.remove(&key);
     quota::charge(state, &job);

@@ -149,6 +149,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveQuota)
     if !state.agreed.quotas.remove(&command.account) {
         return Reply::NoOp("the account has no quota");
     }
+    state.agreed.storage_limits.remove(&command.account);
     fx.insert(Effect::Plan);
     Reply::Done
 }
@@ -174,7 +175,8 @@ pub(crate) fn remove_account(
     let had_quota = state.agreed.quotas.remove(&command.account);
     let had_identity = uid_pool::retire(state, &command.account);
     let had_logins = super::registry::remove_all(state, &command.account);
-    if !had_quota && !had_identity && !had_logins && recorded.is_empty() {
+    let had_files = super::files::folders::delete_of_account(state, &command.account);
+    if !had_quota && !had_identity && !had_logins && !had_files && recorded.is_empty() {
         return Reply::NoOp("there is no such account");
     }
     for account in &recorded {

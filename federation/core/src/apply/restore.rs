@@ -164,6 +164,7 @@ pub(super) fn restore_after(
     super::access::machines::handle_restore(&mut state);
     super::uid_pool::skip_lost(&mut state);
     let fx = &mut Effects::default();
+    super::files::waits::handle_restore(&mut state, fx);
     for id in ended {
         super::dependency::handle_end(&mut state, fx, id, plan.at);
     }

@@ -5,11 +5,13 @@
 //!   exit, time limit    the job          the job ends, unless `spec.retry.on` names the cause
 //!   exceeded limit      the job          as an exit
 //!   disk, start, site   a node or site   it is placed elsewhere, and loses no retry
+//!   store               a site           likewise
 //!   recalled            no one           it is queued again, as if it had not been placed
 //!   evicted             an operator      likewise, unless it ran and allows no retry
 //!   directory, user     unknown          likewise, but after several places the job is refused
 //!   node, lease         a loss           it costs a retry, unless `spec.retry.on` omits the cause
 //!   image, login        the job          the job is refused
+//!   inputs              the job          likewise
 //!   registry            no one           it is placed again after a pause, and loses no retry
 //!   container           unknown          as a directory
 //! ```
@@ -94,7 +96,9 @@ pub(crate) fn next(
         Cause::Dependency | Cause::Reservation => by_retry,
         // The attempt never started.
         Cause::Recalled => RetryDecision::Again { is_loss: false },
-        Cause::Image | Cause::RegistryLogin => RetryDecision::End(JobState::Refused),
+        Cause::Image | Cause::RegistryLogin | Cause::Inputs => {
+            RetryDecision::End(JobState::Refused)
+        }
         Cause::Registry if end.started_at == Timestamp(0) => {
             RetryDecision::Again { is_loss: false }
         }
@@ -116,6 +120,7 @@ pub(crate) fn next(
         | Cause::User
         | Cause::Container
         | Cause::Registry
+        | Cause::Store
         | Cause::Disk
         | Cause::Start
         | Cause::Site => {

@@ -24,7 +24,7 @@ use crate::state::State;
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::RECALLS;
+const NEWEST: ClusterVersion = ClusterVersion::FILES;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -118,6 +118,16 @@ impl Command {
             | Self::SetYieldingHomes(_)
             | Self::WithdrawJobs(_)
             | Self::RemovePeer(_) => ClusterVersion::RECALLS,
+            Self::EnrolStore(_)
+            | Self::UpdateStore(_)
+            | Self::RemoveStore(_)
+            | Self::RecordFolder(_)
+            | Self::LoseFolders(_)
+            | Self::EvictFolders(_)
+            | Self::DeleteJobFiles(_)
+            | Self::EndFileWaits(_)
+            | Self::RequestSnapshots(_)
+            | Self::SetStorageLimit(_) => ClusterVersion::FILES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)

@@ -70,6 +70,7 @@ pub(crate) fn node_orders(
             Millis::ZERO
         },
         reboot: maintenance::reboot_order(state, &report.node),
+        files: None,
     };
     if orders.hold {
         return Some(orders);
@@ -171,6 +172,7 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         run_as: default_run_as(state),
         pool_uid: lease.pool_uid,
         credential: credential(state, lease),
+        files: lease.files.clone(),
     })
 }
 

@@ -103,13 +103,21 @@ impl Peers {
         &mut self,
         clock: LeaderClock,
         state: &State,
-        nodes: &Nodes,
+        has_unsent: impl Fn(&SiteId) -> bool,
         commands: &mut Vec<Command>,
     ) {
         due_recalls::poll(state, clock.at, commands);
         self.tracked.retain(|site, _| state.peers.contains(site));
         for (site, TrackedPeer { host, home, departure }) in &mut self.tracked {
-            commands.extend(departure.poll(clock, state, nodes, site, host, home.answered_at()));
+            let has_unsent = state.peering(site).stage >= PeeringStage::Leaving && has_unsent(site);
+            commands.extend(departure.poll(
+                clock,
+                state,
+                has_unsent,
+                site,
+                host,
+                home.answered_at(),
+            ));
         }
     }
 

@@ -294,3 +294,14 @@ impl Leader {
         self.nodes.awaiting_output(state, home)
     }
 }
+
+/// Files.
+impl Leader {
+    pub(crate) fn files(&self) -> &super::files::Files {
+        &self.files
+    }
+
+    pub(crate) fn file_locations(&self) -> &super::placement::file_locations::FileLocations {
+        self.scheduler.file_locations()
+    }
+}

@@ -134,6 +134,7 @@ impl Leader {
         self.nodes = Nodes::default();
         self.peers = self.peers.restarted(next.first_reign - last.first_reign);
         self.indexes = Indexes::default();
+        self.files = super::files::Files::default();
         self.scheduler = self.scheduler.restarted();
     }
 }

@@ -19,6 +19,7 @@ use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::Demand;
 
+pub(crate) use self::unplaced_jobs::Staging;
 use super::clock::LeaderClock;
 use super::indexes::Indexes;
 use super::nodes::Nodes;
@@ -35,6 +36,7 @@ use super::queue::fair_share::FairShareInputs;
 use super::queue::held_nodes::PendingPreemption;
 use super::queue::preemption::{PlanResult, PreemptionPlanner};
 use crate::command::{Assignment, Command, CommitPlan};
+use crate::leader::placement::file_locations::FileLocations;
 use crate::rules::fits;
 use crate::state::{Job, State};
 use call_backs::CallBackPlanner;
@@ -62,6 +64,7 @@ pub(crate) struct Scheduler {
     home_reclaimer: HomeReclaimer,
     recalls: RecallPlanner,
     home_shares: HomeShares,
+    files: Arc<FileLocations>,
 }
 
 impl Scheduler {
@@ -173,6 +176,7 @@ impl Scheduler {
             cpu_hold: self.cpu_backfill.hold().cloned(),
             returning: self.call_backs.returning(state),
             free_soon: indexes.lease_ends().soon(clock.at),
+            files: self.files.clone(),
             visits_max: LOOKED_AT_MAX,
         }
     }
@@ -326,7 +330,30 @@ impl Scheduler {
         sites: &Sites<'_>,
         peer: &SiteId,
     ) -> Vec<Demand> {
-        self.unplaced.demand_for(state, &self.pending_jobs, sites, peer)
+        self.unplaced.demand_for(state, &self.pending_jobs, sites, &self.files, peer)
+    }
+
+    /// The peers that are to have the files of the unplaced jobs.
+    pub(crate) fn staging<'a>(&self, state: &'a State, sites: &Sites<'_>) -> Vec<Staging<'a>> {
+        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files)
+    }
+
+    pub(crate) fn file_locations(&self) -> &FileLocations {
+        &self.files
+    }
+
+    /// Returns true if a job may have become placeable.
+    pub(crate) fn set_file_locations(&mut self, files: FileLocations) -> bool {
+        let has_arrivals = files.staged() > self.files.staged();
+        let is_news = has_arrivals || files.stores != self.files.stores;
+        if has_arrivals {
+            self.unplaced.mark_new_demand();
+        }
+        if is_news {
+            self.invalidate_plan();
+        }
+        self.files = Arc::new(files);
+        is_news
     }
 
     /// True if a job has begun to wait for a peer since the last call.

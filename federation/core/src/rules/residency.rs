@@ -1,6 +1,6 @@
 //! Where data sets are, how long their transfer takes, and where they may be used.
 //!
-//! Spillway moves no data: tasks read it from wherever they run. A job that runs far from its data
+//! Spillway moves no data sets: tasks read them from wherever they run. A job that runs far from its data
 //! waits for it, and only that wait counts here.
 
 use alloc::collections::BTreeSet;
@@ -35,7 +35,7 @@ pub(crate) fn forbidden<'a>(
 }
 
 /// The job's data sets that this site knows.
-fn data_sets<'a>(
+pub(crate) fn data_sets<'a>(
     state: &'a State,
     spec: &'a JobSpec,
 ) -> impl Iterator<Item = (&'a DataName, &'a DataSet)> {
@@ -69,7 +69,7 @@ pub(crate) fn narrowed(state: &State, packed: &PackedSpec) -> PackedSpec {
 }
 
 /// False if nothing is left.
-fn narrow_sites(allowed: &mut Vec<SiteId>, also: &[SiteId]) -> bool {
+pub(crate) fn narrow_sites(allowed: &mut Vec<SiteId>, also: &[SiteId]) -> bool {
     if also.is_empty() {
         return true;
     }
@@ -81,7 +81,7 @@ fn narrow_sites(allowed: &mut Vec<SiteId>, also: &[SiteId]) -> bool {
     !allowed.is_empty()
 }
 
-fn narrow_countries(allowed: &mut Vec<Country>, also: &[Country]) -> bool {
+pub(crate) fn narrow_countries(allowed: &mut Vec<Country>, also: &[Country]) -> bool {
     if also.is_empty() {
         return true;
     }

@@ -64,10 +64,10 @@ pub(crate) fn index_dependents(agreed: &AgreedState) -> Index<DependentKey, ()> 
 }
 
 impl AgreedState {
-    /// True if the job waits for other jobs to end.
+    /// True if the job waits for other jobs to end, or for files to arrive.
     #[must_use]
     pub fn is_blocked(&self, job: &Job) -> bool {
-        job.is_queued() && self.blocked.contains(&job.order)
+        job.is_queued() && (self.blocked.contains(&job.order) || self.file_waits.contains(&job.id))
     }
 
     /// The jobs that an admission waits for, in the order of its dependencies.

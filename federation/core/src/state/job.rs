@@ -15,6 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{JobEndpoint, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::image::ResolvedImage;
+use specs::wire::parts::StartFiles;
 use specs::wire::peer::{GuestPhase, LoanSlot};
 
 use super::charge;
@@ -83,6 +84,8 @@ specs::message! {
         10 => endpoint: Option<JobEndpoint>,
         /// The shortest notice of its slots. Absent below [`ClusterVersion::RECALLS`].
         20 => notice: Option<Notice>,
+        /// Present for a job with files.
+        30 => files: Option<Box<StartFiles>>,
     }
 
     /// A job in its final state.

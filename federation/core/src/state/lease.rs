@@ -10,6 +10,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, Ending, Outcome};
 use specs::wire::image::{RegistryCredential, ResolvedImage};
+use specs::wire::parts::StartFiles;
 
 use super::lease_spec::LeaseSpec;
 use super::lending::GuestTerms;
@@ -47,6 +48,8 @@ specs::message! {
         111 => credential: Option<Box<RegistryCredential>>,
         /// Present for a guest that has a notice. Absent below [`ClusterVersion::RECALLS`].
         120 => terms: Option<Box<GuestTerms>>,
+        /// Present for a job with files.
+        130 => files: Option<Box<StartFiles>>,
     }
 
     /// The part of a lease that one node runs.

@@ -201,6 +201,11 @@ tables! {
     121 => recalls: Plain,
     122 => recall_holds: Plain,
     123 => peerings: Plain,
+    130 => stores: Plain,
+    131 => folders: Plain,
+    132 => job_files: Plain,
+    133 => file_waits: Plain,
+    134 => storage_limits: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -345,6 +345,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
     NodeView {
         node: node.id.clone(),
         hidden_jobs: 0,
+        pending_files: leader.map_or(0, |(leader, _)| leader.pending_files(&node.id)),
         containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
         state: node_state(node),
         incarnation: node.incarnation,

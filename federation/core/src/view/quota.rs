@@ -77,5 +77,7 @@ fn view_of<'a>(
         pool_uid: state.identities.get(account).map_or(0, |identity| identity.uid),
         used_cpu_milli: 0,
         lately_cpu_milli: 0,
+        stored_bytes: state.stored_bytes.get(account).copied().unwrap_or_default(),
+        storage_max_bytes: state.storage_limits.get(account).copied(),
     })
 }

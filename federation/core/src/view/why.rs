@@ -6,6 +6,7 @@
 
 mod blocking_leases;
 mod cpu_shortage;
+mod files;
 mod home_site;
 mod images;
 mod lending;
@@ -56,6 +57,7 @@ pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy>
 fn never_at_home(state: &State, leader: &mut Leader, spec: &JobSpec) -> Option<Reason> {
     let mut reason = node_shortage::never(state, spec, &leader.lack(state, spec)?);
     images::name_nodes(state, leader, spec, &mut reason);
+    files::name_nodes(state, spec, &mut reason);
     Some(reason)
 }
 
@@ -77,8 +79,15 @@ fn never_at_peer(state: &State, leader: &Leader, spec: &JobSpec, peer: &Peer) ->
 pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
     let Some(site) = &state.site else { return Vec::new() };
     let JobPhase::Queued(_) = job.phase else { return silent_hosts::why(state, leader, now, job) };
-    if state.is_blocked(job) {
+    if state.blocked.contains(&job.order) {
         return Vec::new();
+    }
+    if state.is_blocked(job) {
+        let wait = files::wait(state, leader, now, job);
+        return Vec::from_iter(wait.map(|it| Reason::new(it.constraint, it.change).at(&site.site)));
+    }
+    if let Some(reason) = files::no_store(state, leader, job) {
+        return alloc::vec![reason.at(&site.site)];
     }
     let spec = &job.spec();
     if let Some((constraint, change)) = super::reservation::why_named(state, leader.wall(), spec) {
@@ -88,6 +97,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
         policy::forbids_site(state, spec, &site.site, site.country).unwrap_or_else(|| {
             let mut reason = home_site::why(state, leader, now, job);
             images::name_nodes(state, leader, spec, &mut reason);
+            files::name_nodes(state, spec, &mut reason);
             reason
         });
     let mut reasons = alloc::vec![at_home.at(&site.site)];

@@ -235,6 +235,7 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         containers: None,
         images: Vec::new(),
         awaiting_output: Vec::new(),
+        pending_files: Vec::new(),
     }
 }
 

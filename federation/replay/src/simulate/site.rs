@@ -406,6 +406,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         containers: None,
         images: Vec::new(),
         awaiting_output: Vec::new(),
+        pending_files: Vec::new(),
     }
 }
 

@@ -16,7 +16,7 @@ use specs::id::{
 use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
-use crate::command::{AdmitJobs, Command, Reply};
+use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
 use crate::state::access::KeyHolder;
 use crate::state::{RegistryLoginKey, State};
 
@@ -42,6 +42,7 @@ enum Subject<'a> {
     DataSet(&'a DataName),
     User(&'a UserId),
     Key(KeyId),
+    Store(&'a specs::id::StoreId),
     RegistryLogin(&'a RegistryLoginKey),
     /// A peer that the command does not name itself.
     Home(SiteId),
@@ -123,7 +124,11 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
     let one = match command {
         Command::AdmitJobs(it) => Subject::Admission(it),
         Command::AdmitDependentJobs(it) => Subject::Admission(&it.admit),
-        Command::CancelJob(_) | Command::CancelJobs(_) | Command::SetTimeLimit(_) => {
+        Command::CancelJob(_)
+        | Command::CancelJobs(_)
+        | Command::SetTimeLimit(_)
+        | Command::DeleteJobFiles(_)
+        | Command::RequestSnapshots(_) => {
             return jobs(super::changed_jobs(command));
         }
         Command::DrainNode(it) => Subject::Node(&it.node),
@@ -172,20 +177,25 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
             return [Subject::User(&it.user), Subject::Key(it.token.key)].into();
         }
         Command::UpdateUser(it) => Subject::User(&it.change.user),
-        Command::RemoveUser(it) => {
-            let active = super::users::active_jobs(state, &it.user);
-            let mut subjects = jobs(if it.cancel_jobs { &active } else { &[] });
-            subjects.insert(0, Subject::User(&it.user));
-            return subjects;
-        }
+        Command::RemoveUser(it) => return user_and_jobs(state, it),
         Command::AddUserToken(it) => Subject::Key(it.token.key),
         Command::RevokeUserKey(it) => Subject::Key(it.key),
         Command::RedeemLogin(it) => Subject::Key(it.key),
         Command::RecordKey(it) => Subject::Key(it.key),
         Command::SetRegistryLogin(it) => Subject::RegistryLogin(&it.key),
+        Command::EnrolStore(it) => Subject::Store(&it.name),
+        Command::RemoveStore(it) => Subject::Store(&it.name),
+        Command::SetStorageLimit(it) => Subject::Account(&it.account),
         _ => Subject::Site,
     };
     [one].into()
+}
+
+fn user_and_jobs<'a>(state: &State, command: &'a RemoveUser) -> Vec<Subject<'a>> {
+    let active = super::users::active_jobs(state, &command.user);
+    let mut subjects = jobs(if command.cancel_jobs { &active } else { &[] });
+    subjects.insert(0, Subject::User(&command.user));
+    subjects
 }
 
 fn jobs<'a>(ids: &[JobId]) -> Vec<Subject<'a>> {
@@ -212,6 +222,7 @@ impl fmt::Display for Subject<'_> {
             Self::Reservation(name) => write!(f, "reservation/{name}"),
             Self::DataSet(name) => write!(f, "data/{name}"),
             Self::User(name) => write!(f, "user/{name}"),
+            Self::Store(name) => write!(f, "store/{name}"),
             Self::Key(id) => write!(f, "key/{id}"),
             Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.registry, key.account),
             Self::Home(id) => Subject::Peer(id).fmt(f),
@@ -238,6 +249,10 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::User(name) => found.of_user(state, name),
         Subject::Key(id) => found.of_key(state, *id),
         Subject::RegistryLogin(key) => found.of_registry_login(state, key),
+        Subject::Store(name) => state.stores.get(*name).map(|store| {
+            found.set("key", store.key);
+            found.set("draining", store.is_draining);
+        }),
         Subject::Site => found.of_site(state),
     };
     found
@@ -322,6 +337,7 @@ impl AuditAttributes {
     fn of_account(&mut self, state: &State, id: &AccountId) -> Option<()> {
         let uid = state.identities.get(id).map(|identity| identity.uid);
         self.set_some("pool_uid", uid.filter(|uid| *uid != 0));
+        self.set_some("storage_max_bytes", state.storage_limits.get(id));
         let quota = state.quotas.get(id)?;
         self.set("weight", quota.weight);
         self.set_some("priority_max", quota.priority_max);

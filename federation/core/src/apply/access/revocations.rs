@@ -19,7 +19,7 @@ use crate::state::access::KeyHolder;
 const RECENT_ENTRIES: u64 = 4_096;
 
 /// Appends entries at the current revision, and removes the records of the keys among them.
-pub(super) fn revoke(
+pub(crate) fn revoke(
     state: &mut State,
     fx: &mut Effects,
     subjects: Vec<Revoked>,

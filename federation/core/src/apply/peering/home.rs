@@ -59,6 +59,7 @@ pub(crate) fn assign_there(
         endpoint: None,
         notice: (state.version >= rules::recall::SINCE)
             .then(|| rules::recall::notice_of(state, plan)),
+        files: apply::files::waits::handle_placement(state, &job),
     });
     apply::quota::charge(state, &job);
     // The loan carries the generation of the account's identity.

@@ -270,6 +270,11 @@ pub(crate) fn judge(
     if let Some((name, _)) = residency::forbidden(state, &spec, &site.site, site.country) {
         return refuse(alloc::format!("its data set {name} may not be used at this site"));
     }
+    // A lease gives its nodes access to the folders that it names.
+    let mut folders = body.files.iter().flat_map(|files| files.folders());
+    if spec.files.is_some() != body.files.is_some() || folders.any(|it| it.id.home != *home) {
+        return refuse("its files are not those of its home".into());
+    }
     if !fits::loans_carry(state, &spec.needs) {
         return refuse("it asks for more of its nodes than a loan can carry".into());
     }
@@ -489,6 +494,7 @@ fn admit(
                 pool_uid: uid_pool::for_guest(state, home, body),
                 image: None,
                 credential: body.credential.clone().map(Box::new),
+                files: body.files.clone(),
             };
             lease::open(state, fx, lease, &parts);
         }

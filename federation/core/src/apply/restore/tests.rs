@@ -129,6 +129,7 @@ impl World {
             containers: None,
             images: Vec::new(),
             awaiting_output: Vec::new(),
+            pending_files: Vec::new(),
         };
         let commands = self.leader.handle_node_report(self.now, AT, &self.state, &report).unwrap();
         for command in commands {
@@ -344,6 +345,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             account_generation: Revision(0),
             credential: None,
             notice: None,
+            files: None,
         });
         let order = LoanOrder {
             job: JobId(9),

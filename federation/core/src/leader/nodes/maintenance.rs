@@ -77,7 +77,9 @@ pub(super) fn reboot_step(state: &State, report: &NodeReport, at: Timestamp) -> 
     }
     // A delayed report may name a boot that ended before the request.
     let is_current = report.obeyed >= reboot.request;
-    let is_empty = report.attempts.is_empty() && state.leases_of(&report.node).next().is_none();
+    let is_empty = report.attempts.is_empty()
+        && report.pending_files.is_empty()
+        && state.leases_of(&report.node).next().is_none();
     if reboot.phase != RebootPhase::Draining || !is_current || !is_empty {
         return None;
     }

@@ -146,6 +146,9 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
     // The shell has sealed the password. It must not enter the log in plain text.
     let credential = body.credential.take().filter(|_| state.version >= ClusterVersion::IMAGES);
     body.credential = credential.map(|it| RegistryCredential::stored(it.username, it.sealed));
+    if state.version < ClusterVersion::FILES {
+        body.files = None;
+    }
     if state.version < ClusterVersion::RECALLS {
         body.notice = None;
     }

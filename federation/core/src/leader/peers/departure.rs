@@ -1,7 +1,7 @@
 //! Ends a peering. Each side tells its stage in its reports.
 //!
 //! 1. A side that hears `leaving` begins to leave too. Both drain.
-//! 2. A side without loans, guests and pending output reports `drained`.
+//! 2. A side without loans, guests and pending output or files reports `drained`.
 //! 3. A side that is drained and hears `drained` records `agreed`.
 //! 4. A side that has agreed and hears `agreed` removes the peer, after its own reports have had
 //!    time to say the same. It also does so after [`AGREED_MAX`], because the peer may be gone.
@@ -18,7 +18,6 @@ use super::hosts::TrackedHost;
 use crate::apply::peering::stages::is_removable;
 use crate::command::{Command, RemovePeer, SetPeering};
 use crate::leader::clock::LeaderClock;
-use crate::leader::nodes::Nodes;
 use crate::rules::recall::SINCE;
 use crate::state::State;
 
@@ -60,7 +59,7 @@ impl DepartureTimers {
         &mut self,
         clock: LeaderClock,
         state: &State,
-        nodes: &Nodes,
+        has_unsent: bool,
         peer: &SiteId,
         host: &TrackedHost,
         answered_at: Option<Instant>,
@@ -75,7 +74,7 @@ impl DepartureTimers {
         let is_silent = state.peers.get(peer).is_none_or(|peer| peer.suspicion.is_some());
         let is_drained = state.loans_to(peer).next().is_none()
             && state.guests_of(peer).next().is_none()
-            && nodes.awaiting_output(state, peer) == 0;
+            && !has_unsent;
         // Without a stage, only a working link lets the peer deliver its last output.
         let is_counting = is_drained && (peer_stage.is_some() || !is_silent);
         self.drained_since = is_counting.then(|| self.drained_since.unwrap_or(now));

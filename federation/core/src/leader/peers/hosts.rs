@@ -178,6 +178,7 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
         data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
+        has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_draining),
         stage: report.stage,
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         at: now,

@@ -10,6 +10,7 @@ use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{DesiredState, NodeFacts};
+use specs::wire::parts::SnapshotOrder;
 use specs::wire::peer::{
     ClassCapacity, Demand, GrantReport, GuestReport, LoanBody, LoanOrder, Loans, PeerOrders,
     PeerReport, Slot,
@@ -23,6 +24,8 @@ use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
 /// The approximate size of one slot of a loan in an answer.
 const SLOT_BYTES: usize = 128;
+/// The same for one folder that it starts with.
+const FOLDER_BYTES: usize = 256;
 
 /// As a host: the report to a home.
 pub(super) fn report(
@@ -77,6 +80,7 @@ pub(super) fn report(
         sized: None,
         runs_images: state.version >= ClusterVersion::IMAGES,
         stage: None,
+        files: None,
     })
 }
 
@@ -135,6 +139,7 @@ pub(super) fn orders(
         demand,
         hold: peer.suspicion.is_some(),
         show: Vec::new(),
+        snapshots: Vec::new(),
         addresses: own_addresses(state),
     };
     if orders.hold {
@@ -142,6 +147,10 @@ pub(super) fn orders(
         return Some(orders);
     }
     for (job, loan) in state.loans_to(&report.host) {
+        let request = state.job_files.get(&job.id).map(|files| files.snapshot_request);
+        if let Some(request) = request.filter(|request| *request != Revision(0)) {
+            orders.snapshots.push(SnapshotOrder { job: job.id, request });
+        }
         orders.loans.push(LoanOrder {
             job: job.id,
             epoch: job.epoch,
@@ -185,6 +194,7 @@ pub(super) fn add_specs(
             same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
         let credential = registry::credential_for(state, job, &report.host);
         let bytes = loan.slots.len() * SLOT_BYTES
+            + loan.files.as_ref().map_or(0, |files| files.folders().count() * FOLDER_BYTES)
             + credential.as_ref().map_or(0, |it| it.username.len() + it.sealed.0.len())
             + if is_shared { 0 } else { spec.size() };
         if bytes > bytes_left && last_spec.is_some() {
@@ -200,6 +210,7 @@ pub(super) fn add_specs(
             account_generation: identity.map_or(Revision(0), |identity| identity.generation),
             credential,
             notice: loan.notice,
+            files: loan.files.clone(),
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

@@ -6,6 +6,7 @@ pub(crate) mod capacity_index;
 pub(crate) mod capacity_summary;
 pub(crate) mod dry_run;
 pub(crate) mod feasibility;
+pub(crate) mod file_locations;
 pub(crate) mod fragmentation;
 mod grant_slots;
 mod interner;

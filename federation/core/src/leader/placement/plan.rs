@@ -122,7 +122,7 @@ pub(crate) fn plan(
             // These jobs do not wait for shared capacity, so no node is held, cleared or withheld
             // from peers for them.
             Decision::Wait(WaitReason::OverQuota(limit)) => queue.bar(&limit),
-            Decision::Wait(WaitReason::NoCapacityInReservation { .. }) => {}
+            Decision::Wait(WaitReason::NoCapacityInReservation { .. } | WaitReason::NoStore) => {}
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
                 if pending.spec.is_cpu_only() {
                     plan.waiting_cpu_jobs.push(job.id);
@@ -161,6 +161,8 @@ pub(crate) enum Decision {
 pub(crate) enum WaitReason {
     /// The quota of its account or array allows no class that the job can use.
     OverQuota(QuotaExceeded),
+    /// No store that has its files is up.
+    NoStore,
     /// The job names a reservation that has not begun or has no room.
     NoCapacityInReservation { closed: Vec<GpuClass> },
     /// The job fits neither at home nor into a grant that it may use now.
@@ -216,6 +218,10 @@ impl<'a, 'view> Planner<'a, 'view> {
     /// Allocates GPUs to the job, or returns the reason why it waits.
     pub(crate) fn place(&mut self, request: Request<'_>) -> Decision {
         let Request { job, pending } = request;
+        if pending.spec.files.is_some() && !self.inputs.files.are_at_home(self.state, job) {
+            self.hold_nodes(job.id);
+            return Decision::Wait(WaitReason::NoStore);
+        }
         let key = match self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec) {
             Ok(closed) => pending.key(closed),
             Err(limit) => {

@@ -28,6 +28,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use super::held_nodes::{BackfillHold, PendingPreemption};
 use super::job_groups::{GroupId, JobGroups};
 use super::lease_ends::FreeSoon;
+use crate::leader::placement::file_locations::FileLocations;
 use crate::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};
 use crate::state::charge::{Charge, GpuUse, UseKey};
 use crate::state::index::QueueKey;
@@ -63,6 +64,7 @@ pub(crate) struct FairShareInputs {
     pub returning: Vec<JobId>,
     /// The GPUs that become free here soon.
     pub free_soon: FreeSoon,
+    pub files: alloc::sync::Arc<FileLocations>,
     /// The maximum number of groups to visit, and also of further jobs from groups that did not
     /// fit.
     pub visits_max: usize,

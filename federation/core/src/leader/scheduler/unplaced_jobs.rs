@@ -12,13 +12,25 @@ use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::Demand;
 
+use crate::leader::placement::file_locations::FileLocations;
+use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
+use crate::rules::files::inputs::start_files;
 use crate::rules::peer_proofs;
 use crate::rules::quota::PlannedUse;
 use crate::state::{Job, JobPhase, State};
+
+/// Most waiting jobs whose files are copied to peers at a time.
+const STAGED_JOBS_MAX: usize = 256;
+
+/// A job whose files a peer is to have.
+pub(crate) struct Staging<'a> {
+    pub job: &'a Job,
+    pub peer: &'a SiteId,
+}
 
 /// The jobs that fit nowhere at present and have waited for at least `spill_after`.
 #[derive(Debug, Clone, Default)]
@@ -82,6 +94,7 @@ impl UnplacedJobs {
         state: &State,
         pending_jobs: &PendingJobs,
         sites: &Sites<'_>,
+        files: &FileLocations,
         peer: &SiteId,
     ) -> Vec<Demand> {
         let mut demand: Vec<Demand> = Vec::new();
@@ -90,10 +103,12 @@ impl UnplacedJobs {
             let JobPhase::Queued(_) = job.phase else { continue };
             let Some(pending) = pending_jobs.get(unplaced.id) else { continue };
             let Some(turn) = unplaced.turn else { continue };
+            let turn = staging_turn(state, sites, files, Request { job, pending }, turn);
             let Some((site, class)) = choose_host(state, sites, job, pending, turn) else {
                 continue;
             };
-            if site != *peer {
+            // Granted GPUs would be idle while the job's files are in transit.
+            if site != *peer || !files.are_at_peer(state, job, peer) {
                 continue;
             }
             let nodes = pending.spec.nodes;
@@ -116,6 +131,38 @@ impl UnplacedJobs {
         demand
     }
 
+    /// The peers that are to have the files of waiting jobs: the host that each job chooses, and
+    /// the hosts that have them already.
+    pub(crate) fn staging<'a>(
+        &self,
+        state: &'a State,
+        pending_jobs: &PendingJobs,
+        sites: &Sites<'_>,
+        files: &FileLocations,
+    ) -> Vec<Staging<'a>> {
+        let mut all = Vec::new();
+        let with_files = self.jobs.iter().filter(|it| state.job_files.contains(&it.id));
+        for (id, turn) in with_files.filter_map(|it| Some((it.id, it.turn?))).take(STAGED_JOBS_MAX)
+        {
+            let Some((job, pending)) = state.jobs.get(&id).zip(pending_jobs.get(id)) else {
+                continue;
+            };
+            let turn = staging_turn(state, sites, files, Request { job, pending }, turn);
+            let chosen = choose_host(state, sites, job, pending, turn).map(|(site, _)| site);
+            for peer in state.peers.keys().filter(|_| job.is_queued()) {
+                if chosen.as_ref() == Some(peer) || files.are_at_peer(state, job, peer) {
+                    all.push(Staging { job, peer });
+                }
+            }
+        }
+        all
+    }
+
+    /// Makes the shell wake the peers, so that they receive the demand.
+    pub(crate) fn mark_new_demand(&mut self) {
+        self.has_new_demand = true;
+    }
+
     /// The forecast for each GPU class, given its free nodes.
     pub(crate) fn forecast(
         &self,
@@ -133,6 +180,23 @@ impl UnplacedJobs {
         }
         outlook(state, free, &self.history, &ages)
     }
+}
+
+/// A job stays with its best host while its files are on their way there.
+fn staging_turn(
+    state: &State,
+    sites: &Sites<'_>,
+    locations: &FileLocations,
+    request: Request<'_>,
+    turn: u64,
+) -> u64 {
+    let Some(files) = start_files(state, request.job) else { return turn };
+    let Some((best, _)) = choose_host(state, sites, request.job, request.pending, 0) else {
+        return turn;
+    };
+    let is_in_transit =
+        !locations.are_staged(&files, &best) && locations.obstacle(&files, &best).is_none();
+    if is_in_transit { 0 } else { turn }
 }
 
 /// Chooses among the peers and classes that could hold the job: the best score in the first turn,

@@ -103,6 +103,8 @@ fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Opt
     let mut dry_run = leader.dry_run(now, state, job);
     let closed = match dry_run.decide() {
         Decision::Start { .. } => return behind_other_jobs(state, leader, now, job),
+        // `why` reports this before it asks the planner.
+        Decision::Wait(WaitReason::NoStore) => return None,
         Decision::Wait(WaitReason::OverQuota(limit)) => {
             return Some(over_quota(state, &limit, spec));
         }

@@ -168,7 +168,8 @@ fn remedy(feature: JobFeature) -> &'static str {
         JobFeature::ImageGpus => {
             "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on the nodes"
         }
-        JobFeature::StartsOnFirst
+        JobFeature::Files
+        | JobFeature::StartsOnFirst
         | JobFeature::EndsWithFirst
         | JobFeature::OutputFiles
         | JobFeature::NoGpus => {

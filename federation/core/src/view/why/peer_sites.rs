@@ -43,9 +43,11 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| super::lending::paused(state, &sites, peer))
             .or_else(|| super::lending::short_notice(state, &sites, spec, peer))
             .or_else(|| images::earlier_release(leader, spec, peer))
+            .or_else(|| super::files::no_store_at(leader, spec, peer))
             .or_else(|| images::unshared_login(state, job, spec, peer))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
+            .or_else(|| super::files::in_transit(state, leader, job, peer))
             .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))
             .unwrap_or_else(|| match candidate {
                 Some(candidate) if peer_capacity::could_grant(capacity, spec) => {

@@ -139,7 +139,9 @@ impl<'a> PeerPlanner<'a> {
         let mut best_with_room = None;
         let mut avoids_a_site = false;
         for candidate in scores.candidates.iter().filter(|it| !key.closed.contains(&it.class)) {
-            if request.job.avoids(&candidate.site, self.inputs.at) > Millis::ZERO {
+            if request.job.avoids(&candidate.site, self.inputs.at) > Millis::ZERO
+                || !self.inputs.files.are_at_peer(self.state, request.job, &candidate.site)
+            {
                 avoids_a_site = true;
                 continue;
             }
@@ -172,6 +174,7 @@ impl<'a> PeerPlanner<'a> {
             if !closed.contains(&candidate.class)
                 && !self.holding.contains(site)
                 && request.job.avoids(site, self.inputs.at) == Millis::ZERO
+                && self.inputs.files.are_at_peer(self.state, request.job, site)
                 && self.borrowed_at(site).hold(&request.pending.spec, &candidate.class)
             {
                 self.holding.insert(site.clone());

@@ -60,6 +60,8 @@ pub(crate) struct PeerStatus {
     pub data: BTreeSet<DataName>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
+    /// The host has a store that is up.
+    pub has_store: bool,
     pub stage: Option<PeeringStage>,
     /// The progress of the guests that pull their images there.
     pub pulls: BTreeMap<JobId, PullProgress>,
@@ -287,7 +289,8 @@ impl<'a> Sites<'a> {
         let asks_for_proofs = needs_proof || peer_proofs::are_required(self.state, &peer.site);
         let no_report = PeerStatus::default();
         let status = self.status(&peer.site).unwrap_or(&no_report);
-        if spec.container.is_some() && !status.runs_images {
+        let lacks_store = spec.files.is_some() && !status.has_store;
+        if lacks_store || (spec.container.is_some() && !status.runs_images) {
             return;
         }
         let rates = self.rates();

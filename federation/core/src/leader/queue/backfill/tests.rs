@@ -75,6 +75,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 credential: None,
                 image: None,
                 terms: None,
+                files: None,
             };
             state.agreed.leases.insert(id, lease);
             id

@@ -1,0 +1,201 @@
+//! Adds and removes the records of folders. A store deletes what the log does not have.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, Epoch, JobId, StoreId};
+use specs::job::files::{Digest, Folder, FolderId};
+use specs::unit::{Millis, Timestamp};
+
+use crate::apply::effect::{Effect, Effects};
+use crate::command::{DeleteJobFiles, EvictFolders, LoseFolders, Reply, SetStorageLimit};
+use crate::rules::files::inputs::{Readiness, readiness};
+use crate::rules::files::parts::{folder_of, id_of};
+use crate::rules::files::space::FoldersInUse;
+use crate::state::files::count_bytes;
+use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State, StoredFolder};
+
+/// Records that the store has the folder, and protects it for `kept`.
+pub(super) fn insert(
+    state: &mut State,
+    store: &StoreId,
+    folder: &Folder,
+    at: Timestamp,
+    kept: Millis,
+) {
+    if !state.folders.contains(&folder.id) {
+        count_bytes(&mut state.stored_bytes, &folder.id.account, |it| {
+            it.saturating_add(folder.bytes)
+        });
+        let stored = StoredFolder {
+            bytes: folder.bytes,
+            files: folder.files,
+            stores: Vec::new(),
+            recorded_in: state.revision,
+            used_at: at,
+            keep_until: Timestamp(0),
+        };
+        state.agreed.folders.insert(folder.id.clone(), stored);
+    }
+    add_copy(state, store, &folder.id);
+    let Some(stored) = state.agreed.folders.get_mut(&folder.id) else { return };
+    stored.used_at = at;
+    stored.keep_until = stored.keep_until.max(Timestamp(at.0.saturating_add(kept.0)));
+}
+
+/// Returns false if the log does not have the folder.
+pub(super) fn add_copy(state: &mut State, store: &StoreId, id: &FolderId) -> bool {
+    let revision = state.revision;
+    let Some(stored) = state.agreed.folders.get_mut(id) else { return false };
+    stored.recorded_in = revision;
+    if !stored.stores.contains(store) {
+        stored.stores.push(store.clone());
+    }
+    true
+}
+
+fn remove(state: &mut State, id: &FolderId) {
+    let Some(folder) = state.agreed.folders.take(id) else { return };
+    count_bytes(&mut state.stored_bytes, &id.account, |sum| sum.saturating_sub(folder.bytes));
+}
+
+fn folders_of(state: &State, job: JobId, record: &JobFiles) -> Vec<FolderId> {
+    let first = id_of(state, job, record, Digest([0; 32]));
+    let last = id_of(state, job, record, Digest([u8::MAX; 32]));
+    let Some((first, last)) = first.zip(last) else { return Vec::new() };
+    state.folders.range(first..=last).map(|(id, _)| id.clone()).collect()
+}
+
+/// Removes the job's checkpoints that lack a folder, and then its folders that nothing refers to.
+/// The record of an archived job is removed with its last folder.
+pub(crate) fn collect_garbage(state: &mut State, job: JobId) {
+    let Some(mut record) = state.job_files.get(&job).cloned() else { return };
+    let before = record.clone();
+    for list in [&mut record.checkpoints, &mut record.partial] {
+        list.retain(|it| {
+            it.parts.iter().all(|part| folder_of(state, job, &before, part).is_some())
+        });
+    }
+    let named: BTreeSet<Digest> = record.digests().collect();
+    let (kept, unnamed): (Vec<_>, Vec<_>) =
+        folders_of(state, job, &record).into_iter().partition(|id| named.contains(&id.digest));
+    for id in &unnamed {
+        remove(state, id);
+    }
+    if kept.is_empty() && !state.jobs.contains(&job) {
+        state.agreed.job_files.remove(&job);
+    } else if record != before {
+        state.agreed.job_files.insert(job, record);
+    }
+}
+
+fn remove_all(state: &mut State, ids: &[FolderId]) {
+    for id in ids {
+        remove(state, id);
+    }
+    let jobs: BTreeSet<JobId> = ids.iter().filter_map(|id| id.job).collect();
+    for job in jobs {
+        collect_garbage(state, job);
+    }
+}
+
+/// Removes the store from the records of the folders. A folder without a store is lost.
+pub(super) fn remove_copies(state: &mut State, store: &StoreId, ids: &[FolderId]) {
+    let mut lost = Vec::new();
+    for id in ids {
+        let Some(folder) = state.agreed.folders.get_mut(id) else { continue };
+        folder.stores.retain(|name| name != store);
+        if folder.stores.is_empty() {
+            lost.push(id.clone());
+        }
+    }
+    if lost.is_empty() {
+        return;
+    }
+    remove_all(state, &lost);
+    for job in state.job_files.keys().copied().collect::<Vec<_>>() {
+        await_inputs(state, job);
+    }
+}
+
+/// Takes a queued job out of the queue unless its inputs are at home. The leader ends the wait.
+pub(super) fn await_inputs(state: &mut State, id: JobId) {
+    let Some(job) = state.jobs.get(&id).filter(|job| job.is_queued()) else { return };
+    let is_ready = job.spec.files().is_none_or(|it| readiness(state, &it) == Readiness::Ready);
+    if !is_ready && !state.file_waits.contains(&id) {
+        block(state, id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
+    }
+}
+
+pub(super) fn block(state: &mut State, id: JobId, wait: FileWait) {
+    if let Some(key) = state.jobs.get(&id).map(Job::queue_key) {
+        state.queue.remove(&key);
+    }
+    state.agreed.file_waits.insert(id, wait);
+}
+
+pub(crate) fn lose(state: &mut State, fx: &mut Effects, command: &LoseFolders) -> Reply {
+    let mut ids = command.folders.clone();
+    ids.retain(|id| state.folders.get(id).is_some_and(|it| it.recorded_in <= command.as_of));
+    remove_copies(state, &command.store, &ids);
+    fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+pub(crate) fn evict(state: &mut State, command: &EvictFolders) -> Reply {
+    let in_use = FoldersInUse::of(state);
+    let mut ids = command.folders.clone();
+    ids.retain(|id| state.folders.get(id).is_some_and(|it| !in_use.protects(id, it, command.at)));
+    remove_all(state, &ids);
+    Reply::Done
+}
+
+/// All or nothing.
+pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Reply {
+    let in_use = FoldersInUse::of(state);
+    if let Some(job) = command.jobs.iter().find(|job| in_use.contains_job(**job)) {
+        let message = format!("{job} has not ended, or a job that has not ended reads its results");
+        let fault = Fault::new(FaultCode::Conflict, message);
+        return Reply::Refused(fault.with_hint("wait for that job, or cancel it"));
+    }
+    for job in &command.jobs {
+        delete_of_job(state, *job);
+    }
+    for id in command.uploads.iter().filter(|id| id.job.is_none() && !in_use.contains(id)) {
+        remove(state, id);
+    }
+    Reply::Done
+}
+
+fn delete_of_job(state: &mut State, job: JobId) {
+    let Some(record) = state.agreed.job_files.get_mut(&job) else { return };
+    let empty = JobFiles::new(record.account.clone(), record.nodes);
+    *record = JobFiles { result_epoch: record.result_epoch, is_deleted: true, ..empty };
+    state.agreed.file_waits.remove(&job);
+    collect_garbage(state, job);
+}
+
+/// Deletes the files of an account without active jobs, so that a later account of the same name
+/// cannot read them. Returns true if it had any.
+pub(crate) fn delete_of_account(state: &mut State, account: &AccountId) -> bool {
+    let records = state.job_files.iter().filter(|(_, it)| it.account.is_within(account));
+    for job in records.map(|(job, _)| *job).collect::<Vec<_>>() {
+        delete_of_job(state, job);
+    }
+    let uploads = state.folders.keys().filter(|id| id.account.is_within(account));
+    let uploads: Vec<FolderId> = uploads.cloned().collect();
+    remove_all(state, &uploads);
+    state.agreed.storage_limits.remove(account) || !uploads.is_empty()
+}
+
+pub(crate) fn set_limit(state: &mut State, command: &SetStorageLimit) -> Reply {
+    match command.max_bytes {
+        Some(bytes) => state.agreed.storage_limits.insert(command.account.clone(), bytes),
+        None => {
+            state.agreed.storage_limits.remove(&command.account);
+        }
+    }
+    Reply::Done
+}

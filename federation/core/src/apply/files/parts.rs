@@ -1,0 +1,156 @@
+//! Records uploads, and the parts that attempts send home.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::unit::{Millis, Timestamp};
+use specs::wire::parts::{Part, PartKind};
+
+use super::{folders, waits};
+use crate::apply::effect::{Effect, Effects};
+use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
+use crate::rules::files::parts::{check, check_restored, is_covered};
+use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
+use crate::state::{JobFiles, JobPhase, State, StoredCheckpoint, StoredPart};
+
+/// Most incomplete checkpoints of a job. The oldest is dropped first.
+const PARTIAL_MAX: usize = 16;
+
+pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder) -> Reply {
+    let RecordFolder { store, origin, write, at, .. } = command;
+    if !state.stores.contains(store) {
+        return Reply::Refused(Fault::new(FaultCode::Unreachable, "the store was removed"));
+    }
+    // These only add a copy if the log has the folder, whatever became of its part.
+    let is_copy = matches!(origin, WriteOrigin::Copy | WriteOrigin::Restore)
+        && write.folder.as_ref().is_some_and(|it| folders::add_copy(state, store, &it.id));
+    if is_copy && *origin == WriteOrigin::Copy {
+        return Reply::Done;
+    }
+    if let Err(fault) = check_record(state, command) {
+        return if is_copy { Reply::Done } else { Reply::Refused(fault) };
+    }
+    if let Some(folder) = write.folder.as_ref().filter(|_| !is_copy) {
+        let kept = match write.part.as_ref().map(|part| part.kind) {
+            None => UPLOAD_KEPT,
+            Some(PartKind::Result) => RESULT_KEPT,
+            Some(_) => Millis::ZERO,
+        };
+        folders::insert(state, store, folder, *at, kept);
+    }
+    if let Some(part) = &write.part {
+        add_part(state, part);
+        folders::collect_garbage(state, part.job);
+        waits::handle_part(state, fx, part.job);
+    }
+    Reply::Done
+}
+
+fn check_record(state: &State, command: &RecordFolder) -> Result<(), Fault> {
+    let folder = command.write.folder.as_ref();
+    match (command.origin, &command.write.part) {
+        (WriteOrigin::Attempt, Some(part)) => check(state, &command.sender, part)?,
+        (WriteOrigin::Restore, Some(part)) => return check_restored(state, part),
+        (WriteOrigin::Upload | WriteOrigin::Restore, None)
+            if folder.is_some_and(|it| it.id.job.is_none() && state.is_own(&it.id.home)) => {}
+        (
+            WriteOrigin::Upload | WriteOrigin::Attempt | WriteOrigin::Copy | WriteOrigin::Restore,
+            _,
+        ) => {
+            return Err(Fault::new(FaultCode::Conflict, "no job has the folder"));
+        }
+    }
+    let new = folder.filter(|folder| !state.folders.contains(&folder.id));
+    let excess = new.and_then(|folder| space::excess(state, folder));
+    excess.filter(|_| command.origin != WriteOrigin::Restore).map_or(Ok(()), |it| Err(it.fault()))
+}
+
+fn add_part(state: &mut State, part: &Part) {
+    let Some(job) = state.agreed.jobs.get(&part.job) else { return };
+    let keep = job.spec.files().and_then(|files| files.checkpoint).map_or(0, |it| it.keep);
+    // A node may still be reading the checkpoint that the attempt starts from.
+    let is_starting = job.attempts.last().is_some_and(|attempt| {
+        attempt.started_at == Timestamp(0) && attempt.outcome.is_none() && attempt.nodes.len() > 1
+    });
+    let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
+    match part.kind {
+        PartKind::Checkpoint => add_checkpoint(record, part),
+        PartKind::Discarded => record.discarded.clone_from(&part.note),
+        PartKind::End if record.ended_nodes.contains(&part.node) => {}
+        PartKind::End => record.ended_nodes.push(part.node.clone()),
+        PartKind::Result => {
+            put(&mut record.results, part);
+            record.snapshot.clear();
+        }
+        PartKind::Snapshot => put(&mut record.snapshot, part),
+    }
+    if !is_starting {
+        let surplus = record.checkpoints.len().saturating_sub(keep as usize);
+        record.checkpoints.drain(..surplus);
+    }
+}
+
+fn add_checkpoint(record: &mut JobFiles, part: &Part) {
+    if is_covered(record, part) {
+        return;
+    }
+    let known =
+        record.partial.iter().position(|it| it.epoch == part.epoch && it.label == part.label);
+    let mut checkpoint = match known {
+        Some(position) => record.partial.remove(position),
+        None => {
+            StoredCheckpoint { epoch: part.epoch, label: part.label.clone(), parts: Vec::new() }
+        }
+    };
+    put(&mut checkpoint.parts, part);
+    if !part.label.is_empty() && !record.is_all_nodes(checkpoint.parts.len()) {
+        record.partial.push(checkpoint);
+        if record.partial.len() > PARTIAL_MAX {
+            record.partial.remove(0);
+        }
+        return;
+    }
+    record.partial.retain(|older| {
+        !older.parts.iter().any(|it| checkpoint.covers(older.epoch, it.rank, it.saved_at))
+    });
+    record.checkpoints.push(checkpoint);
+    record.discarded = String::new();
+}
+
+/// Adds the part, or replaces that of the same node.
+fn put(parts: &mut Vec<StoredPart>, part: &Part) {
+    parts.retain(|known| known.node != part.node);
+    let stored = StoredPart {
+        node: part.node.clone(),
+        rank: part.rank,
+        digest: part.folder.as_ref().map(|folder| folder.id.digest),
+        saved_at: part.saved_at,
+        note: part.note.clone(),
+        is_incomplete: part.is_incomplete,
+    };
+    parts.insert(parts.partition_point(|known| known.rank <= part.rank), stored);
+}
+
+pub(crate) fn request_snapshots(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &RequestSnapshots,
+) -> Reply {
+    let request = state.revision;
+    for id in &command.jobs {
+        match state.jobs.get(id).map(|job| &job.phase) {
+            Some(JobPhase::Leased(leased)) => {
+                for part in state.leases.get(&leased.lease).into_iter().flat_map(|it| &it.parts) {
+                    fx.insert(Effect::SyncNode(part.node.clone()));
+                }
+            }
+            Some(JobPhase::Loaned(loan)) => fx.insert(Effect::SyncPeer(loan.peer.clone())),
+            Some(JobPhase::Queued(_) | JobPhase::Ended(_)) | None => continue,
+        }
+        let Some(record) = state.agreed.job_files.get_mut(id) else { continue };
+        record.snapshot_request = request;
+        record.snapshot.clear();
+    }
+    Reply::Done
+}

@@ -1,0 +1,148 @@
+//! The steps of a job's life that concern its files, and its waits for them.
+//!
+//! ```text
+//!   admitted ─▶ waits for inputs ─▶ queued ─▶ attempt ─┬─▶ waits for its checkpoint ─▶ queued
+//!                                                      └─▶ ended, waits for its results
+//! ```
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, JobId, Revision};
+use specs::job::files::FileSpec;
+use specs::unit::Timestamp;
+use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::client::JobState;
+use specs::wire::parts::StartFiles;
+
+use super::folders::{await_inputs, block, collect_garbage};
+use crate::apply::attempt_end::AttemptEnd;
+use crate::apply::effect::{Effect, Effects};
+use crate::apply::job::end_job;
+use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
+use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State};
+
+/// Call this after the jobs were queued.
+pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &FileSpec) {
+    let Some(first) = command.jobs.first().and_then(|id| state.jobs.get(id)) else { return };
+    let record = JobFiles::new(first.account(), first.spec().nodes);
+    for folder in files.uploaded() {
+        if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
+            stored.used_at = command.at;
+            stored.keep_until = Timestamp(0);
+        }
+    }
+    let is_ready = readiness(state, files) == Readiness::Ready;
+    for id in &command.jobs {
+        state.agreed.job_files.insert(*id, record.clone());
+        if !is_ready {
+            block(state, *id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
+        }
+    }
+}
+
+/// Returns the files that the new attempt starts with.
+pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
+    let files = start_files(state, job)?;
+    let record = state.agreed.job_files.get_mut(&job.id)?;
+    record.partial.clear();
+    record.ended_nodes.clear();
+    record.snapshot.clear();
+    record.snapshot_request = Revision(0);
+    collect_garbage(state, job.id);
+    Some(Box::new(files))
+}
+
+/// Call this after the job was queued again. A node that was lost is not waited for.
+pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
+    let Some(record) = state.job_files.get(&end.job) else { return };
+    let files = state.jobs.get(&end.job).and_then(|job| job.spec.files());
+    let is_lost = end.outcome.ending == Ending::Lost && end.outcome.cause() != Some(Cause::Evicted);
+    let may_have_saved = files.is_some_and(|files| files.checkpoint.is_some())
+        && end.started_at != Timestamp(0)
+        && !is_lost;
+    if may_have_saved && !record.is_all_nodes(record.ended_nodes.len()) {
+        block(state, end.job, FileWait { kind: FileWaitKind::Checkpoint, epoch: end.epoch });
+    }
+    await_inputs(state, end.job);
+}
+
+/// Records the attempt whose end counts. The first one stays.
+pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd) {
+    if !state.job_files.contains(&end.job) || end.started_at == Timestamp(0) {
+        return;
+    }
+    let files = state.jobs.get(&end.job).and_then(|job| job.spec.files());
+    if files.is_some_and(|files| !files.outputs.is_empty())
+        && let Some(record) = state.agreed.job_files.get_mut(&end.job)
+        && record.result_epoch == Epoch(0)
+    {
+        record.result_epoch = end.epoch;
+    }
+}
+
+/// Call this after the job has ended.
+pub(crate) fn handle_job_end(state: &mut State, id: JobId) {
+    let Some(record) = state.job_files.get(&id) else { return };
+    let epoch = record.result_epoch;
+    if epoch == Epoch(0) || record.is_all_nodes(record.results.len()) {
+        state.agreed.file_waits.remove(&id);
+    } else {
+        state.agreed.file_waits.insert(id, FileWait { kind: FileWaitKind::Results, epoch });
+    }
+}
+
+/// Ends the job's wait if the parts that it waits for have arrived.
+pub(super) fn handle_part(state: &mut State, fx: &mut Effects, id: JobId) {
+    let Some((wait, record)) = state.file_waits.get(&id).zip(state.job_files.get(&id)) else {
+        return;
+    };
+    let arrived = match wait.kind {
+        FileWaitKind::Inputs => return,
+        FileWaitKind::Checkpoint => record.ended_nodes.len(),
+        FileWaitKind::Results => record.results.len(),
+    };
+    if record.is_all_nodes(arrived) {
+        release(state, fx, id);
+    }
+}
+
+fn release(state: &mut State, fx: &mut Effects, id: JobId) {
+    state.agreed.file_waits.remove(&id);
+    fx.insert(Effect::Plan);
+    let Some(job) = state.agreed.jobs.get(&id) else { return };
+    if job.is_queued() && !state.agreed.is_blocked(job) {
+        state.queue.insert(job.queue_key(), job.spec.time_limit());
+    }
+    await_inputs(state, id);
+}
+
+pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndFileWaits) -> Reply {
+    for JobFileWait { job, wait } in &command.waits {
+        if state.file_waits.get(job) != Some(wait) {
+            continue;
+        }
+        let files = state.jobs.get(job).and_then(|job| job.spec.files());
+        let inputs = files.filter(|_| wait.kind == FileWaitKind::Inputs);
+        if let Some(Readiness::Missing(why)) = inputs.map(|files| readiness(state, &files)) {
+            let outcome = Outcome::of(Ending::Refused, why).by(Cause::Inputs);
+            end_job(state, fx, *job, JobState::Refused, outcome, command.at);
+        } else {
+            release(state, fx, *job);
+        }
+    }
+    Reply::Done
+}
+
+/// Updates the waits of a restored state, whose open attempts were all given up.
+pub(crate) fn handle_restore(state: &mut State, fx: &mut Effects) {
+    for id in state.job_files.keys().copied().collect::<Vec<_>>() {
+        let Some(job) = state.jobs.get(&id) else { continue };
+        if job.has_ended() {
+            handle_job_end(state, id);
+        } else {
+            release(state, fx, id);
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The leader's view of stores and of files in transit. See decision 0063.
+
+pub(super) mod pending;
+pub(crate) mod stores;
+pub(super) mod transfers;
+
+use self::pending::FilesInTransit;
+use self::stores::TrackedStores;
+
+/// All that the leader knows of files besides the replicated state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Files {
+    pub stores: TrackedStores,
+    pub in_transit: FilesInTransit,
+}

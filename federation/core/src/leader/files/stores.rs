@@ -1,0 +1,165 @@
+//! The stores of this site: which are up, and which folders each has to delete.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use specs::id::StoreId;
+use specs::job::files::FolderId;
+use specs::unit::{Instant, Millis};
+use specs::wire::parts::{PendingFiles, StoreAddress};
+use specs::wire::store::{InventoryPage, PAGE_FOLDERS_MAX, StoreReport, TransferStatus};
+
+use crate::apply::era::era;
+use crate::command::{Command, LoseFolders, UpdateStore};
+use crate::leader::placement::file_locations::FileLocations;
+use crate::state::table::Table;
+use crate::state::{State, StoredFolder};
+
+/// A store is down after this long without a report.
+const SILENCE_MAX: Millis = Millis(5_000);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TrackedStores {
+    tracked: BTreeMap<StoreId, TrackedStore>,
+    /// The folders as of the last report of any store; none before the first.
+    seen: Option<Table<FolderId, StoredFolder>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TrackedStore {
+    pub heard_at: Instant,
+    pub is_up: bool,
+    pub used_bytes: u64,
+    pub transfers: Vec<TransferStatus>,
+    pub pending: Vec<PendingFiles>,
+    /// Folders that have left the log since its last orders. Its inventory reveals those that a
+    /// leader misses.
+    removed: BTreeSet<FolderId>,
+}
+
+impl TrackedStores {
+    /// Returns the commands to commit before the report is answered.
+    pub(crate) fn handle_report(
+        &mut self,
+        now: Instant,
+        state: &State,
+        name: &StoreId,
+        report: &StoreReport,
+    ) -> Vec<Command> {
+        let Some(store) = state.stores.get(name) else { return Vec::new() };
+        let tracked = self.tracked.entry(name.clone()).or_default();
+        tracked.heard_at = now;
+        tracked.is_up = true;
+        tracked.used_bytes = report.used_bytes;
+        tracked.transfers.clone_from(&report.transfers);
+        tracked.pending.clone_from(&report.pending);
+        let mut commands = Vec::new();
+        let StoreReport { address, max_bytes, shared_dir, .. } = report;
+        if store.address != *address
+            || store.max_bytes != *max_bytes
+            || store.shared_dir != *shared_dir
+        {
+            commands.push(Command::UpdateStore(UpdateStore {
+                name: name.clone(),
+                address: address.clone(),
+                max_bytes: *max_bytes,
+                shared_dir: shared_dir.clone(),
+            }));
+        }
+        if let Some(page) = report.page.as_ref().filter(|_| is_in_era(state, report)) {
+            commands.extend(lost_folders(state, name, page).map(Command::LoseFolders));
+        }
+        commands
+    }
+
+    /// The folders that the store has to delete. After a restore there are none until it has
+    /// recorded what it holds.
+    pub(crate) fn take_deletions(
+        &mut self,
+        state: &State,
+        name: &StoreId,
+        report: &StoreReport,
+    ) -> Vec<FolderId> {
+        self.follow(state);
+        let Some(tracked) = self.tracked.get_mut(name).filter(|_| is_in_era(state, report)) else {
+            return Vec::new();
+        };
+        let removed = core::iter::from_fn(|| tracked.removed.pop_first()).take(PAGE_FOLDERS_MAX);
+        let listed = report.page.iter().flat_map(|page| &page.folders).cloned();
+        let all = removed.chain(listed);
+        all.filter(|id| state.folders.get(id).is_none_or(|it| !it.stores.contains(name))).collect()
+    }
+
+    fn follow(&mut self, state: &State) {
+        let changes = state.folders.changes(self.seen.get_or_insert_with(|| state.folders.clone()));
+        for id in changes.keys.iter().filter(|id| !state.folders.contains(*id)) {
+            for name in changes.before.get(id).into_iter().flat_map(|folder| &folder.stores) {
+                if let Some(tracked) = self.tracked.get_mut(name).filter(|it| it.is_up) {
+                    tracked.removed.insert(id.clone());
+                }
+            }
+        }
+    }
+
+    /// Marks silent stores as down, and forgets removed ones. Returns true if there were any.
+    pub(crate) fn poll_liveness(&mut self, now: Instant, state: &State) -> bool {
+        let before = self.up().count();
+        self.tracked.retain(|name, _| state.stores.contains(name));
+        for tracked in self.tracked.values_mut() {
+            tracked.is_up &= now.since(tracked.heard_at) < SILENCE_MAX;
+        }
+        self.up().count() != before
+    }
+
+    pub(crate) fn get(&self, name: &StoreId) -> Option<&TrackedStore> {
+        self.tracked.get(name)
+    }
+
+    pub(crate) fn up(&self) -> impl Iterator<Item = (&StoreId, &TrackedStore)> {
+        self.tracked.iter().filter(|(_, tracked)| tracked.is_up)
+    }
+
+    pub(crate) fn addresses(&self, state: &State) -> Vec<StoreAddress> {
+        let all = self.up().filter_map(|(name, _)| address_of(state, name));
+        all.filter(|store| !store.address.is_empty()).collect()
+    }
+
+    pub(crate) fn locations(&self) -> FileLocations {
+        let mut locations = FileLocations::default();
+        for (name, tracked) in self.up() {
+            locations.stores.insert(name.clone());
+            for transfer in &tracked.transfers {
+                let at_site = locations.transfers.entry(transfer.to.clone()).or_default();
+                at_site.insert(transfer.folder.clone(), transfer.clone());
+            }
+        }
+        locations
+    }
+}
+
+pub(crate) fn address_of(state: &State, name: &StoreId) -> Option<StoreAddress> {
+    let store = state.stores.get(name)?;
+    Some(StoreAddress {
+        name: name.clone(),
+        address: store.address.clone(),
+        key: store.key,
+        shared_dir: store.shared_dir.clone(),
+        is_draining: store.is_draining,
+    })
+}
+
+fn is_in_era(state: &State, report: &StoreReport) -> bool {
+    report.era == era(state.revision.0)
+}
+
+/// The folders in the page's range that the log has in the store, and the page does not.
+fn lost_folders(state: &State, name: &StoreId, page: &InventoryPage) -> Option<LoseFolders> {
+    let first = page.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+    let range = state.folders.range::<FolderId, _>((first, Bound::Unbounded));
+    let range = range.take_while(|(id, _)| page.is_last || Some(*id) <= page.folders.last());
+    let expected = range.filter(|(_, it)| it.stores.contains(name) && it.recorded_in <= page.as_of);
+    let lost = expected.map(|(id, _)| id).filter(|id| page.folders.binary_search(id).is_err());
+    let folders: Vec<FolderId> = lost.take(PAGE_FOLDERS_MAX).cloned().collect();
+    (!folders.is_empty()).then(|| LoseFolders { store: name.clone(), folders, as_of: page.as_of })
+}

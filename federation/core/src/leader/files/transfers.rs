@@ -1,0 +1,217 @@
+//! The leader's messages about files: the orders for stores and nodes, and the reports to homes.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use specs::id::{NodeId, SiteId, StoreId};
+use specs::job::files::{Folder, FolderId};
+use specs::unit::Instant;
+use specs::version::ClusterVersion;
+use specs::wire::agent::NodeReport;
+use specs::wire::parts::{
+    FileOrders, PENDING_MAX, PeerFiles, PendingFiles, SendingAttempt, StartFiles, StoreAddress,
+};
+use specs::wire::peer::GuestPhase;
+use specs::wire::store::{SiteStores, StoreOrders, StoreReport, TransferOrder};
+
+use crate::apply::address::own_addresses;
+use crate::apply::era::era;
+use crate::command::Command;
+use crate::leader::Leader;
+use crate::leader::scheduler::Staging;
+use crate::rules::files::inputs::{start_files, upload_placement};
+use crate::rules::files::space::sole_folders;
+use crate::rules::fits;
+use crate::state::{Job, State};
+
+/// Most folders that a draining store moves at a time.
+const MOVED_MAX: usize = 64;
+
+/// The result of a store's report.
+#[derive(Debug)]
+pub struct StoreNews {
+    /// To commit before the report is answered.
+    pub commands: Vec<Command>,
+    /// A job may have become placeable.
+    pub needs_plan: bool,
+}
+
+impl Leader {
+    /// Handles the report of an authenticated store.
+    pub fn handle_store_report(
+        &mut self,
+        now: Instant,
+        state: &State,
+        name: &StoreId,
+        report: &StoreReport,
+    ) -> StoreNews {
+        self.follow_era(now, state);
+        let commands = self.files.stores.handle_report(now, state, name, report);
+        let needs_plan = self.scheduler.set_file_locations(self.files.stores.locations());
+        StoreNews { commands, needs_plan }
+    }
+
+    /// The answer to a store's report, from a state that was read after it arrived. None while
+    /// the state is known to be rolled back: the store would delete folders that the site needs.
+    pub fn store_orders(
+        &mut self,
+        now: Instant,
+        state: &State,
+        name: &StoreId,
+        report: &StoreReport,
+    ) -> Option<StoreOrders> {
+        if self.rollback.is_rolled_back(state) {
+            return None;
+        }
+        let peers = state.peers.values().map(|peer| SiteStores {
+            site: peer.site.clone(),
+            ca: peer.ca.clone(),
+            stores: self.files.in_transit.stores_of(&peer.site).unwrap_or_default().to_vec(),
+        });
+        let peers = peers.collect();
+        let mut siblings = self.store_addresses(state);
+        siblings.retain(|store| store.name != *name);
+        let mut transfers = self.copies_to_peers(now, state, name);
+        transfers.extend(moves(state, name));
+        Some(StoreOrders {
+            revision: state.revision,
+            era: era(state.revision.0),
+            controllers: own_addresses(state),
+            siblings,
+            peers,
+            transfers,
+            delete: self.files.stores.take_deletions(state, name, report),
+        })
+    }
+
+    /// The stores of this site that are up.
+    #[must_use]
+    pub fn store_addresses(&self, state: &State) -> Vec<StoreAddress> {
+        self.files.stores.addresses(state)
+    }
+
+    /// Why a draining store could not move a folder; usually empty.
+    #[must_use]
+    pub fn move_obstacle(&self, state: &State, name: &StoreId) -> alloc::string::String {
+        let transfers = self.files.stores.get(name).into_iter().flat_map(|store| &store.transfers);
+        let mut failed = transfers.filter(|it| state.is_own(&it.to) && !it.obstacle.is_empty());
+        failed.next().map(|transfer| transfer.obstacle.clone()).unwrap_or_default()
+    }
+
+    /// The number of attempts whose files wait on the node.
+    #[must_use]
+    pub fn pending_files(&self, node: &NodeId) -> u32 {
+        u32::try_from(self.files.in_transit.on_node(node).len()).unwrap_or(u32::MAX)
+    }
+
+    /// The folders of this store that peers need: for loans that have not started, and then for
+    /// waiting jobs in queue order.
+    fn copies_to_peers(&self, now: Instant, state: &State, name: &StoreId) -> Vec<TransferOrder> {
+        let mut copies =
+            Copies { leader: self, state, store: name, seen: BTreeSet::new(), orders: Vec::new() };
+        if state.folders.is_empty() {
+            return copies.orders;
+        }
+        for peer in state.peers.keys() {
+            for (job, loan) in
+                state.loans_to(peer).filter(|(_, it)| it.phase == GuestPhase::Admitted)
+            {
+                if let Some(files) = &loan.files {
+                    copies.add(job, files, peer);
+                }
+            }
+        }
+        for Staging { job, peer } in self.scheduler.staging(state, &self.sites(now, state)) {
+            if let Some(files) = start_files(state, job) {
+                copies.add(job, &files, peer);
+            }
+        }
+        copies.orders
+    }
+
+    pub(in crate::leader) fn file_orders(
+        &self,
+        state: &State,
+        report: &NodeReport,
+    ) -> Option<FileOrders> {
+        if state.version < ClusterVersion::FILES {
+            return None;
+        }
+        let mut has_files = !report.pending_files.is_empty();
+        let mut attempts = Vec::new();
+        for lease in state.leases_of(&report.node) {
+            let Some(files) = &lease.spec.files else { continue };
+            has_files = true;
+            if files.sends_files() {
+                let snapshot =
+                    self.files.in_transit.snapshot_request(state, &lease.home, lease.job);
+                attempts.push(SendingAttempt { lease: lease.id, snapshot });
+            }
+        }
+        has_files.then(|| FileOrders { stores: self.store_addresses(state), attempts })
+    }
+
+    pub(in crate::leader) fn peer_files(&self, state: &State, home: &SiteId) -> Option<PeerFiles> {
+        let mut stores = self.store_addresses(state);
+        stores.iter_mut().for_each(|store| store.shared_dir.clear());
+        let pending = self.files.pending_for(state, home).take(PENDING_MAX).cloned().collect();
+        (state.version >= ClusterVersion::FILES).then_some(PeerFiles { stores, pending })
+    }
+}
+
+impl super::Files {
+    /// What the reachable nodes and stores hold for a home.
+    pub(crate) fn pending_for<'a>(
+        &'a self,
+        state: &'a State,
+        home: &'a SiteId,
+    ) -> impl Iterator<Item = &'a PendingFiles> {
+        let in_stores = self.stores.up().flat_map(|(_, store)| &store.pending);
+        self.in_transit.on_nodes(state).chain(in_stores).filter(move |it| it.home == *home)
+    }
+}
+
+/// Collects the orders for one store, without duplicates.
+struct Copies<'a> {
+    leader: &'a Leader,
+    state: &'a State,
+    store: &'a StoreId,
+    seen: BTreeSet<(SiteId, FolderId)>,
+    orders: Vec<TransferOrder>,
+}
+
+impl Copies<'_> {
+    /// This is the sender's check of the job's policy.
+    fn add(&mut self, job: &Job, files: &StartFiles, peer: &SiteId) {
+        let state = self.state;
+        let country = state.peers.get(peer).map(|peer| peer.country);
+        if country.is_none_or(|country| !fits::may_go(state, &job.spec(), peer, country)) {
+            return;
+        }
+        let locations = self.leader.scheduler.file_locations();
+        for folder in files.folders() {
+            if locations.holder(state, &folder.id) == Some(self.store)
+                && self.seen.insert((peer.clone(), folder.id.clone()))
+            {
+                let placement = Some(upload_placement(state, &job.spec));
+                self.orders.push(TransferOrder {
+                    folder: folder.clone(),
+                    to: peer.clone(),
+                    placement,
+                });
+            }
+        }
+    }
+}
+
+/// The next folders that a draining store has to move to another store of the site.
+fn moves(state: &State, name: &StoreId) -> Vec<TransferOrder> {
+    let is_draining = state.stores.get(name).is_some_and(|store| store.is_draining);
+    let Some(own) = state.own().filter(|_| is_draining) else { return Vec::new() };
+    let orders = sole_folders(state, name).take(MOVED_MAX).map(|(id, stored)| TransferOrder {
+        folder: Folder { id: id.clone(), bytes: stored.bytes, files: stored.files },
+        to: own.clone(),
+        placement: None,
+    });
+    orders.collect()
+}

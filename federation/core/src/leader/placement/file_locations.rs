@@ -1,0 +1,57 @@
+//! Where the folders of jobs are, as far as the leader knows. A job takes GPUs only at a site whose
+//! stores have all that it starts with.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use specs::id::{SiteId, StoreId};
+use specs::job::files::FolderId;
+use specs::wire::parts::StartFiles;
+use specs::wire::store::TransferStatus;
+
+use crate::rules::files::inputs::start_files;
+use crate::state::{Job, State};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FileLocations {
+    /// The stores of this site that are up.
+    pub stores: BTreeSet<StoreId>,
+    /// The transfers that those stores have reported, by receiver.
+    pub transfers: BTreeMap<SiteId, BTreeMap<FolderId, TransferStatus>>,
+}
+
+impl FileLocations {
+    /// The store that sends the folder: the first that has it and is up.
+    pub(crate) fn holder<'a>(&self, state: &'a State, id: &FolderId) -> Option<&'a StoreId> {
+        state.folders.get(id)?.stores.iter().find(|name| self.stores.contains(name))
+    }
+
+    /// True if the job has no files, or if the stores that have them are up.
+    pub(crate) fn are_at_home(&self, state: &State, job: &Job) -> bool {
+        let Some(files) = start_files(state, job) else { return true };
+        !self.stores.is_empty() && files.folders().all(|it| self.holder(state, &it.id).is_some())
+    }
+
+    /// True if the job has no files, or if the peer has them.
+    pub(crate) fn are_at_peer(&self, state: &State, job: &Job, peer: &SiteId) -> bool {
+        start_files(state, job).is_none_or(|files| self.are_staged(&files, peer))
+    }
+
+    pub(crate) fn are_staged(&self, files: &StartFiles, peer: &SiteId) -> bool {
+        files.folders().all(|folder| self.transfer(peer, &folder.id).is_some_and(|it| it.is_done))
+    }
+
+    /// Why a transfer of the files to the peer has failed.
+    pub(crate) fn obstacle(&self, files: &StartFiles, peer: &SiteId) -> Option<&str> {
+        let transfers = files.folders().filter_map(|folder| self.transfer(peer, &folder.id));
+        transfers.map(|it| it.obstacle.as_str()).find(|obstacle| !obstacle.is_empty())
+    }
+
+    pub(crate) fn transfer(&self, to: &SiteId, id: &FolderId) -> Option<&TransferStatus> {
+        self.transfers.get(to)?.get(id)
+    }
+
+    /// The number of folders that peers have.
+    pub(crate) fn staged(&self) -> usize {
+        self.transfers.values().flat_map(BTreeMap::values).filter(|it| it.is_done).count()
+    }
+}

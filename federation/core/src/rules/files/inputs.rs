@@ -1,0 +1,169 @@
+//! The files that an attempt starts with, and the restrictions that a job inherits from them.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, JobId};
+use specs::job::files::{FileSpec, JobInput};
+use specs::job::packed::PackedSpec;
+use specs::job::{JobSpec, PlacementSpec};
+use specs::wire::client::ResultState;
+use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
+
+use super::parts::{folder_of, result_state};
+use crate::rules::residency;
+use crate::state::{Job, JobFiles, State, StoredPart};
+
+/// Whether the inputs of a job are at its home.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    Ready,
+    /// The results of this job have not arrived yet.
+    Awaits(JobId),
+    /// Why they will never be there.
+    Missing(String),
+}
+
+pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
+    for upload in &files.uploads {
+        if upload.folder.as_ref().is_none_or(|folder| !state.folders.contains(&folder.id)) {
+            return Readiness::Missing(format!("the upload of `{}` is gone", upload.from));
+        }
+    }
+    let mut found = Readiness::Ready;
+    for source in files.source_jobs() {
+        let problem = match result_state(state, source) {
+            ResultState::AtHome => continue,
+            ResultState::Expected | ResultState::InTransit | ResultState::WaitsForSpace => {
+                found = Readiness::Awaits(source);
+                continue;
+            }
+            ResultState::Absent => "has no results",
+            ResultState::Lost => "has lost results",
+            ResultState::Gone => "has no stored results any more",
+        };
+        return Readiness::Missing(format!("its input {source} {problem}"));
+    }
+    found
+}
+
+/// Checks that the uploads of a new job are stored, and belong to its account.
+pub(crate) fn check_admission(
+    state: &State,
+    files: &FileSpec,
+    account: &AccountId,
+) -> Result<(), Fault> {
+    let hint = "submit the job again from the folder that has its files";
+    for upload in &files.uploads {
+        let folder = upload.folder.as_ref().filter(|folder| folder.id.job.is_none());
+        if folder.is_none_or(|folder| folder.id.account != *account) {
+            let message = format!("`{}` was not uploaded for the account {account}", upload.from);
+            return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint));
+        }
+    }
+    match readiness(state, files) {
+        Readiness::Ready | Readiness::Awaits(_) => Ok(()),
+        Readiness::Missing(why) => {
+            Err(Fault::new(FaultCode::NotFound, format!("the job cannot start: {why}"))
+                .with_hint(hint))
+        }
+    }
+}
+
+/// What the job's next attempt starts with. None for a job without files.
+pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
+    let record = state.job_files.get(&job.id)?;
+    let files = job.spec.files()?;
+    let mut inputs = Vec::new();
+    for upload in files.uploads {
+        let parts = upload.folder.map(|folder| NodeFolder { node: None, folder });
+        inputs.push(InputFiles {
+            parts: Vec::from_iter(parts),
+            from: upload.file_name,
+            to: upload.to,
+        });
+    }
+    for input in &files.job_inputs {
+        add_results(state, input, &mut inputs);
+    }
+    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
+    let checkpoint = parts.filter_map(|part| folder_of(state, job.id, record, part)).collect();
+    Some(StartFiles { account: record.account.clone(), inputs, checkpoint })
+}
+
+fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
+    for source in &input.sources {
+        let record = state.job_files.get(&source.job);
+        let parts = record.map(|it| node_folders(state, source.job, it, &it.results));
+        let to = match source.array_index {
+            Some(index) if input.to.is_empty() => format!("{index}"),
+            Some(index) => format!("{}/{index}", input.to),
+            None => input.to.clone(),
+        };
+        inputs.push(InputFiles { parts: parts.unwrap_or_default(), from: input.from.clone(), to });
+    }
+}
+
+/// The stored folders of the parts.
+pub(crate) fn node_folders(
+    state: &State,
+    job: JobId,
+    record: &JobFiles,
+    parts: &[StoredPart],
+) -> Vec<NodeFolder> {
+    let folders = parts.iter().filter_map(|part| {
+        let folder = folder_of(state, job, record, part)?;
+        Some(NodeFolder { node: Some(part.node.clone()), folder })
+    });
+    folders.collect()
+}
+
+/// Restricts a job to the countries and sites in which the results of `source` may be. Returns false
+/// if none is left.
+#[must_use]
+pub fn inherit_residency(state: &State, source: &JobSpec, spec: &mut JobSpec) -> bool {
+    let placement = &mut spec.placement;
+    let mut is_possible =
+        residency::narrow_countries(&mut placement.residency, &source.placement.residency);
+    for (name, set) in residency::data_sets(state, source) {
+        is_possible &= residency::narrow_sites(&mut placement.sites, &set.sites);
+        is_possible &= residency::narrow_countries(&mut placement.residency, &set.countries);
+        // Jobs that read this job's results inherit the data set in turn.
+        let is_restricted = !set.sites.is_empty() || !set.countries.is_empty();
+        if is_restricted && !spec.data.iter().any(|need| need.name == *name) {
+            spec.data.push(specs::job::DataNeed { name: name.clone(), bytes: 0 });
+        }
+    }
+    is_possible
+}
+
+/// The job's placement, with the restrictions of its data sets.
+#[must_use]
+pub fn upload_placement(state: &State, spec: &PackedSpec) -> PlacementSpec {
+    residency::narrowed(state, spec).outline().placement.clone()
+}
+
+/// Checks that the files of a job may be stored at this site, its home, and that it has a store.
+///
+/// # Errors
+/// `forbidden` or `conflict`, with the reason.
+pub fn check_home(state: &State, spec: &JobSpec) -> Result<(), Fault> {
+    let Some(site) = &state.site else { return Ok(()) };
+    let forbidden = residency::forbidden(state, spec, &site.site, site.country);
+    if forbidden.is_some() || !residency::allows(&spec.placement.residency, site.country) {
+        let message = format!(
+            "the files of a job are stored at its home, and its data residency forbids {} ({})",
+            site.site, site.country
+        );
+        return Err(Fault::new(FaultCode::Forbidden, message)
+            .with_hint("submit it at a site where its data may be"));
+    }
+    if state.stores.is_empty() {
+        let message = format!("{} has no store for the files of jobs", site.site);
+        return Err(Fault::new(FaultCode::Conflict, message)
+            .with_hint("an admin starts one: `federation store serve --dir DIR --max SIZE`"));
+    }
+    Ok(())
+}

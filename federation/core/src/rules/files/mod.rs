@@ -1,0 +1,6 @@
+//! The rules for stores and the files of jobs. See decision 0063.
+
+pub(crate) mod access;
+pub(crate) mod inputs;
+pub(crate) mod parts;
+pub(crate) mod space;

@@ -1,0 +1,159 @@
+//! Which folders are protected, which are evicted, and the storage limits of accounts.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, JobId, StoreId};
+use specs::job::files::{Folder, FolderId, size_text};
+use specs::unit::{Millis, Timestamp};
+
+use crate::state::{State, StoredFolder};
+
+/// How long a result is protected after it has arrived.
+pub(crate) const RESULT_KEPT: Millis = Millis(30 * 86_400_000);
+/// How long an upload without a job is protected.
+pub(crate) const UPLOAD_KEPT: Millis = Millis(600_000);
+/// Most folders of a site. Each takes about 250 bytes of each controller's memory.
+const FOLDERS_MAX: usize = 1_000_000;
+/// Most folders of one eviction.
+const EVICTED_MAX: usize = 5_000;
+
+/// What a write lacks.
+#[derive(Debug, Clone, Copy)]
+pub struct SpaceShortage<'a> {
+    pub store: &'a StoreId,
+    /// The space that the store lacks.
+    pub bytes: u64,
+    /// The folder, if it counts for an account of this site.
+    pub folder: Option<&'a Folder>,
+}
+
+/// The folders that active jobs have or read.
+pub(crate) struct FoldersInUse {
+    uploads: BTreeSet<FolderId>,
+    jobs: BTreeSet<JobId>,
+}
+
+impl FoldersInUse {
+    /// Linear in the jobs with files.
+    pub(crate) fn of(state: &State) -> Self {
+        let mut in_use = Self { uploads: BTreeSet::new(), jobs: BTreeSet::new() };
+        let jobs = state.job_files.keys().filter_map(|id| state.jobs.get(id));
+        let mut admissions = BTreeSet::new();
+        for job in jobs.filter(|job| !job.has_ended()) {
+            in_use.jobs.insert(job.id);
+            // The elements of an array share their spec.
+            if admissions.insert(job.order)
+                && let Some(files) = job.spec.files()
+            {
+                in_use.uploads.extend(files.uploaded().map(|folder| folder.id.clone()));
+                in_use.jobs.extend(files.source_jobs());
+            }
+        }
+        in_use
+    }
+
+    pub(crate) fn contains(&self, id: &FolderId) -> bool {
+        id.job.map_or_else(|| self.uploads.contains(id), |job| self.jobs.contains(&job))
+    }
+
+    /// True if the job is active, or an active job reads its results.
+    pub(crate) fn contains_job(&self, job: JobId) -> bool {
+        self.jobs.contains(&job)
+    }
+
+    pub(crate) fn protects(&self, id: &FolderId, folder: &StoredFolder, at: Timestamp) -> bool {
+        at < folder.keep_until || self.contains(id)
+    }
+}
+
+/// The folders to evict for a write, the least recently used first. Empty if nothing is lacking.
+///
+/// # Errors
+/// `disk-full` if evicting all unprotected folders would not be enough. Nothing is evicted then.
+pub fn select_evictions(
+    state: &State,
+    shortage: SpaceShortage<'_>,
+    at: Timestamp,
+) -> Result<Vec<FolderId>, Fault> {
+    let new = shortage.folder.filter(|folder| !state.folders.contains(&folder.id));
+    if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
+        let selected =
+            oldest(state, at, excess.bytes, |id, _| id.account.is_within(&excess.account));
+        return selected.ok_or_else(|| excess.fault());
+    }
+    if new.is_some() && state.folders.len() >= FOLDERS_MAX {
+        let message = format!("the site stores {FOLDERS_MAX} folders, which is the limit");
+        return oldest(state, at, 1, |_, _| true).ok_or_else(|| no_space(&message));
+    }
+    if shortage.bytes == 0 {
+        return Ok(Vec::new());
+    }
+    let selected = oldest(state, at, shortage.bytes, |_, it| it.stores.contains(shortage.store));
+    let lacking = size_text(shortage.bytes);
+    selected.ok_or_else(|| {
+        no_space(&format!("the store {} is full: it lacks {lacking}", shortage.store))
+    })
+}
+
+fn oldest(
+    state: &State,
+    at: Timestamp,
+    bytes: u64,
+    helps: impl Fn(&FolderId, &StoredFolder) -> bool,
+) -> Option<Vec<FolderId>> {
+    let in_use = FoldersInUse::of(state);
+    let folders = state.folders.iter().filter(|(id, folder)| helps(id, folder));
+    let mut candidates: Vec<_> = folders.filter(|(id, it)| !in_use.protects(id, it, at)).collect();
+    candidates.sort_by_key(|(_, folder)| folder.used_at);
+    let mut freed = 0_u64;
+    let last = candidates.iter().position(|(_, folder)| {
+        freed = freed.saturating_add(folder.bytes.max(1));
+        freed >= bytes
+    })?;
+    let selected = candidates.into_iter().take(EVICTED_MAX.min(last + 1));
+    Some(selected.map(|(id, _)| id.clone()).collect())
+}
+
+/// By how much a new folder would exceed the limit of an account.
+pub(crate) struct LimitExcess {
+    account: AccountId,
+    max_bytes: u64,
+    bytes: u64,
+}
+
+pub(crate) fn excess(state: &State, folder: &Folder) -> Option<LimitExcess> {
+    folder.id.account.line().find_map(|account| {
+        let max_bytes = *state.storage_limits.get(&account)?;
+        let stored = state.stored_bytes.get(&account).copied().unwrap_or_default();
+        let bytes = stored.saturating_add(folder.bytes).saturating_sub(max_bytes);
+        (bytes > 0).then_some(LimitExcess { account, max_bytes, bytes })
+    })
+}
+
+impl LimitExcess {
+    pub(crate) fn fault(&self) -> Fault {
+        let max = size_text(self.max_bytes);
+        let lacking = size_text(self.bytes);
+        no_space(&format!("{} may store {max}, and lacks {lacking}", self.account))
+    }
+}
+
+fn no_space(message: &str) -> Fault {
+    Fault::new(FaultCode::DiskFull, message)
+        .with_hint("delete the files of ended jobs: `federation job files rm JOB`")
+}
+
+/// The folders that no other store keeps.
+pub fn sole_folders<'a>(
+    state: &'a State,
+    store: &'a StoreId,
+) -> impl Iterator<Item = (&'a FolderId, &'a StoredFolder)> {
+    state.folders.iter().filter(move |(_, folder)| {
+        let mut others = folder.stores.iter().filter(|name| *name != store);
+        folder.stores.contains(store)
+            && !others.any(|name| state.stores.get(name).is_some_and(|it| !it.is_draining))
+    })
+}

@@ -1,0 +1,159 @@
+//! The records of stores, of the folders in them, and of the files of jobs. File content is never
+//! in the state. All of this is absent below `ClusterVersion::FILES`.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{AccountId, Epoch, KeyId, NodeId, Revision, StoreId};
+use specs::job::files::{Digest, FolderId};
+use specs::unit::Timestamp;
+
+use super::table::{Index, Table};
+
+specs::message! {
+    pub struct Store {
+        1 => key: KeyId,
+        /// Empty until its first report.
+        2 => address: String,
+        3 => max_bytes: u64,
+        4 => shared_dir: String,
+        5 => is_draining: bool,
+    }
+
+    /// A folder whose every byte is synced in a store of this site.
+    pub struct StoredFolder {
+        1 => bytes: u64,
+        2 => files: u64,
+        /// Invariant: not empty.
+        3 => stores: Vec<StoreId>,
+        /// The revision at which a store last recorded it.
+        4 => recorded_in: Revision,
+        5 => used_at: Timestamp,
+        /// It is not evicted before this time.
+        6 => keep_until: Timestamp,
+    }
+
+    /// What one node has sent.
+    pub struct StoredPart {
+        1 => node: NodeId,
+        2 => rank: u32,
+        /// The digest of a folder of the job.
+        3 => digest: Option<Digest>,
+        4 => saved_at: Timestamp,
+        5 => note: String,
+        6 => is_incomplete: bool,
+    }
+
+    pub struct StoredCheckpoint {
+        1 => epoch: Epoch,
+        2 => label: String,
+        /// Invariant: not empty, and ordered by rank.
+        3 => parts: Vec<StoredPart>,
+    }
+
+    /// The files that a job has sent home. The record outlives an archived job while it has folders.
+    pub struct JobFiles {
+        1 => account: AccountId,
+        /// Complete checkpoints, the newest last.
+        2 => checkpoints: Vec<StoredCheckpoint>,
+        /// Sharded checkpoints that lack a part.
+        3 => partial: Vec<StoredCheckpoint>,
+        /// Why a checkpoint after the newest was discarded.
+        4 => discarded: String,
+        /// The nodes of the latest attempt that will send no further checkpoint.
+        5 => ended_nodes: Vec<NodeId>,
+        /// The attempt whose end counts; zero if there is none yet, or the job has no outputs.
+        6 => result_epoch: Epoch,
+        /// The number of nodes of each attempt.
+        7 => nodes: u32,
+        8 => results: Vec<StoredPart>,
+        9 => snapshot_request: Revision,
+        10 => snapshot: Vec<StoredPart>,
+        /// A user has deleted the files.
+        11 => is_deleted: bool,
+    }
+
+    /// What a job waits for. A queued job with such a record is not in the planner's queue.
+    #[derive(Copy)]
+    pub struct FileWait {
+        1 => kind: FileWaitKind,
+        /// The attempt that holds the files; zero for inputs.
+        2 => epoch: Epoch,
+    }
+}
+
+specs::enumeration! {
+    pub enum FileWaitKind {
+        /// The results of other jobs.
+        1 => Inputs = "inputs",
+        /// The last checkpoint of an attempt that has ended.
+        2 => Checkpoint = "checkpoint",
+        /// The job has ended, and its results are in transit.
+        3 => Results = "results",
+    }
+}
+
+impl JobFiles {
+    pub(crate) fn new(account: AccountId, nodes: u32) -> Self {
+        Self {
+            account,
+            checkpoints: Vec::new(),
+            partial: Vec::new(),
+            discarded: String::new(),
+            ended_nodes: Vec::new(),
+            result_epoch: Epoch(0),
+            nodes,
+            results: Vec::new(),
+            snapshot_request: Revision(0),
+            snapshot: Vec::new(),
+            is_deleted: false,
+        }
+    }
+
+    /// True if `count` parts are one from each node.
+    pub(crate) fn is_all_nodes(&self, count: usize) -> bool {
+        count as u64 >= u64::from(self.nodes)
+    }
+
+    /// The digests of all folders that it refers to.
+    pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
+        let checkpoints = self.checkpoints.iter().chain(&self.partial).flat_map(|it| &it.parts);
+        checkpoints.chain(&self.results).chain(&self.snapshot).filter_map(|part| part.digest)
+    }
+}
+
+impl StoredCheckpoint {
+    /// True if it is at least as new as what that node saved then. Times of one node are compared,
+    /// unless a checkpoint that is not sharded came from another node.
+    pub(crate) fn covers(&self, epoch: Epoch, rank: u32, saved_at: Timestamp) -> bool {
+        let own = self.parts.iter().find(|part| part.rank == rank);
+        let part = own.or(self.parts.first().filter(|_| self.label.is_empty()));
+        self.epoch > epoch
+            || (self.epoch == epoch && part.is_some_and(|it| it.saved_at >= saved_at))
+    }
+}
+
+/// The bytes of the folders of each account and its subaccounts.
+pub(super) fn index_stored_bytes(folders: &Table<FolderId, StoredFolder>) -> Index<AccountId, u64> {
+    let mut index = Index::default();
+    for (id, folder) in folders.iter() {
+        count_bytes(&mut index, &id.account, |sum| sum.saturating_add(folder.bytes));
+    }
+    index
+}
+
+/// Changes the sums of the account and its ancestors.
+pub(crate) fn count_bytes(
+    index: &mut Index<AccountId, u64>,
+    account: &AccountId,
+    change: impl Fn(u64) -> u64,
+) {
+    for account in account.line() {
+        let sum = change(index.get(&account).copied().unwrap_or_default());
+        if sum == 0 {
+            index.remove(&account);
+        } else {
+            index.insert(account, sum);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The views of stores and of the files of jobs.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, Revision};
+use specs::job::files::size_text;
+use specs::unit::Instant;
+use specs::wire::client::{CheckpointView, JobFilesView, ResultState, StoreView};
+use specs::wire::parts::PendingFiles;
+
+use crate::leader::Leader;
+use crate::leader::files::stores::address_of;
+use crate::rules::files::inputs::node_folders;
+use crate::rules::files::parts::result_state;
+use crate::state::{Job, JobFiles, State, StoredPart};
+
+/// Most notes of nodes that one view repeats.
+const NOTES_MAX: usize = 3;
+
+#[must_use]
+pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreView> {
+    let views = state.stores.iter().filter_map(|(name, store)| {
+        let tracked = leader.files().stores.get(name);
+        Some(StoreView {
+            store: address_of(state, name)?,
+            is_up: tracked.is_some_and(|it| it.is_up),
+            max_bytes: store.max_bytes,
+            used_bytes: tracked.map_or(0, |it| it.used_bytes),
+            heard: tracked.map(|it| now.since(it.heard_at)),
+            pending: tracked.map_or(0, |it| it.pending.len() as u64),
+        })
+    });
+    views.collect()
+}
+
+#[must_use]
+pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -> JobFilesView {
+    let spec = job.spec.files().unwrap_or_default();
+    let absent = JobFiles::new(job.account(), 0);
+    let record = state.job_files.get(&job.id).unwrap_or(&absent);
+    let in_transit = &leader.files().in_transit;
+    let pending = in_transit.of_attempt(now, job.id, record.result_epoch);
+    let mut result_state = result_state(state, job.id);
+    if spec.outputs.is_empty() {
+        result_state = ResultState::Absent;
+    }
+    if result_state == ResultState::InTransit && pending.is_some_and(|it| it.waits_for_space) {
+        result_state = ResultState::WaitsForSpace;
+    }
+    let checkpoints = record.checkpoints.iter().map(|checkpoint| CheckpointView {
+        epoch: checkpoint.epoch,
+        label: checkpoint.label.clone(),
+        saved_at: checkpoint.parts.iter().map(|part| part.saved_at).max().unwrap_or_default(),
+        parts: node_folders(state, job.id, record, &checkpoint.parts),
+    });
+    let current = in_transit.of_attempt(now, job.id, job.epoch).filter(|_| !job.has_ended());
+    let obstacle = current.map(|pending| pending.obstacle.clone()).unwrap_or_default();
+    let is_running = !job.has_ended() && !job.is_queued();
+    let is_requested = is_running && record.snapshot_request != Revision(0);
+    let has_snapshot = is_requested && record.is_all_nodes(record.snapshot.len());
+    let snapshot = if has_snapshot { record.snapshot.as_slice() } else { &[] };
+    JobFilesView {
+        job: job.id,
+        array_index: job.array_index,
+        uploads: spec.uploaded().filter(|it| state.folders.contains(&it.id)).cloned().collect(),
+        result_state,
+        results: node_folders(state, job.id, record, &record.results),
+        result_note: result_note(job, record, result_state, pending),
+        checkpoints: checkpoints.collect(),
+        checkpoint_note: if record.discarded.is_empty() {
+            obstacle.clone()
+        } else {
+            record.discarded.clone()
+        },
+        snapshot: node_folders(state, job.id, record, snapshot),
+        awaits_snapshot: is_requested && !has_snapshot,
+        snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
+    }
+}
+
+fn result_note(
+    job: &Job,
+    record: &JobFiles,
+    result_state: ResultState,
+    pending: Option<&PendingFiles>,
+) -> String {
+    match result_state {
+        ResultState::InTransit | ResultState::WaitsForSpace => {
+            holder_text(job, record.result_epoch, pending)
+        }
+        ResultState::Lost if !record.is_all_nodes(record.results.len()) => {
+            let nodes = job.attempt(record.result_epoch).into_iter().flat_map(|it| &it.nodes);
+            let silent = nodes.filter(|node| record.results.iter().all(|part| part.node != **node));
+            let names: Vec<&str> = silent.take(NOTES_MAX).map(|node| node.as_str()).collect();
+            format!("those of {} have not arrived, and nothing reports them", names.join(", "))
+        }
+        ResultState::Gone if record.is_deleted => "they were deleted".into(),
+        ResultState::Gone => "they were evicted, or their store has lost them".into(),
+        ResultState::Absent | ResultState::Expected | ResultState::AtHome | ResultState::Lost => {
+            notes(&record.results)
+        }
+    }
+}
+
+/// Where the files of an attempt are, and what they wait for.
+pub(super) fn holder_text(job: &Job, epoch: Epoch, pending: Option<&PendingFiles>) -> String {
+    let host = job.attempt(epoch).map_or("its host", |attempt| attempt.host.as_str());
+    match pending {
+        Some(pending) if pending.obstacle.is_empty() => {
+            format!("{} at {host}", size_text(pending.bytes))
+        }
+        Some(pending) => format!("{} at {host}: {}", size_text(pending.bytes), pending.obstacle),
+        None => format!("no node or store of {host} reports them at present"),
+    }
+}
+
+fn notes(parts: &[StoredPart]) -> String {
+    let noted = parts.iter().filter(|part| !part.note.is_empty()).take(NOTES_MAX);
+    noted.map(|part| format!("{}: {}", part.node, part.note)).collect::<Vec<_>>().join("; ")
+}
