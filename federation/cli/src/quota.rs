@@ -126,6 +126,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         priority_max,
         priority_default,
         cpus,
+        storage: None,
     };
     let changed: QuotaChanged = client.change(Method::QuotaSet, &request).await?;
     client.close().await;

@@ -142,9 +142,10 @@ impl ClientRequest {
     pub(crate) fn user(&self) -> String {
         match &self.caller {
             Identity::User { user, .. } => user.as_str().to_owned(),
-            Identity::Controller { .. } | Identity::Agent { .. } | Identity::Anonymous => {
-                self.caller.to_string()
-            }
+            Identity::Controller { .. }
+            | Identity::Agent { .. }
+            | Identity::Store { .. }
+            | Identity::Anonymous => self.caller.to_string(),
         }
     }
 

@@ -17,6 +17,7 @@ use specs::wire::agent::{
     LeaseOrder, LeaseValidity, NodeOrders, NodeReport, NodeTrouble, Outcome, ValidityKind,
 };
 use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
+use specs::wire::parts::PendingFiles;
 
 use crate::reboot::Rebooter;
 
@@ -157,6 +158,7 @@ pub struct Runner {
     isolation: Option<NodeIsolation>,
     containers: Option<ContainerSupport>,
     awaiting_output: Vec<SiteId>,
+    pending_files: Vec<PendingFiles>,
     /// The images of the attempts that the site has not allowed to start yet.
     images: BTreeMap<LeaseId, ImageStatus>,
     last_question: HeartbeatSeq,
@@ -212,6 +214,7 @@ impl Runner {
             isolation: None,
             containers: None,
             awaiting_output: Vec::new(),
+            pending_files: Vec::new(),
             images: BTreeMap::new(),
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
@@ -396,6 +399,7 @@ impl Runner {
             isolation: self.isolation.clone(),
             containers: self.containers.clone(),
             awaiting_output: self.awaiting_output.clone(),
+            pending_files: self.pending_files.clone(),
             images: self.images.values().cloned().collect(),
         }
     }
@@ -411,6 +415,11 @@ impl Runner {
     /// Sets the homes that have not received the output of an ended attempt yet.
     pub fn set_awaiting_output(&mut self, homes: Vec<SiteId>) {
         self.awaiting_output = homes;
+    }
+
+    /// Sets the attempts whose files the node has yet to send.
+    pub fn set_pending_files(&mut self, pending: Vec<PendingFiles>) {
+        self.pending_files = pending;
     }
 
     /// Sets whether the node can run containers. By default it cannot.

@@ -414,7 +414,10 @@ impl State {
 fn id_of(connection: &Connection) -> Option<ControllerId> {
     match connection.peer() {
         Identity::Controller { id, .. } => Some(*id),
-        Identity::Agent { .. } | Identity::User { .. } | Identity::Anonymous => None,
+        Identity::Agent { .. }
+        | Identity::Store { .. }
+        | Identity::User { .. }
+        | Identity::Anonymous => None,
     }
 }
 

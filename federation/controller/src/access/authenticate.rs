@@ -9,6 +9,7 @@ use federation_core::{
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
+use specs::id::StoreId;
 use specs::id::{ControllerId, KeyId, NodeId, UserId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -137,6 +138,7 @@ pub(crate) async fn admit(
     let admitted = match &request.caller {
         Identity::User { .. } => admit_user(shared, state, request, consistency).await,
         Identity::Agent { node, .. } => admit_agent(state, request, node, consistency),
+        Identity::Store { name, .. } => check_store_key(state, name, request.key_id()),
         Identity::Controller { site, id } if *site == shared.site => {
             admit_controller(state, request, *id)
         }
@@ -213,6 +215,23 @@ fn admit_agent(
         )),
         KeyCheck::Unknown | KeyCheck::Revoked => Err(refused_node(state, node)),
     }
+}
+
+/// Checks the key of a store of this site. A store that is not known enrols again.
+pub(crate) fn check_store_key(
+    state: &State,
+    name: &StoreId,
+    key: Option<KeyId>,
+) -> Result<(), Fault> {
+    let key = key.ok_or_else(no_key)?;
+    if state.is_revoked(key) {
+        let fault = Fault::new(FaultCode::TokenInvalid, format!("the store {name} was removed"));
+        return Err(fault.with_hint("a new store needs an empty directory"));
+    }
+    if state.stores.get(name).is_some_and(|store| store.key == key) {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::NotFound, format!("there is no store {name} with this key")))
 }
 
 /// The fault for an agent whose key is not accepted. Agents of all releases treat `not-found` as a

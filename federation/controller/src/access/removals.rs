@@ -61,7 +61,8 @@ fn is_revoked(state: &State, connection: &Connection) -> bool {
         Identity::Controller { id, .. } => {
             check_controller_key(state, *id, key) == KeyCheck::Revoked
         }
-        Identity::Anonymous => false,
+        // A removed store learns of its removal from the answer to its next report.
+        Identity::Store { .. } | Identity::Anonymous => false,
     }
 }
 

@@ -103,7 +103,7 @@ impl Connections {
             Identity::Agent { node, .. } => self.agents.add(node, connection),
             Identity::Controller { .. } if connection.class() == PROBE => {}
             Identity::Controller { site, .. } => self.peers.add(site, connection),
-            Identity::User { .. } | Identity::Anonymous => {}
+            Identity::Store { .. } | Identity::User { .. } | Identity::Anonymous => {}
         }
     }
 
@@ -113,7 +113,7 @@ impl Connections {
         match connection.peer() {
             Identity::Agent { node, .. } => self.agents.remove(node, id),
             Identity::Controller { site, .. } => self.peers.remove(site, id),
-            Identity::User { .. } | Identity::Anonymous => {}
+            Identity::Store { .. } | Identity::User { .. } | Identity::Anonymous => {}
         }
     }
 }

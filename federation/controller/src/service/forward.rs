@@ -85,8 +85,8 @@ pub(crate) async fn answer_or_forward(
 /// peers are idempotent. The holder of a token repeats its redemption itself.
 fn may_repeat(method: Method) -> bool {
     match method.plane() {
-        Plane::Client | Plane::Agent | Plane::Peer => true,
-        Plane::Node | Plane::Raft | Plane::Token => false,
+        Plane::Client | Plane::Agent | Plane::Peer | Plane::Store => true,
+        Plane::Node | Plane::Files | Plane::Raft | Plane::Token => false,
     }
 }
 

@@ -32,6 +32,7 @@ mod burn_in;
 mod controller;
 mod dependencies;
 mod enrol;
+mod files;
 mod forward;
 mod invitation;
 mod job;
@@ -55,6 +56,7 @@ mod settings;
 mod signals;
 mod signatures;
 mod site;
+mod stores;
 mod submit;
 mod upgrade;
 mod user;
@@ -317,6 +319,16 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::ControllerTransfer => controller::transfer(shared, request).await,
         Method::ControllerMove => controller::move_to(shared, request).await,
         Method::QuotaSet | Method::QuotaRemove => quota::change(shared, request).await,
+        Method::StoreEnrol => stores::enrol(shared, request).await,
+        Method::StoreList => stores::list(shared).await,
+        Method::StoreRemove => stores::remove(shared, request).await,
+        Method::StoreReport => stores::report(shared, request).await,
+        Method::StoreAccess => stores::access(shared, request).await,
+        Method::StoreRecord => stores::record(shared, request).await,
+        Method::UploadPrepare => files::prepare_upload(shared, request).await,
+        Method::FilesList => files::list(shared, request).await,
+        Method::FilesSnapshot => files::request_snapshots(shared, request).await,
+        Method::FilesRemove => files::remove(shared, request).await,
         Method::LendSet => lending::set_rule(shared, request).await,
         Method::LoanRecall => lending::recall(shared, request).await,
         Method::SitePause | Method::SiteLeave => lending::set_stage(shared, request).await,
@@ -350,6 +362,13 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         | Method::OutputRead
         | Method::PassOn
         | Method::Reach
+        | Method::FolderOpen
+        | Method::BlockGet
+        | Method::FolderBegin
+        | Method::FolderOffer
+        | Method::BlockPut
+        | Method::FolderCommit
+        | Method::FolderHold
         | Method::Forward => Err(not_for_us(request.method)),
     }
 }

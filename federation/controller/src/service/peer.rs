@@ -22,7 +22,10 @@ use crate::shared::Shared;
 pub(crate) fn calling_site(request: &ClientRequest) -> Result<&SiteId, Fault> {
     match &request.caller {
         Identity::Controller { site, .. } => Ok(site),
-        Identity::Agent { .. } | Identity::User { .. } | Identity::Anonymous => {
+        Identity::Agent { .. }
+        | Identity::Store { .. }
+        | Identity::User { .. }
+        | Identity::Anonymous => {
             let message = format!("{} is not a peer", request.caller);
             Err(Fault::new(FaultCode::Forbidden, message))
         }

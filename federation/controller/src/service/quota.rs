@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use federation_core::SetStorageLimit;
 use federation_core::{
     Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota,
     State, guest_uid_views, no_quota, quota_remarks, quota_views,
@@ -51,6 +52,7 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         priority_max: max,
         priority_default: default,
         cpus,
+        storage,
     } = args;
     let state = shared.confirm().await?;
     check_version(&state, "quota", ClusterVersion::QUEUEING)?;
@@ -62,6 +64,9 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     if cpus.is_some() {
         check_version(&state, "a quota of CPUs", ClusterVersion::ISOLATION)?;
     }
+    if storage.is_some() {
+        check_version(&state, "a storage limit", ClusterVersion::FILES)?;
+    }
     let mut remarks = Vec::new();
     if let Some(limit) = &limit {
         check_removed(&state, &account, limit)?;
@@ -71,6 +76,10 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         let account = account.clone();
         audited::propose(shared, request, Command::SetQuota(SetQuota { account, limit, weight }))
             .await?;
+    }
+    if let Some(storage) = storage {
+        let command = SetStorageLimit { account: account.clone(), max_bytes: storage.max_bytes };
+        audited::propose(shared, request, Command::SetStorageLimit(command)).await?;
     }
     if let Some(cpus) = cpus {
         let command = SetCpuQuota { account: account.clone(), max: cpus.max };

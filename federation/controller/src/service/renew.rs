@@ -73,6 +73,10 @@ async fn lifetime(
         Identity::Agent { site, node } if *site == shared.site && is_node(state, holder, node) => {
             Ok(LEAF_LIFETIME)
         }
+        Identity::Store { site, name } if *site == shared.site => {
+            crate::access::authenticate::check_store_key(state, name, holder.key_id())
+                .map(|()| LEAF_LIFETIME)
+        }
         Identity::User { site, .. } if *site == shared.site => {
             let principal = authenticate_user(shared, state, holder, Consistency::Leader).await?;
             // Only a key that an earlier release may be using gets that release's lifetime.
@@ -83,6 +87,7 @@ async fn lifetime(
         }
         // A controller has the authority itself, unless it was removed.
         Identity::Agent { .. }
+        | Identity::Store { .. }
         | Identity::User { .. }
         | Identity::Controller { .. }
         | Identity::Anonymous => {

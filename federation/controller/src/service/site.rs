@@ -159,6 +159,13 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     if leases > 0 && !force {
         return Err(in_use(&node, leases));
     }
+    let pending = shared.with_leader(|leader, _| leader.pending_files(&node))?;
+    if pending > 0 && !force {
+        let message = format!("{node} still has the files of {pending} attempts");
+        let hint =
+            format!("`federation node drain {node} --wait` first; with --force they are lost");
+        return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+    }
     if let Some(removal) = removals::node_removal(shared, &state, &node) {
         match audited::propose(shared, request, Command::RemoveNode(removal)).await {
             // A job was placed there in the meantime.

@@ -144,7 +144,7 @@ async fn admit(
     submits: Vec<JobSubmit>,
 ) -> Vec<SubmitOutcome> {
     // A new leader may not have applied the jobs that its predecessor acknowledged.
-    if submits.iter().any(|it| !it.spec.after.all.is_empty()) {
+    if submits.iter().any(|it| !it.spec.after.all.is_empty() || it.spec.files.is_some()) {
         state = match shared.confirm().await {
             Ok(state) => state,
             Err(fault) => return vec![Err(fault); submits.len()],
@@ -185,6 +185,12 @@ async fn prepare(
         in_scope(shared, request, state, with_known_account(request, state, &id, submit.spec))?;
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = with_known_options(state, spec);
+    let spec = if spec.files.is_some() {
+        // Boxed, so that other submissions do not pay for its size.
+        Box::pin(super::files::resolve_inputs(shared, request, state, &id, spec)).await?
+    } else {
+        spec
+    };
     check(shared, state, &id, &spec)?;
     if !state.requests.contains(&id) {
         check_cpu_quota(state, &spec, &submitter)?;
@@ -351,7 +357,9 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let feature = if spec.container.is_some() {
+    let feature = if spec.files.is_some() {
+        "`spec.inputs`, `outputs` or `checkpoint`"
+    } else if spec.container.is_some() {
         "`spec.run.image`"
     } else if spec.disk_mib > 0 {
         "`spec.resources.disk`"
@@ -378,7 +386,7 @@ fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
 }
 
 /// Refuses a job that no known site could ever run, with the reasons.
-fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Result<(), Fault> {
+pub(super) fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Result<(), Fault> {
     let reasons = shared.with_leader(|leader, _| never(state, leader, spec))?;
     if reasons.is_empty() {
         return Ok(());

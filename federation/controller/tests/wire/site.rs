@@ -296,5 +296,6 @@ pub(crate) fn report(node: &NodeId, question: u64) -> NodeReport {
         containers: None,
         images: Vec::new(),
         awaiting_output: Vec::new(),
+        pending_files: Vec::new(),
     }
 }

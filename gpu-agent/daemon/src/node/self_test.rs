@@ -180,6 +180,8 @@ impl SelfTest {
                 | Cause::RegistryLogin
                 | Cause::Registry
                 | Cause::Container
+                | Cause::Store
+                | Cause::Inputs
                 | Cause::Site
                 | Cause::Recalled
                 | Cause::Evicted

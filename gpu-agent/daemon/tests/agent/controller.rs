@@ -251,6 +251,7 @@ impl ControllerState {
             reboot: None,
             controllers: Vec::new(),
             report_after: self.report_after,
+            files: None,
         };
         self.last = Some(report);
         orders

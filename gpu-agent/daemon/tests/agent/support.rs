@@ -84,6 +84,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         pool_uid: 0,
         host: SiteId::new("giga").unwrap(),
         credential: None,
+        files: None,
     }
 }
 

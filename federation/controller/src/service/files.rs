@@ -1,0 +1,200 @@
+//! The files of jobs: resolves the inputs of a submission, and lists and deletes stored files.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use federation_core::{
+    Command, DeleteJobFiles, Job, PackedSpec, RequestSnapshots, State, account_of, check_home,
+    inherit_residency, job_files_view, upload_placement,
+};
+use specs::fault::{Fault, FaultCode};
+use specs::id::RequestId;
+use specs::job::JobSpec;
+use specs::job::files::{JobInput, SourceJob, is_within, shown};
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::client::{
+    Empty, JobFilesQuery, JobFilesViews, JobSelector, ResultState, UploadPrepare, UploadTarget,
+};
+
+use super::lookup::{self, FoundJob};
+use super::quota::check_version;
+use crate::access::audited;
+use crate::access::authenticate::check_unchanged;
+use crate::request::{ClientRequest, decode, encode};
+use crate::shared::Shared;
+
+/// A page of a listing ends after this many folders or jobs.
+const PAGE_ITEMS: usize = 10_000;
+const WAIT_MAX: Millis = Millis(30_000);
+/// A long poll checks the leader's memory at least this often.
+const POLL_INTERVAL: Millis = Millis(250);
+
+/// Resolves the jobs that `spec.inputs` names, and adds their restrictions to the job's.
+pub(super) async fn resolve_inputs(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    id: &RequestId,
+    mut spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
+    let Some(mut files) = spec.files.clone().filter(|_| state.version >= ClusterVersion::FILES)
+    else {
+        return Ok(spec);
+    };
+    if let Some(record) = state.requests.get(id) {
+        let known = record.jobs.as_slice().iter().find_map(|job| state.jobs.get(job));
+        return Ok(known.map_or(spec.clone(), |job| as_resolved_before(&spec, job)));
+    }
+    let resolved = Arc::make_mut(&mut spec);
+    for input in &mut files.job_inputs {
+        let found = lookup::find(shared, request, state, &input.job).await;
+        let found =
+            found.map_err(|it| Fault { message: format!("spec.inputs: {}", it.message), ..it })?;
+        add_sources(state, input, &found, resolved)?;
+    }
+    resolved.files = Some(files);
+    check_home(state, resolved)?;
+    Ok(spec)
+}
+
+/// The names in a repeated request may refer to other jobs by now.
+fn as_resolved_before(spec: &JobSpec, job: &Job) -> Arc<JobSpec> {
+    let known = job.spec();
+    let mut spec = spec.clone();
+    let resolved = known.files.iter().flat_map(|files| &files.job_inputs);
+    for (input, before) in spec.files.iter_mut().flat_map(|it| &mut it.job_inputs).zip(resolved) {
+        input.sources.clone_from(&before.sources);
+        spec.placement = known.placement.clone();
+        spec.data.clone_from(&known.data);
+    }
+    Arc::new(spec)
+}
+
+fn add_sources(
+    state: &State,
+    input: &mut JobInput,
+    found: &[FoundJob<'_>],
+    spec: &mut JobSpec,
+) -> Result<(), Fault> {
+    let Some(source) = found.first().map(|first| first.job.spec()) else { return Ok(()) };
+    let name = &input.job;
+    let outputs = source.files.as_ref().map_or(&[][..], |files| &files.outputs);
+    if !outputs.iter().any(|it| is_within(&input.from, it) || is_within(it, &input.from)) {
+        let message =
+            format!("spec.inputs: `{}` is not in the outputs of `{name}`", shown(&input.from));
+        return Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("name the path in that job's `spec.outputs`"));
+    }
+    if !inherit_residency(state, &source, spec) {
+        let message =
+            format!("spec.inputs: the results of `{name}` may be nowhere that this job may run");
+        return Err(Fault::new(FaultCode::Unplaceable, message).with_hint(
+            "a job inherits `dataResidency` and the data sets of the jobs that it reads",
+        ));
+    }
+    let sources = found.iter().map(|it| SourceJob {
+        job: it.job.id,
+        array_index: (found.len() > 1).then_some(it.job.array_index),
+    });
+    input.sources = sources.collect();
+    Ok(())
+}
+
+/// Checks a job before its first byte is uploaded, and names the stores.
+pub(crate) async fn prepare_upload(
+    shared: &Shared,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
+    let UploadPrepare { spec } = decode(request)?;
+    let state = shared.confirm().await?;
+    check_version(&state, "a job with files", ClusterVersion::FILES)?;
+    let spec = super::submit::in_scope(shared, request, &state, spec)?;
+    check_home(&state, &spec)?;
+    super::submit::placeable(shared, &state, &spec)?;
+    let mut stores = shared.with_leader(|leader, _| leader.store_addresses(&state))?;
+    stores.retain(|store| !store.is_draining);
+    if stores.is_empty() {
+        let fault =
+            Fault::new(FaultCode::Unreachable, format!("no store of {} is up", shared.site));
+        return Err(fault.with_hint("see `federation store ls`"));
+    }
+    let account = spec.account.clone().unwrap_or_else(|| account_of(&request.user()));
+    let placement = upload_placement(&state, &PackedSpec::from(&*spec));
+    Ok(encode(&UploadTarget { account, stores, placement }))
+}
+
+pub(crate) async fn list(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let query: JobFilesQuery = decode(request)?;
+    let until = shared.env.clock.now().after(query.wait.min(WAIT_MAX));
+    let mut applied = shared.applied.subscribe();
+    let mut state = shared.confirm().await?;
+    loop {
+        applied.borrow_and_update();
+        let found = lookup::find(shared, request, &state, &query.text).await?;
+        let page = page_of(shared, &state, &found, query.first_index)?;
+        let first = page.jobs.first();
+        let waits =
+            first.is_some_and(|it| it.result_state == ResultState::InTransit || it.awaits_snapshot);
+        if !waits || shared.env.clock.now() >= until {
+            check_unchanged(shared, request)?;
+            return Ok(encode(&page));
+        }
+        drop(found);
+        let _ = shared.env.timeout(POLL_INTERVAL, applied.changed()).await;
+        state = shared.group.state();
+    }
+}
+
+fn page_of(
+    shared: &Shared,
+    state: &State,
+    found: &[FoundJob<'_>],
+    first_index: u32,
+) -> Result<JobFilesViews, Fault> {
+    let stores = shared.with_leader(|leader, _| leader.store_addresses(state))?;
+    let mut page =
+        JobFilesViews { revision: state.revision, jobs: Vec::new(), stores, next_index: None };
+    let mut items = 0;
+    for FoundJob { job, .. } in found.iter().filter(|it| it.job.array_index >= first_index) {
+        if items >= PAGE_ITEMS {
+            page.next_index = Some(job.array_index);
+            break;
+        }
+        let view = shared.with_leader(|leader, now| job_files_view(state, leader, now, job))?;
+        let checkpoints: usize = view.checkpoints.iter().map(|it| it.parts.len()).sum();
+        items += 1 + view.uploads.len() + view.results.len() + view.snapshot.len() + checkpoints;
+        page.jobs.push(view);
+    }
+    Ok(page)
+}
+
+pub(crate) async fn request_snapshots(
+    shared: &Shared,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
+    let JobSelector { text } = decode(request)?;
+    let state = shared.confirm().await?;
+    check_version(&state, "the files of jobs", ClusterVersion::FILES)?;
+    let found = lookup::find(shared, request, &state, &text).await?;
+    let running = found.iter().filter(|it| !it.job.has_ended() && !it.job.is_queued());
+    let jobs: Vec<_> = running.map(|it| it.job.id).collect();
+    if !jobs.is_empty() {
+        audited::propose(shared, request, Command::RequestSnapshots(RequestSnapshots { jobs }))
+            .await?;
+    }
+    Ok(encode(&Empty {}))
+}
+
+pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let JobSelector { text } = decode(request)?;
+    let state = shared.confirm().await?;
+    check_version(&state, "the files of jobs", ClusterVersion::FILES)?;
+    let found = lookup::find(shared, request, &state, &text).await?;
+    let files = found.first().and_then(|first| first.job.spec.files()).unwrap_or_default();
+    let uploads = files.uploaded().map(|folder| folder.id.clone()).collect();
+    let jobs = found.iter().map(|it| it.job.id).collect();
+    audited::propose(shared, request, Command::DeleteJobFiles(DeleteJobFiles { jobs, uploads }))
+        .await?;
+    Ok(encode(&Empty {}))
+}

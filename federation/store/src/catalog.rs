@@ -1,0 +1,387 @@
+//! What a store holds: folders, their blocks, and the space that these use or have reserved.
+//!
+//! # Invariants
+//! * A block is counted once for each folder and each write that names it. A block that nothing names
+//!   is the rest of an interrupted write, and stays until its space is needed.
+//! * Files get and lose their names under the catalog's lock, so the two agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fabric_files::block::{BlockRef, digest};
+use fabric_files::manifest::Manifest;
+use fabric_files::protocol::{block_path, scope_of};
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::job::files::{Digest, Folder, FolderId};
+use specs::unit::{Instant, Millis};
+use specs::wire::parts::Part;
+use specs::wire::store::PAGE_FOLDERS_MAX;
+
+use crate::disk::{BLOCKS, FOLDERS, StoreDirectory};
+
+/// A block uses at least one page of the disk.
+const BLOCK_BYTES_MIN: u64 = 4_096;
+
+specs::message! {
+    /// The file of a folder.
+    pub struct FolderRecord {
+        1 => folder: Folder,
+        2 => manifest: Blob,
+        /// The parts that the site's log has accepted with this folder. They are recorded again after
+        /// a restore.
+        3 => parts: Vec<Part>,
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct HeldFolder {
+    pub(crate) folder: Folder,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) parts: Vec<Part>,
+    /// When it was last written, read, or named by its home.
+    pub(crate) used_at: Instant,
+    /// Orders that were requested before this time do not delete it.
+    pub(crate) keep_until: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct BlockKey {
+    scope: Digest,
+    digest: Digest,
+}
+
+struct BlockUse {
+    bytes: u64,
+    references: u32,
+    is_stored: bool,
+}
+
+pub(crate) struct Catalog {
+    directory: Arc<StoreDirectory>,
+    folders: BTreeMap<FolderId, HeldFolder>,
+    blocks: BTreeMap<BlockKey, BlockUse>,
+    /// Stored blocks without references, and since when.
+    orphans: BTreeMap<BlockKey, Instant>,
+    /// The number of writes and of parts in the outbox that need each folder.
+    pins: BTreeMap<FolderId, u32>,
+    used_bytes: u64,
+    /// Discarded files. They are deleted outside the lock.
+    trash: Vec<PathBuf>,
+}
+
+impl Catalog {
+    /// Reads the directory. A folder with a damaged record or a missing block is dropped.
+    pub(crate) fn load(
+        directory: Arc<StoreDirectory>,
+        now: Instant,
+        keep_until: Instant,
+    ) -> Result<Self, Fault> {
+        let mut catalog = Self {
+            directory: directory.clone(),
+            folders: BTreeMap::new(),
+            blocks: BTreeMap::new(),
+            orphans: BTreeMap::new(),
+            pins: BTreeMap::new(),
+            used_bytes: 0,
+            trash: Vec::new(),
+        };
+        let mut stored = stored_blocks(&directory)?;
+        for name in directory.list(Path::new(FOLDERS))? {
+            let path = Path::new(FOLDERS).join(name);
+            match read_record(&directory, &path, &stored) {
+                Ok((record, manifest)) => {
+                    catalog.acquire(&record.folder.id, &manifest);
+                    let FolderRecord { folder, parts, .. } = record;
+                    let held = HeldFolder {
+                        folder,
+                        manifest: Arc::new(manifest),
+                        parts,
+                        used_at: now,
+                        keep_until,
+                    };
+                    catalog.folders.insert(held.folder.id.clone(), held);
+                }
+                Err(fault) if fault.code == FaultCode::InvalidArgument => {
+                    tracing::error!(%fault, "a folder is lost");
+                    catalog.trash.extend(directory.discard(&path));
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        for (key, block) in &mut catalog.blocks {
+            block.is_stored = stored.remove(key);
+        }
+        for key in stored {
+            let file = directory.path().join(block_path(key.scope, key.digest)).metadata();
+            let bytes = file.map_or(0, |file| file.len()).max(BLOCK_BYTES_MIN);
+            catalog.blocks.insert(key, BlockUse { bytes, references: 0, is_stored: true });
+            catalog.orphans.insert(key, now);
+            catalog.used_bytes += bytes;
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.used_bytes
+    }
+
+    pub(crate) fn get(&self, id: &FolderId) -> Option<&HeldFolder> {
+        self.folders.get(id)
+    }
+
+    /// Marks the folder as used, and keeps it until that time at least.
+    pub(crate) fn touch(
+        &mut self,
+        id: &FolderId,
+        now: Instant,
+        keep_until: Instant,
+    ) -> Option<&HeldFolder> {
+        let held = self.folders.get_mut(id)?;
+        held.used_at = now;
+        held.keep_until = held.keep_until.max(keep_until);
+        Some(held)
+    }
+
+    pub(crate) fn pin(&mut self, id: &FolderId) {
+        *self.pins.entry(id.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn unpin(&mut self, id: &FolderId) {
+        let Some(count) = self.pins.get_mut(id) else { return };
+        *count -= 1;
+        if *count == 0 {
+            self.pins.remove(id);
+        }
+    }
+
+    /// Adds a reference to each block of the manifest, which reserves the space for missing ones.
+    pub(crate) fn acquire(&mut self, id: &FolderId, manifest: &Manifest) {
+        let scope = scope_of(id);
+        for block in manifest.blocks() {
+            let key = BlockKey { scope, digest: block.digest };
+            self.orphans.remove(&key);
+            let entry = self.blocks.entry(key).or_insert_with(|| {
+                self.used_bytes += space_of(block);
+                BlockUse { bytes: space_of(block), references: 0, is_stored: false }
+            });
+            entry.references += 1;
+        }
+    }
+
+    /// Undoes [`Catalog::acquire`]. Stored blocks stay for the next try.
+    pub(crate) fn release(&mut self, id: &FolderId, manifest: &Manifest, now: Instant) {
+        let scope = scope_of(id);
+        for key in manifest.blocks().map(|block| BlockKey { scope, digest: block.digest }) {
+            let Some(block) = self.blocks.get_mut(&key) else { continue };
+            block.references -= 1;
+            if block.references == 0 && block.is_stored {
+                self.orphans.insert(key, now);
+            } else if block.references == 0 {
+                self.used_bytes -= block.bytes;
+                self.blocks.remove(&key);
+            }
+        }
+    }
+
+    /// The first position of each block that is not stored.
+    pub(crate) fn missing(&self, id: &FolderId, manifest: &Manifest) -> Vec<u32> {
+        let scope = scope_of(id);
+        let mut seen = BTreeSet::new();
+        let missing = (0..).zip(manifest.blocks()).filter(|(_, block)| {
+            let known = self.blocks.get(&BlockKey { scope, digest: block.digest });
+            known.is_none_or(|it| !it.is_stored) && seen.insert(block.digest)
+        });
+        missing.map(|(position, _)| position).collect()
+    }
+
+    /// Gives the synced file of a block its name. The caller holds a reference to the block.
+    pub(crate) fn install_block(
+        &mut self,
+        id: &FolderId,
+        block: BlockRef,
+        temporary: &Path,
+    ) -> Result<(), Fault> {
+        let key = BlockKey { scope: scope_of(id), digest: block.digest };
+        self.directory.install(temporary, &block_path(key.scope, key.digest))?;
+        if let Some(known) = self.blocks.get_mut(&key) {
+            known.is_stored = true;
+        }
+        Ok(())
+    }
+
+    /// Adds or replaces a folder. `temporary` is the synced file with its [`FolderRecord`].
+    pub(crate) fn install_folder(
+        &mut self,
+        held: HeldFolder,
+        temporary: &Path,
+    ) -> Result<(), Fault> {
+        let id = held.folder.id.clone();
+        self.directory.install(temporary, &record_path(&id))?;
+        if !self.folders.contains_key(&id) {
+            self.acquire(&id, &held.manifest);
+        }
+        self.folders.insert(id, held);
+        Ok(())
+    }
+
+    /// Deletes the folder, unless it is pinned or was needed after `decided_at`.
+    pub(crate) fn delete(&mut self, id: &FolderId, decided_at: Instant) -> bool {
+        let is_free = self.folders.get(id).is_some_and(|held| held.keep_until < decided_at);
+        if !is_free || self.pins.contains_key(id) {
+            return false;
+        }
+        self.remove(id);
+        true
+    }
+
+    fn remove(&mut self, id: &FolderId) {
+        let Some(held) = self.folders.remove(id) else { return };
+        self.trash.extend(self.directory.discard(&record_path(id)));
+        self.release(id, &held.manifest, Instant::ZERO);
+        let scope = scope_of(id);
+        for block in held.manifest.blocks() {
+            self.remove_orphan(BlockKey { scope, digest: block.digest });
+        }
+    }
+
+    fn remove_orphan(&mut self, key: BlockKey) {
+        if self.orphans.remove(&key).is_none() {
+            return;
+        }
+        self.used_bytes -= self.blocks.remove(&key).map_or(0, |block| block.bytes);
+        let path = block_path(key.scope, key.digest);
+        self.trash.extend(self.directory.discard(&path));
+        let first = BlockKey { scope: key.scope, digest: Digest::default() };
+        let is_last =
+            self.blocks.range(first..).next().is_none_or(|(next, _)| next.scope != key.scope);
+        if let Some(folder) = path.parent().filter(|_| is_last) {
+            self.directory.remove_if_empty(folder);
+        }
+    }
+
+    /// Removes a damaged block and all folders that have it.
+    pub(crate) fn remove_damaged(&mut self, id: &FolderId, block: BlockRef) {
+        let key = BlockKey { scope: scope_of(id), digest: block.digest };
+        let first = FolderId { digest: Digest::default(), ..id.clone() };
+        let in_scope = self.folders.range(first..).take_while(|(id, _)| scope_of(id) == key.scope);
+        let damaged = in_scope.filter(|(_, held)| held.manifest.blocks().any(|it| *it == block));
+        for id in damaged.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            tracing::error!(folder = %id.digest, block = %block.digest, "a folder is lost: a block is damaged");
+            self.remove(&id);
+        }
+        if let Some(known) = self.blocks.get_mut(&key) {
+            known.is_stored = false;
+        }
+    }
+
+    /// Deletes the rests of interrupted writes and the unneeded folders of other homes, the oldest
+    /// first, until at most `max_bytes` are used. Returns by how much that is still exceeded.
+    pub(crate) fn free_space(&mut self, own: &SiteId, max_bytes: u64, now: Instant) -> u64 {
+        if self.used_bytes <= max_bytes {
+            return 0;
+        }
+        let foreign = self.folders.values().filter(|held| held.folder.id.home != *own);
+        let mut foreign: Vec<_> =
+            foreign.map(|held| (held.used_at, held.folder.id.clone())).collect();
+        foreign.sort();
+        for (_, id) in foreign {
+            if self.used_bytes > max_bytes {
+                self.delete(&id, now);
+            }
+        }
+        let mut orphans: Vec<_> = self.orphans.iter().map(|(key, since)| (*since, *key)).collect();
+        orphans.sort();
+        for (_, key) in orphans {
+            if self.used_bytes > max_bytes {
+                self.remove_orphan(key);
+            }
+        }
+        self.used_bytes.saturating_sub(max_bytes)
+    }
+
+    /// Deletes what [`Catalog::free_space`] would, if it has not been used for `span`, and the folders
+    /// of homes that are not in `homes`.
+    pub(crate) fn expire(
+        &mut self,
+        own: &SiteId,
+        homes: &BTreeSet<SiteId>,
+        span: Millis,
+        now: Instant,
+    ) {
+        let foreign = self.folders.iter().filter(|(id, _)| id.home != *own);
+        let old = foreign
+            .filter(|(id, held)| now.since(held.used_at) >= span || !homes.contains(&id.home));
+        for id in old.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.delete(&id, now);
+        }
+        let old = self.orphans.iter().filter(|(_, since)| now.since(**since) >= span);
+        for key in old.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.remove_orphan(key);
+        }
+    }
+
+    /// The next folders of a home.
+    pub(crate) fn page(&self, home: &SiteId, after: Option<&FolderId>) -> Vec<FolderId> {
+        let range = self.folders.range::<FolderId, _>((
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
+        let own = range.map(|(id, _)| id).filter(|id| id.home == *home);
+        own.take(PAGE_FOLDERS_MAX).cloned().collect()
+    }
+
+    pub(crate) fn has_trash(&self) -> bool {
+        !self.trash.is_empty()
+    }
+
+    pub(crate) fn take_trash(&mut self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.trash)
+    }
+}
+
+fn space_of(block: &BlockRef) -> u64 {
+    u64::from(block.bytes).max(BLOCK_BYTES_MIN)
+}
+
+fn record_path(id: &FolderId) -> PathBuf {
+    Path::new(FOLDERS).join(digest(&id.encode()).to_string())
+}
+
+fn stored_blocks(directory: &StoreDirectory) -> Result<BTreeSet<BlockKey>, Fault> {
+    let mut stored = BTreeSet::new();
+    for name in directory.list(Path::new(BLOCKS))? {
+        let Some(scope) = parse_digest(&name) else { continue };
+        let names = directory.list(&Path::new(BLOCKS).join(name))?;
+        stored.extend(
+            names.iter().filter_map(|name| Some(BlockKey { scope, digest: parse_digest(name)? })),
+        );
+    }
+    Ok(stored)
+}
+
+fn parse_digest(text: &str) -> Option<Digest> {
+    let mut digest = Digest::default();
+    for (index, byte) in digest.0.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok()?;
+    }
+    (text.len() == 64).then_some(digest)
+}
+
+fn read_record(
+    directory: &StoreDirectory,
+    path: &Path,
+    stored: &BTreeSet<BlockKey>,
+) -> Result<(FolderRecord, Manifest), Fault> {
+    let record: FolderRecord = directory.read_message(path)?;
+    let manifest = Manifest::read(&record.manifest.0, &record.folder)?;
+    let scope = scope_of(&record.folder.id);
+    if !manifest.blocks().all(|block| stored.contains(&BlockKey { scope, digest: block.digest })) {
+        let message = format!("a block of `{}` is missing", path.display());
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    Ok((record, manifest))
+}

@@ -1,0 +1,234 @@
+//! As a host: sends the parts of guests to the stores of their homes. The parts of one node and
+//! attempt are sent in order.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use fabric_files::backlog::superseded;
+use fabric_files::directory::run_blocking;
+use fabric_files::protocol::is_refusal;
+use fabric_files::send::Progress;
+use fabric_quic::backoff::Backoff;
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::{Epoch, JobId, NodeId, SiteId};
+use specs::unit::Millis;
+use specs::wire::parts::{PENDING_MAX, Part, PartKind, PendingFiles, short_note};
+use specs::wire::store::WriteRequest;
+use tokio::sync::Semaphore;
+
+use crate::disk::OUTBOX;
+use crate::store::{Store, lock};
+use crate::transfers::send_to_site;
+
+const RETRY: Backoff = Backoff { base: Millis(100), cap: Millis(3_000) };
+/// Most parts in flight to one home.
+const CONCURRENT_MAX: usize = 32;
+
+pub(crate) struct Forwarder {
+    store: Arc<Store>,
+    state: Mutex<Outbox>,
+}
+
+#[derive(Default)]
+struct Outbox {
+    last_number: u64,
+    queues: BTreeMap<Sender, Queue>,
+    permits: BTreeMap<SiteId, Arc<Semaphore>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Sender {
+    home: SiteId,
+    job: JobId,
+    epoch: Epoch,
+    node: NodeId,
+}
+
+/// A task sends the first part for as long as the queue exists.
+#[derive(Default)]
+struct Queue {
+    parts: Vec<QueuedPart>,
+    obstacle: Option<Fault>,
+}
+
+#[derive(Clone)]
+struct QueuedPart {
+    number: u64,
+    part: Part,
+}
+
+impl Forwarder {
+    /// Continues with the parts that an earlier process has left. Blocks on the disk.
+    pub(crate) fn load(store: Arc<Store>) -> Result<Arc<Self>, Fault> {
+        let names = store.directory.list(Path::new(OUTBOX))?;
+        let mut numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        numbers.sort_unstable();
+        let state = Outbox {
+            last_number: numbers.last().copied().unwrap_or_default(),
+            ..Outbox::default()
+        };
+        let forwarder = Arc::new(Self { store, state: Mutex::new(state) });
+        for number in numbers {
+            match forwarder.store.directory.read_message(&path_of(number)) {
+                Ok(part) => forwarder.enqueue(QueuedPart { number, part }),
+                Err(fault) => tracing::error!(%fault, "a part for another home is lost"),
+            }
+        }
+        Ok(forwarder)
+    }
+
+    /// Returns when the part is durable. The caller has stored and pinned its folder.
+    pub(crate) async fn add(self: &Arc<Self>, part: Part) -> Result<(), Fault> {
+        let number = {
+            let mut state = lock(&self.state);
+            state.last_number += 1;
+            state.last_number
+        };
+        let store = self.store.clone();
+        let bytes = part.encode();
+        run_blocking(move || store.directory.write_durably(&path_of(number), &bytes)).await?;
+        self.enqueue(QueuedPart { number, part });
+        self.store.report_due.notify_one();
+        Ok(())
+    }
+
+    fn enqueue(self: &Arc<Self>, queued: QueuedPart) {
+        let Part { home, job, epoch, node, folder, .. } = queued.part.clone();
+        if let Some(folder) = folder {
+            self.store.catalog().pin(&folder.id);
+        }
+        let sender = Sender { home, job, epoch, node };
+        let mut state = lock(&self.state);
+        let queue = state.queues.entry(sender.clone()).or_default();
+        queue.parts.push(queued);
+        if queue.parts.len() == 1 {
+            self.store.env.spawn(self.clone().run_queue(sender));
+        }
+        let waiting: Vec<&Part> = queue.parts[1..].iter().map(|queued| &queued.part).collect();
+        if let Some(position) = superseded(&waiting) {
+            self.discard(&queue.parts.remove(position + 1), false);
+        }
+    }
+
+    async fn run_queue(self: Arc<Self>, sender: Sender) {
+        let permits = lock(&self.state)
+            .permits
+            .entry(sender.home.clone())
+            .or_insert_with(|| Arc::new(Semaphore::new(CONCURRENT_MAX)))
+            .clone();
+        let mut failures = 0;
+        while let Some(queued) = self.first(&sender) {
+            let permit = permits.acquire().await;
+            let sent = self.send(&queued.part).await;
+            drop(permit);
+            match sent {
+                Err(fault) if !is_refusal(&fault) => {
+                    self.note_obstacle(&sender, fault);
+                    self.store.env.sleep(RETRY.delay(failures, self.store.env.random_u64())).await;
+                    failures = failures.saturating_add(1);
+                }
+                sent => {
+                    failures = 0;
+                    if let Err(fault) = &sent {
+                        tracing::info!(job = %sender.job, kind = %queued.part.kind, %fault, "its home refuses a part");
+                    }
+                    // The job's next attempt may start from this checkpoint here.
+                    self.discard(&queued, sent.is_ok() && queued.part.kind == PartKind::Checkpoint);
+                    if self.finish_first(&sender) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn send(&self, part: &Part) -> Result<(), Fault> {
+        let link = &self.store.link;
+        let has_orders = link.stores_of(&self.store.site).is_some();
+        if has_orders && link.stores_of(&part.home).is_none() {
+            return Err(Fault::new(FaultCode::Forbidden, "the peering has ended"));
+        }
+        if part.folder.as_ref().is_some_and(|folder| self.store.catalog().get(&folder.id).is_none())
+        {
+            return Err(Fault::new(FaultCode::Conflict, "this store has lost its folder"));
+        }
+        send_to_site(
+            &self.store,
+            &part.home,
+            &WriteRequest::of_part(part.clone()),
+            &Progress::default(),
+        )
+        .await
+    }
+
+    fn first(&self, sender: &Sender) -> Option<QueuedPart> {
+        lock(&self.state).queues.get(sender)?.parts.first().cloned()
+    }
+
+    /// Returns true if the queue is empty, and so is removed.
+    fn finish_first(&self, sender: &Sender) -> bool {
+        let mut state = lock(&self.state);
+        let Some(queue) = state.queues.get_mut(sender) else { return true };
+        queue.parts.remove(0);
+        queue.obstacle = None;
+        queue.parts.is_empty() && state.queues.remove(sender).is_some()
+    }
+
+    /// A part that cannot be sent gives way to a newer one that replaces it.
+    fn note_obstacle(&self, sender: &Sender, fault: Fault) {
+        let mut state = lock(&self.state);
+        let Some(queue) = state.queues.get_mut(sender) else { return };
+        let is_stuck = fault.code == FaultCode::DiskFull;
+        queue.obstacle = Some(fault);
+        let all: Vec<&Part> = queue.parts.iter().map(|queued| &queued.part).collect();
+        if let Some(position) = superseded(&all).filter(|_| is_stuck) {
+            self.discard(&queue.parts.remove(position), false);
+        }
+    }
+
+    fn discard(&self, queued: &QueuedPart, keeps_folder: bool) {
+        // If this is lost, the part is sent once more.
+        let _ = std::fs::remove_file(self.store.directory.path().join(path_of(queued.number)));
+        let Some(folder) = &queued.part.folder else { return };
+        let mut catalog = self.store.catalog();
+        catalog.unpin(&folder.id);
+        if !keeps_folder {
+            catalog.delete(&folder.id, self.store.now().after(Millis(1)));
+        }
+    }
+
+    /// The attempts with files here. An end alone does not count: its home would wait for it for
+    /// ever if the checkpoint that it names is lost.
+    pub(crate) fn pending(&self) -> Vec<PendingFiles> {
+        let state = lock(&self.state);
+        let mut all = Vec::new();
+        for (sender, queue) in state.queues.iter().take(PENDING_MAX) {
+            let parts = queue.parts.iter().map(|queued| &queued.part);
+            if parts.clone().all(|part| part.kind == PartKind::End) {
+                continue;
+            }
+            all.push(PendingFiles {
+                home: sender.home.clone(),
+                job: sender.job,
+                epoch: sender.epoch,
+                bytes: parts.filter_map(|part| part.folder.as_ref()).map(|it| it.bytes).sum(),
+                obstacle: queue
+                    .obstacle
+                    .as_ref()
+                    .map(|it| short_note(&it.message))
+                    .unwrap_or_default(),
+                waits_for_space: queue
+                    .obstacle
+                    .as_ref()
+                    .is_some_and(|it| it.code == FaultCode::DiskFull),
+            });
+        }
+        all
+    }
+}
+
+fn path_of(number: u64) -> PathBuf {
+    Path::new(OUTBOX).join(number.to_string())
+}

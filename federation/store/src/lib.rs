@@ -1,0 +1,31 @@
+//! A store: keeps the files of a site's jobs, and exchanges them with the stores of peers.
+//!
+//! ```text
+//!   users, agents, stores ──▶ service ──▶ catalog ──▶ disk
+//!                               │ may it? record it        ▲
+//!                               ▼                          │
+//!   the site's leader ◀────── link ◀── reporter ──▶ transfers, forwarder ──▶ other stores
+//! ```
+//!
+//! # Invariants
+//! * A folder of this site is acknowledged only after its blocks are synced and the log has it.
+//! * A folder of this site is deleted only if the log does not have it in this store, or if it is
+//!   damaged.
+//! * A part for another home is deleted only after that home has accepted or refused it, or after the
+//!   peering has ended.
+//!
+//! Deliberately absent: decisions about access, eviction and placement. The leader makes them.
+
+mod catalog;
+mod disk;
+mod forwarder;
+mod link;
+mod reporter;
+mod service;
+mod sessions;
+mod start;
+mod store;
+mod transfers;
+
+pub use disk::StoreDirectory;
+pub use start::{StoreOptions, serve};

@@ -1,0 +1,360 @@
+//! Answers users, agents and other stores. See `fabric_files::protocol`.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use fabric_files::directory::run_blocking;
+use fabric_files::manifest::{Manifest, read_listing};
+use fabric_files::protocol::{
+    BlockPut, BlockRequest, FolderCommit, FolderOffer, FolderOpened, HeldFolders, MissingBlocks,
+    WriteBegun, scope_of,
+};
+use fabric_files::send::FolderSource;
+use fabric_quic::connection::Connection;
+use fabric_quic::env::BoxFuture;
+use fabric_quic::identity::Identity;
+use fabric_quic::service::{Request, Service};
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::{FolderId, size_text};
+use specs::unit::Millis;
+use specs::wire::client::Empty;
+use specs::wire::method::Method;
+use specs::wire::store::{
+    AccessGranted, AccessQuery, FolderAccess, StoreCaller, StoreRecord, WriteRequest,
+};
+
+use crate::disk::BLOCKS;
+use crate::forwarder::Forwarder;
+use crate::sessions::{Sessions, WriteSession};
+use crate::store::Store;
+
+/// How long a folder of another home is kept after that home has last named it.
+const HOLD_SPAN: Millis = Millis(30_000);
+/// How long a folder is kept if it is unknown whether the log has it. The command may still commit.
+const UNSETTLED_SPAN: Millis = Millis(600_000);
+
+/// The service of a store's endpoint. It answers once the store is up.
+#[derive(Default)]
+pub(crate) struct StoreService {
+    handler: OnceLock<Handler>,
+}
+
+struct Handler {
+    store: Arc<Store>,
+    forwarder: Arc<Forwarder>,
+    sessions: Arc<Sessions>,
+}
+
+impl StoreService {
+    pub(crate) fn open(
+        &self,
+        store: Arc<Store>,
+        forwarder: Arc<Forwarder>,
+        sessions: Arc<Sessions>,
+    ) {
+        let _ = self.handler.set(Handler { store, forwarder, sessions });
+    }
+}
+
+impl Service for StoreService {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        Box::pin(async move {
+            let starting = Fault::new(FaultCode::Busy, "the store is starting");
+            self.handler.get().ok_or(starting)?.answer(&request).await.map(Bytes::from)
+        })
+    }
+
+    fn connected(&self, connection: &Connection) {
+        if let Some(handler) = self.handler.get() {
+            handler.store.link.handle_connected(connection);
+        }
+    }
+
+    fn disconnected(&self, connection: &Connection) {
+        if let Some(handler) = self.handler.get() {
+            handler.store.link.handle_disconnected(connection);
+            handler.sessions.close_all(connection);
+        }
+    }
+}
+
+impl Handler {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the access table admits only these methods"
+    )]
+    async fn answer(&self, request: &Request) -> Result<Vec<u8>, Fault> {
+        let connection = &request.connection;
+        match request.method {
+            Method::FolderOpen => Ok(self.open(connection, decode(request)?).await?.encode()),
+            Method::BlockGet => {
+                let BlockRequest { session, position } = decode(request)?;
+                let source = self.sessions.read(connection, session)?;
+                run_blocking(move || source.read_block(position)).await
+            }
+            Method::FolderBegin => Ok(self.begin(connection, decode(request)?).await?.encode()),
+            Method::FolderOffer => {
+                let FolderOffer { session, manifest } = decode(request)?;
+                let offered = self.offer(connection, session, manifest).await;
+                Ok(offered.inspect_err(|_| self.sessions.close(connection, session))?.encode())
+            }
+            Method::BlockPut => {
+                let put: BlockPut = decode(request)?;
+                let session = put.session;
+                self.put(connection, put)
+                    .await
+                    .inspect_err(|_| self.sessions.close(connection, session))?;
+                Ok(Vec::new())
+            }
+            Method::FolderCommit => {
+                let FolderCommit { session: id } = decode(request)?;
+                let session = self.sessions.write(connection, id, self.store.now())?;
+                self.sessions.close(connection, id);
+                self.commit(session).await.map(|()| Vec::new())
+            }
+            Method::FolderHold => Ok(self.hold(&request.caller, decode(request)?).encode()),
+            method => Err(Fault::new(
+                FaultCode::Unimplemented,
+                format!("a store does not serve {method}"),
+            )),
+        }
+    }
+
+    async fn open(&self, connection: &Connection, id: FolderId) -> Result<FolderOpened, Fault> {
+        self.ask(caller_of(connection)?, FolderAccess::Read(id.clone()), 0).await?;
+        let source = self.store.source(&id)?;
+        let manifest = Blob(source.manifest().encode());
+        Ok(FolderOpened {
+            session: self.sessions.add_read(connection, source, self.store.now()),
+            manifest,
+        })
+    }
+
+    async fn begin(
+        &self,
+        connection: &Connection,
+        write: WriteRequest,
+    ) -> Result<WriteBegun, Fault> {
+        let caller = caller_of(connection)?;
+        self.ask(caller.clone(), FolderAccess::Write(Box::new(write.clone())), 0).await?;
+        let max_bytes = self.store.max_bytes;
+        if let Some(folder) = write.folder.as_ref().filter(|folder| folder.bytes > max_bytes) {
+            let message = format!(
+                "{} do not fit into a store of {}",
+                size_text(folder.bytes),
+                size_text(max_bytes)
+            );
+            return Err(Fault::new(FaultCode::DiskFull, message));
+        }
+        let session = WriteSession::new(&self.store, caller, write);
+        let needs_content = session.folder().is_ok() && session.manifest().is_err();
+        Ok(WriteBegun {
+            session: self.sessions.add_write(connection, session, self.store.now()),
+            needs_content,
+        })
+    }
+
+    /// Reserves the space, so that a full store refuses a folder before its first block.
+    async fn offer(
+        &self,
+        connection: &Connection,
+        id: u64,
+        manifest: Blob,
+    ) -> Result<MissingBlocks, Fault> {
+        let session = self.sessions.write(connection, id, self.store.now())?;
+        let folder = session.folder()?.clone();
+        let manifest = Arc::new(Manifest::read(&manifest.0, &folder)?);
+        // One at a time, so that two offers that each would fit do not refuse each other.
+        let _turn = self.store.offer_turn.lock().await;
+        session.set_manifest(manifest.clone());
+        let reserved = self.make_room(&session).await;
+        if reserved.is_err() {
+            self.sessions.close(connection, id);
+            drop(session);
+        }
+        reserved?;
+        Ok(MissingBlocks { positions: self.store.catalog().missing(&folder.id, &manifest) })
+    }
+
+    async fn make_room(&self, session: &WriteSession) -> Result<(), Fault> {
+        loop {
+            let store = self.store.clone();
+            let short_bytes = run_blocking(move || {
+                let short_bytes =
+                    store.catalog().free_space(&store.site, store.max_bytes, store.now());
+                store.empty_trash();
+                Ok(short_bytes)
+            })
+            .await?;
+            if short_bytes == 0 {
+                return Ok(());
+            }
+            let access = FolderAccess::Write(Box::new(session.write.clone()));
+            if self.ask(session.caller.clone(), access, short_bytes).await? == 0 {
+                return Err(Fault::new(FaultCode::Busy, "the store is making room"));
+            }
+        }
+    }
+
+    async fn put(&self, connection: &Connection, put: BlockPut) -> Result<(), Fault> {
+        let session = self.sessions.write(connection, put.session, self.store.now())?;
+        let store = self.store.clone();
+        run_blocking(move || {
+            let block = session.manifest()?.block(put.position);
+            let block = block
+                .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
+            block.decode_block(&put.encoded.0)?;
+            let temporary = store.directory.write_temporary(&put.encoded.0)?;
+            let id = &session.folder()?.id;
+            store.catalog().install_block(id, block, &temporary)
+        })
+        .await
+    }
+
+    async fn commit(&self, session: Arc<WriteSession>) -> Result<(), Fault> {
+        let store = self.store.clone();
+        let write = &session.write;
+        if write.folder.is_some() {
+            let store = store.clone();
+            let session = session.clone();
+            run_blocking(move || seal(&store, &session)).await?;
+        }
+        let id = write.folder.as_ref().map(|folder| &folder.id);
+        let home = write.part.as_ref().map(|part| &part.home).or(id.map(|id| &id.home));
+        if home == Some(&store.site) {
+            return self.record(session).await;
+        }
+        if let Some(part) = &write.part {
+            return self.forwarder.add(part.clone()).await;
+        }
+        if let Some(id) = id {
+            store.catalog().touch(id, store.now(), store.now().after(HOLD_SPAN));
+        }
+        Ok(())
+    }
+
+    /// Has the leader record a write of this site.
+    async fn record(&self, session: Arc<WriteSession>) -> Result<(), Fault> {
+        let store = self.store.clone();
+        let mut unsettled = Unsettled { session: Some(session.clone()), store: &self.store };
+        let record =
+            StoreRecord { caller: Some(session.caller.clone()), write: session.write.clone() };
+        let answer: Result<Empty, Fault> =
+            store.link.call_leader(Method::StoreRecord, &record).await;
+        let unknown = [
+            FaultCode::OutcomeUnknown,
+            FaultCode::Timeout,
+            FaultCode::NotLeader,
+            FaultCode::Unreachable,
+        ];
+        if !answer.as_ref().is_err_and(|fault| unknown.contains(&fault.code)) {
+            unsettled.session = None;
+        }
+        answer.map_err(for_caller)?;
+        if session.write.folder.is_none() || session.write.part.is_none() {
+            return Ok(());
+        }
+        run_blocking(move || {
+            store.save_folder(
+                session.folder()?,
+                session.manifest()?.clone(),
+                session.write.part.as_ref(),
+            )
+        })
+        .await
+    }
+
+    /// Keeps the folders of the calling store's site, and answers with those that are here.
+    fn hold(&self, caller: &Identity, request: HeldFolders) -> HeldFolders {
+        let home = caller
+            .site()
+            .filter(|site| matches!(caller, Identity::Store { .. }) && **site != self.store.site);
+        let now = self.store.now();
+        let mut catalog = self.store.catalog();
+        let mut folders = request.folders;
+        folders.retain(|id| {
+            home == Some(&id.home) && catalog.touch(id, now, now.after(HOLD_SPAN)).is_some()
+        });
+        HeldFolders { folders }
+    }
+
+    /// Asks the leader, and deletes the folders that it evicts. Returns their number.
+    async fn ask(
+        &self,
+        caller: StoreCaller,
+        access: FolderAccess,
+        short_bytes: u64,
+    ) -> Result<usize, Fault> {
+        let store = self.store.clone();
+        let asked_at = store.now();
+        let query = AccessQuery { caller, access, short_bytes };
+        let AccessGranted { evicted } =
+            store.link.call_leader(Method::StoreAccess, &query).await.map_err(for_caller)?;
+        if evicted.is_empty() {
+            return Ok(0);
+        }
+        run_blocking(move || Ok(store.delete(&evicted, asked_at))).await
+    }
+}
+
+/// Keeps the session's folder when it is dropped, also if the request is cancelled.
+struct Unsettled<'a> {
+    session: Option<Arc<WriteSession>>,
+    store: &'a Store,
+}
+
+impl Drop for Unsettled<'_> {
+    fn drop(&mut self) {
+        if let Some(folder) =
+            self.session.as_ref().and_then(|session| session.write.folder.as_ref())
+        {
+            let now = self.store.now();
+            self.store.catalog().touch(&folder.id, now, now.after(UNSETTLED_SPAN));
+        }
+    }
+}
+
+/// Checks that the folder is complete and valid, and makes it durable. Blocks on the disk.
+fn seal(store: &Store, session: &WriteSession) -> Result<(), Fault> {
+    let folder = session.folder()?;
+    let manifest = session.manifest()?;
+    if store.catalog().get(&folder.id).is_some_and(|held| held.folder == *folder) {
+        return Ok(());
+    }
+    if !store.catalog().missing(&folder.id, manifest).is_empty() {
+        return Err(Fault::new(FaultCode::Busy, "blocks of the folder are missing"));
+    }
+    read_listing(
+        folder,
+        manifest.listing.iter().map(|it| Ok(store.read_block(&folder.id, *it)?.content)),
+    )?;
+    if manifest.blocks().next().is_some() {
+        store.directory.sync_folder(&Path::new(BLOCKS).join(scope_of(&folder.id).to_string()))?;
+        store.directory.sync_folder(Path::new(BLOCKS))?;
+    }
+    store.save_folder(folder, manifest.clone(), None)
+}
+
+/// That the site does not know this store says nothing about the caller's folder.
+fn for_caller(fault: Fault) -> Fault {
+    if fault.code == FaultCode::NotFound {
+        Fault { code: FaultCode::Unreachable, ..fault }
+    } else {
+        fault
+    }
+}
+
+fn caller_of(connection: &Connection) -> Result<StoreCaller, Fault> {
+    let key = connection
+        .peer_key()
+        .ok_or_else(|| Fault::new(FaultCode::Forbidden, "the caller has no certificate"))?;
+    Ok(StoreCaller { identity: connection.peer().to_string(), key: key.id })
+}
+
+fn decode<M: Message>(request: &Request) -> Result<M, Fault> {
+    M::decode(&request.body).map_err(|error| {
+        Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
+    })
+}

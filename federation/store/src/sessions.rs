@@ -1,0 +1,178 @@
+//! The reads and writes that the leader has permitted, by connection.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use fabric_files::manifest::Manifest;
+use fabric_files::protocol::READ_SESSION_SPAN;
+use fabric_quic::connection::Connection;
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::Folder;
+use specs::unit::{Instant, Millis};
+use specs::wire::store::{StoreCaller, WriteRequest};
+
+use crate::store::{Store, StoredSource, lock};
+
+/// A write is given up after this long without a request. Its blocks stay.
+const WRITE_IDLE_MAX: Millis = Millis(300_000);
+/// Most sessions of one connection. The oldest is closed first.
+const SESSIONS_MAX: usize = 1_024;
+
+/// A write in progress. It keeps its folder and its blocks from being deleted.
+pub(crate) struct WriteSession {
+    store: Arc<Store>,
+    pub(crate) caller: StoreCaller,
+    pub(crate) write: WriteRequest,
+    manifest: OnceLock<Arc<Manifest>>,
+}
+
+#[derive(Clone)]
+enum Session {
+    Read(Arc<StoredSource>),
+    Write(Arc<WriteSession>),
+}
+
+struct OpenSession {
+    session: Session,
+    expires_at: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct Sessions {
+    state: Mutex<SessionTable>,
+}
+
+#[derive(Default)]
+struct SessionTable {
+    last: u64,
+    by_connection: BTreeMap<u64, BTreeMap<u64, OpenSession>>,
+}
+
+impl WriteSession {
+    pub(crate) fn new(store: &Arc<Store>, caller: StoreCaller, write: WriteRequest) -> Self {
+        let session = Self { store: store.clone(), caller, write, manifest: OnceLock::new() };
+        if let Some(folder) = &session.write.folder {
+            store.catalog().pin(&folder.id);
+            let held =
+                store.catalog().get(&folder.id).filter(|held| held.folder == *folder).cloned();
+            if let Some(held) = held {
+                session.set_manifest(held.manifest);
+            }
+        }
+        session
+    }
+
+    pub(crate) fn folder(&self) -> Result<&Folder, Fault> {
+        self.write.folder.as_ref().ok_or_else(|| out_of_order("the write has no folder"))
+    }
+
+    pub(crate) fn manifest(&self) -> Result<&Arc<Manifest>, Fault> {
+        self.manifest.get().ok_or_else(|| out_of_order("no manifest was offered"))
+    }
+
+    /// Reserves the space for the folder. Only the first call counts.
+    pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
+        if let Some(folder) = &self.write.folder
+            && self.manifest.set(manifest.clone()).is_ok()
+        {
+            self.store.catalog().acquire(&folder.id, &manifest);
+        }
+    }
+}
+
+impl Drop for WriteSession {
+    fn drop(&mut self) {
+        let Some(folder) = &self.write.folder else { return };
+        let now = self.store.now();
+        let mut catalog = self.store.catalog();
+        // Orders that were requested before the log had the folder must not delete it.
+        catalog.touch(&folder.id, now, now);
+        catalog.unpin(&folder.id);
+        if let Some(manifest) = self.manifest.get() {
+            catalog.release(&folder.id, manifest, now);
+        }
+    }
+}
+
+impl Sessions {
+    pub(crate) fn add_read(
+        &self,
+        connection: &Connection,
+        source: StoredSource,
+        now: Instant,
+    ) -> u64 {
+        self.add(connection, Session::Read(Arc::new(source)), now.after(READ_SESSION_SPAN))
+    }
+
+    pub(crate) fn add_write(
+        &self,
+        connection: &Connection,
+        session: WriteSession,
+        now: Instant,
+    ) -> u64 {
+        self.add(connection, Session::Write(Arc::new(session)), now.after(WRITE_IDLE_MAX))
+    }
+
+    fn add(&self, connection: &Connection, session: Session, expires_at: Instant) -> u64 {
+        let mut table = lock(&self.state);
+        table.last += 1;
+        let id = table.last;
+        let open = table.by_connection.entry(connection.id()).or_default();
+        open.insert(id, OpenSession { session, expires_at });
+        if open.len() > SESSIONS_MAX {
+            open.pop_first();
+        }
+        id
+    }
+
+    pub(crate) fn read(
+        &self,
+        connection: &Connection,
+        id: u64,
+    ) -> Result<Arc<StoredSource>, Fault> {
+        let table = lock(&self.state);
+        match table.by_connection.get(&connection.id()).and_then(|open| open.get(&id)) {
+            Some(OpenSession { session: Session::Read(source), .. }) => Ok(source.clone()),
+            Some(_) | None => Err(unknown()),
+        }
+    }
+
+    pub(crate) fn write(
+        &self,
+        connection: &Connection,
+        id: u64,
+        now: Instant,
+    ) -> Result<Arc<WriteSession>, Fault> {
+        let mut table = lock(&self.state);
+        let open = table.by_connection.get_mut(&connection.id()).and_then(|open| open.get_mut(&id));
+        let Some(OpenSession { session: Session::Write(session), expires_at }) = open else {
+            return Err(unknown());
+        };
+        *expires_at = now.after(WRITE_IDLE_MAX);
+        Ok(session.clone())
+    }
+
+    pub(crate) fn close(&self, connection: &Connection, id: u64) {
+        lock(&self.state).by_connection.get_mut(&connection.id()).and_then(|open| open.remove(&id));
+    }
+
+    pub(crate) fn close_all(&self, connection: &Connection) {
+        lock(&self.state).by_connection.remove(&connection.id());
+    }
+
+    pub(crate) fn expire(&self, now: Instant) {
+        lock(&self.state).by_connection.retain(|_, open| {
+            open.retain(|_, session| now < session.expires_at);
+            !open.is_empty()
+        });
+    }
+}
+
+/// Retryable: the caller opens another session.
+fn unknown() -> Fault {
+    Fault::new(FaultCode::Busy, "the connection has no such session")
+}
+
+fn out_of_order(why: &str) -> Fault {
+    Fault::new(FaultCode::InvalidArgument, why)
+}

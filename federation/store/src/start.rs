@@ -1,0 +1,170 @@
+//! Starts an enrolled store, and renews its certificate.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
+use fabric_quic::env::Env;
+use fabric_quic::pki::Credentials;
+use fabric_quic::pool::Pool;
+use fabric_quic::renew::{ask_late, is_due};
+use fabric_quic::trust::TrustStore;
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::unit::Millis;
+use tokio::sync::Notify;
+
+use crate::catalog::Catalog;
+use crate::disk::StoreDirectory;
+use crate::forwarder::Forwarder;
+use crate::link::Link;
+use crate::reporter::Reporter;
+use crate::service::StoreService;
+use crate::sessions::Sessions;
+use crate::store::Store;
+use crate::transfers::Transfers;
+
+/// The port of a store without `--listen`, unless it is in use.
+const PORT_DEFAULT: u16 = 7180;
+/// After a start nothing is deleted for this long. The last process may have a record in flight.
+const SETTLE_SPAN: Millis = Millis(15_000);
+const RENEWAL_INTERVAL: Millis = Millis(60_000);
+const ENROLMENT_PAUSE: Millis = Millis(2_000);
+
+#[derive(Debug, Clone)]
+pub struct StoreOptions {
+    pub max_bytes: u64,
+    pub listen: Option<SocketAddr>,
+    /// The `host:port` at which others reach the store.
+    pub advertise: Option<String>,
+    /// Nodes that mount the directory at the same path may read it in place.
+    pub is_shared: bool,
+}
+
+/// Runs the store until `shutdown` completes. `on_ready` receives its address once the site has
+/// answered. `enrol` is called while the site does not know the store, as after a restore.
+///
+/// # Errors
+/// The store cannot start, or it was removed from its site.
+pub async fn serve(
+    env: &Env,
+    directory: Arc<StoreDirectory>,
+    options: &StoreOptions,
+    on_ready: impl Fn(SocketAddr),
+    enrol: impl AsyncFn() -> Result<(), Fault>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Fault> {
+    let not_enrolled = Fault::new(FaultCode::Internal, "the store is not enrolled");
+    let credentials = directory.credentials(env).ok_or(not_enrolled.clone())?;
+    let site = credentials.identity().site().cloned().ok_or(not_enrolled.clone())?;
+    let controllers = directory.settings()?.ok_or(not_enrolled.clone())?.controllers;
+    let now = env.clock.now();
+    let catalog = Catalog::load(directory.clone(), now, now.after(SETTLE_SPAN))?;
+    let service = Arc::new(StoreService::default());
+    let endpoint = bind(env, &site, &credentials, options.listen, &service)?;
+    let store = Arc::new(Store {
+        env: env.clone(),
+        link: Link::new(Pool::new(endpoint.clone()), site.clone(), controllers),
+        site,
+        max_bytes: options.max_bytes,
+        directory: directory.clone(),
+        catalog: Mutex::new(catalog),
+        record_writer: Mutex::default(),
+        offer_turn: tokio::sync::Mutex::default(),
+        report_due: Notify::new(),
+    });
+    let reporter = Reporter {
+        forwarder: Forwarder::load(store.clone())?,
+        transfers: Arc::new(Transfers::new(store.clone())),
+        sessions: Arc::new(Sessions::default()),
+        address: advertised(options, endpoint.local_address()),
+        shared_dir: if options.is_shared {
+            directory.path().display().to_string()
+        } else {
+            String::new()
+        },
+        store: store.clone(),
+    };
+    service.open(store.clone(), reporter.forwarder.clone(), reporter.sessions.clone());
+    let reporting = async {
+        loop {
+            let settings = directory.settings()?.ok_or(not_enrolled.clone())?;
+            let fault = reporter.run(settings, || on_ready(endpoint.local_address())).await;
+            if fault.code != FaultCode::NotFound {
+                return Err(fault);
+            }
+            if let Err(fault) = enrol().await {
+                tracing::warn!(%fault, "the site does not know this store, and it cannot enrol again");
+            }
+            env.sleep(ENROLMENT_PAUSE).await;
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = Box::pin(reporting) => outcome,
+        () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
+        () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
+        () = shutdown => Ok(()),
+    };
+    endpoint.shutdown("the store stops").await;
+    outcome
+}
+
+fn bind(
+    env: &Env,
+    site: &SiteId,
+    credentials: &Credentials,
+    listen: Option<SocketAddr>,
+    service: &Arc<StoreService>,
+) -> Result<Endpoint, Fault> {
+    let trust = Arc::new(TrustStore::new());
+    trust
+        .trust(site, credentials.ca())
+        .map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
+    let config = EndpointConfig {
+        listen: listen.unwrap_or(SocketAddr::from(([0; 4], PORT_DEFAULT))),
+        credentials: Some(credentials.clone()),
+        trust,
+    };
+    let bound = match Endpoint::bind(env, config.clone(), service.clone()) {
+        Err(BindError::InUse { .. }) if listen.is_none() => {
+            let listen = SocketAddr::from(([0; 4], 0));
+            Endpoint::bind(env, EndpointConfig { listen, ..config }, service.clone())
+        }
+        bound => bound,
+    };
+    bound.map_err(|error| {
+        Fault::new(FaultCode::Conflict, error.to_string()).with_hint("choose another --listen")
+    })
+}
+
+fn advertised(options: &StoreOptions, local: SocketAddr) -> String {
+    match &options.advertise {
+        Some(address) => address.clone(),
+        None if local.ip().is_unspecified() => format!(":{}", local.port()),
+        None => local.to_string(),
+    }
+}
+
+/// Never returns.
+async fn renew_when_due(store: &Store, mut credentials: Credentials) {
+    loop {
+        if is_due(credentials.not_after(), store.env.clock.wall()) {
+            match renew(store, &credentials).await {
+                Ok(renewed) => credentials = renewed,
+                Err(fault) => tracing::warn!(%fault, "the certificate is not renewed"),
+            }
+        }
+        store.env.sleep(RENEWAL_INTERVAL).await;
+    }
+}
+
+async fn renew(store: &Store, credentials: &Credentials) -> Result<Credentials, Fault> {
+    let renewed = ask_late(&store.env, credentials, &store.link.controllers()).await?;
+    let endpoint = store.link.pool().endpoint();
+    endpoint
+        .set_credentials(&renewed)
+        .map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
+    store.directory.save_certificate(&renewed)?;
+    tracing::info!("the certificate is renewed");
+    Ok(renewed)
+}

@@ -1,0 +1,153 @@
+//! The state that the parts of a store share, and its operations on folders.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use fabric_files::block::BlockRef;
+use fabric_files::manifest::Manifest;
+use fabric_files::protocol::{block_path, scope_of};
+use fabric_files::send::FolderSource;
+use fabric_quic::env::Env;
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::job::files::{Folder, FolderId};
+use specs::unit::Instant;
+use specs::wire::parts::Part;
+use tokio::sync::Notify;
+
+use crate::catalog::{Catalog, FolderRecord, HeldFolder};
+use crate::disk::{FOLDERS, StoreDirectory, disk_fault};
+use crate::link::Link;
+
+pub(crate) struct Store {
+    pub(crate) env: Env,
+    pub(crate) site: SiteId,
+    pub(crate) max_bytes: u64,
+    pub(crate) directory: Arc<StoreDirectory>,
+    pub(crate) catalog: Mutex<Catalog>,
+    /// Held while the record of a folder is rewritten.
+    pub(crate) record_writer: Mutex<()>,
+    /// Held while space is reserved for a write.
+    pub(crate) offer_turn: tokio::sync::Mutex<()>,
+    pub(crate) link: Link,
+    /// Makes the next report due.
+    pub(crate) report_due: Notify,
+}
+
+/// A folder of this store, as the source of a transfer.
+pub(crate) struct StoredSource {
+    pub(crate) store: Arc<Store>,
+    pub(crate) held: HeldFolder,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Store {
+    pub(crate) fn now(&self) -> Instant {
+        self.env.clock.now()
+    }
+
+    pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        lock(&self.catalog)
+    }
+
+    pub(crate) fn source(self: &Arc<Self>, id: &FolderId) -> Result<StoredSource, Fault> {
+        let held = self.catalog().touch(id, self.now(), Instant::ZERO).cloned();
+        let held = held
+            .ok_or_else(|| Fault::new(FaultCode::NotFound, "the store does not have the folder"))?;
+        Ok(StoredSource { store: self.clone(), held })
+    }
+
+    /// Reads and verifies a block. A damaged block is removed with its folders, so that the site
+    /// learns of the loss. Blocks on the disk.
+    pub(crate) fn read_block(&self, id: &FolderId, block: BlockRef) -> Result<StoredBlock, Fault> {
+        let path = block_path(scope_of(id), block.digest);
+        let encoded = match self.directory.read(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(disk_fault("read", &path, &error));
+            }
+            read => read.unwrap_or_default(),
+        };
+        if let Ok(content) = block.decode_block(&encoded) {
+            return Ok(StoredBlock { encoded, content });
+        }
+        // A manifest may state a wrong size for a sound block that other folders have too.
+        if !fabric_files::block::has_digest(&encoded, block.digest) {
+            self.catalog().remove_damaged(id, block);
+        }
+        Err(Fault::new(FaultCode::Unreachable, "the store has lost a block of the folder"))
+    }
+
+    /// Writes the record of a folder whose blocks are synced, with `part` in addition to its parts.
+    /// Blocks on the disk.
+    pub(crate) fn save_folder(
+        &self,
+        folder: &Folder,
+        manifest: Arc<Manifest>,
+        part: Option<&Part>,
+    ) -> Result<(), Fault> {
+        let _writer = lock(&self.record_writer);
+        let now = self.now();
+        let known = self.catalog().get(&folder.id).cloned();
+        if known.as_ref().is_some_and(|held| part.is_none_or(|part| held.parts.contains(part))) {
+            return Ok(());
+        }
+        let new = HeldFolder {
+            folder: folder.clone(),
+            manifest,
+            parts: Vec::new(),
+            used_at: now,
+            keep_until: now,
+        };
+        let mut held = known.unwrap_or(new);
+        if let Some(part) = part {
+            held.parts.retain(|known| known.kind != part.kind || known.rank != part.rank);
+            held.parts.push(part.clone());
+        }
+        let manifest = Blob(held.manifest.encode());
+        let record =
+            FolderRecord { folder: held.folder.clone(), manifest, parts: held.parts.clone() };
+        let temporary = self.directory.write_temporary(&record.encode())?;
+        self.catalog().install_folder(held, &temporary)?;
+        self.directory.sync_folder(Path::new(FOLDERS))
+    }
+
+    /// Deletes folders on a decision that was requested at `asked_at`. Returns their number. Blocks on
+    /// the disk.
+    pub(crate) fn delete(&self, ids: &[FolderId], asked_at: Instant) -> usize {
+        let deleted = ids.iter().filter(|id| self.catalog().delete(id, asked_at)).count();
+        self.empty_trash();
+        deleted
+    }
+
+    /// Blocks on the disk.
+    pub(crate) fn empty_trash(&self) {
+        let trash = self.catalog().take_trash();
+        for path in trash {
+            // The next start deletes what is left.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+pub(crate) struct StoredBlock {
+    pub(crate) encoded: Vec<u8>,
+    pub(crate) content: Vec<u8>,
+}
+
+impl FolderSource for StoredSource {
+    fn manifest(&self) -> &Manifest {
+        &self.held.manifest
+    }
+
+    fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        let block = self.held.manifest.block(position);
+        let block = block
+            .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
+        Ok(self.store.read_block(&self.held.folder.id, block)?.encoded)
+    }
+}

@@ -1,0 +1,251 @@
+//! Carries out the leader's transfer orders: copies of inputs to hosts, and moves to other stores of
+//! this site.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use fabric_files::protocol::{HeldFolders, call, is_refusal, scope_of};
+use fabric_files::send::{FolderSource, Progress, send};
+use fabric_quic::backoff::Backoff;
+use futures::future::join_all;
+use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
+use specs::job::files::FolderId;
+use specs::unit::{Instant, Millis};
+use specs::wire::method::Method;
+use specs::wire::parts::{StoreAddress, short_note};
+use specs::wire::store::{TransferOrder, TransferStatus, WriteRequest};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::store::{Store, lock};
+
+const RETRY: Backoff = Backoff { base: Millis(250), cap: Millis(3_000) };
+/// Most folders in flight to one site. Few, so that the first jobs of the queue start first.
+const CONCURRENT_MAX: usize = 8;
+/// A host's confirmation that it has a folder counts for this long. It keeps the folder longer.
+const CONFIRMED_FOR: Millis = Millis(10_000);
+const HOLD_TIMEOUT: Millis = Millis(4_000);
+const CHECK_INTERVAL: Millis = Millis(1_000);
+
+pub(crate) struct Transfers {
+    store: Arc<Store>,
+    sites: Mutex<BTreeMap<SiteId, SiteTransfers>>,
+}
+
+struct SiteTransfers {
+    permits: Arc<Semaphore>,
+    running: BTreeMap<FolderId, RunningTransfer>,
+}
+
+struct RunningTransfer {
+    transfer: Arc<Transfer>,
+    /// Dropping it ends the transfer's task.
+    _cancel: oneshot::Sender<()>,
+}
+
+struct Transfer {
+    order: TransferOrder,
+    progress: Progress,
+    state: Mutex<TransferState>,
+}
+
+#[derive(Default)]
+struct TransferState {
+    confirmed_at: Option<Instant>,
+    /// When the current try began, and how much had been sent by then.
+    begun_at: Instant,
+    sent_before: u64,
+    obstacle: String,
+}
+
+impl Transfers {
+    pub(crate) fn new(store: Arc<Store>) -> Self {
+        Self { store, sites: Mutex::default() }
+    }
+
+    /// Starts the new transfers, and ends those that are not ordered any more.
+    pub(crate) fn follow(&self, orders: &[TransferOrder]) {
+        let wanted: BTreeSet<_> =
+            orders.iter().map(|order| (&order.to, &order.folder.id)).collect();
+        let mut sites = lock(&self.sites);
+        for (site, transfers) in sites.iter_mut() {
+            transfers.running.retain(|id, _| wanted.contains(&(site, id)));
+        }
+        for order in orders {
+            let site = sites.entry(order.to.clone()).or_insert_with(|| SiteTransfers {
+                permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),
+                running: BTreeMap::new(),
+            });
+            let known = site.running.get(&order.folder.id);
+            if known
+                .is_none_or(|known| known.transfer.order != *order && !known.transfer.is_sound())
+            {
+                site.running
+                    .insert(order.folder.id.clone(), self.start(order, site.permits.clone()));
+            }
+        }
+    }
+
+    fn start(&self, order: &TransferOrder, permits: Arc<Semaphore>) -> RunningTransfer {
+        let progress = Progress::new(order.folder.bytes);
+        let transfer =
+            Arc::new(Transfer { order: order.clone(), progress, state: Mutex::default() });
+        let (cancel, cancelled) = oneshot::channel();
+        let work = transfer.clone().run(self.store.clone(), permits);
+        self.store.env.spawn(async move {
+            tokio::select! {
+                () = Box::pin(work) => {}
+                _ = cancelled => {}
+            }
+        });
+        RunningTransfer { transfer, _cancel: cancel }
+    }
+
+    pub(crate) fn statuses(&self) -> Vec<TransferStatus> {
+        let now = self.store.now();
+        let sites = lock(&self.sites);
+        sites
+            .values()
+            .flat_map(|site| site.running.values())
+            .map(|it| it.transfer.status(now))
+            .collect()
+    }
+
+    /// Names the ordered folders to the stores of each peer, which keeps them there. This also opens
+    /// the connections that a peer behind a gateway needs to reach this store.
+    pub(crate) async fn hold_loop(&self) {
+        loop {
+            join_all(self.store.link.peers().iter().map(|peer| self.hold_at(peer))).await;
+            self.store.env.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn hold_at(&self, peer: &SiteId) {
+        let folders = lock(&self.sites).get(peer).map(|it| it.running.keys().cloned().collect());
+        let request = HeldFolders { folders: folders.unwrap_or_default() };
+        let stores = self.store.link.stores_of(peer).unwrap_or_default();
+        let asked_at = self.store.now();
+        let answers =
+            join_all(stores.iter().map(|store| self.hold_in(peer, store, &request))).await;
+        let sites = lock(&self.sites);
+        for id in answers.into_iter().flatten().flat_map(|held| held.folders) {
+            if let Some(running) = sites.get(peer).and_then(|site| site.running.get(&id)) {
+                running.transfer.confirm(asked_at);
+            }
+        }
+    }
+
+    async fn hold_in(
+        &self,
+        peer: &SiteId,
+        store: &StoreAddress,
+        request: &HeldFolders,
+    ) -> Option<HeldFolders> {
+        let asking = async {
+            let connection = self.store.link.connect(peer, store).await.ok()?;
+            if request.folders.is_empty() || store.is_draining {
+                return None;
+            }
+            call(&connection, Method::FolderHold, request).await.ok()
+        };
+        self.store.env.timeout(HOLD_TIMEOUT, asking).await.ok()?
+    }
+}
+
+impl Transfer {
+    async fn run(self: Arc<Self>, store: Arc<Store>, permits: Arc<Semaphore>) {
+        let mut failures = 0;
+        loop {
+            if self.status(store.now()).is_done {
+                store.env.sleep(CHECK_INTERVAL).await;
+                continue;
+            }
+            let permit = permits.acquire().await;
+            {
+                let mut state = lock(&self.state);
+                state.begun_at = store.now();
+                state.sent_before = self.progress.sent();
+            }
+            let sent = self.send(&store).await;
+            drop(permit);
+            if let Err(fault) = sent {
+                tracing::debug!(%fault, to = %self.order.to, "a transfer has failed");
+                lock(&self.state).obstacle = short_note(&fault.message);
+                store.env.sleep(RETRY.delay(failures, store.env.random_u64())).await;
+                failures = failures.saturating_add(1);
+                continue;
+            }
+            failures = 0;
+            self.confirm(store.now());
+            store.report_due.notify_one();
+        }
+    }
+
+    /// A move takes the folder's parts along, so that the other store has them after a restore.
+    async fn send(&self, store: &Arc<Store>) -> Result<(), Fault> {
+        let TransferOrder { folder, to, placement } = self.order.clone();
+        let mut write = WriteRequest { folder: Some(folder), part: None, placement };
+        let mut parts = store.source(&self.order.folder.id)?.held.parts;
+        parts.retain(|_| to == store.site);
+        loop {
+            write.part = parts.pop();
+            send_to_site(store, &to, &write, &self.progress).await?;
+            if parts.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn confirm(&self, at: Instant) {
+        let mut state = lock(&self.state);
+        state.confirmed_at = state.confirmed_at.max(Some(at));
+        state.obstacle.clear();
+    }
+
+    /// True unless its last try has failed.
+    fn is_sound(&self) -> bool {
+        lock(&self.state).obstacle.is_empty()
+    }
+
+    fn status(&self, now: Instant) -> TransferStatus {
+        let state = lock(&self.state);
+        let is_done = state.confirmed_at.is_some_and(|at| now.since(at) < CONFIRMED_FOR);
+        let sent = self.progress.sent() - state.sent_before;
+        let rate = sent.saturating_mul(1_000).checked_div(now.since(state.begun_at).0);
+        TransferStatus {
+            folder: self.order.folder.id.clone(),
+            to: self.order.to.clone(),
+            is_done,
+            missing_bytes: if is_done { 0 } else { self.progress.missing() },
+            bytes_per_second: rate.filter(|_| !is_done).unwrap_or_default(),
+            // The current try makes progress, so the last failure is over.
+            obstacle: if sent > 0 { String::new() } else { state.obstacle.clone() },
+        }
+    }
+}
+
+/// Sends a write to the first store of the site that takes it. Folders that share blocks prefer the
+/// same store.
+pub(crate) async fn send_to_site(
+    store: &Arc<Store>,
+    site: &SiteId,
+    write: &WriteRequest,
+    progress: &Progress,
+) -> Result<(), Fault> {
+    let source = write.folder.as_ref().map(|folder| store.source(&folder.id)).transpose()?;
+    let source = source.map(|source| Arc::new(source) as Arc<dyn FolderSource>);
+    let preference = write.folder.as_ref().map_or(0, |folder| scope_of(&folder.id).0[0]);
+    let mut last =
+        Fault::new(FaultCode::Unreachable, format!("{site} has no store that takes files"));
+    for receiver in store.link.receivers(site, preference) {
+        let sent = match store.link.connect(site, &receiver).await {
+            Ok(connection) => send(&connection, write, source.clone(), progress).await,
+            Err(fault) => Err(fault),
+        };
+        match sent {
+            Err(fault) if !is_refusal(&fault) => last = fault,
+            outcome => return outcome,
+        }
+    }
+    Err(last)
+}
