@@ -25,6 +25,7 @@ use crate::attempt::engine::AttemptProgress;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::gpu::health::GpuHealthTask;
+use crate::job_files::FileOrdersOfNode;
 use crate::link::REPORT_DEADLINE;
 use crate::metrics::Metrics;
 use crate::node::reboot::RebootCommand;
@@ -174,6 +175,7 @@ impl Agent {
         self.runner.set_checkpoints(self.store.checkpoints());
         self.runner.set_containers(self.running.containers().support());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
+        self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_trouble(self.trouble(now));
         self.store.scan_checkpoints(now, self.running.leases());
         let report = self.runner.ask(now).encode();
@@ -211,8 +213,10 @@ impl Agent {
             let addresses = self.reporter.link().update_addresses(&orders.controllers);
             self.node.store_controllers(addresses);
         }
+        let file_orders = FileOrdersOfNode::of(&orders);
         // Also while leaving: attempts have their grace period only while their leases are renewed.
         self.runner.handle_orders(self.env.clock.now(), self.env.clock.wall(), orders);
+        self.store.job_files.handle_orders(&file_orders, self.runner.ended());
         if self.node.handle_response(self.env.clock.now(), self.is_idle()) {
             self.reporter.report_soon();
         }
@@ -271,9 +275,10 @@ impl Agent {
         &mut self,
         lease: LeaseId,
         known: KnownAttempt,
-        launch: Launch,
+        mut launch: Launch,
         deadline: Option<Instant>,
     ) {
+        let download = self.store.job_files.handle_start(lease, &known, &mut launch);
         if self.is_leaving() {
             let outcome = Outcome::of(Ending::Refused, "its node leaves").by(Cause::Evicted);
             self.end(lease, outcome, self.env.clock.wall());
@@ -327,7 +332,7 @@ impl Agent {
             container,
         };
         self.store.handle_start(&assignment);
-        self.running.start(assignment);
+        self.running.start(assignment, download);
     }
 
     /// Repeats checks that the controllers should have made, so that no error of theirs can
@@ -377,6 +382,7 @@ impl Agent {
         tracing::info!(%lease, %ending, exit_code, detail, "ended");
         self.metrics.attempts_ended.with_label_values(&[ending.as_str()]).inc();
         self.runner.handle_ended(lease, outcome, at);
+        self.store.job_files.handle_end(lease);
         self.store.add_unreported(self.env.clock.now(), lease);
     }
 
@@ -395,9 +401,12 @@ impl Agent {
 
     fn has_left(&self, now: Instant) -> bool {
         let Some(since) = self.leaving_since else { return false };
+        if self.running.is_empty() {
+            return !self.store.job_files.is_sending(now);
+        }
         // After the timeout, supervisors continue to kill the processes that are left.
         let timeout = self.running.longest_grace().plus(FAREWELL_SPAN);
-        self.running.is_empty() || now.since(since) >= timeout
+        now.since(since) >= timeout
     }
 
     /// Announces the restart, so that the brief silence is not a reason to power the machine off.
@@ -412,6 +421,7 @@ impl Agent {
     /// Reports how the attempts ended, if a controller answers, and waits for their uploads.
     async fn send_final_report(&mut self) {
         self.runner.set_trouble(self.trouble(self.env.clock.now()));
+        self.runner.set_pending_files(self.store.job_files.pending());
         let link = self.reporter.link();
         let is_received = async {
             for _ in 0..link.len().max(1) {

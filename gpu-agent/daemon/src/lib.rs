@@ -26,6 +26,7 @@ mod attempt;
 mod data_dir;
 mod error;
 mod gpu;
+mod job_files;
 mod link;
 mod metrics;
 mod node;

@@ -11,6 +11,7 @@ use crate::attempt::cleanup::Cleaner;
 use crate::attempt::files::Attempts;
 use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::attempt::unreported_ends::UnreportedEnds;
+use crate::job_files::JobFiles;
 use crate::metrics::Metrics;
 use crate::output::disk_cleanup::Sweeper;
 use crate::output::logs::LogIndex;
@@ -24,6 +25,7 @@ pub(super) struct AttemptStore {
     unreported: UnreportedEnds,
     sweeper: Sweeper,
     cleaner: Cleaner,
+    pub(super) job_files: JobFiles,
 }
 
 impl AttemptStore {
@@ -34,6 +36,7 @@ impl AttemptStore {
         log_index: LogIndex,
         uploads: Uploader,
         cleaner: Cleaner,
+        job_files: JobFiles,
         unreported: impl Iterator<Item = LeaseId>,
     ) -> Self {
         Self {
@@ -44,6 +47,7 @@ impl AttemptStore {
             unreported: UnreportedEnds::of(now, unreported),
             sweeper: Sweeper::new(now),
             cleaner,
+            job_files,
         }
     }
 

@@ -21,6 +21,7 @@ use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions
 use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
+use crate::job_files::download::Download;
 
 const PROGRESS_QUEUE: usize = 64;
 
@@ -46,16 +47,16 @@ impl RunningAttempts {
     pub(super) fn new(
         env: &Env,
         launcher: Arc<dyn Launcher>,
-        files: Attempts,
+        files: &Attempts,
         marks: Marks,
         gpus: &[GpuInfo],
         isolator: Isolator,
         options: &ContainerOptions,
     ) -> io::Result<Self> {
-        let store = ImageStore::beside(env, &files);
+        let store = ImageStore::beside(env, files);
         let containers = ContainerHost::start(options, store, gpus, &isolator.report().obstacle)?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
-        let engine = Engine::new(env, launcher, files, marks, gpus, sender)?;
+        let engine = Engine::new(env, launcher, files.clone(), marks, gpus, sender)?;
         Ok(Self { engine, isolator, containers, attempts: BTreeMap::new(), progress })
     }
 
@@ -63,13 +64,13 @@ impl RunningAttempts {
         &self.containers
     }
 
-    pub(super) fn start(&mut self, mut assignment: Assignment) {
+    pub(super) fn start(&mut self, mut assignment: Assignment, download: Option<Download>) {
         assignment.isolation = self.isolator.plan(&assignment);
         let lease = assignment.lease;
         let grace = assignment.launch.spec.grace;
         let gpus = assignment.launch.gpus.clone();
         let gpu_milli = share(assignment.launch.spec.needs.gpu_milli);
-        let orders = self.engine.start(assignment);
+        let orders = self.engine.start(assignment, download);
         self.attempts.insert(lease, RunningAttempt { orders, grace, gpus, gpu_milli });
     }
 

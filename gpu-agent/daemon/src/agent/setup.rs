@@ -11,6 +11,7 @@ use fabric_quic::trust::TrustStore;
 use gpu_agent_core::Runner;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{HeartbeatSeq, Incarnation};
+use specs::wire::agent::NodeFacts;
 use tokio::sync::Notify;
 
 use super::Agent;
@@ -31,6 +32,7 @@ use crate::error;
 use crate::gpu::device_files;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
+use crate::job_files::JobFiles;
 use crate::link::Link;
 use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::revocations::Revocations;
@@ -73,24 +75,14 @@ impl Agent {
         metrics.set_node(&config.node, incarnation, &gpus);
         let metrics_at = metrics.serve(env, options.metrics).await?;
 
-        let isolator = Isolator::new(IsolatorSetup {
-            run_as: options.run_as.clone(),
-            node_mark: &other_agents::mark(env, data_dir, &config)?,
-            has_namespaces: launcher.has_namespaces(),
-            facts: &facts,
-            gpu_minors: device_files::minors(&gpus),
-        });
+        let node_mark = other_agents::mark(env, data_dir, &config)?;
+        let isolator = new_isolator(options, &node_mark, launcher.as_ref(), &facts, &gpus);
         let isolation = isolator.report().clone();
-        let mut running = RunningAttempts::new(
-            env,
-            launcher,
-            files.clone(),
-            Marks::of_directory(path),
-            &gpus.gpus,
-            isolator,
-            &options.containers,
-        )
-        .map_err(error::disk("take back orphans of", path))?;
+        let marks = Marks::of_directory(path);
+        let containers = &options.containers;
+        let mut running =
+            RunningAttempts::new(env, launcher, &files, marks, &gpus.gpus, isolator, containers)
+                .map_err(error::disk("take back orphans of", path))?;
         let log_index = LogIndex::of(files.records().map_err(error::disk("read", path))?);
 
         let wake = Arc::new(Notify::new());
@@ -100,6 +92,9 @@ impl Agent {
         let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
+
+        let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake)
+            .map_err(error::disk("read", path))?;
 
         let health = options.health.clone();
         let gpu_health =
@@ -114,11 +109,13 @@ impl Agent {
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
+        let self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
+        let ended = runner.ended();
         let agent = Self {
             env: env.clone(),
             node,
-            self_test: SelfTest::new(env, files.clone(), log_index.clone(), wake.clone()),
-            store: AttemptStore::new(now, files, log_index, uploads, cleaner, runner.ended()),
+            self_test,
+            store: AttemptStore::new(now, files, log_index, uploads, cleaner, job_files, ended),
             runner,
             metrics,
             gpu_health,
@@ -130,6 +127,22 @@ impl Agent {
         };
         Ok((agent, endpoint))
     }
+}
+
+fn new_isolator(
+    options: &AgentOptions,
+    node_mark: &str,
+    launcher: &dyn Launcher,
+    facts: &NodeFacts,
+    gpus: &Gpus,
+) -> Isolator {
+    Isolator::new(IsolatorSetup {
+        run_as: options.run_as.clone(),
+        node_mark,
+        has_namespaces: launcher.has_namespaces(),
+        facts,
+        gpu_minors: device_files::minors(gpus),
+    })
 }
 
 /// Adds the adopted attempts to a new runner.

@@ -52,7 +52,7 @@ impl Cleaner {
 }
 
 fn remove_files(attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
-    directory_tree::remove(&attempts.private(lease))?;
+    attempts.remove_private(lease)?;
     // Otherwise the agent would free a full disk by deleting the older output of other jobs.
     if attempts.exit(lease).is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
         directory_tree::remove(&attempts.work(lease))?;

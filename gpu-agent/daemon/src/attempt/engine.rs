@@ -30,6 +30,7 @@ use crate::attempt::protocol::{
     Assignment, End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
 use crate::gpu::cuda_order::CudaOrder;
+use crate::job_files::download::Download;
 
 /// How long an attempt may be overdue before the agent abandons its supervisor.
 const KILL_BUDGET: Millis = Millis(3_000);
@@ -206,12 +207,16 @@ impl Engine {
     }
 
     /// Starts an attempt. Its progress is sent as [`AttemptProgress`].
-    pub(crate) fn start(&self, assignment: Assignment) -> watch::Sender<SupervisorOrders> {
+    pub(crate) fn start(
+        &self,
+        assignment: Assignment,
+        download: Option<Download>,
+    ) -> watch::Sender<SupervisorOrders> {
         let (sender, receiver) = watch::channel(assignment.orders.clone());
         let engine = self.clone();
         self.env.spawn(async move {
             let lease = assignment.lease;
-            let exit = engine.run_attempt(assignment, receiver).await;
+            let exit = engine.run_attempt(assignment, download, receiver).await;
             engine.send_progress(AttemptProgress::Ended { lease, exit }).await;
         });
         sender
@@ -233,6 +238,7 @@ impl Engine {
     async fn run_attempt(
         &self,
         mut assignment: Assignment,
+        download: Option<Download>,
         receiver: watch::Receiver<SupervisorOrders>,
     ) -> ExitRecord {
         let lease = assignment.lease;
@@ -244,6 +250,11 @@ impl Engine {
                 return ExitRecord::unstarted(outcome, self.env.clock.wall());
             }
         };
+        if let Some(download) = download
+            && let Err(outcome) = download.run(&assignment, &receiver).await
+        {
+            return ExitRecord::unstarted(outcome, self.env.clock.wall());
+        }
         assignment.cuda_devices = match self.cuda_order.devices(&assignment.launch.gpus).await {
             Ok(devices) => devices,
             Err(detail) => return self.refuse(detail),

@@ -5,6 +5,7 @@
 //!                   /task-<n>.out, task-<n>.err
 //!                   /work         the default working directory, which the job may empty
 //!                   /checkpoint   touched by the job when it has saved a checkpoint
+//!                   /last-checkpoint   that file of an isolated attempt, after its end
 //!                   /supervisor   the socket by which the agent's next process adopts the attempt
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
@@ -13,6 +14,8 @@
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
 //!                   /sent         the controllers have the end of the output
+//!   staging/<lease>               the job's files while they are fetched; becomes `work`
+//!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
 //! ```
 //!
 //! These files outlive the agent and its supervisors. A power loss may lose the last few seconds.
@@ -63,6 +66,8 @@ pub(crate) const REMOTE_SHELL: &str = "spillway-rsh";
 const RECORD: &str = "record";
 pub(crate) const WORK: &str = "work";
 const CHECKPOINT: &str = "checkpoint";
+const LAST_CHECKPOINT: &str = "last-checkpoint";
+const PRIVATE_CHECKPOINT: &str = "private/saved/checkpoint";
 pub(crate) const PRIVATE: &str = "private";
 pub(crate) const PRIVATE_TMP: &str = "private/tmp";
 pub(crate) const PRIVATE_VAR_TMP: &str = "private/var-tmp";
@@ -129,7 +134,39 @@ impl Attempts {
 
     /// The same for an isolated attempt, which cannot write to the attempt's directory.
     pub(crate) fn private_checkpoint(&self, lease: LeaseId) -> PathBuf {
-        self.path(lease).join(PRIVATE_CHECKPOINTS).join(CHECKPOINT)
+        self.path(lease).join(PRIVATE_CHECKPOINT)
+    }
+
+    /// The places of that file in an attempt's directory. It only moves to a later one.
+    pub(crate) const fn checkpoint_names() -> [&'static str; 3] {
+        [CHECKPOINT, PRIVATE_CHECKPOINT, LAST_CHECKPOINT]
+    }
+
+    /// Deletes the private directories. The last checkpoint may not have been collected yet.
+    pub(crate) fn remove_private(&self, lease: LeaseId) -> io::Result<()> {
+        let announcement = self.private_checkpoint(lease);
+        if announcement.symlink_metadata().is_ok_and(|it| it.is_file())
+            && self.outbox(lease).exists()
+        {
+            fs::rename(announcement, self.path(lease).join(LAST_CHECKPOINT))?;
+        }
+        directory_tree::remove(&self.private(lease))
+    }
+
+    pub(crate) fn staging_directory(&self) -> PathBuf {
+        self.directory.with_file_name("staging")
+    }
+
+    pub(crate) fn staging(&self, lease: LeaseId) -> PathBuf {
+        self.staging_directory().join(lease.to_string())
+    }
+
+    pub(crate) fn outbox_directory(&self) -> PathBuf {
+        self.directory.with_file_name("outbox")
+    }
+
+    pub(crate) fn outbox(&self, lease: LeaseId) -> PathBuf {
+        self.outbox_directory().join(lease.to_string())
     }
 
     /// The directories of an isolated attempt that are deleted when it ends.
@@ -203,7 +240,10 @@ impl Attempts {
             nodes: assignment.launch.spec.nodes,
         };
         let written = atomic_file::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
-            .and_then(|()| directory_builder().create(path.join(WORK)))
+            .and_then(|()| match assignment.launch.spec.files {
+                Some(_) => fs::rename(self.staging(assignment.lease), path.join(WORK)),
+                None => directory_builder().create(path.join(WORK)),
+            })
             .and_then(|()| atomic_file::fill(&path.join(RECORD), &record.encode()));
         if written.is_err() {
             // Nothing was started, and a full disk needs the space.
@@ -370,11 +410,12 @@ impl Attempts {
         !exit.is_silent && now.minus(exit.ended_at) < Timestamp(SEND_SPAN.0)
     }
 
-    /// Attempts whose outcome the controllers have, ordered by the time of their end.
+    /// Attempts whose outcome the controllers have, ordered by the time of their end. Attempts
+    /// with files that no store has yet are left out.
     fn forgotten(&self) -> io::Result<BTreeSet<(Timestamp, LeaseId)>> {
         let mut forgotten = BTreeSet::new();
         for lease in self.leases()? {
-            if self.path(lease).join(FORGOTTEN).exists() {
+            if self.path(lease).join(FORGOTTEN).exists() && !self.outbox(lease).exists() {
                 let ended_at = self.exit(lease).map_or(Timestamp(0), |exit| exit.ended_at);
                 forgotten.insert((ended_at, lease));
             }
@@ -403,15 +444,20 @@ impl Attempts {
     }
 
     pub(crate) fn leases(&self) -> io::Result<Vec<LeaseId>> {
-        let mut leases = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let name = entry?.file_name();
-            let lease = name.to_str().and_then(|name| name.parse::<LeaseId>().ok());
-            leases.extend(lease.filter(|lease| *lease.to_string() == *name));
-        }
-        leases.sort_unstable();
-        Ok(leases)
+        leases_in(&self.directory)
     }
+}
+
+/// The leases after which entries of a directory are named.
+pub(crate) fn leases_in(directory: &Path) -> io::Result<Vec<LeaseId>> {
+    let mut leases = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let lease = name.to_str().and_then(|name| name.parse::<LeaseId>().ok());
+        leases.extend(lease.filter(|lease| *lease.to_string() == *name));
+    }
+    leases.sort_unstable();
+    Ok(leases)
 }
 
 fn directory_builder() -> DirBuilder {

@@ -94,7 +94,8 @@ impl BootWindow {
     }
 }
 
-fn interruption(orders: &SupervisorOrders, now: Instant) -> Option<Outcome> {
+/// The outcome of an attempt that has to end before it has a supervisor.
+pub(crate) fn interruption(orders: &SupervisorOrders, now: Instant) -> Option<Outcome> {
     if let Some(end) = &orders.end {
         return Some(end.outcome.clone());
     }

@@ -29,7 +29,6 @@ use specs::wire::agent::{Cause, Outcome};
 use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
-use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::{
@@ -474,7 +473,7 @@ impl Supervisor {
         if !self.connection.send(&Notice::Ended(exit)) {
             // The record is the only copy, and the agent may be down for long.
             let _ = attempts.sync(lease);
-            let _ = directory_tree::remove(&attempts.private(lease));
+            let _ = attempts.remove_private(lease);
         }
         self.connection
     }

@@ -21,11 +21,12 @@ use crate::attempt::protocol::{
 };
 use crate::data_dir::agent_lifetime::{DataDir, Orphans};
 use crate::data_dir::config::Config;
+use crate::job_files::LEAVE_SPAN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);
 /// Longer than an agent takes to end its attempts and report that.
-const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + 10_000);
+const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + LEAVE_SPAN.0 + 10_000);
 
 const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";
 const PACKAGE_DIRECTORY: &str = "/var/lib/spillway/agent";

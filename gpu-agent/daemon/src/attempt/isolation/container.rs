@@ -189,8 +189,10 @@ impl ContainerBuilder<'_> {
 
     /// As in Docker and Kubernetes, a missing working directory is created.
     fn workdir(&self, root: &ContainerRoot<'_>, image: &StoredImage) -> io::Result<PathBuf> {
-        let named = [&self.assignment.launch.spec.workdir, &image.workdir];
-        let Some(path) = named.into_iter().find(|path| !path.is_empty()) else {
+        let spec = &self.assignment.launch.spec;
+        let named = [&spec.workdir, &image.workdir].into_iter().find(|path| !path.is_empty());
+        // A job with files starts where they are.
+        let Some(path) = named.filter(|_| spec.files.is_none()) else {
             return Ok(self.attempts.work(self.assignment.lease));
         };
         let path = Path::new("/").join(path);

@@ -39,6 +39,20 @@ impl JobUser {
         }
     }
 
+    /// The owner of a file, for access to it.
+    pub(crate) fn with_ids(uid: u32, gid: u32) -> Self {
+        let gid = Gid::from_raw(gid);
+        let shell = SHELL_DEFAULT.into();
+        Self {
+            name: uid.to_string(),
+            uid: Uid::from_raw(uid),
+            gid,
+            groups: vec![gid],
+            home: None,
+            shell,
+        }
+    }
+
     fn named(name: &str, uid_min: u32) -> Result<Self, String> {
         let found = User::from_name(name)
             .map_err(|error| format!("cannot look up the Unix user `{name}`: {error}"))?;

@@ -1,0 +1,226 @@
+//! The files that travel with a job: fetches them before an attempt starts, and sends its
+//! checkpoints and results to a store. `specs/decisions/0063-files.md` describes the protocol.
+//!
+//! ```text
+//!   store ─download─▶ staging/<lease> ─▶ work folder ─collector─▶ outbox/<lease> ─sender─▶ store
+//! ```
+//!
+//! # Invariants
+//! * A job's files are read and written with the rights of its user.
+//! * An attempt is reported as pending from the report of its end until a store has all its parts.
+
+mod checkpoint;
+mod collector;
+mod copy;
+pub(crate) mod download;
+mod outbox;
+mod sender;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use fabric_files::fetch::Stores;
+use fabric_quic::endpoint::Endpoint;
+use fabric_quic::env::Env;
+use fabric_quic::pool::Pool;
+use gpu_agent_core::KnownAttempt;
+use specs::id::{LeaseId, NodeId, Revision};
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::{Launch, NodeOrders};
+use specs::wire::parts::{PENDING_MAX, PendingFiles, StoreAddress};
+use tokio::sync::{Notify, Semaphore, watch};
+
+use crate::attempt::directory_tree;
+use crate::attempt::files::Attempts;
+use crate::data_dir::config::Config;
+use collector::{Collector, CollectorOrders};
+use download::Download;
+use outbox::{Outbox, OutboxRecord};
+use sender::Sender;
+
+/// How long a download is repeated while no store answers.
+const DOWNLOAD_PATIENCE: Millis = Millis(120_000);
+/// Most results and snapshots that are sent at a time. Checkpoints do not wait for them.
+const RESULTS_IN_FLIGHT: usize = 4;
+/// How long a leaving agent continues to send after its last attempt has ended.
+pub(crate) const LEAVE_SPAN: Millis = Millis(60_000);
+
+pub(crate) struct JobFiles {
+    context: FileContext,
+    addresses: watch::Sender<Vec<StoreAddress>>,
+    attempts: BTreeMap<LeaseId, TrackedAttempt>,
+    last_end: Instant,
+}
+
+/// What the tasks of all attempts share.
+#[derive(Clone)]
+struct FileContext {
+    env: Env,
+    node: NodeId,
+    attempts: Attempts,
+    stores: Stores,
+    result_permits: Arc<Semaphore>,
+    /// Requests a report.
+    wake: Arc<Notify>,
+}
+
+struct TrackedAttempt {
+    outbox: Arc<Outbox>,
+    orders: watch::Sender<CollectorOrders>,
+}
+
+impl JobFiles {
+    /// Continues with the outboxes of earlier processes. `running` are the adopted attempts.
+    pub(crate) fn load(
+        endpoint: &Endpoint,
+        config: &Config,
+        attempts: &Attempts,
+        running: &BTreeSet<LeaseId>,
+        wake: &Arc<Notify>,
+    ) -> io::Result<Self> {
+        let (addresses, receiver) = watch::channel(Vec::new());
+        let context = FileContext {
+            env: endpoint.env().clone(),
+            node: config.node.clone(),
+            attempts: attempts.clone(),
+            stores: Stores {
+                pool: Pool::new(endpoint.clone()),
+                site: config.site.clone(),
+                addresses: receiver,
+                patience: DOWNLOAD_PATIENCE,
+                reads_in_place: true,
+            },
+            result_permits: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT)),
+            wake: wake.clone(),
+        };
+        let last_end = context.env.clock.now();
+        let mut files = Self { context, addresses, attempts: BTreeMap::new(), last_end };
+        directory_tree::remove(&attempts.staging_directory())?;
+        for outbox in Outbox::load_all(attempts)? {
+            let lease = outbox.lease();
+            files.track(outbox);
+            if !running.contains(&lease) {
+                files.handle_end(lease);
+            }
+        }
+        Ok(files)
+    }
+
+    /// Call this after the runner has handled the orders. `ended` are the attempts that it has ended.
+    pub(crate) fn handle_orders(
+        &mut self,
+        orders: &FileOrdersOfNode,
+        ended: impl Iterator<Item = LeaseId>,
+    ) {
+        let ended: BTreeSet<LeaseId> = ended.collect();
+        // An attempt is tracked while it is known, so that its parts are sent only once.
+        self.attempts.retain(|lease, it| ended.contains(lease) || !it.outbox.is_finished());
+        let Some(stores) = &orders.stores else { return };
+        self.addresses.send_replace(stores.clone());
+        for (lease, order) in &orders.attempts {
+            // The other nodes of its gang may have started, and their home waits for all.
+            if ended.contains(lease) && !self.attempts.contains_key(lease) {
+                let record = OutboxRecord::new(&order.known, None);
+                self.track(Outbox::new(&self.context.attempts, *lease, record));
+                self.handle_end(*lease);
+            }
+            let Some(tracked) = self.attempts.get(lease) else { continue };
+            tracked.orders.send_if_modified(|current| {
+                let is_newer = order.snapshot > current.snapshot;
+                current.snapshot = current.snapshot.max(order.snapshot);
+                is_newer
+            });
+        }
+    }
+
+    /// Returns the work that precedes the attempt's processes; none for a job without files.
+    pub(crate) fn handle_start(
+        &mut self,
+        lease: LeaseId,
+        known: &KnownAttempt,
+        launch: &mut Launch,
+    ) -> Option<Download> {
+        launch.spec.files.as_ref()?;
+        let record = OutboxRecord::new(known, Some(launch));
+        let outbox = self.track(Outbox::new(&self.context.attempts, lease, record));
+        // The supervisor does not need the list, which may be longer than its messages.
+        Some(Download::new(self.context.clone(), outbox, launch.files.take()))
+    }
+
+    /// Call this when no process of the attempt is left.
+    pub(crate) fn handle_end(&mut self, lease: LeaseId) {
+        let Some(tracked) = self.attempts.get(&lease) else { return };
+        self.last_end = self.context.env.clock.now();
+        tracked.orders.send_modify(|orders| orders.has_ended = true);
+    }
+
+    /// The attempts whose files no store has yet.
+    pub(crate) fn pending(&self) -> Vec<PendingFiles> {
+        self.attempts.values().filter_map(TrackedAttempt::pending).take(PENDING_MAX).collect()
+    }
+
+    /// True if a leaving agent should wait, because files are being sent or synced.
+    pub(crate) fn is_sending(&self, now: Instant) -> bool {
+        now.since(self.last_end) < LEAVE_SPAN
+            && self.attempts.values().any(|tracked| {
+                tracked
+                    .pending()
+                    .is_some_and(|it| it.obstacle.is_empty() || !tracked.outbox.is_synced())
+            })
+    }
+
+    fn track(&mut self, outbox: Outbox) -> Arc<Outbox> {
+        let outbox = Arc::new(outbox);
+        let (orders, receiver) = watch::channel(CollectorOrders::default());
+        let context = self.context.clone();
+        let collector = Collector::new(context.clone(), outbox.clone(), receiver);
+        let sender = Sender::new(context.clone(), outbox.clone());
+        let shared = outbox.clone();
+        self.context.env.spawn(async move {
+            tokio::select! {
+                _ = futures::future::join(Box::pin(collector.run()), Box::pin(sender.run())) => {}
+                () = Box::pin(shared.sync_when_due(&context.env)) => {}
+            }
+            shared.finish().await;
+            context.wake.notify_one();
+        });
+        self.attempts.insert(outbox.lease(), TrackedAttempt { outbox: outbox.clone(), orders });
+        outbox
+    }
+}
+
+impl TrackedAttempt {
+    fn pending(&self) -> Option<PendingFiles> {
+        self.outbox.pending(self.orders.borrow().has_ended)
+    }
+}
+
+/// What [`JobFiles`] needs of a node's orders.
+#[derive(Default)]
+pub(crate) struct FileOrdersOfNode {
+    /// None if the orders say nothing about files.
+    stores: Option<Vec<StoreAddress>>,
+    attempts: BTreeMap<LeaseId, SendOrder>,
+}
+
+struct SendOrder {
+    known: KnownAttempt,
+    snapshot: Revision,
+}
+
+impl FileOrdersOfNode {
+    pub(crate) fn of(orders: &NodeOrders) -> Self {
+        let Some(files) = &orders.files else { return Self::default() };
+        let mut attempts = BTreeMap::new();
+        for sending in &files.attempts {
+            let Some(order) = orders.leases.iter().find(|it| it.lease == sending.lease) else {
+                continue;
+            };
+            let known =
+                KnownAttempt { home: order.home.clone(), job: order.job, epoch: order.epoch };
+            attempts.insert(order.lease, SendOrder { known, snapshot: sending.snapshot });
+        }
+        Self { stores: Some(files.stores.clone()), attempts }
+    }
+}

@@ -1,0 +1,241 @@
+//! Adds the checkpoints, the snapshots, the end and the result of one attempt to its outbox.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use fabric_files::directory::{Directory, io_fault, run_blocking};
+use fabric_files::scan::{Scan, SkipReason, Skipped};
+use specs::fault::{Fault, FaultCode};
+use specs::id::Revision;
+use specs::job::files::CheckpointSpec;
+use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Cause;
+use specs::wire::parts::{Part, PartKind, short_note};
+use tokio::sync::watch;
+
+use super::FileContext;
+use super::checkpoint::{Announcement, CheckpointCopier, CopiedCheckpoint};
+use super::copy::{copy_entry, create_for, open_work_folder, owner_of, skipped_note};
+use super::outbox::{NewPart, Outbox};
+use crate::attempt::directory_tree;
+use crate::attempt::protocol::ExitRecord;
+
+const POLL_INTERVAL: Millis = Millis(50);
+/// How long the file of a sharded checkpoint may be empty: a shell truncates it before it writes.
+const LABEL_PATIENCE: Millis = Millis(1_000);
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CollectorOrders {
+    /// The latest request for a snapshot.
+    pub(super) snapshot: Revision,
+    pub(super) has_ended: bool,
+}
+
+pub(super) struct Collector {
+    context: FileContext,
+    outbox: Arc<Outbox>,
+    orders: watch::Receiver<CollectorOrders>,
+    copier: Arc<Mutex<CheckpointCopier>>,
+}
+
+impl Collector {
+    pub(super) fn new(
+        context: FileContext,
+        outbox: Arc<Outbox>,
+        orders: watch::Receiver<CollectorOrders>,
+    ) -> Self {
+        Self { context, outbox, orders, copier: Arc::default() }
+    }
+
+    /// Returns when the outbox is closed.
+    pub(super) async fn run(mut self) {
+        let checkpoint = self.outbox.record().checkpoint.clone();
+        while !self.outbox.record().is_closed {
+            let orders = *self.orders.borrow_and_update();
+            if let Some(spec) = checkpoint.as_ref().filter(|_| !self.outbox.has_rebooted) {
+                self.collect_checkpoint(spec, orders.has_ended).await;
+            }
+            if orders.has_ended {
+                return self.close().await;
+            }
+            if orders.snapshot > self.outbox.record().snapshot {
+                self.collect_snapshot(orders.snapshot).await;
+            }
+            tokio::select! {
+                Ok(()) = self.orders.changed() => {}
+                () = self.context.env.sleep(POLL_INTERVAL), if checkpoint.is_some() => {}
+                // The agent is exiting, and its next process continues.
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    fn part(&self, kind: PartKind) -> Part {
+        self.outbox.record().part(kind, &self.context.node)
+    }
+
+    async fn collect_checkpoint(&self, spec: &CheckpointSpec, has_ended: bool) {
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let read = run_blocking(move || Ok(Announcement::read(&attempts, lease))).await;
+        let Ok(Some(announcement)) = read else { return };
+        let touched = announcement.touched;
+        if touched == self.outbox.record().touched {
+            return;
+        }
+        let saved_at = Timestamp(touched / NANOS_PER_MILLI);
+        let is_recent = self.context.env.clock.wall().0.abs_diff(saved_at.0) < LABEL_PATIENCE.0;
+        if spec.is_sharded && announcement.is_empty() && is_recent && !has_ended {
+            return;
+        }
+        let new = match self.copy_checkpoint(spec, &announcement).await {
+            Ok(new) => NewPart { part: Part { saved_at, ..new.part }, ..new },
+            Err(why) => {
+                tracing::info!(%lease, why, "a checkpoint is discarded");
+                self.remove_next_copy().await;
+                let note = short_note(&why);
+                NewPart {
+                    part: Part { saved_at, note, ..self.part(PartKind::Discarded) },
+                    bytes: None,
+                }
+            }
+        };
+        self.outbox.add(vec![new], |record| record.touched = touched).await;
+    }
+
+    async fn copy_checkpoint(
+        &self,
+        spec: &CheckpointSpec,
+        announcement: &Announcement,
+    ) -> Result<NewPart, String> {
+        let label = if spec.is_sharded { announcement.label()? } else { String::new() };
+        let spec = spec.clone();
+        let touched = announcement.touched;
+        let copier = self.copier.clone();
+        let copied = self.copy_with(move |work, to| {
+            let mut copier = copier.lock().unwrap_or_else(PoisonError::into_inner);
+            copier
+                .copy(&spec, touched, work, to)
+                .map_err(|why| Fault::new(FaultCode::Conflict, why))
+        });
+        let CopiedCheckpoint { bytes, note } = copied.await.map_err(|fault| fault.message)?;
+        let part = Part { label, note: short_note(&note), ..self.part(PartKind::Checkpoint) };
+        Ok(NewPart { part, bytes: Some(bytes) })
+    }
+
+    async fn collect_snapshot(&self, request: Revision) {
+        let outputs = self.outbox.record().outputs.clone();
+        let part = Part { request, ..self.part(PartKind::Snapshot) };
+        let copied = self.copy_with(move |work, to| copy_outputs(&outputs, part, work, to)).await;
+        let new = match copied {
+            Ok(new) => new,
+            Err(fault) => {
+                self.remove_next_copy().await;
+                let note = short_note(&fault.message);
+                let part =
+                    Part { request, note, is_incomplete: true, ..self.part(PartKind::Snapshot) };
+                NewPart { part, bytes: None }
+            }
+        };
+        self.outbox.add(vec![new], |record| record.snapshot = request).await;
+    }
+
+    /// Runs `copy` with the job's rights, the work folder and the directory of the next part.
+    async fn copy_with<T: Send + 'static>(
+        &self,
+        copy: impl FnOnce(&Directory, &Directory) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let path = self.outbox.copy_path(self.outbox.next_number());
+        let opened = run_blocking(move || {
+            let work = open_work_folder(&attempts, lease).map_err(no_work_folder)?;
+            let owner = owner_of(&attempts.work(lease)).map_err(no_work_folder)?;
+            let to = create_for(&path, owner).map_err(|it| io_fault("copy", b"", &it))?;
+            Ok([work, to])
+        });
+        let [work, to] = opened.await?;
+        work.run(move |work| copy(work, &to)).await
+    }
+
+    async fn remove_next_copy(&self) {
+        let path = self.outbox.copy_path(self.outbox.next_number());
+        // What is left is deleted before the next copy, or with the outbox.
+        let _ = run_blocking(move || Ok(directory_tree::remove(&path))).await;
+    }
+
+    async fn close(&self) {
+        let record = self.outbox.record().clone();
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let found = run_blocking(move || Ok(attempts.record(lease).and(attempts.exit(lease))));
+        let exit = found.await.unwrap_or_default();
+        // Without a launch, an attempt that has run here has sent its parts under an earlier process.
+        let is_unknown = record.account.is_none() && exit.is_none();
+        let mut parts = Vec::new();
+        if is_unknown || record.checkpoint.is_some() {
+            parts.push(NewPart { part: self.part(PartKind::End), bytes: None });
+        }
+        if is_unknown || !record.outputs.is_empty() {
+            parts.push(self.result(record.outputs, exit).await);
+        }
+        self.outbox.add(parts, |record| record.is_closed = true).await;
+    }
+
+    async fn result(&self, outputs: Vec<String>, exit: Option<ExitRecord>) -> NewPart {
+        let mut part = self.part(PartKind::Result);
+        let Some(exit) = exit.filter(|exit| exit.started_at != Timestamp(0)) else {
+            part.note = "the attempt did not start there".into();
+            return NewPart { part, bytes: None };
+        };
+        part.has_exited = exit.outcome.is_own();
+        if exit.outcome.cause() == Some(Cause::DiskLimit) {
+            part.note = "the work folder exceeded its limit, and was deleted".into();
+            part.is_incomplete = true;
+            return NewPart { part, bytes: None };
+        }
+        if self.outbox.has_rebooted {
+            part.note = "its node restarted before the files were synced".into();
+            part.is_incomplete = true;
+        }
+        NewPart { part, bytes: Some(self.measure(outputs).await.unwrap_or_default()) }
+    }
+
+    /// The size of the outputs, for reports. The sender finds any error again.
+    async fn measure(&self, outputs: Vec<String>) -> Option<u64> {
+        let work = open_work_folder(&self.context.attempts, self.outbox.lease()).ok()?;
+        let scan = work.run(move |work| Scan::of_roots(work, &outputs)).await.ok()?;
+        Some(scan.entries.iter().map(|scanned| scanned.entry.bytes).sum())
+    }
+}
+
+/// Copies each file as it is at that moment.
+fn copy_outputs(
+    outputs: &[String],
+    mut part: Part,
+    work: &Directory,
+    to: &Directory,
+) -> Result<NewPart, Fault> {
+    let Scan { entries, mut skipped } = Scan::of_roots(work, outputs)?;
+    let mut bytes = 0;
+    for entry in entries.into_iter().map(|scanned| scanned.entry) {
+        match copy_entry(work, to, &entry) {
+            Ok(_) => bytes += entry.bytes,
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                let reason = SkipReason::Unreadable(error.to_string());
+                skipped.push(Skipped { path: entry.path.0, reason });
+            }
+            Err(error) => return Err(io_fault("copy", &entry.path.0, &error)),
+        }
+    }
+    part.note = short_note(&skipped_note(&skipped));
+    Ok(NewPart { part, bytes: Some(bytes) })
+}
+
+fn no_work_folder(error: io::Error) -> Fault {
+    if error.kind() == io::ErrorKind::NotFound {
+        return Fault::new(FaultCode::NotFound, "the attempt has no work folder yet");
+    }
+    Fault::new(FaultCode::Internal, format!("cannot open the work folder: {error}"))
+}

@@ -1,0 +1,98 @@
+//! Copies files out of a work folder whose job may still write to it.
+
+use std::any::Any;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::path::Path;
+use std::sync::Arc;
+
+use fabric_files::directory::{Directory, Rights};
+use fabric_files::manifest::{Entry, EntryKind};
+use fabric_files::scan::{SkipReason, Skipped};
+use fabric_files::unpack::set_modified;
+use specs::id::LeaseId;
+
+use crate::attempt::directory_tree;
+use crate::attempt::files::Attempts;
+use crate::attempt::isolation::user::JobUser;
+
+/// The work folder, with the rights of its owner.
+pub(super) fn open_work_folder(attempts: &Attempts, lease: LeaseId) -> io::Result<Directory> {
+    let path = attempts.work(lease);
+    Ok(Directory::open(&path)?.with_rights(rights_of(owner_of(&path)?)))
+}
+
+/// The owner of a directory; none if it is the agent's user.
+pub(super) fn owner_of(path: &Path) -> io::Result<Option<JobUser>> {
+    let metadata = path.metadata()?;
+    let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
+    Ok((!is_own).then(|| JobUser::with_ids(metadata.uid(), metadata.gid())))
+}
+
+/// Creates an empty directory that belongs to the user, and opens it with that user's rights.
+pub(super) fn create_for(path: &Path, user: Option<JobUser>) -> io::Result<Directory> {
+    directory_tree::remove(path)?;
+    DirBuilder::new().mode(0o700).recursive(true).create(path)?;
+    if let Some(user) = &user {
+        chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
+    }
+    Ok(Directory::open(path)?.with_rights(rights_of(user)))
+}
+
+fn rights_of(user: Option<JobUser>) -> Option<Rights> {
+    let user = user?;
+    Some(Arc::new(move || Ok(Box::new(user.assume_rights()?) as Box<dyn Any>)))
+}
+
+/// The state of a file after its copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copied {
+    /// The copy has the content that the scan has described.
+    Unchanged,
+    Changed,
+    /// There is no copy.
+    Missing,
+}
+
+/// Copies one entry whose parent was copied before.
+pub(super) fn copy_entry(from: &Directory, to: &Directory, entry: &Entry) -> io::Result<Copied> {
+    let path = &entry.path.0;
+    match entry.kind {
+        EntryKind::Directory => to.create_directory(path, entry.mode).map(|()| Copied::Unchanged),
+        EntryKind::Link => to.create_link(entry).map(|()| Copied::Unchanged),
+        EntryKind::File => match from.open_file(path) {
+            Ok(source) => copy_file(&source, to, entry),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Copied::Missing),
+            Err(error) => Err(error),
+        },
+    }
+}
+
+fn copy_file(source: &File, to: &Directory, entry: &Entry) -> io::Result<Copied> {
+    let mut target = to.create_file(&entry.path.0, entry.mode)?;
+    // A clone takes no time and no space, on file systems that have them.
+    if rustix::fs::ioctl_ficlone(&target, source).is_err() {
+        io::copy(&mut source.take(source.metadata()?.len()), &mut target)?;
+    }
+    set_modified(&target, entry)?;
+    let metadata = source.metadata()?;
+    let is_unchanged = metadata.len() == entry.bytes && modified(&metadata) == entry.modified;
+    Ok(if is_unchanged { Copied::Unchanged } else { Copied::Changed })
+}
+
+/// In nanoseconds since 1970.
+pub(super) fn modified(metadata: &std::fs::Metadata) -> u64 {
+    let seconds = u64::try_from(metadata.mtime()).unwrap_or_default();
+    seconds.saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec().unsigned_abs())
+}
+
+/// Names the most serious of the entries that were left out, and counts the others.
+pub(super) fn skipped_note(skipped: &[Skipped]) -> String {
+    let unreadable = skipped.iter().find(|it| matches!(it.reason, SkipReason::Unreadable(_)));
+    let Some(first) = unreadable.or(skipped.first()) else { return String::new() };
+    match skipped.len() - 1 {
+        0 => first.to_string(),
+        others => format!("{first}; {others} more are left out"),
+    }
+}

@@ -1,0 +1,171 @@
+//! Fills the work folder of an attempt with its inputs and its checkpoint, before it starts.
+
+use std::sync::Arc;
+
+use fabric_files::directory::{Directory, io_fault, run_blocking};
+use fabric_files::fetch::RemoteFolder;
+use fabric_files::path;
+use fabric_files::select::{OnConflict, PartListing, Selection};
+use fabric_files::unpack::{UnpackMode, unpack};
+use futures::future::try_join_all;
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::{Folder, shown};
+use specs::unit::Millis;
+use specs::wire::agent::{Cause, Outcome};
+use specs::wire::parts::{InputFiles, StartFiles};
+use tokio::sync::watch;
+
+use super::FileContext;
+use super::checkpoint::FOREIGN_SHARD_TIME;
+use super::copy::create_for;
+use super::outbox::Outbox;
+use crate::attempt::isolation::user::JobUser;
+use crate::attempt::mount_wait::interruption;
+use crate::attempt::protocol::{Assignment, SupervisorOrders};
+use crate::attempt::refusal::Refusal;
+
+/// How often a download checks whether its attempt has to end.
+const POLL_INTERVAL: Millis = Millis(50);
+
+pub(crate) struct Download {
+    context: FileContext,
+    outbox: Arc<Outbox>,
+    files: Option<Box<StartFiles>>,
+}
+
+impl Download {
+    pub(super) fn new(
+        context: FileContext,
+        outbox: Arc<Outbox>,
+        files: Option<Box<StartFiles>>,
+    ) -> Self {
+        Self { context, outbox, files }
+    }
+
+    /// Fills the staging directory, which becomes the attempt's work folder.
+    ///
+    /// # Errors
+    /// The outcome of the attempt, which must not start.
+    pub(crate) async fn run(
+        &self,
+        assignment: &Assignment,
+        orders: &watch::Receiver<SupervisorOrders>,
+    ) -> Result<(), Outcome> {
+        let env = &self.context.env;
+        let mut staging = Box::pin(self.stage(assignment));
+        loop {
+            let staged = env.timeout(POLL_INTERVAL, &mut staging).await;
+            if let Some(outcome) = interruption(&orders.borrow(), env.clock.now()) {
+                return Err(outcome);
+            }
+            if let Ok(staged) = staged {
+                return staged.map_err(Refusal::outcome);
+            }
+        }
+    }
+
+    async fn stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
+        let files = self.files.as_deref();
+        let files = files.ok_or_else(|| Refusal::new(Cause::Store, "its lease names no files"))?;
+        self.outbox.save().await.map_err(|error| {
+            Refusal::new(Cause::Disk, format!("cannot create the attempt's outbox: {error}"))
+        })?;
+        let directory = self.create_directory(assignment).await?;
+        let mut inputs: Vec<&InputFiles> = files.inputs.iter().collect();
+        // An input replaces files of an input that contains it.
+        inputs.sort_by_key(|input| input.to.len());
+        let checkpoint = self.outbox.record().checkpoint.clone();
+        let restored = checkpoint.filter(|_| !files.checkpoint.is_empty()).map(|it| it.path);
+        for input in inputs {
+            let unpacked = self.unpack_input(input, restored.as_deref(), &directory).await;
+            unpacked.map_err(|it| refusal(&format!("the input `{}`", shown(&input.to)), &it))?;
+        }
+        let rank = assignment.launch.node_rank as usize;
+        let unpacked = self.unpack_checkpoint(&files.checkpoint, rank, &directory).await;
+        unpacked.map_err(|fault| refusal("the checkpoint", &fault))
+    }
+
+    async fn create_directory(&self, assignment: &Assignment) -> Result<Directory, Refusal> {
+        let plan = assignment.isolation.clone();
+        let user = run_blocking(move || Ok(plan.as_ref().map(JobUser::resolve).transpose())).await;
+        let user = user.map_err(|fault| Refusal::new(Cause::Start, fault.message))?;
+        let node = &assignment.node;
+        let user =
+            user.map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
+        let path = self.context.attempts.staging(assignment.lease);
+        let created = run_blocking(move || {
+            create_for(&path, user).map_err(|it| io_fault("create", b"", &it))
+        });
+        created.await.map_err(|fault| Refusal::new(Cause::Disk, fault.message))
+    }
+
+    /// Leaves out what is at `restored`, so that a checkpoint is not mixed with other files.
+    async fn unpack_input(
+        &self,
+        input: &InputFiles,
+        restored: Option<&str>,
+        directory: &Directory,
+    ) -> Result<(), Fault> {
+        let parts = self.open_all(input.parts.iter().map(|part| &part.folder)).await?;
+        let listings = input.parts.iter().zip(&parts);
+        let listings: Vec<PartListing<'_>> = listings
+            .map(|(part, remote)| PartListing {
+                node: part.node.as_ref(),
+                entries: &remote.entries,
+            })
+            .collect();
+        let mut selection = Selection::of(&listings, input.from.as_bytes(), OnConflict::Fail)?;
+        let to = input.to.as_bytes();
+        if selection.entries.is_empty() && !input.from.is_empty() {
+            let message = format!("the job's results have no `{}`", input.from);
+            return Err(Fault::new(FaultCode::InvalidArgument, message));
+        }
+        if let Some(restored) = restored {
+            selection.entries.retain(|selected| {
+                path::below(&path::join(to, &selected.entry.path.0), restored.as_bytes()).is_none()
+            });
+        }
+        let name = path::name(input.from.as_bytes());
+        let to = if to.is_empty() && selection.is_file() { name } else { to };
+        unpack(&parts, selection, directory, to, UnpackMode::Fresh).await
+    }
+
+    /// Every node gets all shards. Of two files with one path, it gets its own.
+    async fn unpack_checkpoint(
+        &self,
+        folders: &[Folder],
+        rank: usize,
+        directory: &Directory,
+    ) -> Result<(), Fault> {
+        let mut parts = self.open_all(folders.iter()).await?;
+        if rank < parts.len() {
+            parts[..=rank].rotate_right(1);
+        }
+        let listings: Vec<PartListing<'_>> =
+            parts.iter().map(|part| PartListing { node: None, entries: &part.entries }).collect();
+        let mut selection = Selection::of(&listings, b"", OnConflict::KeepFirst)?;
+        for foreign in selection.entries.iter_mut().filter(|selected| selected.part > 0) {
+            foreign.entry.modified = FOREIGN_SHARD_TIME;
+        }
+        unpack(&parts, selection, directory, b"", UnpackMode::Fresh).await
+    }
+
+    async fn open_all(
+        &self,
+        folders: impl Iterator<Item = &Folder>,
+    ) -> Result<Vec<RemoteFolder>, Fault> {
+        let opening: Vec<_> = folders.map(|folder| self.context.stores.open(folder)).collect();
+        try_join_all(opening).await
+    }
+}
+
+fn refusal(what: &str, fault: &Fault) -> Refusal {
+    let cause = if fault.code == FaultCode::DiskFull {
+        Cause::Disk
+    } else if [FaultCode::InvalidArgument, FaultCode::Conflict].contains(&fault.code) {
+        Cause::Inputs
+    } else {
+        Cause::Store
+    };
+    Refusal::new(cause, format!("cannot fetch {what}: {}", fault.message))
+}

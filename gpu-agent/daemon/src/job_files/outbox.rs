@@ -1,0 +1,367 @@
+//! The parts of one attempt that no store has yet.
+//!
+//! ```text
+//!   outbox/<lease>/record     the attempt, and its waiting parts in order
+//!                 /<number>/  the copied files of a checkpoint or a snapshot
+//! ```
+//!
+//! A result is read from the work folder. Files are synced only if they wait for some seconds, so
+//! the record states which of them have survived a power loss for certain.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use fabric_daemon::beside;
+use fabric_files::backlog::superseded;
+use fabric_quic::env::Env;
+use gpu_agent_core::KnownAttempt;
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, Epoch, JobId, LeaseId, NodeId, Revision, SiteId};
+use specs::job::files::CheckpointSpec;
+use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Launch;
+use specs::wire::parts::{Part, PartKind, PendingFiles, short_note};
+use tokio::sync::Notify;
+
+use crate::attempt::directory_tree;
+use crate::attempt::files::{Attempts, leases_in};
+use crate::data_dir::agent_lifetime::boot_id;
+use crate::data_dir::atomic_file;
+
+const RECORD: &str = "record";
+/// A part that waits for this long is synced.
+const SYNC_DELAY: Millis = Millis(2_000);
+const POWER_LOSS_NOTE: &str = "its node restarted before the files were synced";
+
+specs::message! {
+    pub struct OutboxRecord {
+        1 => home: SiteId,
+        2 => job: JobId,
+        3 => epoch: Epoch,
+        4 => rank: u32,
+        /// None if the node has not received the launch.
+        5 => account: Option<AccountId>,
+        6 => outputs: Vec<String>,
+        7 => checkpoint: Option<CheckpointSpec>,
+        /// The last announcement of a checkpoint that was handled, in nanoseconds since 1970.
+        8 => touched: u64,
+        /// Of the last checkpoint that a store has taken.
+        9 => sent_saved_at: Timestamp,
+        /// The last request for a snapshot that was handled.
+        10 => snapshot: Revision,
+        /// The attempt has ended, and no part will be added.
+        11 => is_closed: bool,
+        12 => parts: Vec<WaitingPart>,
+        13 => last_number: u64,
+        /// The files of parts up to this number are synced.
+        14 => synced_number: u64,
+        /// The boot of the machine in which the files were written.
+        15 => boot_id: String,
+        /// The work folder has files that could not be sent, and stays as long as the job's output.
+        16 => keeps_work_folder: bool,
+    }
+
+    pub struct WaitingPart {
+        1 => number: u64,
+        /// Without its folder, which is computed when it is sent.
+        2 => part: Part,
+        3 => has_files: bool,
+        4 => bytes: u64,
+    }
+}
+
+impl OutboxRecord {
+    pub(super) fn new(known: &KnownAttempt, launch: Option<&Launch>) -> Self {
+        let files = launch.and_then(|launch| launch.spec.files.as_deref());
+        Self {
+            home: known.home.clone(),
+            job: known.job,
+            epoch: known.epoch,
+            rank: launch.map_or(0, |launch| launch.node_rank),
+            account: launch.and_then(|it| it.files.as_ref()).map(|files| files.account.clone()),
+            outputs: files.map(|files| files.outputs.clone()).unwrap_or_default(),
+            checkpoint: files.and_then(|files| files.checkpoint.clone()),
+            touched: 0,
+            sent_saved_at: Timestamp(0),
+            snapshot: Revision(0),
+            is_closed: false,
+            parts: Vec::new(),
+            last_number: 0,
+            synced_number: 0,
+            boot_id: boot_id(),
+            keeps_work_folder: false,
+        }
+    }
+
+    /// A part of this attempt without files.
+    pub(super) fn part(&self, kind: PartKind, node: &NodeId) -> Part {
+        let part = Part::empty(kind, self.home.clone(), self.job, self.epoch, node.clone());
+        Part { rank: self.rank, ..part }
+    }
+
+    /// True unless the job is known to have neither outputs nor checkpoints.
+    fn may_send(&self) -> bool {
+        self.account.is_none() || self.checkpoint.is_some() || !self.outputs.is_empty()
+    }
+
+    /// Marks the parts whose files a power loss may have damaged.
+    fn handle_reboot(&mut self) {
+        let unsynced = self.parts.iter_mut().filter(|it| it.number > self.synced_number);
+        for waiting in unsynced.filter(|waiting| waiting.has_files) {
+            waiting.part.note = POWER_LOSS_NOTE.into();
+            if waiting.part.kind == PartKind::Result {
+                waiting.part.is_incomplete = true;
+            } else {
+                waiting.drop_files(POWER_LOSS_NOTE);
+            }
+        }
+        // An open record keeps its boot, which tells the collector not to trust the work folder.
+        if self.is_closed {
+            self.boot_id = boot_id();
+        }
+    }
+}
+
+impl WaitingPart {
+    /// Turns it into the notice that its files are lost.
+    pub(super) fn drop_files(&mut self, why: &str) {
+        self.has_files = false;
+        self.bytes = 0;
+        self.part.note = short_note(why);
+        self.part.is_incomplete = true;
+        if self.part.kind == PartKind::Checkpoint {
+            self.part.kind = PartKind::Discarded;
+        }
+    }
+}
+
+pub(super) struct Outbox {
+    attempts: Attempts,
+    lease: LeaseId,
+    record: Mutex<OutboxRecord>,
+    /// Why the first part could not be sent.
+    obstacle: Mutex<Option<Fault>>,
+    /// Held while the record is written.
+    writer: tokio::sync::Mutex<()>,
+    /// The machine has restarted while the work folder was being written.
+    pub(super) has_rebooted: bool,
+    is_finished: AtomicBool,
+    /// A part was added, or the record was closed.
+    pub(super) sendable: Notify,
+    sync_due: Notify,
+}
+
+impl Outbox {
+    /// Does not touch the disk.
+    pub(super) fn new(attempts: &Attempts, lease: LeaseId, record: OutboxRecord) -> Self {
+        Self {
+            attempts: attempts.clone(),
+            lease,
+            has_rebooted: record.boot_id != boot_id(),
+            record: Mutex::new(record),
+            obstacle: Mutex::default(),
+            writer: tokio::sync::Mutex::default(),
+            is_finished: AtomicBool::new(false),
+            sendable: Notify::new(),
+            sync_due: Notify::new(),
+        }
+    }
+
+    /// Deletes the outboxes of attempts that had not started: their leases may still start.
+    pub(super) fn load_all(attempts: &Attempts) -> io::Result<Vec<Self>> {
+        let directory = attempts.outbox_directory();
+        if !directory.exists() {
+            return Ok(Vec::new());
+        }
+        let mut all = Vec::new();
+        for lease in leases_in(&directory)? {
+            let path = attempts.outbox(lease);
+            let bytes = fs::read(path.join(RECORD)).unwrap_or_default();
+            let record = OutboxRecord::decode(&bytes).ok();
+            let record = record.filter(|it| it.is_closed || attempts.record(lease).is_some());
+            let Some(mut record) = record else {
+                directory_tree::remove(&path)?;
+                continue;
+            };
+            if record.boot_id != boot_id() {
+                record.handle_reboot();
+            }
+            let outbox = Self::new(attempts, lease, record);
+            outbox.sync_due.notify_one();
+            all.push(outbox);
+        }
+        Ok(all)
+    }
+
+    pub(super) fn lease(&self) -> LeaseId {
+        self.lease
+    }
+
+    pub(super) fn record(&self) -> MutexGuard<'_, OutboxRecord> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Where the files of a part are copied to.
+    pub(super) fn copy_path(&self, number: u64) -> PathBuf {
+        self.attempts.outbox(self.lease).join(number.to_string())
+    }
+
+    /// The number that the next part will have. Only the collector adds parts.
+    pub(super) fn next_number(&self) -> u64 {
+        self.record().last_number + 1
+    }
+
+    /// Writes the record.
+    pub(super) async fn save(&self) -> io::Result<()> {
+        let _turn = self.writer.lock().await;
+        let bytes = self.record().encode();
+        let directory = self.attempts.outbox(self.lease);
+        let written = beside::run("outbox", move || {
+            DirBuilder::new().mode(0o700).recursive(true).create(&directory)?;
+            atomic_file::replace_reserved(&directory.join(RECORD), &bytes)
+        });
+        written.await?
+    }
+
+    /// After a failure the parts are still sent, unless this process ends first.
+    pub(super) async fn save_or_warn(&self) {
+        if let Err(error) = self.save().await {
+            tracing::warn!(lease = %self.lease, %error, "cannot record the files of an attempt");
+        }
+    }
+
+    /// Adds parts and changes the record in one step. `bytes` is present for a part with files.
+    pub(super) async fn add(&self, parts: Vec<NewPart>, change: impl FnOnce(&mut OutboxRecord)) {
+        let dropped = {
+            let mut record = self.record();
+            for NewPart { part, bytes } in parts {
+                record.last_number += 1;
+                let number = record.last_number;
+                let has_files = bytes.is_some();
+                record.parts.push(WaitingPart {
+                    number,
+                    part,
+                    has_files,
+                    bytes: bytes.unwrap_or(0),
+                });
+            }
+            change(&mut record);
+            // The first part may be in flight.
+            take_superseded(&mut record, 1)
+        };
+        self.save_or_warn().await;
+        self.sendable.notify_one();
+        self.sync_due.notify_one();
+        self.remove_copy(dropped).await;
+    }
+
+    /// Removes the first part, which a store has taken or refused.
+    pub(super) async fn remove_first(&self) {
+        let number = self.record().parts.remove(0).number;
+        self.set_obstacle(None);
+        self.save_or_warn().await;
+        self.remove_copy(Some(number)).await;
+    }
+
+    /// Records why the first part was not sent. One that does not fit gives way to a newer one.
+    pub(super) async fn handle_failure(&self, fault: Fault) {
+        let is_stuck = fault.code == FaultCode::DiskFull;
+        self.set_obstacle(Some(fault));
+        let dropped = if is_stuck { take_superseded(&mut self.record(), 0) } else { None };
+        if dropped.is_some() {
+            self.save_or_warn().await;
+            self.remove_copy(dropped).await;
+        }
+    }
+
+    fn set_obstacle(&self, fault: Option<Fault>) {
+        *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = fault;
+    }
+
+    async fn remove_copy(&self, number: Option<u64>) {
+        let Some(path) = number.map(|number| self.copy_path(number)) else { return };
+        // What is left is deleted with the outbox.
+        let _ = beside::run("outbox", move || directory_tree::remove(&path)).await;
+    }
+
+    pub(super) fn pending(&self, has_ended: bool) -> Option<PendingFiles> {
+        let record = self.record();
+        let awaits_parts = has_ended && !record.is_closed && record.may_send();
+        if record.parts.is_empty() && !awaits_parts {
+            return None;
+        }
+        let obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(PendingFiles {
+            home: record.home.clone(),
+            job: record.job,
+            epoch: record.epoch,
+            bytes: record.parts.iter().map(|waiting| waiting.bytes).sum(),
+            obstacle: obstacle.as_ref().map(|it| short_note(&it.message)).unwrap_or_default(),
+            waits_for_space: obstacle.as_ref().is_some_and(|it| it.code == FaultCode::DiskFull),
+        })
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        let record = self.record();
+        record.parts.iter().all(|it| !it.has_files || it.number <= record.synced_number)
+    }
+
+    /// Never returns.
+    pub(super) async fn sync_when_due(&self, env: &Env) {
+        loop {
+            self.sync_due.notified().await;
+            env.sleep(SYNC_DELAY).await;
+            if self.is_synced() {
+                continue;
+            }
+            let number = self.record().last_number;
+            let directory = self.attempts.directory().to_owned();
+            let synced = beside::run("outbox", move || {
+                rustix::fs::syncfs(File::open(directory)?).map_err(io::Error::from)
+            });
+            if matches!(synced.await, Ok(Ok(()))) {
+                self.record().synced_number = number;
+                self.save_or_warn().await;
+            }
+        }
+    }
+
+    /// Deletes the outbox and the work folder. Call this when it is closed and empty.
+    pub(super) async fn finish(self: &Arc<Self>) {
+        let outbox = self.clone();
+        let removed = beside::run("outbox", move || {
+            let keeps_work_folder = outbox.record().keeps_work_folder;
+            directory_tree::remove(&outbox.attempts.staging(outbox.lease))?;
+            if !keeps_work_folder {
+                directory_tree::remove(&outbox.attempts.work(outbox.lease))?;
+            }
+            directory_tree::remove(&outbox.attempts.outbox(outbox.lease))
+        });
+        if let Err(error) = removed.await.flatten() {
+            tracing::warn!(lease = %self.lease, %error, "cannot delete the files of an attempt");
+        }
+        self.is_finished.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_finished.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) struct NewPart {
+    pub(super) part: Part,
+    /// The size of its files; none if it has none.
+    pub(super) bytes: Option<u64>,
+}
+
+/// Removes a part from position `first` on that a newer one replaces. Returns its number.
+fn take_superseded(record: &mut OutboxRecord, first: usize) -> Option<u64> {
+    let waiting: Vec<&Part> = record.parts.iter().skip(first).map(|it| &it.part).collect();
+    let position = superseded(&waiting)?;
+    Some(record.parts.remove(first + position).number)
+}

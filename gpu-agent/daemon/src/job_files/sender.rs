@@ -1,0 +1,187 @@
+//! Sends the parts of an outbox to a store, in order.
+
+use std::sync::Arc;
+
+use fabric_files::directory::{Directory, io_fault};
+use fabric_files::pack::PackedFolder;
+use fabric_files::protocol::{connect, is_refusal};
+use fabric_files::scan::{Scan, SkipReason, Skipped};
+use fabric_files::send::{FolderSource, Progress, send};
+use fabric_quic::backoff::Backoff;
+use specs::fault::{Fault, FaultCode};
+use specs::job::files::{Digest, FolderId};
+use specs::unit::Millis;
+use specs::wire::parts::{Part, PartKind, short_note};
+use specs::wire::store::WriteRequest;
+
+use super::FileContext;
+use super::copy::{open_work_folder, skipped_note};
+use super::outbox::{Outbox, WaitingPart};
+
+const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
+
+pub(super) struct Sender {
+    context: FileContext,
+    outbox: Arc<Outbox>,
+}
+
+/// A part whose files have been read once.
+struct PackedPart {
+    number: u64,
+    part: Part,
+    source: Option<Arc<dyn FolderSource>>,
+}
+
+impl Sender {
+    pub(super) fn new(context: FileContext, outbox: Arc<Outbox>) -> Self {
+        Self { context, outbox }
+    }
+
+    /// Returns when the outbox is closed and empty.
+    pub(super) async fn run(self) {
+        let env = &self.context.env;
+        let mut last: Option<PackedPart> = None;
+        let mut failures = 0;
+        while let Some(waiting) = self.first().await {
+            let is_result = waiting.has_files && waiting.part.kind != PartKind::Checkpoint;
+            let permits = &self.context.result_permits;
+            let permit = if is_result { permits.acquire().await.ok() } else { None };
+            let packed = match last.take().filter(|packed| packed.number == waiting.number) {
+                Some(packed) => packed,
+                None => self.pack(waiting).await,
+            };
+            let sent = self.send_to_any(&packed).await;
+            drop(permit);
+            match sent {
+                Err(fault) if !is_refusal(&fault) => {
+                    // The files are read again if they may have changed.
+                    last = Some(packed).filter(|_| fault.code != FaultCode::Internal);
+                    self.outbox.handle_failure(fault).await;
+                    env.sleep(RETRY.delay(failures, env.random_u64())).await;
+                    failures = failures.saturating_add(1);
+                }
+                sent => {
+                    failures = 0;
+                    self.handle_answer(&packed.part, sent);
+                    self.outbox.remove_first().await;
+                }
+            }
+        }
+    }
+
+    async fn first(&self) -> Option<WaitingPart> {
+        loop {
+            {
+                let record = self.outbox.record();
+                if record.is_closed || !record.parts.is_empty() {
+                    return record.parts.first().cloned();
+                }
+            }
+            self.outbox.sendable.notified().await;
+        }
+    }
+
+    fn handle_answer(&self, part: &Part, sent: Result<(), Fault>) {
+        let mut record = self.outbox.record();
+        let lease = self.outbox.lease();
+        let kind = part.kind;
+        record.keeps_work_folder |= kind == PartKind::Result && part.is_incomplete;
+        let Err(fault) = sent else {
+            tracing::debug!(%lease, %kind, "a store has a part");
+            if kind == PartKind::Checkpoint {
+                record.sent_saved_at = part.saved_at;
+            }
+            return;
+        };
+        tracing::info!(%lease, %kind, %fault, "a part is refused");
+        // A conflict means that the attempt does not count.
+        record.keeps_work_folder |= kind == PartKind::Result && fault.code != FaultCode::Conflict;
+    }
+
+    async fn pack(&self, mut waiting: WaitingPart) -> PackedPart {
+        let number = waiting.number;
+        if waiting.part.kind == PartKind::End {
+            waiting.part.saved_at = self.outbox.record().sent_saved_at;
+        }
+        if !waiting.has_files {
+            return PackedPart { number, part: waiting.part, source: None };
+        }
+        match self.pack_files(&waiting).await {
+            Ok(packed) => packed,
+            Err(fault) => {
+                waiting.drop_files(&fault.message);
+                PackedPart { number, part: waiting.part, source: None }
+            }
+        }
+    }
+
+    async fn pack_files(&self, waiting: &WaitingPart) -> Result<PackedPart, Fault> {
+        let mut part = waiting.part.clone();
+        let record = self.outbox.record().clone();
+        let account = record.account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?;
+        let (directory, roots) = if part.kind == PartKind::Result {
+            (open_work_folder(&self.context.attempts, self.outbox.lease()), record.outputs)
+        } else {
+            (Directory::open(&self.outbox.copy_path(waiting.number)), vec![String::new()])
+        };
+        let directory = directory.map_err(|error| io_fault("open", b"", &error))?;
+        let packed = directory.run(move |directory| {
+            let mut scan = Scan::of_roots(directory, &roots)?;
+            let mut skipped = std::mem::take(&mut scan.skipped);
+            let mut packed = PackedFolder::of(directory, scan.into_entries())?;
+            packed.skipped.append(&mut skipped);
+            Ok(packed)
+        });
+        let packed = packed.await?;
+        add_skipped(&mut part, &packed.skipped)?;
+        let owner = FolderId {
+            home: record.home,
+            account,
+            job: Some(record.job),
+            digest: Digest::default(),
+        };
+        part.folder = Some(packed.folder(owner));
+        Ok(PackedPart { number: waiting.number, part, source: Some(Arc::new(packed)) })
+    }
+
+    /// A job prefers one store, so that its checkpoints share blocks.
+    async fn send_to_any(&self, packed: &PackedPart) -> Result<(), Fault> {
+        let stores = &self.context.stores;
+        let mut addresses = stores.addresses.borrow().clone();
+        addresses.retain(|store| !store.is_draining);
+        let preferred = packed.part.job.0.checked_rem(addresses.len() as u128).unwrap_or(0);
+        addresses.rotate_left(usize::try_from(preferred).unwrap_or(0));
+        let write = WriteRequest::of_part(packed.part.clone());
+        let mut last =
+            Fault::new(FaultCode::Unreachable, format!("no store of {} is up", stores.site));
+        for store in &addresses {
+            let sent = match connect(&stores.pool, &stores.site, store).await {
+                Ok(connection) => {
+                    send(&connection, &write, packed.source.clone(), &Progress::default()).await
+                }
+                Err(fault) => Err(fault),
+            };
+            match sent {
+                Err(fault) if !is_refusal(&fault) => last = fault,
+                answered => return answered,
+            }
+        }
+        Err(last)
+    }
+}
+
+/// A checkpoint is complete or absent. Other parts state what they lack.
+fn add_skipped(part: &mut Part, skipped: &[Skipped]) -> Result<(), Fault> {
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    let note = skipped_note(skipped);
+    if part.kind == PartKind::Checkpoint {
+        return Err(Fault::new(FaultCode::Internal, note));
+    }
+    part.is_incomplete |= skipped.iter().any(|it| matches!(it.reason, SkipReason::Unreadable(_)));
+    if part.note.is_empty() {
+        part.note = short_note(&note);
+    }
+    Ok(())
+}
