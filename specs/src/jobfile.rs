@@ -49,8 +49,9 @@ pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_settings, read_setti
 pub use pitfalls::warnings;
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{
-    OneOrMany, RawArray, RawData, RawGpus, RawHealth, RawInput, RawJobFile, RawMetadata,
-    RawPlacement, RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime, RawTopology,
+    OneOrMany, RawArray, RawCheckpoint, RawData, RawGpus, RawHealth, RawInput, RawJobFile,
+    RawMetadata, RawPlacement, RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime,
+    RawTopology,
 };
 pub use value::closest;
 

@@ -28,6 +28,7 @@ use crate::simulate::SimulateArgs;
 use crate::site::SiteCommand;
 use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
+use crate::store::StoreCommand;
 
 /// Run GPU jobs on a site and, when it is full, on the sites that lend to it.
 #[derive(Debug, Parser)]
@@ -44,7 +45,8 @@ Exit codes: 0 done; 1 other; 2 usage; 3 not found; 4 not allowed; 5 conflict; 6 
 7 unreachable or timed out, safe to repeat; 8 outcome unknown, repeat with the printed request id.
 `job wait` and `job run --wait` or `--follow` end with the job's own code, through restarts of the
 controllers. If stderr says that the code is not the job's own: 124 time ran out; 125 the job was
-lost, refused or cancelled, or its site has not answered for an hour. 130 Ctrl-C.";
+lost, refused or cancelled, its results are lost or wait for space, or its site has not answered for
+an hour. 130 Ctrl-C.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -78,6 +80,9 @@ pub(crate) enum Command {
     /// The machines of a site
     #[command(subcommand)]
     Node(NodeCommand),
+    /// The processes that hold the files of a site's jobs
+    #[command(subcommand)]
+    Store(StoreCommand),
     /// The GPUs of a site, and what is known of their health
     #[command(subcommand)]
     Gpu(GpuCommand),

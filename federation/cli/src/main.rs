@@ -33,6 +33,7 @@ mod replay;
 mod reservation;
 mod simulate;
 mod site;
+mod store;
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -55,6 +56,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::Terminal;
 use crate::site::{capacity, lending, peering};
+use crate::store::StoreCommand;
 
 /// A controller's state is many small allocations, made by one thread and freed by others.
 #[global_allocator]
@@ -109,10 +111,12 @@ fn env_path(name: &str) -> Option<PathBuf> {
 /// A controller's default log filter. Openraft logs every heartbeat that a dead member misses.
 const SERVE_LOG: &str = "info,openraft=error";
 
-/// A controller always logs. Other commands log only if [`LOG_VARIABLE`] is set.
+/// A controller and a store always log. Other commands log only if [`LOG_VARIABLE`] is set.
 fn start_log(command: &Command) -> Outcome<Option<Log>> {
     let file = if let Command::Serve(args) = command {
         Some(args.log_file.clone().filter(|_| !args.check))
+    } else if let Command::Store(StoreCommand::Serve(args)) = command {
+        Some(args.log_file.clone())
     } else {
         None
     };
@@ -143,6 +147,7 @@ fn make_private(command: &Command) {
             | Command::Backup(_)
             | Command::Context(_)
             | Command::Login(_)
+            | Command::Store(StoreCommand::Serve(_))
     );
     if writes {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -197,6 +202,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Join(args) => peering::join(app, args).await,
         Command::Site(command) => site::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
+        Command::Store(command) => store::run(app, command).await,
         Command::Gpu(command) => gpu::run(app, command).await,
         Command::Capacity(format) => capacity::run(app, format).await,
         Command::Grant(command) => lending::grants(app, command).await,

@@ -58,6 +58,14 @@ pub(crate) fn parse_span(text: &str) -> Result<Millis, String> {
     span_or_hint(text)
 }
 
+/// A size such as `500Gi`, in bytes.
+pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+    let bytes = specs::jobfile::parse_mib(text).and_then(|mib| mib.checked_mul(1 << 20));
+    bytes
+        .filter(|bytes| *bytes > 0)
+        .ok_or_else(|| format!("`{text}` is not a size such as `500Gi` or `20Ti`"))
+}
+
 pub(crate) fn parse_gpus(text: &str) -> Result<GpuCount, String> {
     text.parse().map(GpuCount).map_err(|_| format!("`{text}` is not a number of GPUs"))
 }

@@ -4,12 +4,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
+use specs::job::files::size_text;
 use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     ClassCount, CpuLimit, Empty, GuestUidView, QuotaChanged, QuotaListRequest, QuotaView,
-    QuotaViews, RemoveQuotaRequest, SetQuotaRequest,
+    QuotaViews, RemoveQuotaRequest, SetQuotaRequest, StorageLimit,
 };
 use specs::wire::method::Method;
 
@@ -17,7 +18,7 @@ use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::{FormatArgs, parse_gpus};
+use crate::options::{FormatArgs, parse_bytes, parse_gpus};
 use crate::output::{Item, Listed, Output, note};
 
 pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
@@ -78,6 +79,7 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
             ("Weight", weight(view).to_string()),
             ("Holds", counts(&view.used, view.used_cpu_milli)),
             ("Held lately", counts(&view.lately, view.lately_cpu_milli)),
+            ("Stores", size_text(view.stored_bytes)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
             ("Unix user id", pool_uid(view).map(|uid| uid.to_string()).unwrap_or_default()),
         ]
@@ -97,6 +99,8 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         no_limit,
         cpus,
         no_cpu_limit,
+        storage,
+        no_storage_limit,
         weight,
         priority_max,
         priority_default,
@@ -104,15 +108,20 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     let has_priority = priority_max.is_some() || priority_default.is_some();
     let has_limit = max.is_some() || guaranteed.is_some() || no_limit;
     let cpus = (cpus.is_some() || no_cpu_limit).then_some(CpuLimit { max: cpus });
-    if !has_limit && weight.is_none() && !has_priority && cpus.is_none() {
+    let storage =
+        (storage.is_some() || no_storage_limit).then_some(StorageLimit { max_bytes: storage });
+    if !has_limit && weight.is_none() && !has_priority && cpus.is_none() && storage.is_none() {
         let failure = Failure::new(FaultCode::InvalidArgument, "nothing is to be set");
-        let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --weight, --priority-max or \
-             --priority-default";
+        let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --storage, \
+             --no-storage-limit, --weight, --priority-max or --priority-default";
         return Err(failure.with_hint(hint));
     }
     let mut client = app.client()?;
     if cpus.is_some() {
         client.require_version(ClusterVersion::ISOLATION, "quotas of CPUs").await?;
+    }
+    if storage.is_some() {
+        client.require_version(ClusterVersion::FILES, "quotas of storage").await?;
     }
     let class = match class {
         Some(name) => Some(limit_class(&mut client, &account, name).await?),
@@ -126,7 +135,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         priority_max,
         priority_default,
         cpus,
-        storage: None,
+        storage,
     };
     let changed: QuotaChanged = client.change(Method::QuotaSet, &request).await?;
     client.close().await;
@@ -180,7 +189,8 @@ fn max_text(view: &QuotaView) -> Option<String> {
     let limits = limits.filter_map(|it| it.max.map(|max| (max, &it.class)));
     let gpus = limits.map(|(max, class)| format!("{max} {}", class_text(class.as_ref())));
     let cpus = view.quota.as_ref().and_then(|quota| quota.cpus_max);
-    joined(gpus.chain(cpus.map(|max| cpus_text(max.into()))).collect())
+    let storage = view.storage_max_bytes.map(size_text);
+    joined(gpus.chain(cpus.map(|max| cpus_text(max.into()))).chain(storage).collect())
 }
 
 /// The account's guarantees, as text.
@@ -276,6 +286,8 @@ impl Listed for QuotaView {
             "cpus_max": self.quota.as_ref().and_then(|quota| quota.cpus_max),
             "used_cpu_milli": self.used_cpu_milli,
             "lately_cpu_milli": self.lately_cpu_milli,
+            "stored_bytes": self.stored_bytes,
+            "storage_max_bytes": self.storage_max_bytes,
         })
     }
 }
@@ -344,6 +356,12 @@ pub(crate) struct QuotaSetArgs {
     /// Take the limit of CPUs away
     #[arg(long, conflicts_with = "cpus")]
     pub(crate) no_cpu_limit: bool,
+    /// Most space that the files of its jobs take in this site's stores, such as `2Ti`
+    #[arg(long, value_parser = parse_bytes, value_name = "SIZE")]
+    pub(crate) storage: Option<u64>,
+    /// Take the limit of space away
+    #[arg(long, conflicts_with = "storage")]
+    pub(crate) no_storage_limit: bool,
     /// Its share beside its siblings [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     pub(crate) weight: Option<u32>,

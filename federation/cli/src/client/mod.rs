@@ -15,7 +15,7 @@ use fabric_quic::connection::{CallError, CallOptions, Connection};
 use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
-use fabric_quic::pool::CONTROL;
+use fabric_quic::pool::{CONTROL, Pool};
 use fabric_quic::reach::Unreached;
 use fabric_quic::renew::{ask_late, is_due_for_user};
 use fabric_quic::service::NoService;
@@ -130,6 +130,11 @@ impl Client {
     /// The certificate of the site's authority, DER.
     pub(crate) fn ca(&self) -> &[u8] {
         self.credentials.ca()
+    }
+
+    /// For connections to the site's stores. They end with this client.
+    pub(crate) fn pool(&self) -> Pool {
+        Pool::new(self.endpoint.clone())
     }
 
     /// Sends a read-only request.

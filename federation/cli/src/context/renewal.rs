@@ -36,6 +36,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Join(_)
         | Command::Site(_)
         | Command::Node(_)
+        | Command::Store(_)
         | Command::Gpu(_)
         | Command::Capacity(_)
         | Command::Grant(_)

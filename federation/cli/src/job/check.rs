@@ -13,6 +13,7 @@ use specs::wire::method::Method;
 use super::args::{CheckFormat, JobCheckArgs};
 use super::describe::{gang, spec_rows};
 use super::export::{EnvValues, as_file, yaml};
+use super::files::upload::PendingUploads;
 use super::input::{self, Input};
 use super::warnings;
 use crate::app::App;
@@ -42,6 +43,10 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
         print(args.format, file, spec)?;
         warnings::print(file, spec);
         warnings::suggest_binding(spec);
+        if let Err(failure) = PendingUploads::scan(&valid[nth..=nth]) {
+            exit_code = failure.exit_code();
+            output::failure(&failure, app.terminal());
+        }
         let Some(site_client) = &mut client else { continue };
         match request_check(site_client, spec).await {
             Ok(checked) => {
@@ -69,7 +74,9 @@ fn client(app: &App) -> Option<Client> {
 }
 
 async fn request_check(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
-    if spec.container.is_some() {
+    if spec.files.is_some() {
+        client.require_version(ClusterVersion::FILES, "jobs with files").await?;
+    } else if spec.container.is_some() {
         client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;
     }
     let request = JobCheck { spec: Arc::new(spec.clone()) };

@@ -80,6 +80,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
         ("Labels", Some(assignments(&spec.labels).join(","))),
     ];
     let mut rows = vec![("Command", command(spec)), ("Environment", environment(spec, values))];
+    rows.extend(spec.files.iter().flat_map(|files| super::files::describe::spec_rows(files)));
     for (name, value) in optional {
         rows.extend(value.filter(|value| !value.is_empty()).map(|value| (name, value)));
     }

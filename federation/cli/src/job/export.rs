@@ -152,6 +152,9 @@ pub(crate) fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     });
     prune(&mut file);
     file["spec"]["run"] = run(spec, values);
+    if let Some(files) = &spec.files {
+        super::files::describe::export(files, &mut file["spec"]);
+    }
     file
 }
 

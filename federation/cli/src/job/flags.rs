@@ -7,7 +7,9 @@ use clap::Args;
 use specs::id::JobName;
 use specs::job::JobSpec;
 use specs::job::container::ContainerSpec;
-use specs::jobfile::{ENV_RESERVED, JobFileError, OneOrMany, Path, RawJobFile, RawSpec};
+use specs::jobfile::{
+    ENV_RESERVED, JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawSpec,
+};
 
 use super::args::parse_label;
 use super::script::is_shell_identifier;
@@ -99,6 +101,15 @@ pub(crate) struct JobFlags {
     /// Working directory on the nodes; `.` is the current one [default: a new, empty directory]
     #[arg(long, short = 'D', visible_alias = "chdir", value_name = "DIR")]
     workdir: Option<PathBuf>,
+    /// Upload this folder, and start the job in it; `.gitignore` and `.spillwayignore` apply
+    #[arg(long, value_name = "DIR", conflicts_with = "workdir")]
+    upload: Option<PathBuf>,
+    /// Files and folders in the work folder that are sent home when the job ends; may be repeated
+    #[arg(long, value_delimiter = ',', value_name = "PATH")]
+    outputs: Vec<String>,
+    /// The file or folder that is sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`
+    #[arg(long, value_name = "PATH")]
+    checkpoint: Option<String>,
     /// Copy the standard output to this file on the node, or on a mount of the container; `%j` is the job's id, `%x` its name, `%a` the array index
     #[arg(long, value_name = "FILE")]
     stdout: Option<String>,
@@ -138,6 +149,7 @@ impl JobFlags {
         file.metadata.labels.extend(self.label.iter().cloned());
         self.set_resources(&mut file.spec)?;
         self.set_scheduling(&mut file.spec);
+        self.set_files(&mut file.spec)?;
         self.set_command(&mut file.spec)?;
         let spec = JobSpec::try_from(file)?;
         self.check_workdir(&spec)?;
@@ -156,6 +168,10 @@ impl JobFlags {
         let reason = format!("`{}` is not mounted in the container", spec.workdir);
         Err(JobFileError::new(Path::of("spec.run.workdir"), reason)
             .with_hint("add `--mount .`, or name an absolute path in the image"))
+    }
+
+    pub(crate) fn has_upload(&self) -> bool {
+        self.upload.is_some()
     }
 
     pub(crate) fn has_image(&self) -> bool {
@@ -240,6 +256,23 @@ impl JobFlags {
         }
     }
 
+    fn set_files(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        if let Some(folder) = &self.upload {
+            spec.run.workdir.clear();
+            spec.inputs.retain(|input| input.job.is_some() || input.to.as_deref() != Some("."));
+            let from = absolute(folder, "spec.inputs")?;
+            spec.inputs.push(RawInput { job: None, from, to: Some(".".into()) });
+        }
+        if !self.outputs.is_empty() {
+            spec.outputs = Some(OneOrMany::Many(self.outputs.clone()));
+        }
+        if let Some(path) = &self.checkpoint {
+            let new = RawCheckpoint { path: String::new(), keep: None, sharded: None };
+            spec.checkpoint.get_or_insert(new).path.clone_from(path);
+        }
+        Ok(())
+    }
+
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         set(&mut spec.run.starts_on, self.starts_on.clone());
         set(&mut spec.run.image, self.image.clone());
@@ -252,11 +285,14 @@ impl JobFlags {
         if let Some(workdir) = &self.workdir {
             spec.run.workdir = absolute(workdir, "spec.run.workdir")?;
         }
+        let has_files =
+            !spec.inputs.is_empty() || spec.outputs.is_some() || spec.checkpoint.is_some();
+        let workdir = if has_files { ".".to_owned() } else { spec.run.workdir.clone() };
         if let Some(pattern) = &self.stdout {
-            spec.run.stdout = output_pattern(pattern, &spec.run.workdir, "spec.run.stdout")?;
+            spec.run.stdout = output_pattern(pattern, &workdir, "spec.run.stdout")?;
         }
         if let Some(pattern) = &self.stderr {
-            spec.run.stderr = output_pattern(pattern, &spec.run.workdir, "spec.run.stderr")?;
+            spec.run.stderr = output_pattern(pattern, &workdir, "spec.run.stderr")?;
         }
         Ok(())
     }
@@ -297,6 +333,8 @@ impl JobFlags {
             "spec.run.workdir" => ("--workdir", self.workdir.is_some()),
             "spec.run.stdout" => ("--stdout", self.stdout.is_some()),
             "spec.run.stderr" => ("--stderr", self.stderr.is_some()),
+            "spec.outputs" => ("--outputs", !self.outputs.is_empty()),
+            "spec.checkpoint.path" => ("--checkpoint", self.checkpoint.is_some()),
             "spec.after" => ("--after", !self.after.is_empty()),
             "spec.reservation" => ("--reservation", self.reservation.is_some()),
             _ => return None,

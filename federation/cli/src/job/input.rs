@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use specs::job::JobSpec;
 use specs::jobfile::{self, API_VERSION, Format, KIND};
 
+use super::files::upload::resolve_paths;
 use super::flags::JobFlags;
 use super::script::{self, Script, is_script};
 use crate::args::Cli;
@@ -62,6 +63,7 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
             }
             Err(failure) => Err(failure),
         };
+        let spec = spec.and_then(|mut spec| resolve_paths(&mut spec, &file).map(|()| spec));
         inputs.push(spec.map(|spec| Input { file, spec }));
     }
     inputs

@@ -7,6 +7,7 @@ mod cursor;
 mod dependencies;
 mod describe;
 mod export;
+mod files;
 mod flags;
 pub(crate) mod input;
 pub(crate) mod list;
@@ -48,6 +49,8 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
         JobCommand::Show(args) => show::run(app, args).await,
         JobCommand::State(args) => state::run(app, args).await,
         JobCommand::Logs(args) => logs::run(app, args).await,
+        JobCommand::Cp(args) => files::copy::run(app, args).await,
+        JobCommand::Files(command) => Box::pin(files::run(app, command)).await,
         JobCommand::Cancel(args) => cancel::run(app, args).await,
         JobCommand::Set(args) => set::run(app, args).await,
         JobCommand::Wait { job, format } => wait::run(app, &job, app.output(format)).await,
@@ -74,6 +77,11 @@ pub(crate) enum JobCommand {
     State(JobStateArgs),
     /// Print what a job's task wrote
     Logs(LogsArgs),
+    /// Copy the outputs or the last checkpoint of a job to this machine, also while it runs
+    Cp(files::copy::CopyArgs),
+    /// The files that the site's stores hold for a job
+    #[command(subcommand)]
+    Files(files::FilesCommand),
     /// Stop jobs for good
     Cancel(JobCancelArgs),
     /// Change the time limit of a job that waits or runs

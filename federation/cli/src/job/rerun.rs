@@ -45,6 +45,7 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     } else {
         input::from_tree(editable_file(&without_defaults(original), EnvValues::Shown), &args.job)?
     };
+    keep_uploads(original, &mut spec, &args.job);
     if original.container.is_none() && spec.container.is_some() && spec.env.contains_key("PATH") {
         note("note: the job's own `PATH` replaces that of the image");
     }
@@ -64,6 +65,15 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
         jobs.iter().map(|job| element(&spec, job)).collect::<Outcome<_>>()?
     };
     submit::submit(app, begun, &args.submit, inputs).await
+}
+
+/// The new job uses the stored uploads, except the one that `--upload` replaces.
+fn keep_uploads(original: &JobSpec, spec: &mut JobSpec, flags: &JobFlags) {
+    let stored = original.files.iter().flat_map(|files| &files.uploads);
+    let stored = stored.filter(|upload| !flags.has_upload() || !upload.to.is_empty());
+    for (upload, before) in spec.files.iter_mut().flat_map(|it| &mut it.uploads).zip(stored) {
+        upload.clone_from(before);
+    }
 }
 
 /// The CPU and memory that a job without GPUs has by default must not become its limits when the

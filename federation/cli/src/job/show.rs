@@ -1,14 +1,16 @@
 //! `federation job show`, and the lookup of jobs by id, id prefix or name.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 use specs::codec::{Blob, OrDefault};
 use specs::fault::FaultCode;
+use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::JobEndpoint;
-use specs::wire::client::{JobView, JobViews};
+use specs::wire::client::{JobFilesView, JobView, JobViews};
 use specs::wire::listing::{JobLookup, Page};
 use specs::wire::method::Method;
 
@@ -16,6 +18,7 @@ use super::args::{JobShowArgs, ShowFormat};
 use super::cancel::{by_state, count};
 use super::describe::{gang, spec_rows};
 use super::export::{EnvValues, as_file, job_file_text};
+use super::files::{self, describe};
 use super::lookup;
 use super::view::{cause_text, host_text, name, state_text};
 use crate::app::App;
@@ -53,6 +56,8 @@ pub(super) struct ShownJobs {
     pub(super) views: JobViews,
     pub(super) spec: Arc<JobSpec>,
     values: EnvValues,
+    /// Read only for `job show`.
+    files: BTreeMap<JobId, JobFilesView>,
 }
 
 /// How many elements of an array to read.
@@ -74,7 +79,7 @@ pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
     let mut faults = Vec::new();
     for text in &args.jobs {
         match read(&mut client, text, values, extent).await {
-            Ok(jobs) => shown.push(jobs),
+            Ok(jobs) => shown.push(jobs.with_files(&mut client, text).await?),
             Err(failure) if args.jobs.len() == 1 => return Err(failure),
             Err(failure) => faults.push(lookup::lookup_fault(failure)?),
         }
@@ -126,7 +131,7 @@ pub(super) async fn read(
         views.states = count(&views.jobs);
     }
     let spec = views.spec.take().unwrap_or_else(|| views.jobs[0].spec.clone());
-    Ok(ShownJobs { views, spec, values })
+    Ok(ShownJobs { views, spec, values, files: BTreeMap::new() })
 }
 
 fn with_spec(text: &str, page: Page, values: EnvValues) -> JobLookup {
@@ -135,6 +140,23 @@ fn with_spec(text: &str, page: Page, values: EnvValues) -> JobLookup {
 }
 
 impl ShownJobs {
+    /// Only a leader knows where files are.
+    async fn with_files(mut self, client: &mut Client, text: &str) -> Outcome<Self> {
+        if self.spec.files.is_some() && !client.is_stale() {
+            let views = files::read(client, text).await?.jobs;
+            self.files = views.into_iter().map(|view| (view.job, view)).collect();
+        }
+        Ok(self)
+    }
+
+    fn job_json(&self, job: &JobView) -> Value {
+        let mut json = job.json();
+        if let Some(files) = self.files.get(&job.id) {
+            json["files"] = describe::state_json(files);
+        }
+        json
+    }
+
     /// The number of jobs, including elements that were not read.
     fn count(&self) -> u32 {
         self.views.states.iter().map(|it| it.jobs).sum()
@@ -151,7 +173,7 @@ fn print_list(output: Output, shown: &[ShownJobs]) -> Outcome<()> {
     let mut items = Vec::new();
     for jobs in shown {
         let first = items.len();
-        items.extend(jobs.views.jobs.iter().map(Listed::json));
+        items.extend(jobs.views.jobs.iter().map(|job| jobs.job_json(job)));
         items[first]["spec"] = jobs.spec_json();
     }
     let revision = shown.first().map(|jobs| jobs.views.revision);
@@ -161,11 +183,14 @@ fn print_list(output: Output, shown: &[ShownJobs]) -> Outcome<()> {
 fn print_one(output: Output, shown: &ShownJobs, job: &JobView) -> Outcome<()> {
     let revision = Some(shown.views.revision);
     if output.format() == Format::Json {
-        let mut body = job.json();
+        let mut body = shown.job_json(job);
         body["spec"] = shown.spec_json();
         return output.document_as_of(JobView::KIND, body, revision);
     }
-    output.one(job, revision, || [details(job), spec_rows(&shown.spec, shown.values)].concat())?;
+    let files = shown.files.get(&job.id).map(describe::state_rows).unwrap_or_default();
+    output.one(job, revision, || {
+        [details(job), files, spec_rows(&shown.spec, shown.values)].concat()
+    })?;
     if output.format() == Format::Table && !job.attempts.is_empty() {
         output::line("", "\n")?;
         output.list(&job.attempts, None)?;
@@ -175,11 +200,11 @@ fn print_one(output: Output, shown: &ShownJobs, job: &JobView) -> Outcome<()> {
 
 /// Prints what the elements of an array share, then each element.
 fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
-    let ShownJobs { views, spec, values } = shown;
+    let ShownJobs { views, spec, values, files } = shown;
     let revision = Some(views.revision);
     match output.format() {
         Format::Json => {
-            let items: Vec<Value> = views.jobs.iter().map(Listed::json).collect();
+            let items: Vec<Value> = views.jobs.iter().map(|job| shown.job_json(job)).collect();
             let states: Map<String, Value> =
                 views.states.iter().map(|it| (it.state.clone(), it.jobs.into())).collect();
             let body = json!({ "items": items, "states": states, "spec": shown.spec_json() });
@@ -198,6 +223,7 @@ fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
                     ("Submitter", first.submitter.clone()),
                     ("Submitted", moment(first.submitted_at)),
                 ];
+                rows.extend(describe::array_row(files.values()));
                 rows.extend(spec_rows(spec, *values));
                 pairs(&rows)?;
                 output::line("", "\n")?;

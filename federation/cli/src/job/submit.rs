@@ -15,6 +15,7 @@ use specs::wire::client::{JobSubmit, JobSubmitted, UpgradeStatus};
 use specs::wire::listing::VersionList;
 use specs::wire::method::Method;
 
+use super::files::upload::PendingUploads;
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::{dependencies, logs, wait, warnings};
@@ -47,8 +48,15 @@ pub(crate) async fn submit(
     check(args, &inputs)?;
     dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
+    let uploads = PendingUploads::scan(&inputs)?;
+    if !args.yes {
+        uploads.check_size()?;
+    }
     let mut client = app.client()?;
-    if inputs.iter().any(|input| input.spec.container.is_some()) {
+    if inputs.iter().any(|input| input.spec.files.is_some()) {
+        client.require_version(ClusterVersion::FILES, "jobs with files").await?;
+        Box::pin(uploads.send(&mut client, &mut inputs)).await?;
+    } else if inputs.iter().any(|input| input.spec.container.is_some()) {
         // A controller of an earlier release would drop the image.
         client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;
     } else if inputs.iter().any(|input| input.spec.is_cpu_only()) {
@@ -78,7 +86,7 @@ pub(crate) async fn submit(
     let mut client = client.within(context::BUDGET);
     let resume = format!("federation job wait {first}");
     let work = async {
-        let all = wait::all_ended(&mut client, &ids).await;
+        let all = wait::all_complete(&mut client, &ids).await;
         all.map_err(|failure| wait::abort(app, failure, &resume))
     };
     let ends = wait::with_deadline(app, begun, &resume, work).await?;
@@ -295,6 +303,9 @@ pub(crate) struct SubmitArgs {
     /// Print its output until it ends, and end as it did
     #[arg(long, conflicts_with = "wait")]
     pub(crate) follow: bool,
+    /// Upload even more than 10 GiB or 200,000 files
+    #[arg(long, short = 'y')]
+    pub(crate) yes: bool,
     /// Name the request, so that repeating it submits nothing twice
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<RequestId>,

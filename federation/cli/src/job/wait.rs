@@ -6,6 +6,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::{JobState, JobView, JobWait};
 use specs::wire::method::Method;
 
+use super::files::results;
 use super::show::{details, select};
 use super::view::{self, state_word};
 use crate::app::{App, unless_interrupted};
@@ -25,7 +26,7 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let work = async {
         let found = find(&mut client, text).await.map_err(|failure| no_job(app, &failure))?;
         let ids: Vec<JobId> = found.iter().map(|job| job.id).collect();
-        let all = all_ended(&mut client, &ids).await;
+        let all = all_complete(&mut client, &ids).await;
         all.map_err(|failure| abort(app, failure, &resume))
     };
     let ends = with_deadline(app, begun, &resume, work).await?;
@@ -120,6 +121,20 @@ pub(crate) async fn find(client: &mut Client, text: &str) -> Outcome<Vec<JobView
     with_retries(client, async |client| select(client, text).await).await
 }
 
+/// Jobs that have ended.
+pub(crate) struct CompletedJobs {
+    pub(crate) jobs: Vec<JobView>,
+    /// Why results cannot be used; usually empty.
+    pub(crate) result_problems: Vec<String>,
+}
+
+/// Waits until the jobs have ended, and their results are at home or cannot arrive at present.
+pub(crate) async fn all_complete(client: &mut Client, ids: &[JobId]) -> Outcome<CompletedJobs> {
+    let jobs = all_ended(client, ids).await?;
+    let result_problems = Box::pin(results::wait_for(client, &jobs)).await?;
+    Ok(CompletedJobs { jobs, result_problems })
+}
+
 /// Waits for each job in turn.
 pub(crate) async fn all_ended(client: &mut Client, ids: &[JobId]) -> Outcome<Vec<JobView>> {
     let mut ends = Vec::new();
@@ -150,12 +165,21 @@ pub(crate) async fn changed(
 }
 
 /// Prints how the jobs ended, and exits with the code of the first that failed.
-pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
-    match ends {
+pub(crate) fn conclude(output: Output, ends: &CompletedJobs) -> Outcome<()> {
+    match ends.jobs.as_slice() {
         [job] => output.one(job, None, || details(job))?,
         jobs => output.list(jobs, None)?,
     }
-    let codes: Vec<u8> = ends.iter().map(exit_code_of).collect();
+    exit_as(ends)
+}
+
+/// Exits with the code of the first job that failed, unless results are missing.
+pub(crate) fn exit_as(ends: &CompletedJobs) -> Outcome<()> {
+    let codes: Vec<u8> = ends.jobs.iter().map(exit_code_of).collect();
+    if !ends.result_problems.is_empty() {
+        ends.result_problems.iter().for_each(|problem| note_foreign_exit_code(problem));
+        return Err(Failure::Exit(EXIT_NOT_THE_JOB));
+    }
     match codes.into_iter().find(|code| *code != 0) {
         None => Ok(()),
         Some(code) => Err(Failure::Exit(code)),
@@ -164,7 +188,7 @@ pub(crate) fn conclude(output: Output, ends: &[JobView]) -> Outcome<()> {
 
 /// The exit code for a job that has ended. Prints on stderr why the job failed, and whether the
 /// code is not the job's own.
-pub(crate) fn exit_code_of(job: &JobView) -> u8 {
+fn exit_code_of(job: &JobView) -> u8 {
     let name = view::name(job);
     let because = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
     match (job.state, job.exit_code) {

@@ -44,7 +44,7 @@ pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Out
     if waits {
         let named = joined(&nodes);
         let advice = format!("see what runs there: federation node show {}", nodes[0]);
-        let problem = format!("jobs still run on {named}");
+        let problem = format!("jobs or their files are still on {named}");
         wait_for(app, begun, until_empty(&mut client, &nodes), &problem, &advice).await?;
         note(&format!("nothing runs on {named} any more"));
     }
@@ -63,9 +63,9 @@ fn leaving(view: &NodeView) -> String {
     }
 }
 
-/// Waits until no job is left on the nodes.
+/// Waits until no job is left on the nodes, and a store has their files.
 async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
-    let mut reported = usize::MAX;
+    let mut reported = String::new();
     loop {
         let mut drained = pages::nodes(client).await?.nodes;
         drained.retain(|view| nodes.contains(&view.node));
@@ -74,12 +74,15 @@ async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
             return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it once more"));
         }
         let left: usize = drained.iter().map(|view| view.jobs.len()).sum();
-        if left == 0 {
-            return Ok(());
-        }
-        if left != reported {
-            note(&format!("jobs that run there: {left}"));
-            reported = left;
+        let pending: u32 = drained.iter().map(|view| view.pending_files).sum();
+        let status = match left {
+            0 if pending == 0 => return Ok(()),
+            0 => format!("attempts whose files wait there: {pending}"),
+            _ => format!("jobs that run there: {left}"),
+        };
+        if status != reported {
+            note(&status);
+            reported = status;
         }
         client.env().sleep(POLL_INTERVAL).await;
     }

@@ -9,7 +9,7 @@ mod isolation;
 mod outages;
 mod reboot;
 mod rename;
-mod wait;
+pub(crate) mod wait;
 
 use clap::Subcommand;
 use federation_controller::{Finding, Findings};
@@ -122,6 +122,9 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Jobs", jobs_text(&view.jobs, view.hidden_jobs)),
             ("Reserved", joined(&view.reservations)),
         ];
+        if view.pending_files > 0 {
+            rows.push(("Files waiting", format!("of {} attempts", view.pending_files)));
+        }
         rows.extend(isolation::rows(view));
         rows.extend(containers::rows(view.containers.as_ref()));
         rows
@@ -300,6 +303,7 @@ impl Listed for NodeView {
             "address": self.address,
             "version": self.version,
             "jobs": texts(&self.jobs),
+            "pending_files": self.pending_files,
             "hidden_jobs": self.hidden_jobs,
             "heard_ms": self.heard.map(|span| span.0),
             "draining": self.draining,

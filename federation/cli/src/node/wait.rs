@@ -1,4 +1,4 @@
-//! Waits for a drain or a reboot to complete.
+//! Waits for a drain, a reboot or a removal to complete.
 
 use specs::unit::{Instant, Millis};
 
@@ -10,7 +10,7 @@ use crate::output::{self, note};
 pub(super) const POLL_INTERVAL: Millis = Millis(1_000);
 
 /// Waits for `work` until Ctrl-C, or until `--timeout` has passed since `begun`.
-pub(super) async fn wait_for(
+pub(crate) async fn wait_for(
     app: &App,
     begun: Instant,
     work: impl Future<Output = Outcome<()>>,

@@ -16,6 +16,7 @@ use super::{LogsArgs, Selection, Tasks, one_of, print_last_errors};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
+use crate::job::files::results;
 use crate::job::view::{self, outcome_text};
 use crate::job::wait;
 use crate::output::note;
@@ -85,17 +86,17 @@ impl Follower {
             let end = self.follow(&mut client).await;
             let end = end.map_err(|failure| wait::abort(app, failure, &resume))?;
             self.show_first_failure(&mut client, &end).await;
-            Ok(end)
+            if self.only.is_some_and(|only| only < end.epoch) {
+                return Ok(None);
+            }
+            let jobs = vec![end];
+            let problems = Box::pin(results::wait_for(&mut client, &jobs)).await;
+            let result_problems = problems.map_err(|failure| wait::abort(app, failure, &resume))?;
+            Ok(Some(wait::CompletedJobs { jobs, result_problems }))
         };
-        let end = wait::with_deadline(app, begun, &resume, follow).await?;
+        let ends = wait::with_deadline(app, begun, &resume, follow).await?;
         client.close().await;
-        if self.only.is_some_and(|only| only < end.epoch) {
-            return Ok(());
-        }
-        match wait::exit_code_of(&end) {
-            0 => Ok(()),
-            code => Err(Failure::Exit(code)),
-        }
+        ends.map_or(Ok(()), |ends| wait::exit_as(&ends))
     }
 
     async fn follow(&self, client: &mut Client) -> Outcome<JobView> {

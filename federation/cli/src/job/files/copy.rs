@@ -1,0 +1,217 @@
+//! `federation job cp`.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueHint};
+use fabric_files::directory::Directory;
+use fabric_files::manifest::EntryKind;
+use fabric_files::path;
+use fabric_files::select::{OnConflict, Selection};
+use fabric_files::unpack::{UnpackMode, unpack};
+use specs::fault::FaultCode;
+use specs::id::NodeId;
+use specs::job::files::{FileSpec, is_within, normalize, shown, size_text};
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, JobFilesView, JobSelector, JobView, ResultState};
+use specs::wire::method::Method;
+use specs::wire::parts::NodeFolder;
+
+use super::results::{SettledFiles, settled, state_text};
+use super::{FEATURE, OpenParts, files_text, stores_of};
+use crate::app::{App, unless_interrupted};
+use crate::client::Client;
+use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use crate::job::export::EnvValues;
+use crate::job::show::{self, Extent};
+use crate::job::view;
+use crate::output::{self, note};
+
+#[derive(Debug, Args)]
+pub(crate) struct CopyArgs {
+    /// A job, and a path in its outputs or its checkpoint: `train:results`, `'sweep[3]:results'`; without a path, all outputs
+    #[arg(value_name = "JOB[:PATH]")]
+    source: String,
+    /// The folder that receives the content of a folder, or the name of a file. Files of the same names are replaced
+    #[arg(value_name = "DEST", value_hint = ValueHint::AnyPath)]
+    destination: PathBuf,
+    /// Copy only the files of this node of a gang
+    #[arg(long)]
+    node: Option<NodeId>,
+}
+
+pub(in crate::job) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
+    let advice = "repeat the command; it skips the files that it has copied";
+    let work = unless_interrupted(Box::pin(copy_all(app, &args)), || advice.into());
+    let Some(span) = app.timeout() else { return work.await };
+    app.env().timeout(span, work).await.unwrap_or_else(|_| {
+        note(&format!("the copy is not complete after {}; {advice}", output::span(span)));
+        Err(Failure::Exit(EXIT_TIMED_OUT))
+    })
+}
+
+async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
+    let (text, path) = args.source.split_once(':').unwrap_or((&args.source, ""));
+    if text.starts_with(['.', '/']) || text.is_empty() {
+        return Err(Failure::usage(format!("`{}` names no job", args.source))
+            .with_hint("`job cp` copies from a job; to send files, use `job run --upload`"));
+    }
+    let path = normalize(path).map_err(Failure::usage)?;
+    let mut client = app.client_for_waiting()?;
+    client.require_version(ClusterVersion::FILES, FEATURE).await?;
+    let shown_jobs = show::read(&mut client, text, EnvValues::Hidden, Extent::All).await?;
+    let files = shown_jobs.spec.files.as_deref().cloned().unwrap_or_default();
+    let copier = Copier::new(args, text, path, &files)?;
+    let jobs = &shown_jobs.views.jobs;
+    if copier.is_output && jobs.iter().any(|job| !job.state.is_terminal()) {
+        let selector = JobSelector { text: text.to_owned() };
+        let Empty {} = client.change(Method::FilesSnapshot, &selector).await?;
+    }
+    let mut exit_code = None;
+    for job in jobs {
+        let mut destination = args.destination.clone();
+        if jobs.len() > 1 {
+            // The final slash makes it a folder, also for a file.
+            destination.push(format!("{}/", job.array_index));
+        }
+        if let Err(failure) = copier.copy(&mut client, job, &destination).await {
+            output::failure(&failure, app.terminal());
+            exit_code.get_or_insert(failure.exit_code());
+        }
+    }
+    client.close().await;
+    exit_code.map_or(Ok(()), |code| Err(Failure::Exit(code)))
+}
+
+struct Copier {
+    path: String,
+    node: Option<NodeId>,
+    is_output: bool,
+    is_checkpoint: bool,
+}
+
+/// The stored files that a copy reads.
+struct CopySource {
+    parts: Vec<NodeFolder>,
+    what: &'static str,
+    note: String,
+}
+
+impl Copier {
+    fn new(args: &CopyArgs, text: &str, path: String, files: &FileSpec) -> Outcome<Self> {
+        let is_output = files.outputs.iter().any(|it| overlaps(it, &path));
+        let is_checkpoint = files.checkpoint.as_ref().is_some_and(|it| overlaps(&it.path, &path));
+        if is_output || is_checkpoint {
+            return Ok(Self { path, node: args.node.clone(), is_output, is_checkpoint });
+        }
+        let sent = files.outputs.iter().chain(files.checkpoint.iter().map(|it| &it.path));
+        let sent: Vec<&str> = sent.map(|path| shown(path)).collect();
+        if sent.is_empty() {
+            let failure = Failure::new(FaultCode::NotFound, format!("{text} sends no files home"));
+            return Err(
+                failure.with_hint("name them in `spec.outputs`, or with `job run --outputs`")
+            );
+        }
+        let message = format!("`{path}` is not in the outputs or the checkpoint of {text}");
+        Err(Failure::new(FaultCode::NotFound, message)
+            .with_hint(format!("it has: {}", sent.join(", "))))
+    }
+
+    async fn copy(&self, client: &mut Client, job: &JobView, destination: &Path) -> Outcome<()> {
+        let name = view::name(job);
+        let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
+        let mut source = self.source(&view, &name)?;
+        if let Some(node) = &self.node {
+            source.parts.retain(|part| part.node.as_ref() == Some(node));
+        }
+        let parts = OpenParts::open(&stores_of(client, stores), &source.parts).await?;
+        let selection = parts.select(&self.path, OnConflict::Fail)?;
+        if selection.entries.is_empty() {
+            let node = self.node.as_ref().map(|node| format!(" from {node}")).unwrap_or_default();
+            let path =
+                if self.path.is_empty() { "file".into() } else { format!("`{}`", self.path) };
+            let message = format!("there is no {path}{node} in {} of {name}", source.what);
+            let listing = format!("see `federation job files ls {}`", job.id);
+            let hint = if source.note.is_empty() { listing } else { source.note };
+            return Err(Failure::new(FaultCode::NotFound, message).with_hint(hint));
+        }
+        for link in &selection.skipped_links {
+            let link = path::display(link);
+            note(&format!("warning: `{link}` leads outside `{}`, and is left out", self.path));
+        }
+        let entries = selection.entries.iter().map(|selected| &selected.entry);
+        let count = entries.clone().filter(|entry| entry.kind != EntryKind::Directory).count();
+        let size = size_text(entries.map(|entry| entry.bytes).sum());
+        self.write(&parts, selection, destination).await?;
+        let files = files_text(count as u64);
+        note(&format!("copied {files}, {size}, from {} of {name}", source.what));
+        if view.result_state == ResultState::Lost && self.is_output {
+            return Err(Failure::new(FaultCode::NotFound, state_text(&view, &name)));
+        }
+        if !source.note.is_empty() {
+            note(&format!("warning: {}", source.note));
+        }
+        Ok(())
+    }
+
+    fn source(&self, view: &JobFilesView, name: &str) -> Outcome<CopySource> {
+        let has_results = matches!(view.result_state, ResultState::AtHome | ResultState::Lost);
+        if self.is_output && has_results && !view.results.is_empty() {
+            let note = view.result_note.clone();
+            return Ok(CopySource { parts: view.results.clone(), what: "the results", note });
+        }
+        if self.is_output && !view.snapshot.is_empty() {
+            let note = view.snapshot_note.clone();
+            return Ok(CopySource {
+                parts: view.snapshot.clone(),
+                what: "the current outputs",
+                note,
+            });
+        }
+        // A checkpoint does not stand in for the outputs around it.
+        let wants_checkpoint = self.is_checkpoint && (!self.is_output || !self.path.is_empty());
+        if let Some(last) = view.checkpoints.last().filter(|_| wants_checkpoint) {
+            let note = view.checkpoint_note.clone();
+            return Ok(CopySource { parts: last.parts.clone(), what: "the last checkpoint", note });
+        }
+        if !self.is_output {
+            let failure =
+                Failure::new(FaultCode::NotFound, format!("no checkpoint of {name} is at home"));
+            return Err(failure.with_hint(view.checkpoint_note.clone()));
+        }
+        if view.result_state == ResultState::Expected && !view.snapshot_note.is_empty() {
+            let message = format!("cannot read the outputs of {name}: {}", view.snapshot_note);
+            return Err(Failure::new(FaultCode::NotFound, message));
+        }
+        let waits = view.result_state == ResultState::WaitsForSpace;
+        let code = if waits { FaultCode::DiskFull } else { FaultCode::NotFound };
+        Err(Failure::new(code, state_text(view, name)))
+    }
+
+    async fn write(
+        &self,
+        parts: &OpenParts<'_>,
+        selection: Selection,
+        destination: &Path,
+    ) -> Outcome<()> {
+        let is_folder = destination.is_dir() || destination.as_os_str().as_bytes().ends_with(b"/");
+        let mut folder = destination;
+        let mut name: &[u8] = b"";
+        if selection.is_file() && is_folder {
+            name = path::name(self.path.as_bytes());
+        } else if selection.is_file() {
+            name = destination.file_name().unwrap_or_default().as_bytes();
+            folder =
+                destination.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+        }
+        let opened = fs::create_dir_all(folder).and_then(|()| Directory::open(folder));
+        let directory =
+            opened.map_err(|error| Failure::file("create the folder", folder, &error))?;
+        Ok(unpack(&parts.folders, selection, &directory, name, UnpackMode::Update).await?)
+    }
+}
+
+fn overlaps(one: &str, other: &str) -> bool {
+    is_within(one, other) || is_within(other, one)
+}

@@ -1,0 +1,125 @@
+//! The files of a job in `job show`, `job check` and exported job files.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use specs::job::files::{FileSpec, shown, size_text};
+use specs::wire::client::{CheckpointView, JobFilesView, ResultState};
+use specs::wire::parts::NodeFolder;
+
+use super::files_text;
+use super::results::after_colon;
+use crate::output::{moment, moment_ms};
+
+/// Most elements of an array that are named for one state.
+const INDEXES_MAX: usize = 20;
+
+/// Adds the fields to the `spec` of a job file.
+pub(in crate::job) fn export(files: &FileSpec, spec: &mut Value) {
+    let uploads = files.uploads.iter().map(|it| json!({ "from": it.from, "to": shown(&it.to) }));
+    let results = files.job_inputs.iter();
+    let results =
+        results.map(|it| json!({ "job": it.job, "from": shown(&it.from), "to": shown(&it.to) }));
+    let inputs: Vec<Value> = uploads.chain(results).collect();
+    if !inputs.is_empty() {
+        spec["inputs"] = inputs.into();
+    }
+    if !files.outputs.is_empty() {
+        spec["outputs"] = files.outputs.iter().map(|path| shown(path)).collect();
+    }
+    if let Some(it) = &files.checkpoint {
+        spec["checkpoint"] = json!({ "path": it.path, "keep": it.keep, "sharded": it.is_sharded });
+    }
+}
+
+/// What the job file says.
+pub(in crate::job) fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
+    let uploads = files.uploads.iter().map(|it| format!("{} as {}", it.from, shown(&it.to)));
+    let results = files.job_inputs.iter();
+    let results = results.map(|it| format!("{}:{} as {}", it.job, shown(&it.from), shown(&it.to)));
+    let outputs: Vec<&str> = files.outputs.iter().map(|path| shown(path)).collect();
+    let checkpoint = files.checkpoint.as_ref().map(|it| {
+        let sharded = if it.is_sharded { ", sharded" } else { "" };
+        format!("{}, keep {}{sharded}", it.path, it.keep)
+    });
+    let rows = [
+        ("Inputs", uploads.chain(results).collect::<Vec<_>>().join("\n")),
+        ("Outputs", outputs.join(", ")),
+        ("Checkpoint", checkpoint.unwrap_or_default()),
+    ];
+    rows.into_iter().filter(|(_, text)| !text.is_empty()).collect()
+}
+
+/// Where the files of one job are.
+pub(in crate::job) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    if !matches!(view.result_state, ResultState::Absent | ResultState::Expected) {
+        let size = if view.results.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", size(&view.results))
+        };
+        let state = view.result_state.as_str().replace('-', " ");
+        rows.push(("Results", format!("{state}{size}{}", after_colon(&view.result_note))));
+    }
+    if let Some(CheckpointView { epoch, label, saved_at, parts }) = view.checkpoints.last() {
+        let label = if label.is_empty() { String::new() } else { format!("`{label}`, ") };
+        let text = format!("{label}{} of attempt {epoch} ({})", moment(*saved_at), size(parts));
+        rows.push(("Last checkpoint", text));
+    }
+    if !view.checkpoint_note.is_empty() {
+        rows.push(("Checkpoint not stored", view.checkpoint_note.clone()));
+    }
+    rows
+}
+
+/// Counts the results of an array's elements, and names those that are not at home.
+pub(in crate::job) fn array_row<'a>(
+    views: impl Iterator<Item = &'a JobFilesView>,
+) -> Option<(&'static str, String)> {
+    let mut by_state: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for view in views {
+        if !matches!(view.result_state, ResultState::Absent | ResultState::Expected) {
+            by_state
+                .entry(view.result_state.as_str())
+                .or_default()
+                .push(view.array_index.to_string());
+        }
+    }
+    let mut texts = Vec::new();
+    for (state, indexes) in by_state {
+        let mut text = format!("{} {}", indexes.len(), state.replace('-', " "));
+        if state != ResultState::AtHome.as_str() && indexes.len() <= INDEXES_MAX {
+            text += &format!(" [{}]", indexes.join(","));
+        }
+        texts.push(text);
+    }
+    (!texts.is_empty()).then(|| ("Results", texts.join("; ")))
+}
+
+pub(in crate::job) fn state_json(view: &JobFilesView) -> Value {
+    let checkpoints = view.checkpoints.iter().map(|checkpoint| {
+        json!({
+            "epoch": checkpoint.epoch.0,
+            "label": checkpoint.label,
+            "saved_ms": moment_ms(checkpoint.saved_at),
+            "bytes": bytes(&checkpoint.parts),
+        })
+    });
+    json!({
+        "results": view.result_state.as_str(),
+        "result_bytes": bytes(&view.results),
+        "result_note": view.result_note,
+        "checkpoints": checkpoints.collect::<Vec<_>>(),
+        "checkpoint_note": view.checkpoint_note,
+    })
+}
+
+fn bytes(parts: &[NodeFolder]) -> u64 {
+    parts.iter().map(|part| part.folder.bytes).sum()
+}
+
+fn size(parts: &[NodeFolder]) -> String {
+    let files = parts.iter().map(|part| part.folder.files).sum();
+    format!("{}, {}", files_text(files), size_text(bytes(parts)))
+}

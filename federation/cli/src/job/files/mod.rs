@@ -1,0 +1,112 @@
+//! The files that travel with a job: `--upload`, `federation job cp` and `federation job files …`.
+
+pub(super) mod copy;
+pub(super) mod describe;
+mod list;
+mod local;
+pub(super) mod results;
+pub(super) mod upload;
+
+use clap::Subcommand;
+use fabric_files::fetch::{RemoteFolder, Stores};
+use fabric_files::select::{OnConflict, PartListing, Selection};
+use futures::future::try_join_all;
+use specs::fault::Fault;
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, JobFilesQuery, JobFilesViews, JobSelector};
+use specs::wire::method::Method;
+use specs::wire::parts::{NodeFolder, StoreAddress};
+use tokio::sync::watch;
+
+use crate::app::App;
+use crate::client::Client;
+use crate::error::Outcome;
+use crate::output::note;
+
+/// How long a transfer is repeated while no store answers.
+const STORE_PATIENCE: Millis = Millis(60_000);
+const FEATURE: &str = "the files of jobs";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum FilesCommand {
+    /// List the uploads, the checkpoints and the results that are stored for a job
+    #[command(visible_alias = "list")]
+    Ls(list::FilesListArgs),
+    /// Delete the stored files of jobs that have ended; an upload stays while another job needs it
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Ids, beginnings of ids, or names; `sweep[3]` for an element of an array
+        #[arg(required = true, value_name = "JOB")]
+        jobs: Vec<String>,
+    },
+}
+
+pub(super) async fn run(app: &App, command: FilesCommand) -> Outcome<()> {
+    let jobs = match command {
+        FilesCommand::Ls(args) => return list::run(app, args).await,
+        FilesCommand::Rm { jobs } => jobs,
+    };
+    let mut client = app.client()?;
+    client.require_version(ClusterVersion::FILES, FEATURE).await?;
+    for text in jobs {
+        let selector = JobSelector { text };
+        let Empty {} = client.change(Method::FilesRemove, &selector).await?;
+        note(&format!("the files of {} are deleted", selector.text));
+    }
+    client.close().await;
+    Ok(())
+}
+
+/// The files of all jobs that a text names.
+pub(super) async fn read(client: &mut Client, text: &str) -> Outcome<JobFilesViews> {
+    let mut query = JobFilesQuery { text: text.to_owned(), first_index: 0, wait: Millis::ZERO };
+    let mut all: JobFilesViews = client.poll(Method::FilesList, &query, Millis::ZERO).await?;
+    while let Some(next_index) = all.next_index.filter(|next| *next > query.first_index) {
+        query.first_index = next_index;
+        let page: JobFilesViews = client.poll(Method::FilesList, &query, Millis::ZERO).await?;
+        all.jobs.extend(page.jobs);
+        all.next_index = page.next_index;
+    }
+    Ok(all)
+}
+
+fn stores_of(client: &Client, addresses: Vec<StoreAddress>) -> Stores {
+    Stores {
+        pool: client.pool(),
+        site: client.site().clone(),
+        addresses: watch::channel(addresses).1,
+        patience: STORE_PATIENCE,
+        reads_in_place: false,
+    }
+}
+
+/// The folders that the nodes of a job have sent, with their listings.
+struct OpenParts<'a> {
+    parts: &'a [NodeFolder],
+    folders: Vec<RemoteFolder>,
+}
+
+impl<'a> OpenParts<'a> {
+    async fn open(stores: &Stores, parts: &'a [NodeFolder]) -> Result<Self, Fault> {
+        let folders = try_join_all(parts.iter().map(|part| stores.open(&part.folder))).await?;
+        Ok(Self { parts, folders })
+    }
+
+    fn select(&self, path: &str, on_conflict: OnConflict) -> Result<Selection, Fault> {
+        let listings = self.parts.iter().zip(&self.folders);
+        let listings: Vec<PartListing<'_>> = listings
+            .map(|(part, folder)| PartListing {
+                node: part.node.as_ref(),
+                entries: &folder.entries,
+            })
+            .collect();
+        Selection::of(&listings, path.as_bytes(), on_conflict)
+            .map_err(|fault| fault.with_hint("copy the files of one node: `job cp --node NODE`"))
+    }
+}
+
+/// `1 file`, `2 files`.
+fn files_text(count: u64) -> String {
+    if count == 1 { "1 file".into() } else { format!("{count} files") }
+}

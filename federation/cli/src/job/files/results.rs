@@ -1,0 +1,92 @@
+//! Waits until the results of jobs are at their home.
+
+use fabric_files::select::OnConflict;
+use specs::fault::FaultCode;
+use specs::id::JobId;
+use specs::job::JobFeature;
+use specs::unit::Millis;
+use specs::wire::client::{JobFilesQuery, JobFilesView, JobFilesViews, JobView, ResultState};
+use specs::wire::method::Method;
+use specs::wire::parts::StoreAddress;
+
+use super::{OpenParts, stores_of};
+use crate::client::Client;
+use crate::error::{Failure, Outcome};
+use crate::job::view;
+use crate::job::wait::{WAIT_SPAN, with_retries};
+use crate::output::note;
+
+/// A wait that lasts this long is reported.
+const QUIET_SPAN: Millis = Millis(2_000);
+
+/// The files of one job, and the stores that are up.
+pub(super) struct SettledFiles {
+    pub(super) view: JobFilesView,
+    pub(super) stores: Vec<StoreAddress>,
+}
+
+/// Waits while the job's results or a requested snapshot are in transit.
+pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outcome<SettledFiles> {
+    let mut query = JobFilesQuery { text: job.to_string(), first_index: 0, wait: QUIET_SPAN };
+    loop {
+        let views: JobFilesViews =
+            with_retries(client, async |it| it.poll(Method::FilesList, &query, query.wait).await)
+                .await?;
+        let view = views.jobs.into_iter().next();
+        let view = view.ok_or_else(|| Failure::internal("the answer names no job"))?;
+        if view.result_state != ResultState::InTransit && !view.awaits_snapshot {
+            return Ok(SettledFiles { view, stores: views.stores });
+        }
+        if query.wait == QUIET_SPAN {
+            let detail = if view.awaits_snapshot { &view.snapshot_note } else { &view.result_note };
+            note(&format!("waiting for the files of {name}{}", after_colon(detail)));
+        }
+        query.wait = WAIT_SPAN;
+    }
+}
+
+/// Waits for the results of jobs that have ended. Returns why some of them cannot be used.
+pub(in crate::job) async fn wait_for(
+    client: &mut Client,
+    ends: &[JobView],
+) -> Outcome<Vec<String>> {
+    let attribute = JobFeature::Files.attribute();
+    let mut problems = Vec::new();
+    for job in ends.iter().filter(|job| job.spec.needs.attributes.contains_key(&attribute)) {
+        let name = view::name(job);
+        let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
+        if matches!(view.result_state, ResultState::Lost | ResultState::WaitsForSpace) {
+            problems.push(state_text(&view, &name));
+            continue;
+        }
+        if !view.result_note.is_empty() {
+            note(&format!("warning: the results of {name}: {}", view.result_note));
+        }
+        if view.results.len() > 1 && !stores.is_empty() {
+            let opened = OpenParts::open(&stores_of(client, stores), &view.results).await;
+            let conflict = opened.and_then(|parts| parts.select("", OnConflict::Fail)).err();
+            let conflict = conflict.filter(|fault| fault.code == FaultCode::Conflict);
+            problems.extend(conflict.map(|it| format!("in the results of {name}, {}", it.message)));
+        }
+    }
+    Ok(problems)
+}
+
+/// A sentence about the results of a job.
+pub(super) fn state_text(view: &JobFilesView, name: &str) -> String {
+    let state = match view.result_state {
+        ResultState::Absent => "do not exist: no attempt ran to an end that counts",
+        ResultState::Expected => "do not exist yet: it is not running",
+        ResultState::InTransit => "are in transit",
+        ResultState::WaitsForSpace => "wait for space",
+        ResultState::AtHome => "are at home",
+        ResultState::Lost if view.results.is_empty() => "are lost",
+        ResultState::Lost => "are partly lost",
+        ResultState::Gone => "are gone",
+    };
+    format!("the results of {name} {state}{}", after_colon(&view.result_note))
+}
+
+pub(super) fn after_colon(detail: &str) -> String {
+    if detail.is_empty() { String::new() } else { format!(": {detail}") }
+}

@@ -1,0 +1,149 @@
+//! `federation store …`.
+
+pub(crate) mod serve;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use specs::id::StoreId;
+use specs::job::files::size_text;
+use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, StoreRemove, StoreRemoved, StoreView, StoreViews};
+use specs::wire::method::Method;
+
+use crate::access::confirmation::Unconfirmed;
+use crate::app::App;
+use crate::client::Client;
+use crate::error::Outcome;
+use crate::node::wait::wait_for;
+use crate::options::FormatArgs;
+use crate::output::{Item, Listed, Mood, heard, note};
+
+const FEATURE: &str = "stores";
+const POLL_INTERVAL: Millis = Millis(500);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StoreCommand {
+    /// Run a store; its first start enrols it through the current context
+    Serve(serve::StoreServeArgs),
+    /// List the stores of the site
+    #[command(visible_alias = "list")]
+    Ls(FormatArgs),
+    /// Move the files that only this store has to the others, then remove it and revoke its key
+    #[command(visible_alias = "remove")]
+    Rm(StoreRemoveArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StoreRemoveArgs {
+    name: StoreId,
+    /// Revoke it at once; files that no other store has are lost
+    #[arg(long)]
+    force: bool,
+    /// Cancel a removal that is not complete
+    #[arg(long, conflicts_with = "force")]
+    undo: bool,
+}
+
+pub(crate) async fn run(app: &App, command: StoreCommand) -> Outcome<()> {
+    match command {
+        StoreCommand::Serve(args) => Box::pin(serve::run(app, args)).await,
+        StoreCommand::Ls(format) => {
+            let mut client = app.client()?;
+            client.require_version(ClusterVersion::FILES, FEATURE).await?;
+            let views: StoreViews = client.read(Method::StoreList, &Empty {}).await?;
+            let stale = client.close().await;
+            app.output(format).as_of(stale).list(&views.stores, Some(views.revision))
+        }
+        StoreCommand::Rm(StoreRemoveArgs { name, force, undo }) => {
+            let begun = app.env().clock.now();
+            let mut client = app.client_for_waiting()?;
+            client.require_version(ClusterVersion::FILES, FEATURE).await?;
+            let problem = format!("{name} is not removed");
+            let advice = format!(
+                "it takes no new files; repeat the command, or cancel with `federation store rm {name} --undo`"
+            );
+            let request = StoreRemove { name, force, undo };
+            wait_for(app, begun, remove(&mut client, &request), &problem, &advice).await?;
+            client.close().await;
+            Ok(())
+        }
+    }
+}
+
+async fn remove(client: &mut Client, request: &StoreRemove) -> Outcome<()> {
+    let name = &request.name;
+    let mut reported = String::new();
+    loop {
+        let removed: StoreRemoved = client.change(Method::StoreRemove, request).await?;
+        let sole = format!("{} folders, {}", removed.sole_folders, size_text(removed.sole_bytes));
+        if request.undo {
+            note(&format!("{name} takes new files again"));
+            return Ok(());
+        }
+        if removed.is_done {
+            let lost = if removed.sole_folders > 0 {
+                format!("; lost with it: {sole}")
+            } else {
+                String::new()
+            };
+            note(&format!("{name} is removed, and its key is revoked{lost}"));
+            Unconfirmed::wait_for(client).await.note();
+            return Ok(());
+        }
+        let status = match removed.obstacle.as_str() {
+            "" if removed.sole_folders == 0 => String::new(),
+            "" => format!("left to move: {sole}"),
+            obstacle => format!("left to move: {sole}; {obstacle}"),
+        };
+        if status != reported && !status.is_empty() {
+            note(&status);
+            reported = status;
+        }
+        client.env().sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn state_word(view: &StoreView) -> &'static str {
+    if !view.is_up {
+        return "down";
+    }
+    if view.store.is_draining { "draining" } else { "up" }
+}
+
+impl Listed for StoreView {
+    const KIND: &'static str = "Store";
+    const HEADERS: &'static [&'static str] =
+        &["NAME", "STATE", "ADDRESS", "USED", "MAX", "PENDING", "SHARED", "HEARD"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let store = &self.store;
+        vec![
+            Item::of(&store.name),
+            Item::with(if self.is_up { Mood::Good } else { Mood::Bad }, state_word(self)),
+            Item::maybe(Some(&store.address).filter(|address| !address.is_empty())),
+            Item::maybe(self.heard.map(|_| size_text(self.used_bytes))),
+            Item::of(size_text(self.max_bytes)),
+            Item::of(self.pending),
+            Item::maybe(Some(&store.shared_dir).filter(|directory| !directory.is_empty())),
+            Item::of(heard(self.heard)),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.store.name.to_string()
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "name": self.store.name.as_str(),
+            "state": state_word(self),
+            "address": self.store.address,
+            "used_bytes": self.used_bytes,
+            "max_bytes": self.max_bytes,
+            "pending": self.pending,
+            "shared_dir": self.store.shared_dir,
+            "heard_ms": self.heard.map(|span| span.0),
+        })
+    }
+}
