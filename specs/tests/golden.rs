@@ -37,6 +37,8 @@ mod nodes;
 mod output;
 #[path = "golden/peers.rs"]
 mod peers;
+#[path = "golden/reservations.rs"]
+mod reservations;
 #[path = "golden/settings.rs"]
 mod settings;
 #[path = "golden/signals.rs"]

@@ -44,7 +44,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(images::all());
     all.extend(lending::all());
     all.extend(controllers::all());
-    all.extend(reservations());
+    all.extend(super::reservations::all());
     all.extend(isolation::all());
     all.extend(joins::all());
     all.extend(listing::all());
@@ -730,59 +730,6 @@ fn node_drain() -> client::NodeDrain {
 
 pub(crate) fn reservation_name() -> ReservationName {
     "acme-demo".parse().unwrap()
-}
-
-pub(crate) fn reservation_view() -> client::ReservationView {
-    client::ReservationView {
-        hidden_others: 3,
-        name: reservation_name(),
-        account: account(),
-        class: Some(class("h200")),
-        asked: GpuCount(12),
-        gpus: GpuCount(16),
-        used: GpuCount(8),
-        nodes: vec![node("n05"), node("n06")],
-        start: Timestamp(1_790_000_000_000),
-        end: Timestamp(1_790_000_600_000),
-        is_on: true,
-        others: vec![job()],
-        by: "ops".to_owned(),
-        made_at: Timestamp(1_789_000_000_000),
-        number: Revision(86),
-        evicts: true,
-        times_left: 51,
-        last_end: Timestamp(1_820_000_000_000),
-    }
-}
-
-pub(crate) fn reservations() -> Vec<Sample> {
-    vec![
-        sample(&client::CreateReservationRequest {
-            name: reservation_name(),
-            account: account(),
-            class: Some(class("h200")),
-            gpus: GpuCount(12),
-            nodes: vec![node("n05")],
-            start: Timestamp(1_790_000_000_000),
-            end: Timestamp(1_790_000_600_000),
-            beside_jobs: true,
-            evicts: true,
-            later: vec![client::Period {
-                start: Timestamp(1_790_600_000_000),
-                end: Timestamp(1_790_600_600_000),
-            }],
-        }),
-        sample(&client::Period {
-            start: Timestamp(1_790_600_000_000),
-            end: Timestamp(1_790_600_600_000),
-        }),
-        sample(&client::DeleteReservationRequest { name: reservation_name() }),
-        sample(&reservation_view()),
-        sample(&client::ReservationViews {
-            revision: Revision(87),
-            reservations: vec![reservation_view()],
-        }),
-    ]
 }
 
 pub(crate) fn capacity() -> peer::ClassCapacity {
