@@ -19,6 +19,8 @@ mod controllers;
 mod enrolment;
 #[path = "golden/enumerations.rs"]
 mod enumerations;
+#[path = "golden/files.rs"]
+mod files;
 #[path = "golden/images.rs"]
 mod images;
 #[path = "golden/isolation.rs"]
@@ -52,6 +54,7 @@ mod workflows;
 const SOURCES: &[&str] = &[
     "job/container",
     "job/dependency",
+    "job/files",
     "fault",
     "gpu",
     "isolation",
@@ -70,6 +73,7 @@ const SOURCES: &[&str] = &[
     "wire/client/controller",
     "wire/client/cost",
     "wire/client/enrolment",
+    "wire/client/files",
     "wire/client/gpu",
     "wire/client/job",
     "wire/client/lending",
@@ -87,8 +91,10 @@ const SOURCES: &[&str] = &[
     "wire/method",
     "wire/node",
     "wire/output",
+    "wire/parts",
     "wire/peer",
     "wire/revocation",
+    "wire/store",
 ];
 
 /// One value of a message.

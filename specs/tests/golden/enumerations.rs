@@ -9,9 +9,10 @@ use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
 use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
-use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, UserRole};
+use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, ResultState, UserRole};
 use specs::wire::method::Method;
 use specs::wire::node::RebootPhase;
+use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
 
 type Numbers = Vec<(u32, &'static str)>;
@@ -58,5 +59,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         CgroupLayout,
         GuestPolicy,
         ResourceLimit,
+        PartKind,
+        ResultState,
     ]
 }

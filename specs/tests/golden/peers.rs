@@ -13,7 +13,7 @@ use super::values::{
     capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, signed_proof,
     site, site_probed, spec, telling_capacity,
 };
-use super::{Sample, images, lending, sample, signals};
+use super::{Sample, files, images, lending, sample, signals};
 
 fn slot() -> peer::Slot {
     peer::Slot {
@@ -91,6 +91,7 @@ fn loan_body() -> peer::LoanBody {
         account_generation: Revision(58),
         credential: Some(images::credential()),
         notice: Some(lending::NOTICE),
+        files: Some(Box::new(files::start_files())),
     }
 }
 
@@ -145,6 +146,7 @@ pub(crate) fn all() -> Vec<Sample> {
             sized: Some(sized_classes()),
             runs_images: true,
             stage: Some(PeeringStage::Paused),
+            files: Some(files::peer_files()),
         }),
         sample(&sized_classes()),
         sample(&loan_body()),
@@ -161,6 +163,7 @@ pub(crate) fn all() -> Vec<Sample> {
             hold: true,
             show: vec![proof_key()],
             addresses: vec!["c1.berlin:7000".to_owned()],
+            snapshots: vec![files::snapshot_order()],
         }),
         sample(&peer::PeerProbe { load: Blob(vec![1, 2]), answer_bytes: 4_096, dial: true }),
         sample(&peer::PeerProbed {

@@ -28,8 +28,8 @@ use specs::wire::client::{self, JobState, NodeState};
 use specs::wire::peer;
 
 use super::{
-    Sample, controllers, enrolment, images, isolation, joins, lending, listing, measures, output,
-    peers, sample, settings, signals,
+    Sample, controllers, enrolment, files, images, isolation, joins, lending, listing, measures,
+    output, peers, sample, settings, signals,
 };
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -43,6 +43,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(output::all());
     all.extend(images::all());
     all.extend(lending::all());
+    all.extend(files::all());
     all.extend(controllers::all());
     all.extend(super::reservations::all());
     all.extend(isolation::all());
@@ -121,6 +122,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         resume: Some(crate::workflows::resume()),
         disk_mib: 204_800,
         container: Some(Box::new(images::container())),
+        files: Some(Box::new(files::file_spec())),
     })
 }
 
@@ -191,6 +193,8 @@ pub(crate) fn quota_view() -> client::QuotaView {
         pool_uid: 70_001,
         used_cpu_milli: 12_000,
         lately_cpu_milli: 3_500,
+        stored_bytes: 5_000_000_000,
+        storage_max_bytes: files::STORAGE.max_bytes,
     }
 }
 
@@ -427,6 +431,7 @@ pub(crate) fn launch() -> agent::Launch {
         run_as: "pool".to_owned(),
         pool_uid: 2_100_000_007,
         credential: Some(images::credential()),
+        files: Some(Box::new(files::start_files())),
     }
 }
 
@@ -482,6 +487,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             containers: Some(images::support()),
             images: vec![images::status()],
             awaiting_output: vec![site("berlin")],
+            pending_files: vec![files::pending()],
         }),
         sample(&validity()),
         sample(&launch()),
@@ -504,6 +510,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             controllers: vec!["c1.berlin:7000".to_owned()],
             report_after: Millis(2_000),
             reboot: Some(super::nodes::reboot_order()),
+            files: Some(files::file_orders()),
         }),
         sample(&unreached()),
         sample(&agent::NodeRelay { report: Blob(vec![1, 2, 3]), unreached: vec![unreached()] }),
@@ -683,6 +690,7 @@ pub(crate) fn node_view() -> client::NodeView {
         memory_mib_free: 0,
         isolation: None,
         containers: None,
+        pending_files: 0,
     }
 }
 
@@ -695,6 +703,7 @@ pub(crate) fn telling_node_view() -> client::NodeView {
         hidden_jobs: 2,
         isolation: Some(isolation::node_view()),
         containers: Some(images::support()),
+        pending_files: 3,
         ..node_view()
     }
 }
@@ -864,6 +873,7 @@ fn set_quota_request() -> client::SetQuotaRequest {
         priority_max: Some(60),
         priority_default: Some(40),
         cpus: Some(client::CpuLimit { max: Some(64) }),
+        storage: Some(files::STORAGE),
     }
 }
 

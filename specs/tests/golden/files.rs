@@ -1,0 +1,325 @@
+//! Messages about the files of jobs, and about stores.
+
+use specs::codec::Blob;
+use specs::id::{Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
+use specs::job::files::{
+    CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, SourceJob, Upload,
+};
+use specs::unit::{Millis, Timestamp};
+use specs::wire::client::{
+    CheckpointView, JobFilesQuery, JobFilesView, JobFilesViews, ResultState, StorageLimit,
+    StoreEnrol, StoreEnrolled, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare,
+    UploadTarget,
+};
+use specs::wire::parts::{
+    FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles, SendingAttempt,
+    SnapshotOrder, StartFiles, StoreAddress,
+};
+use specs::wire::store::{
+    AccessGranted, AccessQuery, FolderAccess, InventoryPage, SiteStores, StoreCaller, StoreOrders,
+    StoreRecord, StoreReport, TransferOrder, TransferStatus, WriteRequest,
+};
+
+use super::values::{account, job, node, placement, site, spec};
+use super::{Sample, sample};
+
+pub(crate) const STORAGE: StorageLimit = StorageLimit { max_bytes: Some(2 << 40) };
+const KEY: KeyId = KeyId(0x00bb_0000_0000_0000_0000_0000_0000_0002);
+const SOURCE: SourceJob = SourceJob { job: JobId(79), array_index: Some(3) };
+const SENDING: SendingAttempt = SendingAttempt { lease: LeaseId(42), snapshot: Revision(92) };
+
+pub(crate) fn all() -> Vec<Sample> {
+    let mut all = jobs();
+    all.extend(parts());
+    all.extend(stores());
+    all.extend(clients());
+    all
+}
+
+fn jobs() -> Vec<Sample> {
+    vec![
+        sample(&folder_id(1)),
+        sample(&folder(1)),
+        sample(&upload()),
+        sample(&job_input()),
+        sample(&SOURCE),
+        sample(&checkpoint_spec()),
+        sample(&file_spec()),
+    ]
+}
+
+fn parts() -> Vec<Sample> {
+    vec![
+        sample(&part()),
+        sample(&pending()),
+        sample(&address()),
+        sample(&node_folder(1)),
+        sample(&input_files()),
+        sample(&start_files()),
+        sample(&SENDING),
+        sample(&file_orders()),
+        sample(&peer_files()),
+        sample(&snapshot_order()),
+    ]
+}
+
+fn stores() -> Vec<Sample> {
+    vec![
+        sample(&page()),
+        sample(&transfer_order()),
+        sample(&transfer_status()),
+        sample(&StoreReport {
+            address: "s1.berlin:7100".to_owned(),
+            max_bytes: 20 << 40,
+            used_bytes: 3 << 40,
+            shared_dir: "/shared/store".to_owned(),
+            era: 2,
+            page: Some(page()),
+            transfers: vec![transfer_status()],
+            pending: vec![pending()],
+        }),
+        sample(&site_stores()),
+        sample(&StoreOrders {
+            revision: Revision(95),
+            era: 3,
+            controllers: vec!["c1.berlin:7000".to_owned()],
+            siblings: vec![address()],
+            peers: vec![site_stores()],
+            transfers: vec![transfer_order()],
+            delete: vec![folder_id(2)],
+        }),
+        sample(&write_request()),
+        sample(&caller()),
+        sample(&AccessQuery {
+            caller: caller(),
+            access: FolderAccess::Write(Box::new(write_request())),
+            short_bytes: 4_096,
+        }),
+        sample(&AccessGranted { evicted: vec![folder_id(3)] }),
+        sample(&StoreRecord { caller: Some(caller()), write: write_request() }),
+    ]
+}
+
+fn clients() -> Vec<Sample> {
+    vec![
+        sample(&StoreEnrol { name: store_name(), csr: Blob(vec![1, 2]) }),
+        sample(&StoreEnrolled {
+            certificate: Blob(vec![3, 4]),
+            controllers: vec!["c1.berlin:7000".to_owned()],
+        }),
+        sample(&StoreRemove { name: store_name(), force: true, undo: true }),
+        sample(&StoreRemoved {
+            is_done: true,
+            sole_bytes: 9_000,
+            sole_folders: 4,
+            obstacle: "no other store is up".to_owned(),
+        }),
+        sample(&store_view()),
+        sample(&StoreViews { revision: Revision(96), stores: vec![store_view()] }),
+        sample(&UploadPrepare { spec: spec() }),
+        sample(&UploadTarget {
+            account: account(),
+            stores: vec![address()],
+            placement: placement(),
+        }),
+        sample(&JobFilesQuery { text: "sweep".to_owned(), first_index: 7, wait: Millis(30_000) }),
+        sample(&checkpoint_view()),
+        sample(&files_view()),
+        sample(&JobFilesViews {
+            revision: Revision(97),
+            jobs: vec![files_view()],
+            stores: vec![address()],
+            next_index: Some(8),
+        }),
+        sample(&STORAGE),
+    ]
+}
+
+fn folder_id(digest_byte: u8) -> FolderId {
+    let digest = Digest([digest_byte; 32]);
+    FolderId { home: site("berlin"), account: account(), job: Some(job()), digest }
+}
+
+fn folder(digest_byte: u8) -> Folder {
+    Folder { id: folder_id(digest_byte), bytes: 200_000_000, files: 50_000 }
+}
+
+fn upload() -> Upload {
+    Upload {
+        from: "./train.py".to_owned(),
+        to: "src/main.py".to_owned(),
+        folder: Some(folder(1)),
+        file_name: "train.py".to_owned(),
+    }
+}
+
+fn job_input() -> JobInput {
+    JobInput {
+        job: "prepare".to_owned(),
+        from: "shards".to_owned(),
+        to: "data".to_owned(),
+        sources: vec![SOURCE],
+    }
+}
+
+fn checkpoint_spec() -> CheckpointSpec {
+    CheckpointSpec { path: "ckpt".to_owned(), keep: 2, is_sharded: true }
+}
+
+pub(crate) fn file_spec() -> FileSpec {
+    FileSpec {
+        uploads: vec![upload()],
+        job_inputs: vec![job_input()],
+        outputs: vec!["results".to_owned()],
+        checkpoint: Some(checkpoint_spec()),
+    }
+}
+
+fn part() -> Part {
+    Part {
+        kind: PartKind::Result,
+        home: site("berlin"),
+        job: job(),
+        epoch: Epoch(3),
+        node: node("g01"),
+        rank: 2,
+        folder: Some(folder(4)),
+        saved_at: Timestamp(1_780_000_000_012),
+        label: "step-500".to_owned(),
+        note: "`results/pipe` is a socket, a pipe or a device".to_owned(),
+        is_incomplete: true,
+        has_exited: true,
+        request: Revision(93),
+    }
+}
+
+pub(crate) fn pending() -> PendingFiles {
+    PendingFiles {
+        home: site("berlin"),
+        job: job(),
+        epoch: Epoch(3),
+        bytes: 300_000_000,
+        obstacle: "the store is full".to_owned(),
+        waits_for_space: true,
+    }
+}
+
+fn store_name() -> StoreId {
+    "store-1".parse().unwrap()
+}
+
+fn address() -> StoreAddress {
+    StoreAddress {
+        name: store_name(),
+        address: "s1.berlin:7100".to_owned(),
+        key: KEY,
+        shared_dir: "/shared/store".to_owned(),
+        is_draining: true,
+    }
+}
+
+fn node_folder(digest_byte: u8) -> NodeFolder {
+    NodeFolder { node: Some(node("g01")), folder: folder(digest_byte) }
+}
+
+fn input_files() -> InputFiles {
+    InputFiles { parts: vec![node_folder(1)], from: "shards".to_owned(), to: "data".to_owned() }
+}
+
+pub(crate) fn start_files() -> StartFiles {
+    StartFiles { account: account(), inputs: vec![input_files()], checkpoint: vec![folder(2)] }
+}
+
+pub(crate) fn file_orders() -> FileOrders {
+    FileOrders { stores: vec![address()], attempts: vec![SENDING] }
+}
+
+pub(crate) fn peer_files() -> PeerFiles {
+    PeerFiles { stores: vec![address()], pending: vec![pending()] }
+}
+
+pub(crate) fn snapshot_order() -> SnapshotOrder {
+    SnapshotOrder { job: job(), request: Revision(93) }
+}
+
+fn page() -> InventoryPage {
+    InventoryPage {
+        after: Some(folder_id(1)),
+        is_last: true,
+        folders: vec![folder_id(2)],
+        as_of: Revision(94),
+    }
+}
+
+fn transfer_order() -> TransferOrder {
+    TransferOrder { folder: folder(1), to: site("giga"), placement: Some(placement()) }
+}
+
+fn transfer_status() -> TransferStatus {
+    TransferStatus {
+        folder: folder_id(1),
+        to: site("giga"),
+        is_done: true,
+        missing_bytes: 70_000_000,
+        bytes_per_second: 52_000_000,
+        obstacle: "no answer in 3 s".to_owned(),
+    }
+}
+
+fn site_stores() -> SiteStores {
+    SiteStores { site: site("giga"), ca: Blob(vec![5, 6]), stores: vec![address()] }
+}
+
+fn write_request() -> WriteRequest {
+    WriteRequest { folder: Some(folder(4)), part: Some(part()), placement: Some(placement()) }
+}
+
+fn caller() -> StoreCaller {
+    StoreCaller { identity: "spiffe://berlin/agent/n01".to_owned(), key: KEY }
+}
+
+fn store_view() -> StoreView {
+    StoreView {
+        store: address(),
+        is_up: true,
+        max_bytes: 20 << 40,
+        used_bytes: 3 << 40,
+        heard: Some(Millis(250)),
+        pending: 5,
+    }
+}
+
+fn checkpoint_view() -> CheckpointView {
+    CheckpointView {
+        epoch: Epoch(2),
+        label: "step-400".to_owned(),
+        saved_at: Timestamp(1_780_000_000_013),
+        parts: vec![node_folder(2)],
+    }
+}
+
+fn files_view() -> JobFilesView {
+    JobFilesView {
+        job: job(),
+        array_index: 7,
+        uploads: vec![folder(1)],
+        result_state: ResultState::WaitsForSpace,
+        results: vec![node_folder(4)],
+        result_note: "the store is full".to_owned(),
+        checkpoints: vec![checkpoint_view()],
+        checkpoint_note: "`ckpt/model` has changed".to_owned(),
+        snapshot: vec![node_folder(5)],
+        awaits_snapshot: true,
+        snapshot_note: "`results` does not exist".to_owned(),
+    }
+}
+
+/// A message has one sample, which covers only one variant of a choice.
+#[test]
+fn both_kinds_of_folder_access_keep_their_numbers() {
+    let read = sample(&FolderAccess::Read(folder_id(1)));
+    assert_eq!(super::fields(&read.bytes).unwrap(), [(1 << 3 | 2, sample(&folder_id(1)).bytes)]);
+    let write = sample(&FolderAccess::Write(Box::new(write_request())));
+    let request = sample(&write_request());
+    assert_eq!(super::fields(&write.bytes).unwrap(), [(2 << 3 | 2, request.bytes)]);
+}
