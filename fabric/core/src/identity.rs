@@ -170,6 +170,7 @@ mod tests {
             "spiffe://berlin/controller/1",
             "spiffe://berlin/controller/18446744073709551615",
             "spiffe://giga.example/agent/rack-7.n01",
+            "spiffe://berlin/store/store-1",
             "spiffe://berlin/user/admin",
         ] {
             assert_eq!(Identity::parse(text).unwrap().to_string(), text);
@@ -209,6 +210,9 @@ mod tests {
             "SPIFFE://berlin/agent/n01",
             "https://berlin/agent/n01",
             "spiffe://berlin/gateway/1",
+            "spiffe://berlin/store/",
+            "spiffe://berlin/store/S1",
+            "spiffe://berlin/store/../agent/n01",
             "spiffe://b\u{e9}rlin/agent/n01",
         ] {
             assert!(Identity::parse(text).is_err(), "{text} was taken");

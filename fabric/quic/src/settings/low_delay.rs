@@ -104,4 +104,17 @@ mod tests {
             assert!((73..=77).contains(&(limit / bytes_per_milli)), "{limit}");
         }
     }
+
+    #[test]
+    fn limit_doubles_in_each_round_trip_without_a_queue() {
+        let least = Duration::from_millis(50);
+        assert_eq!(next_limit(LIMIT_MIN, LIMIT_MIN, least, least), 2 * LIMIT_MIN);
+        assert_eq!(next_limit(u64::MAX, 1, Duration::ZERO, Duration::ZERO), u64::MAX);
+    }
+
+    #[test]
+    fn limit_at_most_halves_in_one_round_trip() {
+        let limit = next_limit(8 << 20, 8 << 20, Duration::from_millis(1), Duration::from_secs(60));
+        assert!((4 << 20..5 << 20).contains(&limit), "{limit}");
+    }
 }

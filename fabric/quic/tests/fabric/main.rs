@@ -14,4 +14,5 @@ mod redeem;
 mod renew;
 mod rpc;
 mod silence;
+mod stores;
 mod support;
