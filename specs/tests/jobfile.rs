@@ -905,7 +905,8 @@ fn with_keep(keep: usize) -> Result<JobSpec, JobFileError> {
 
 #[test]
 fn limits_of_files_are_met_and_not_passed() {
-    let cases: [(fn(usize) -> _, usize, &str); 4] = [
+    type ReadWith = fn(usize) -> Result<JobSpec, JobFileError>;
+    let cases: [(ReadWith, usize, &str); 4] = [
         (with_outputs, PATHS_MAX, "spec.outputs"),
         (with_inputs, PATHS_MAX, "spec.inputs"),
         (with_path_bytes, PATH_BYTES_MAX, "spec.outputs[0]"),

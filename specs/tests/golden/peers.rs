@@ -115,6 +115,32 @@ pub(crate) fn dialled() -> peer::DialResult {
     peer::DialResult { address: "g1.giga:7000".to_owned(), error, span: Millis(3_000) }
 }
 
+fn peer_report() -> peer::PeerReport {
+    peer::PeerReport {
+        host: site("giga"),
+        revision: Revision(85),
+        question: HeartbeatSeq(902),
+        obeyed: Revision(86),
+        answered: HeartbeatSeq(903),
+        guests: vec![guest_report()],
+        grants: vec![grant_report()],
+        capacity: vec![capacity()],
+        country: country("NL"),
+        signals: Some(signals::signals()),
+        data: vec![signals::corpus()],
+        outlook: vec![signals::outlook()],
+        shows: true,
+        proofs: vec![shown_proof()],
+        reads_shared: true,
+        heeds_limits: true,
+        addresses: vec!["g1.giga:7000".to_owned()],
+        sized: Some(sized_classes()),
+        runs_images: true,
+        stage: Some(PeeringStage::Paused),
+        files: Some(files::peer_files()),
+    }
+}
+
 pub(crate) fn all() -> Vec<Sample> {
     vec![
         sample(&slot_gpu()),
@@ -125,29 +151,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&grant_report()),
         sample(&guest_report()),
         sample(&telling_capacity()),
-        sample(&peer::PeerReport {
-            host: site("giga"),
-            revision: Revision(85),
-            question: HeartbeatSeq(902),
-            obeyed: Revision(86),
-            answered: HeartbeatSeq(903),
-            guests: vec![guest_report()],
-            grants: vec![grant_report()],
-            capacity: vec![capacity()],
-            country: country("NL"),
-            signals: Some(signals::signals()),
-            data: vec![signals::corpus()],
-            outlook: vec![signals::outlook()],
-            shows: true,
-            proofs: vec![shown_proof()],
-            reads_shared: true,
-            heeds_limits: true,
-            addresses: vec!["g1.giga:7000".to_owned()],
-            sized: Some(sized_classes()),
-            runs_images: true,
-            stage: Some(PeeringStage::Paused),
-            files: Some(files::peer_files()),
-        }),
+        sample(&peer_report()),
         sample(&sized_classes()),
         sample(&loan_body()),
         sample(&loan_order()),
