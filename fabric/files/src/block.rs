@@ -17,7 +17,7 @@ const SAMPLE_BYTES: usize = 64 << 10;
 specs::message! {
     #[derive(Copy)]
     pub struct BlockRef {
-        /// Of its content, not of its encoding.
+        /// The digest of its content, not of its encoding.
         1 => digest: Digest,
         2 => bytes: u32,
     }

@@ -21,6 +21,8 @@ pub const ENTRIES_MAX: usize = 2_000_000;
 /// Most blocks of a folder: 1.4 TiB in large files. Its manifest has to fit into one message.
 pub const BLOCKS_MAX: usize = 380_000;
 const LISTING_BYTES_MAX: u64 = 512 << 20;
+/// Most bytes of a path in a refusal. A received path may be as long as a block.
+const SHOWN_BYTES_MAX: usize = 200;
 /// The permission bits. Set-uid, set-gid and sticky bits do not travel.
 pub const MODE_BITS: u32 = 0o777;
 
@@ -45,9 +47,9 @@ specs::message! {
         3 => mode: u32,
         /// Zero unless it is a file.
         4 => bytes: u64,
-        /// Of a file's content.
+        /// The digest of a file's content.
         5 => digest: Option<Digest>,
-        /// Of a link.
+        /// Empty unless it is a link.
         6 => target: Blob,
         /// When a file was modified, in nanoseconds since 1970. Zero in an upload, which depends on
         /// content alone.
@@ -69,10 +71,7 @@ impl Manifest {
         if digest(bytes) != folder.id.digest {
             return Err(invalid("it does not match the folder's digest"));
         }
-        let manifest = Self::decode(bytes).map_err(|error| invalid(&error.to_string()))?;
-        if manifest.encode() != bytes {
-            return Err(invalid("it has fields that this release does not know"));
-        }
+        let manifest: Self = decode_exactly(bytes)?;
         if manifest.blocks().count() > BLOCKS_MAX || total(&manifest.listing) > LISTING_BYTES_MAX {
             return Err(invalid("the folder is too large"));
         }
@@ -100,6 +99,15 @@ impl Manifest {
     }
 }
 
+/// An unknown field could change what a folder means, so it is refused and not skipped.
+fn decode_exactly<M: Message>(bytes: &[u8]) -> Result<M, Fault> {
+    let message = M::decode(bytes).map_err(|error| invalid(&error.to_string()))?;
+    if message.encode() != bytes {
+        return Err(invalid("it has fields that this release does not know"));
+    }
+    Ok(message)
+}
+
 fn total(blocks: &[BlockRef]) -> u64 {
     blocks.iter().map(|block| u64::from(block.bytes)).sum()
 }
@@ -114,7 +122,7 @@ pub fn read_listing(
 ) -> Result<Vec<Entry>, Fault> {
     let mut entries = Vec::new();
     for block in blocks {
-        let block = ListingBlock::decode(&block?).map_err(|error| invalid(&error.to_string()))?;
+        let block: ListingBlock = decode_exactly(&block?)?;
         entries.extend(block.entries);
         if entries.len() > ENTRIES_MAX {
             return Err(invalid(&format!("it has more than {ENTRIES_MAX} entries")));
@@ -123,8 +131,7 @@ pub fn read_listing(
     let mut directories: BTreeSet<&[u8]> = BTreeSet::from([&b""[..]]);
     let mut previous: &[u8] = b"";
     for entry in &entries {
-        check_entry(entry, previous, &directories)
-            .map_err(|why| invalid(&format!("`{}` {why}", path::display(&entry.path.0))))?;
+        check_entry(entry, previous, &directories).map_err(|why| invalid_entry(entry, why))?;
         previous = &entry.path.0;
         if entry.kind == EntryKind::Directory {
             directories.insert(previous);
@@ -163,10 +170,20 @@ fn check_entry(
     if is_file != entry.digest.is_some() || (!is_file && entry.bytes > 0) {
         return Err("has a size or a digest that does not fit its kind");
     }
+    if entry.kind != EntryKind::Link && !entry.target.0.is_empty() {
+        return Err("has a target that does not fit its kind");
+    }
     if entry.kind == EntryKind::Link && !path::is_safe_link(path, &entry.target.0) {
         return Err("is a link that leads outside the folder");
     }
     Ok(())
+}
+
+fn invalid_entry(entry: &Entry, why: &str) -> Fault {
+    let path = &entry.path.0;
+    let shown = path::display(&path[..path.len().min(SHOWN_BYTES_MAX)]);
+    let ellipsis = if path.len() > SHOWN_BYTES_MAX { "…" } else { "" };
+    invalid(&format!("`{shown}{ellipsis}` {why}"))
 }
 
 fn invalid(why: &str) -> Fault {
