@@ -170,6 +170,11 @@ impl Directory {
         Ok(rustix::fs::symlinkat(os(&link.target.0), parent, os(path::name(path)))?)
     }
 
+    pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
+        let parent = self.open_parent(path)?;
+        Ok(rustix::fs::readlinkat(parent, os(path::name(path)), Vec::new())?.into_bytes())
+    }
+
     pub(crate) fn remove_file(&self, path: &[u8]) -> io::Result<()> {
         Ok(rustix::fs::unlinkat(self.open_parent(path)?, os(path::name(path)), AtFlags::empty())?)
     }
@@ -203,4 +208,35 @@ pub fn io_fault(action: &str, path: &[u8], error: &io::Error) -> Fault {
         [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind());
     let code = if is_full { FaultCode::DiskFull } else { FaultCode::Internal };
     Fault::new(code, format!("cannot {action} `{}`: {error}", path::display(path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn opening_without_openat2_follows_no_link_either() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("folder");
+        fs::create_dir_all(folder.join("a")).unwrap();
+        fs::write(folder.join("a/file"), "").unwrap();
+        fs::write(root.path().join("secret"), "").unwrap();
+        symlink("../..", folder.join("a/up")).unwrap();
+        symlink("../secret", folder.join("link")).unwrap();
+        let directory = Directory::open(&folder).unwrap();
+        for (path, is_opened) in [
+            ("", true),
+            ("a/file", true),
+            ("a/up/secret", false),
+            ("link", false),
+            ("../secret", false),
+            ("/a/file", false),
+        ] {
+            let opened = directory.open_stepwise(path.as_bytes(), OFlags::NOFOLLOW, Mode::empty());
+            assert_eq!(opened.is_ok(), is_opened, "{path}");
+        }
+    }
 }

@@ -5,6 +5,8 @@ use specs::job::files::PATH_BYTES_MAX;
 
 /// Longest name of a file on Linux, in bytes.
 const NAME_BYTES_MAX: usize = 255;
+/// Most links that Linux follows in one path.
+const LINKS_FOLLOWED_MAX: u32 = 40;
 
 /// The path for messages.
 #[must_use]
@@ -64,7 +66,7 @@ pub(crate) fn check(path: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-pub(crate) fn components(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b"."))
 }
 
@@ -79,22 +81,46 @@ pub(crate) fn is_safe_link(path: &[u8], target: &[u8]) -> bool {
         && components(target).skip(up).all(|name| name != b"..")
 }
 
-/// The path in the folder that a link names; none if it is outside. `root` is the folder's absolute
-/// path.
-pub(crate) fn resolve_link(root: &[u8], path: &[u8], target: &[u8]) -> Option<Vec<u8>> {
-    let mut names: Vec<&[u8]> = Vec::new();
-    if !target.starts_with(b"/") {
-        names.extend(components(root).chain(components(parent(path))));
-    }
-    for name in components(target) {
+/// The path in the folder that a link names; none if it is outside, or behind a cycle of links. `root`
+/// is the folder's absolute path.
+///
+/// `..` after another link leads to the parent of that link's destination. `read_link` returns the
+/// target of a path in the folder if that is a link.
+pub(crate) fn resolve_link(
+    root: &[u8],
+    path: &[u8],
+    target: &[u8],
+    read_link: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    let root = components(root).collect::<Vec<_>>().join(&b'/');
+    let mut resolved = join(&root, parent(path));
+    let mut pending = Vec::new();
+    begin_target(target, &mut resolved, &mut pending);
+    let mut links_left = LINKS_FOLLOWED_MAX;
+    while let Some(name) = pending.pop() {
         if name == b".." {
-            names.pop();
-        } else {
-            names.push(name);
+            resolved.truncate(parent(&resolved).len());
+            continue;
+        }
+        let next = join(&resolved, &name);
+        let goes_up_later = pending.iter().any(|name| name == b"..");
+        match below(&next, &root).filter(|_| goes_up_later).and_then(&read_link) {
+            Some(target) => {
+                links_left = links_left.checked_sub(1)?;
+                begin_target(&target, &mut resolved, &mut pending);
+            }
+            None => resolved = next,
         }
     }
-    let root: Vec<&[u8]> = components(root).collect();
-    Some(names.strip_prefix(root.as_slice())?.join(&b'/'))
+    below(&resolved, &root).map(<[u8]>::to_vec)
+}
+
+/// `pending` is a stack: its last name is resolved first.
+fn begin_target(target: &[u8], resolved: &mut Vec<u8>, pending: &mut Vec<Vec<u8>>) {
+    if target.starts_with(b"/") {
+        resolved.clear();
+    }
+    pending.extend(components(target).rev().map(<[u8]>::to_vec));
 }
 
 /// The target with which a link at `path` names `destination`.

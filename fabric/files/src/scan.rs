@@ -216,7 +216,8 @@ fn portable_target(
     target: Vec<u8>,
     roots: &[String],
 ) -> Result<Vec<u8>, SkipReason> {
-    let destination = path::resolve_link(directory.absolute_path(), path, &target)
+    let root = directory.absolute_path();
+    let destination = path::resolve_link(root, path, &target, |it| directory.read_link(it).ok())
         .filter(|it| roots.iter().any(|root| path::below(it, root.as_bytes()).is_some()));
     let Some(destination) = destination else {
         return Err(SkipReason::LeadsOutside(path::display(&target)));

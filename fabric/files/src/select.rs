@@ -1,7 +1,6 @@
 //! Joins the parts that the nodes of a gang have sent, and selects a path from them.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -54,24 +53,25 @@ impl Selection {
         on_conflict: OnConflict,
     ) -> Result<Self, Fault> {
         let mut selected: BTreeMap<&[u8], SelectedEntry> = BTreeMap::new();
-        let mut skipped_links = Vec::new();
+        let mut skipped_links = BTreeSet::new();
         for (part, listing) in parts.iter().enumerate() {
             let starts = starts(listing.entries.iter().map(|entry| entry.bytes));
             for (entry, start) in listing.entries.iter().zip(starts) {
                 let Some(rest) = path::below(&entry.path.0, from) else { continue };
-                if entry.kind == EntryKind::Link
-                    && (rest.is_empty() || !path::is_safe_link(rest, &entry.target.0))
-                {
-                    skipped_links.push(entry.path.0.clone());
+                // Its directory may have lost a conflict with a file or a link.
+                if !rest.is_empty() && !is_directory(&selected, path::parent(rest), from) {
                     continue;
                 }
+                let Some(moved) = relative_entry(entry, rest, from) else {
+                    skipped_links.insert(entry.path.0.clone());
+                    continue;
+                };
                 match selected.entry(rest) {
                     btree_map::Entry::Vacant(place) => {
-                        let entry = Entry { path: Blob(rest.to_vec()), ..entry.clone() };
-                        place.insert(SelectedEntry { entry, part, start });
+                        place.insert(SelectedEntry { entry: moved, part, start });
                     }
                     btree_map::Entry::Occupied(first) => {
-                        if on_conflict == OnConflict::Fail && !is_same(&first.get().entry, entry) {
+                        if on_conflict == OnConflict::Fail && !is_same(&first.get().entry, &moved) {
                             return Err(conflict(
                                 entry,
                                 parts[first.get().part].node,
@@ -82,6 +82,7 @@ impl Selection {
                 }
             }
         }
+        let skipped_links = skipped_links.into_iter().collect();
         Ok(Self { entries: selected.into_values().collect(), skipped_links })
     }
 
@@ -91,6 +92,28 @@ impl Selection {
         let first = self.entries.first().map(|first| &first.entry);
         first.is_some_and(|entry| entry.path.0.is_empty() && entry.kind == EntryKind::File)
     }
+}
+
+fn is_directory(selected: &BTreeMap<&[u8], SelectedEntry>, rest: &[u8], from: &[u8]) -> bool {
+    let is_whole_folder = from.is_empty() && rest.is_empty();
+    is_whole_folder || selected.get(rest).is_some_and(|it| it.entry.kind == EntryKind::Directory)
+}
+
+/// The entry with its path `rest` below `from`. None for a link that leads outside `from`.
+fn relative_entry(entry: &Entry, rest: &[u8], from: &[u8]) -> Option<Entry> {
+    let mut moved = Entry { path: Blob(rest.to_vec()), ..entry.clone() };
+    if entry.kind != EntryKind::Link {
+        return Some(moved);
+    }
+    if rest.is_empty() {
+        return None;
+    }
+    if !path::is_safe_link(rest, &entry.target.0) {
+        // A checked target has no `..` after a name, so other links do not matter.
+        let destination = path::resolve_link(from, rest, &entry.target.0, |_| None)?;
+        moved.target = Blob(path::relative_target(rest, &destination));
+    }
+    Some(moved)
 }
 
 fn is_same(one: &Entry, other: &Entry) -> bool {
