@@ -1,8 +1,9 @@
 //! Writes selected entries of remote folders into a directory.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
@@ -12,7 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use crate::directory::{Directory, io_fault};
 use crate::fetch::RemoteFolder;
-use crate::manifest::{Entry, EntryKind};
+use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::pack::starts;
 use crate::path;
 use crate::select::{SelectedEntry, Selection};
@@ -83,7 +84,7 @@ fn create_structure(
             EntryKind::Directory => directory.create_directory(path, entry.mode),
             EntryKind::Link => directory.create_link(entry),
             EntryKind::File => {
-                if mode == UnpackMode::Fresh || !has_content(directory, entry) {
+                if mode == UnpackMode::Fresh || !keep_existing(directory, entry) {
                     files.push(selected);
                 }
                 continue;
@@ -94,11 +95,23 @@ fn create_structure(
     Ok(files)
 }
 
-fn has_content(directory: &Directory, entry: &Entry) -> bool {
+/// Gives an existing file with the entry's content the entry's mode. False if it has to be written.
+fn keep_existing(directory: &Directory, entry: &Entry) -> bool {
     let Ok(file) = directory.open_file(&entry.path.0) else { return false };
+    let Ok(metadata) = file.metadata() else { return false };
+    if metadata.len() != entry.bytes || !has_digest(&file, entry) {
+        return false;
+    }
+    if metadata.mode() & MODE_BITS == entry.mode {
+        return true;
+    }
+    // Another name of the file may lie outside the directory.
+    metadata.nlink() == 1 && file.set_permissions(Permissions::from_mode(entry.mode)).is_ok()
+}
+
+fn has_digest(file: &File, entry: &Entry) -> bool {
     let mut hasher = blake3::Hasher::new();
-    file.metadata().is_ok_and(|metadata| metadata.len() == entry.bytes)
-        && hasher.update_reader(file).is_ok()
+    hasher.update_reader(file).is_ok()
         && entry.digest == Some(Digest(*hasher.finalize().as_bytes()))
 }
 
