@@ -1,0 +1,78 @@
+//! The union of the parts of a gang, and paths in it.
+
+use fabric_files::manifest::Entry;
+use fabric_files::select::{OnConflict, PartListing, Selection};
+use specs::fault::{Fault, FaultCode};
+use specs::id::NodeId;
+
+use crate::support::{directory, file, line, link};
+
+/// Selects from the parts of the nodes `n0`, `n1` and so on.
+fn select(parts: &[&[Entry]], from: &str, on_conflict: OnConflict) -> Result<Selection, Fault> {
+    let nodes: Vec<NodeId> = (0..parts.len()).map(|it| format!("n{it}").parse().unwrap()).collect();
+    let listings = nodes.iter().zip(parts);
+    let listings = listings.map(|(node, entries)| PartListing { node: Some(node), entries });
+    Selection::of(&listings.collect::<Vec<_>>(), from.as_bytes(), on_conflict)
+}
+
+fn lines(selection: &Selection) -> Vec<String> {
+    selection.entries.iter().map(|it| format!("{}:{}", it.part, line(&it.entry))).collect()
+}
+
+#[test]
+fn parts_are_joined_and_equal_files_appear_once() {
+    let first = [directory("a"), file("a/0", "zero"), file("config", "same")];
+    let second = [directory("a"), file("a/1", "one"), file("config", "same")];
+    let selection = select(&[&first, &second], "", OnConflict::Fail).unwrap();
+    assert_eq!(lines(&selection), ["0:a/", "0:a/0", "1:a/1", "0:config"]);
+}
+
+#[test]
+fn conflict_names_the_path_and_both_nodes() {
+    for (one, other) in [
+        (file("a", "one"), file("a", "two")),
+        (file("a", ""), directory("a")),
+        (link("a", "b"), directory("a")),
+        (link("a", "b"), link("a", "c")),
+    ] {
+        let fault = select(&[&[], &[one], &[], &[other]], "", OnConflict::Fail).unwrap_err();
+        assert_eq!(fault.code, FaultCode::Conflict);
+        assert_eq!(fault.message, "n1 and n3 have written different files at `a`");
+    }
+}
+
+#[test]
+fn conflict_outside_the_selected_path_is_ignored() {
+    let first = [file("a", "same"), file("ab", "one")];
+    let second = [file("a", "same"), file("ab", "two")];
+    assert!(select(&[&first, &second], "a", OnConflict::Fail).unwrap().is_file());
+    assert!(select(&[&first, &second], "b", OnConflict::Fail).unwrap().entries.is_empty());
+}
+
+#[test]
+fn directory_that_loses_a_conflict_is_left_out_with_its_entries() {
+    let loser = [directory("a"), directory("a/b"), file("a/b/c", ""), file("d", "")];
+    for winner in [file("a", ""), link("a", "d")] {
+        let expected = [format!("0:{}", line(&winner)), "1:d".into()];
+        let selection = select(&[&[winner], &loser], "", OnConflict::KeepFirst).unwrap();
+        assert_eq!(lines(&selection), expected);
+    }
+    let selection = select(&[&[file("a", "")], &loser], "a", OnConflict::KeepFirst).unwrap();
+    assert_eq!(lines(&selection), ["0:"]);
+}
+
+#[test]
+fn link_that_leaves_the_selected_path_is_reported_once() {
+    let entries = [directory("a"), link("a/in", "b"), link("a/out", "../b"), link("b", "a")];
+    let selection = select(&[&entries, &entries], "a", OnConflict::Fail).unwrap();
+    assert_eq!(lines(&selection), ["0:/", "0:in -> b"]);
+    assert_eq!(selection.skipped_links, [b"a/out"]);
+    assert_eq!(select(&[&entries], "b", OnConflict::Fail).unwrap().skipped_links, [b"b"]);
+}
+
+#[test]
+fn link_that_returns_to_the_selected_path_stays_a_link() {
+    let entries = [directory("out"), link("out/latest", "../out/step-3")];
+    let selection = select(&[&entries], "out", OnConflict::Fail).unwrap();
+    assert_eq!(lines(&selection), ["0:/", "0:latest -> step-3"]);
+}

@@ -1,0 +1,158 @@
+//! A folder on its way from one directory through a store to another.
+
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+
+use fabric_files::block::BLOCK_BYTES_MAX;
+use fabric_files::manifest::Entry;
+use fabric_files::pack::PackedFolder;
+use fabric_files::protocol::connect;
+use fabric_files::unpack::UnpackMode::{Fresh, Update};
+use specs::id::KeyId;
+use specs::job::files::Folder;
+use specs::wire::parts::StoreAddress;
+
+use crate::store::{Route, TestStore, WHOLE};
+use crate::support::{Sandbox, noise, owner};
+
+/// Uploads the folder with its modification times, as for a result.
+async fn stored(source: &Sandbox) -> (TestStore, Folder) {
+    let store = TestStore::start();
+    let packed = PackedFolder::of(&source.directory(), entries(source)).unwrap();
+    let folder = packed.folder(owner());
+    store.upload(packed).await.unwrap();
+    (store, folder)
+}
+
+fn entries(sandbox: &Sandbox) -> Vec<Entry> {
+    sandbox.scan().into_entries()
+}
+
+#[tokio::test]
+async fn folder_arrives_with_its_names_modes_times_and_links() {
+    let source = Sandbox::new();
+    source.write("a/empty", "");
+    source.write("a/large", noise(2 * BLOCK_BYTES_MAX + 1));
+    source.write("a/run", "#!/bin/sh");
+    source.write("a.txt", "text");
+    source.write("zeros", vec![0; 10 * BLOCK_BYTES_MAX]);
+    source.write(OsStr::from_bytes(b"caf\xe9/\xff\n"), "not UTF-8");
+    source.link("link", "a/run");
+    fs::create_dir(source.path("hollow")).unwrap();
+    fs::set_permissions(source.path("a/run"), Permissions::from_mode(0o750)).unwrap();
+    let (store, folder) = stored(&source).await;
+    assert_eq!(folder.files, 7);
+    for mode in [Fresh, Update] {
+        let copy = Sandbox::new();
+        store.download(&folder, WHOLE, &copy.directory(), mode).await.unwrap();
+        assert_eq!(entries(&copy), entries(&source));
+        assert_eq!(copy.pack().folder(owner()), source.pack().folder(owner()));
+        assert_eq!(copy.read(OsStr::from_bytes(b"caf\xe9/\xff\n")), b"not UTF-8");
+    }
+}
+
+#[tokio::test]
+async fn empty_folder_arrives_as_an_empty_directory() {
+    let (store, folder) = stored(&Sandbox::new()).await;
+    let copy = Sandbox::new();
+    let route = Route { from: "", to: "a/b" };
+    store.download(&folder, route, &copy.directory(), Fresh).await.unwrap();
+    assert_eq!(fs::read_dir(copy.path("a/b")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn selected_path_arrives_without_the_blocks_of_others() {
+    let source = Sandbox::new();
+    source.write("large", noise(1 << 20));
+    source.write("out/a", "first");
+    source.write("out/b", "second");
+    let (store, folder) = stored(&source).await;
+    let copy = Sandbox::new();
+    for route in [Route { from: "out", to: "here/all" }, Route { from: "out/b", to: "one" }] {
+        store.folder().block_reads = 0;
+        store.download(&folder, route, &copy.directory(), Fresh).await.unwrap();
+        assert_eq!(store.folder().block_reads, 2, "the listing and one content block");
+    }
+    assert_eq!(copy.read("here/all/a"), b"first");
+    assert_eq!(copy.read("one"), b"second");
+}
+
+#[tokio::test]
+async fn repeated_upload_sends_only_missing_blocks() {
+    let source = Sandbox::new();
+    source.write("a", noise(BLOCK_BYTES_MAX + 100));
+    let store = TestStore::start();
+    store.upload(source.pack()).await.unwrap();
+    store.folder().blocks.pop_last();
+    assert_eq!(store.upload(source.pack()).await.unwrap(), 100);
+}
+
+#[tokio::test]
+async fn update_corrects_the_mode_of_a_file_without_fetching_it() {
+    let source = Sandbox::new();
+    let copy = Sandbox::new();
+    source.write("run", "#!/bin/sh");
+    copy.write("run", "#!/bin/sh");
+    fs::set_permissions(source.path("run"), Permissions::from_mode(0o755)).unwrap();
+    let (store, folder) = stored(&source).await;
+    store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap();
+    assert_eq!(store.folder().block_reads, 1, "only the listing");
+    assert_eq!(entries(&copy)[0].mode, 0o755);
+}
+
+#[tokio::test]
+async fn update_keeps_the_mode_of_a_hard_link_outside() {
+    let source = Sandbox::new();
+    let copy = Sandbox::new();
+    source.write("a", "secret");
+    fs::set_permissions(source.path("a"), Permissions::from_mode(0o644)).unwrap();
+    fs::set_permissions(copy.secret(), Permissions::from_mode(0o600)).unwrap();
+    fs::hard_link(copy.secret(), copy.path("a")).unwrap();
+    let (store, folder) = stored(&source).await;
+    store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap();
+    assert_eq!(entries(&copy)[0].mode, 0o644);
+    assert_eq!(fs::metadata(copy.secret()).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn failed_update_keeps_the_previous_file() {
+    let source = Sandbox::new();
+    let copy = Sandbox::new();
+    source.write("a", noise(BLOCK_BYTES_MAX + 100));
+    copy.write("a", "previous");
+    let (store, folder) = stored(&source).await;
+    store.folder().blocks.insert(2, Vec::new());
+    store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap_err();
+    assert_eq!(copy.read("a"), b"previous");
+    assert_eq!(entries(&copy).len(), 1);
+}
+
+#[tokio::test]
+async fn links_in_the_destination_are_not_followed() {
+    let source = Sandbox::new();
+    source.write("a/secret", "overwritten");
+    let (store, folder) = stored(&source).await;
+    for mode in [Fresh, Update] {
+        let copy = Sandbox::new();
+        copy.link("a", copy.outside());
+        for route in [WHOLE, Route { from: "a", to: "a" }, Route { from: "a/secret", to: "a/b" }] {
+            let fault = store.download(&folder, route, &copy.directory(), mode).await.unwrap_err();
+            assert!(fault.message.starts_with("cannot create `a`"), "{fault}");
+        }
+        copy.link("b/secret", copy.secret());
+        let route = Route { from: "a", to: "b" };
+        store.download(&folder, route, &copy.directory(), mode).await.unwrap();
+        assert_eq!(copy.read("b/secret"), b"overwritten");
+        copy.assert_outside_is_untouched();
+    }
+}
+
+#[tokio::test]
+async fn store_with_another_key_is_refused() {
+    let store = TestStore::start();
+    let address = StoreAddress { key: KeyId(1), ..store.address.clone() };
+    let fault = connect(&store.stores.pool, &store.stores.site, &address).await.unwrap_err();
+    assert_eq!(fault.message, "the store s1 has another key than its site has recorded");
+}
