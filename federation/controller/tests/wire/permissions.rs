@@ -14,16 +14,19 @@ use crate::users::{HOUR, no_change, stale};
 const ANY_USER: &str = "user.whoami stale.read";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
-    controller.list controller.status upgrade.status quota.list reservation.list registry.list";
+    controller.list controller.status upgrade.status quota.list reservation.list registry.list \
+    store.list files.list";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status";
-const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout";
+const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
+    upload.prepare files.snapshot files.remove";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
     reservation.end site.pause loan.recall";
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
-    upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set";
+    upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \
+    store.enrol store.remove";
 
 /// No request decodes from these bytes, so a permitted call changes nothing.
 const MALFORMED: &[u8] = &[0xff];

@@ -1,4 +1,4 @@
-//! Who may read and write a folder. A store asks its leader before each transfer.
+//! Access rules for folders. A store asks its leader before each transfer.
 
 use alloc::format;
 

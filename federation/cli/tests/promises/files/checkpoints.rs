@@ -1,0 +1,197 @@
+//! Checkpoints follow a job to its next attempt.
+
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::{await_log, await_output, fetch, signal_site, start_store, submit};
+use crate::harness::cluster::{PATIENCE, Pair, SHORT_TERMS, Site, SitePlan, World};
+use crate::harness::process::{Daemon, await_that};
+
+/// The number of faults in the test of random faults, if it is not [`FAULTS_DEFAULT`].
+const FAULTS_VARIABLE: &str = "SPILLWAY_TEST_FILE_FAULTS";
+const FAULTS_DEFAULT: usize = 16;
+
+#[test]
+fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
+    let world = World::new();
+    let isolates = rustix::process::geteuid().is_root();
+    let home = world.site(SitePlan { isolates, ..SitePlan::small("berlin") });
+    let host =
+        world.site(SitePlan { extra: &["--lend=all=64"], isolates, ..SitePlan::small("giga") });
+    home.joins(&host);
+    let _stores = [start_store(&home, "s1", "1Gi"), start_store(&host, "s2", "1Gi")];
+    home.run(&["node", "drain", "b1"]).success();
+    let script = "test -e ckpt && { echo more >>ckpt/step; cp ckpt/step out; exit; }\n\
+                  save() { mkdir -p ckpt; echo $1 >ckpt/step; touch $SPILLWAY_CHECKPOINT_FILE; }\n\
+                  trap 'head -c 30000000 /dev/urandom >ckpt/weights; save last; exit' TERM\n\
+                  save first; sleep 1000 & wait";
+    let id = submit(&home, "train", script, "outputs: out, checkpoint: {path: ckpt, keep: 2}");
+    await_output(&home, &["job", "show", &id], "Last checkpoint");
+    assert_eq!(fetch(&home, "train:ckpt/step"), "first\n");
+    home.run(&["node", "drain", "--undo", "b1"]).success();
+    host.run(&["site", "lend", "set", "all", "--gpus=0"]).success();
+    home.run_with_retries(&["job", "wait", &id]);
+    assert_eq!(fetch(&home, "train:out"), "last\nmore\n");
+    let job = home.job(&id);
+    assert_eq!(job["files"]["checkpoints"].as_array().unwrap().len(), 2, "{job}");
+    assert_eq!(job["attempts"][0]["host"], "giga", "{job}");
+}
+
+#[test]
+fn only_shards_with_one_label_form_a_checkpoint() {
+    let world = World::new();
+    let pair = world.federation(1, &[]);
+    let Pair { home, host } = &pair;
+    let _stores = [start_store(home, "s1", "1Gi"), start_store(host, "s2", "1Gi")];
+    let script = "test -e ckpt && { cat ckpt/* >out$NODE_RANK; exit; }\n\
+                  save() { echo $1 >ckpt/$NODE_RANK; echo $1 >$SPILLWAY_CHECKPOINT_FILE; }\n\
+                  trap 'test $NODE_RANK = 0 && save 2; exit' TERM\n\
+                  mkdir ckpt; save 1; sleep 1000 & wait";
+    let fields =
+        "outputs: [out0, out1], checkpoint: {path: ckpt, sharded: true}, replicas: {nodes: 2}";
+    let id = submit(home, "gang", script, fields);
+    await_output(home, &["job", "show", &id], "Last checkpoint");
+    host.run(&["loan", "recall", "--peer=berlin"]).success();
+    home.run_with_retries(&["job", "wait", &id]);
+    for output in ["gang:out0", "gang:out1"] {
+        assert_eq!(fetch(home, output), "1\n1\n");
+    }
+}
+
+#[test]
+fn checkpoint_that_changes_after_its_announcement_is_discarded_and_shown() {
+    let world = World::new();
+    let mut site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "store", "1Gi");
+    let script = format!(
+        "mkdir ckpt; echo 1 >ckpt/model; touch $SPILLWAY_CHECKPOINT_FILE; echo up\n\
+         until test -e {go}; do sleep 0.1; done\n\
+         echo 2 >ckpt/model; touch $SPILLWAY_CHECKPOINT_FILE; sleep 0.1; echo 3 >ckpt/model\n\
+         rm {go}; sleep 1000",
+        go = world.text("go")
+    );
+    let id = submit(&site, "train", &script, "checkpoint: {path: ckpt}");
+    await_log(&site, &id, "up");
+    await_output(&site, &["job", "show", &id], "Last checkpoint");
+    site.agents[0].kill();
+    fs::write(world.path("go"), "").unwrap();
+    await_that("the job has saved", PATIENCE, || !world.path("go").exists());
+    site.agents[0].start();
+    await_output(&site, &["job", "show", &id], "`ckpt/model` changed after the checkpoint");
+    assert_eq!(fetch(&site, "train:ckpt/model"), "1\n");
+}
+
+/// Saves twice a second and on SIGTERM. Each checkpoint has three files with its attempt and step.
+fn trainer(witness: &str) -> String {
+    format!(
+        r#"note() {{ echo "$SPILLWAY_JOB_ID $SPILLWAY_EPOCH $*" >>{witness}; }}
+mkdir -p ckpt; step=$(ls ckpt | sort -n | tail -1)
+if test -n "$step"; then
+  test "$(cat ckpt/$step/a)" = "$(cat ckpt/$step/c)" && test $(wc -c <ckpt/$step/b) = 1000000 || note partial 0
+fi
+note start ${{step:=0}}
+save() {{
+  step=$((step + 1)); mkdir ckpt/$step
+  echo $SPILLWAY_EPOCH $step >ckpt/$step/a; head -c 1000000 /dev/urandom >ckpt/$step/b
+  echo $SPILLWAY_EPOCH $step >ckpt/$step/c; rm -rf ckpt/$((step - 3))
+  touch $SPILLWAY_CHECKPOINT_FILE; note $1 $step
+}}
+trap 'stop=1' TERM
+until test -n "$stop"; do save saved; sleep 0.5 & wait $!; done
+sleep 0.1; rm -rf ckpt/$step; save final"#
+    )
+}
+
+/// What one job has noted: the epoch, the event and the step of each line.
+struct Note {
+    epoch: u64,
+    event: String,
+    step: u64,
+}
+
+fn notes_of(world: &World, job: &str) -> Vec<Note> {
+    let text = fs::read_to_string(world.path("notes")).unwrap_or_default();
+    let lines = text.lines().filter_map(|line| line.strip_prefix(job));
+    let notes = lines.filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [epoch, event, step] => {
+            Some(Note { epoch: epoch.parse().ok()?, event: event.into(), step: step.parse().ok()? })
+        }
+        _ => None,
+    });
+    notes.collect()
+}
+
+fn step_at_home(home: &Site<'_>, job: &str) -> u64 {
+    let listed = home.run(&["job", "files", "ls", job, "-o", "name", "--timeout=5s"]).out;
+    listed.lines().filter_map(|path| path.split('/').nth(1)?.parse().ok()).max().unwrap_or(0)
+}
+
+fn restart(daemon: &mut Daemon) {
+    daemon.kill();
+    thread::sleep(Duration::from_millis(300));
+    daemon.start();
+}
+
+/// Stops the job with notice, during which a fault happens. Its next attempt has to start from the
+/// checkpoint that it saves then.
+fn move_job(pair: &mut Pair<'_>, stores: &mut [Daemon; 2], id: &str, fault: usize) {
+    let world = pair.home.world;
+    let job = pair.home.await_state(id, "running", PATIENCE);
+    let epoch = job["epoch"].as_u64().unwrap();
+    await_that("it has saved", PATIENCE, || {
+        notes_of(world, id).iter().any(|it| it.epoch >= epoch && it.event == "saved")
+    });
+    let at_home = step_at_home(&pair.home, id);
+    let node = job["nodes"][0].as_str().unwrap().to_owned();
+    let site = if job["host"] == "giga" { &pair.host } else { &pair.home };
+    site.run_with_retries(&["node", "drain", &node, "--deadline=0s"]);
+    thread::sleep(Duration::from_millis(fault as u64 * 37 % 300));
+    match fault % 7 {
+        0 => restart(&mut stores[0]),
+        1 => restart(&mut stores[1]),
+        2 => pair.home.agents.iter_mut().chain(&mut pair.host.agents).for_each(restart),
+        3 => restart(&mut pair.home.controllers[0].daemon),
+        4 => restart(&mut pair.host.controllers[0].daemon),
+        5 => {
+            signal_site(&pair.host, &stores[1], Signal::STOP);
+            thread::sleep(Duration::from_secs(2));
+            signal_site(&pair.host, &stores[1], Signal::CONT);
+        }
+        _ => {}
+    }
+    await_that("it starts again", PATIENCE, || {
+        notes_of(world, id).iter().any(|it| it.epoch > epoch)
+    });
+    let site = if job["host"] == "giga" { &pair.host } else { &pair.home };
+    site.run_with_retries(&["node", "drain", "--undo", &node]);
+    let notes = notes_of(world, id);
+    let start = notes.iter().find(|it| it.epoch > epoch).unwrap().step;
+    let last = notes.iter().rfind(|it| it.epoch == epoch).unwrap();
+    assert!(
+        start >= at_home,
+        "fault {fault}: step {at_home} was at home, and it starts from {start}"
+    );
+    assert!(
+        last.event != "final" || start == last.step,
+        "fault {fault}: {start} is not {}",
+        last.step
+    );
+    eprintln!("fault {fault}: from {node}, {} {}, starts from {start}", last.event, last.step);
+}
+
+#[test]
+fn job_that_moves_during_faults_starts_from_its_last_checkpoint() {
+    let world = World::new();
+    let mut pair = world.federation(1, SHORT_TERMS);
+    let mut stores = [start_store(&pair.home, "s1", "1Gi"), start_store(&pair.host, "s2", "1Gi")];
+    let fields = "checkpoint: {path: ckpt}, retry: {max: 100}";
+    let id = submit(&pair.home, "train", &trainer(&world.text("notes")), fields);
+    let faults = std::env::var(FAULTS_VARIABLE).map_or(FAULTS_DEFAULT, |it| it.parse().unwrap());
+    for fault in 0..faults {
+        move_job(&mut pair, &mut stores, &id, fault);
+    }
+    assert!(notes_of(&world, &id).iter().all(|note| note.event != "partial"));
+}
