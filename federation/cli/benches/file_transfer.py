@@ -1,0 +1,175 @@
+"""Measures the transfer of a job's files over a link with 50 ms round trip and 500 Mbit/s.
+
+Usage, as root, with rustc and free space for six checkpoints:
+python3 file_transfer.py BIN_DIR [--gib N] [--rows upload,checkpoint,faults]
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+from linked_sites import MBIT, LinkedSites, wait_until
+
+FILES = 50_000
+FILE_BYTES = 4_000
+SPILLED_JOBS = 20
+CUT_S = 20
+MIB = 1 << 20
+TAR_SERVER = """
+import socket, subprocess, sys
+connection = socket.create_server(("", 7000)).accept()[0]
+subprocess.run(["tar", "-x", "-C", sys.argv[1]], stdin=connection, check=True)
+"""
+
+
+def submit(sites: LinkedSites, command: str, *flags: str, **fields: Any) -> str:
+    spec = {"run": {"command": command}, **fields}
+    file = {"apiVersion": "spillway/v1", "kind": "Job", "metadata": {"name": "bench"}, "spec": spec}
+    return sites.home.run("job", "run", "-", "-o", "name", *flags, stdin=json.dumps(file)).strip()
+
+
+def tar_seconds(sites: LinkedSites, folder: Path) -> float:
+    target = sites.directory / "untarred"
+    target.mkdir()
+    receiver = subprocess.Popen(sites.host.inside(sys.executable, "-c", TAR_SERVER, str(target)))
+    time.sleep(2)
+    began = time.monotonic()
+    send = f"tar -c -C {folder} . >/dev/tcp/{sites.host.address}/7000"
+    subprocess.run(sites.home.inside("bash", "-c", send), check=True)
+    receiver.wait()
+    return time.monotonic() - began
+
+
+def upload(sites: LinkedSites, folder: Path) -> dict[str, float]:
+    """From the call of the command until the job's process runs at the peer."""
+    before = sites.home.link_bytes("sent")
+    began = time.time()
+    job = submit(sites, "true", "--upload", str(folder), "--site=giga", "--wait")
+    seconds = sites.home.json("job", "show", job)["started_ms"] / 1000 - began
+    return {"seconds": seconds, "bytes": sites.home.link_bytes("sent") - before}
+
+
+def measure_upload(sites: LinkedSites) -> None:
+    folder = sites.directory / "code"
+    for number in range(FILES):
+        path = folder / str(number // 100) / f"{number}.bin"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(os.urandom(FILE_BYTES))
+    os.sync()
+    tar = tar_seconds(sites, folder)
+    os.sync()
+    first = upload(sites, folder)
+    (folder / "250/25000.bin").write_bytes(os.urandom(FILE_BYTES + 1))
+    second = upload(sites, folder)
+    print(f"upload_s={first['seconds']:.1f} tar_s={tar:.1f} ratio={first['seconds'] / tar:.2f}")
+    print(f"again_s={second['seconds']:.1f} again_bytes_percent={100 * second['bytes'] / first['bytes']:.1f}")
+
+
+def median_start_millis(sites: LinkedSites) -> float:
+    jobs = [sites.home.json("job", "show", submit(sites, "true", "--site=giga", "--wait")) for _ in range(SPILLED_JOBS)]
+    return float(statistics.median(job["started_ms"] - job["submitted_ms"] for job in jobs))
+
+
+class CheckpointMove:
+    """A job whose checkpoint is at home, and which has to continue at the peer."""
+
+    def __init__(self, sites: LinkedSites, size: int) -> None:
+        self.sites = sites
+        home = sites.home
+        command = (
+            f"test -e ckpt && exit $(($(wc -c <ckpt) != {size}))\n"
+            f"head -c {size} /dev/urandom >ckpt; touch $SPILLWAY_CHECKPOINT_FILE; sleep 10000"
+        )
+        home.run("node", "drain", "--undo", "n1")
+        self.job = submit(sites, command, checkpoint={"path": "ckpt"})
+        wait_until("the checkpoint is at home", lambda: self.show()["files"]["checkpoints"], 1)
+        os.sync()
+        self.received_before = sites.host.link_bytes("received")
+        self.began = time.time()
+        home.run("node", "drain", "n1", "--deadline=0s")
+
+    def show(self) -> Any:
+        return self.sites.home.json("job", "show", self.job)
+
+    def received(self) -> int:
+        return self.sites.host.link_bytes("received") - self.received_before
+
+    def wait_for(self, size: float) -> None:
+        wait_until("the transfer goes on", lambda: self.received() >= size)
+
+    def seconds_until_placed(self) -> float:
+        wait_until("the job is placed at the peer", lambda: self.show()["host"] == "giga", 0.2)
+        return time.time() - self.began
+
+    def finish(self) -> None:
+        self.sites.home.run("job", "wait", self.job)
+        self.sites.home.run("job", "files", "rm", self.job)
+
+
+def measure_checkpoint(sites: LinkedSites, size: int) -> int:
+    """Returns the bytes that an undisturbed transfer puts on the link."""
+    idle = median_start_millis(sites)
+    elections = sites.home.elections() + sites.host.elections()
+    move = CheckpointMove(sites, size)
+    move.wait_for(size / 8)
+    busy = median_start_millis(sites)
+    if move.received() >= size:
+        raise RuntimeError("the transfer has ended before the last job; raise --gib")
+    move.wait_for(size)
+    seconds = move.seconds_until_placed()
+    received = move.received()
+    move.finish()
+    print(f"checkpoint_s={seconds:.1f} link_percent={100 * size * 8 / seconds / (MBIT * 1e6):.1f}")
+    changes = sites.home.elections() + sites.host.elections() - elections
+    print(f"start_idle_ms={idle:.0f} start_busy_ms={busy:.0f} elections={changes}", flush=True)
+    return received
+
+
+def measure_faults(sites: LinkedSites, size: int, undisturbed: int) -> None:
+    move = CheckpointMove(sites, size)
+    move.wait_for(size / 4)
+    sites.set_link(is_up=False)
+    time.sleep(CUT_S)
+    sites.set_link(is_up=True)
+    for share, site in [(0.5, sites.home), (0.75, sites.host)]:
+        move.wait_for(size * share)
+        site.kill_store()
+        site.start_store()
+    move.wait_for(size)
+    seconds = move.seconds_until_placed()
+    twice = (move.received() - undisturbed) / MIB
+    move.finish()
+    print(f"with_faults_s={seconds:.1f} sent_twice_mib={twice:.0f}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
+    parser.add_argument("--gib", type=int, default=4, help="the size of the checkpoint")
+    parser.add_argument("--rows", default="upload,checkpoint,faults", help="`faults` includes `checkpoint`")
+    options = parser.parse_args()
+    rows = options.rows.split(",")
+    with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
+        sites = LinkedSites(options.programs.resolve(), Path(directory))
+        try:
+            sites.start()
+            submit(sites, "true", "--site=giga", "--wait")
+            if "upload" in rows:
+                measure_upload(sites)
+            if "checkpoint" in rows or "faults" in rows:
+                undisturbed = measure_checkpoint(sites, options.gib << 30)
+            if "faults" in rows:
+                measure_faults(sites, options.gib << 30, undisturbed)
+        finally:
+            sites.stop()
+
+
+if __name__ == "__main__":
+    main()
