@@ -6,8 +6,15 @@
 //!                            ▲  frames, access: fabric-core
 //!                            ▼
 //!                         agents ─▶ supervisors ─▶ processes               gpu-agent-core
+//!                            │ outboxes
+//!                            ▼
+//!                         stores ◀─▶ the stores of peers
 //!   faults ─▶ all of it          oracle: what really happened ─▶ invariant/*
 //! ```
+//!
+//! About one seed in eight has stores, and jobs with uploads, outputs and checkpoints. Stores and
+//! outboxes are models of their shells that call the real leader and the real access rules. A folder
+//! is an id and a size. Stores never fill up, and are never removed.
 //!
 //! Each seed then runs a smaller world with users, revocation lists and restores: `access`.
 //!

@@ -1,4 +1,5 @@
-//! Machines: controllers with their shared log, and nodes with their agents, supervisors and GPUs.
+//! Machines: controllers with their shared log, nodes with their agents, supervisors and GPUs, and
+//! stores.
 
 pub(crate) mod clock;
 mod controller;
@@ -8,5 +9,8 @@ mod leader;
 pub(crate) mod log;
 mod member;
 mod node;
+mod outbox;
 mod proofs;
+mod store;
+mod store_requests;
 mod supervisor;

@@ -113,7 +113,7 @@ impl World {
         let (machine, agent) = match event {
             Event::Arrive(packet) => match self.machines[packet.to.0].duty {
                 Duty::Node(at) => (packet.to, Some(at)),
-                Duty::Controller(_) | Duty::Client(_) => (packet.to, None),
+                Duty::Controller(_) | Duty::Client(_) | Duty::Store(_) => (packet.to, None),
             },
             Event::Supervise(at) | Event::Process { at, .. } => (self.node(*at).machine, None),
             Event::SendReport { at, .. }
@@ -143,6 +143,7 @@ impl World {
             | Event::CancelDue { .. }
             | Event::Move
             | Event::Reboot(_)
+            | Event::Files(_)
             | Event::ProposeAddress { .. }
             | Event::FailGpu
             | Event::RequestBurnIn
@@ -181,6 +182,7 @@ impl World {
             Event::RequestBurnIn => self.request_burn_in(),
             Event::Uncordon { at, gpu } => self.uncordon(at, gpu),
             Event::Reboot(event) => self.handle_reboot(event),
+            Event::Files(event) => self.handle_file_event(event),
             Event::Move => self.some_site_moves(),
             Event::ProposeAddress { site } => self.propose_address(site),
             Event::FailGpu => self.fail_gpu(),
@@ -214,9 +216,12 @@ impl World {
     fn arrive(&mut self, packet: Packet) {
         self.mix_bytes(&packet.bytes);
         self.note_link(&packet);
+        let is_from_store = matches!(self.machines[packet.from.0].duty, Duty::Store(_));
         match self.machines[packet.to.0].duty {
-            Duty::Node(at) => self.agent_receives(at, &packet),
             Duty::Controller(at) => self.controller_receives(at, &packet),
+            Duty::Store(_) => self.receive_file_packet(&packet),
+            Duty::Node(_) | Duty::Client(_) if is_from_store => self.receive_file_packet(&packet),
+            Duty::Node(at) => self.agent_receives(at, &packet),
             Duty::Client(site) => self.client_receives(site, &packet),
         }
     }

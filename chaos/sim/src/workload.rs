@@ -5,6 +5,7 @@ pub(crate) mod accounts;
 pub(crate) mod costs;
 pub(crate) mod cpu_jobs;
 pub(crate) mod driver_gangs;
+mod files;
 mod images;
 pub(crate) mod isolation;
 mod manual_fencing;
@@ -88,6 +89,7 @@ impl World {
         self.plan_fences();
         self.plan_reboots();
         self.plan_isolation();
+        self.plan_stores();
         for _ in 0..self.knobs.costs.map_or(0, |it| it.updates) {
             let site = self.rng_costs.index(self.sites.len());
             let at = self.rng_costs.range(1_000, until);
@@ -199,14 +201,19 @@ impl World {
         }
         self.draw_image(site, &mut spec);
         self.schedule_lending();
-        let spec = Arc::new(spec);
-        let request = format!("{site}-{}", self.sites[site].client.last_request);
-        let request = RequestId::new(&request).expect("digits and a dash");
-        self.submit(site, JobSubmit { request, spec });
+        if self.draw_files(site, &mut spec) {
+            self.submit_spec(site, Arc::new(spec));
+        }
         if self.knobs.accounts.is_some_and(|it| it.is_nervous) {
             let soon = self.rng_queue.skewed(1, 400);
             self.schedule_in(soon, Event::Operate { site, operation: Operation::Quota });
         }
+    }
+
+    fn submit_spec(&mut self, site: usize, spec: Arc<JobSpec>) {
+        let request = format!("{site}-{}", self.sites[site].client.last_request);
+        let request = RequestId::new(&request).expect("digits and a dash");
+        self.submit(site, JobSubmit { request, spec });
     }
 
     pub(crate) fn submit(&mut self, site: usize, submit: JobSubmit) {

@@ -7,6 +7,7 @@ pub(crate) mod client;
 pub(crate) mod controller;
 pub(crate) mod coverage;
 mod faults;
+pub(crate) mod files;
 pub(crate) mod knobs;
 mod lease_deadlines;
 pub(crate) mod names;
@@ -36,6 +37,7 @@ use address_changes::Moves;
 use client::{Client, Operation};
 use controller::Controller;
 use coverage::{Coverage, Mark};
+use files::{FileEvent, Files};
 use knobs::{FaultKind, Knobs};
 use network::{MachineId, Network, Packet};
 use node::Node;
@@ -71,6 +73,8 @@ pub(crate) enum Duty {
     Controller(CtlRef),
     Node(NodeRef),
     Client(usize),
+    /// By its index in [`Files::stores`].
+    Store(usize),
 }
 
 #[derive(Debug, Clone)]
@@ -142,6 +146,7 @@ pub(crate) enum Event {
         gpu: GpuIndex,
     },
     Reboot(RebootEvent),
+    Files(FileEvent),
     /// A site gets another address.
     Move,
     /// A controller proposes its new address, unless that is already committed.
@@ -272,6 +277,7 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) moves: Moves,
     pub(crate) reboots: Reboots,
+    pub(crate) files: Files,
     pub(crate) machines: Vec<Machine>,
     pub(crate) sites: Vec<Site>,
     pub(crate) oracle: Oracle,
@@ -333,6 +339,7 @@ impl World {
             network: Network::new(seed),
             moves: Moves::new(seed),
             reboots: Reboots::new(seed),
+            files: Files::new(seed),
             machines: Vec::new(),
             sites: Vec::new(),
             oracle: Oracle::default(),

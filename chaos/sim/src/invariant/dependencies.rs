@@ -20,7 +20,7 @@ enum Verdict {
 }
 
 pub(crate) fn on_commit(world: &World, site: usize, after: &State) -> BrokenProperties {
-    if !world.knobs.has_workflows {
+    if !world.knobs.has_workflows && !world.knobs.has_files {
         return BrokenProperties::new();
     }
     let open = world.oracle.open.range((site, JobId(0))..=(site, JobId(u128::MAX)));
@@ -48,7 +48,7 @@ fn agrees(state: &State, job: &Job, verdict: Verdict) -> bool {
         return verdict == Verdict::Holds || job.attempts.is_empty();
     }
     match verdict {
-        Verdict::Holds => !state.is_blocked(job),
+        Verdict::Holds => !state.is_blocked(job) || state.file_waits.contains(&job.id),
         Verdict::Undecided => state.is_blocked(job),
         Verdict::Fails => false,
     }

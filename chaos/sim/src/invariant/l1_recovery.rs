@@ -1,6 +1,7 @@
-//! L1: when faults stop, every job ends and every grant is returned, within a bounded time. Source:
-//! the design, promise L1. Services are cancelled when faults stop. Jobs that no site could ever
-//! run may wait indefinitely, so they are cancelled a while later, and reservations are deleted.
+//! L1: when faults stop, every job ends and every grant is returned, within a bounded time. No job
+//! waits for files, and no outbox is left. Source: the design, promise L1. Services are cancelled
+//! when faults stop. Jobs that no site could ever run may wait indefinitely, so they are cancelled a
+//! while later, and reservations are deleted.
 
 use federation_core::{Command, DeleteReservation, State};
 use specs::id::{GpuClass, JobId, SiteId};
@@ -129,6 +130,7 @@ impl World {
 /// Describes everything that has not recovered yet.
 fn left_over(world: &World) -> Vec<String> {
     let mut left = world.lost_addresses();
+    left.extend(world.files_left_over());
     for site in &world.sites {
         let state = site.log.latest();
         let open = state.jobs.values().filter(|job| !job.has_ended());
@@ -203,6 +205,7 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
             return at == home && is_allowed && cpu_jobs::is_feasible(state, spec);
         }
         reachable
+            && (spec.files.is_none() || world.files.stores_of(at).next().is_some())
             && is_allowed
             && classes(state).into_iter().any(|class| {
                 holds(state, spec, &class, at == home)

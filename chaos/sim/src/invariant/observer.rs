@@ -167,6 +167,7 @@ impl World {
         found.extend(super::dependencies::on_commit(self, site, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
         found.extend(super::recalls::on_commit(&entry.command, &before, &after));
+        found.extend(super::files::on_commit(self, site, &entry, &before));
         self.count_recalls(site, &before, &after);
         let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);

@@ -26,7 +26,7 @@ fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
 }
 
 /// An empty list allows every country.
-fn includes(allowed: &[Country], country: Country) -> bool {
+pub(super) fn includes(allowed: &[Country], country: Country) -> bool {
     let is_in_union = UNION.contains(&country.as_str());
     allowed.is_empty()
         || allowed.iter().any(|it| *it == country || (it.as_str() == "EU" && is_in_union))

@@ -5,6 +5,7 @@
 //! A deposed leader continues to handle requests until it learns of the change. Its proposals are
 //! dropped and its leadership confirmations fail.
 
+use fabric_core::identity::Identity;
 use federation_core::{Command, PackedSpec, Reply, State};
 use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
@@ -15,6 +16,8 @@ use specs::wire::client::{JobCancelled, JobSelector, JobSubmit, JobSubmitted};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerReport};
 
+use super::store_requests;
+use crate::invariant::files::checkpoints;
 use crate::world::controller::{Controller, Request, RequestKind, Stage};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, MachineId, Packet};
@@ -94,7 +97,7 @@ impl World {
             self.reply(at, packet.from, packet.call, network::fault(&fault));
             return;
         }
-        match self.parse(at, method, body) {
+        match self.parse(at, packet.from, method, body) {
             Ok(Some(kind)) => self.accept_request(at, packet, kind),
             Ok(None) => self.handle_wakeup(at, packet.from),
             Err(RequestError::Refused(fault)) => {
@@ -117,9 +120,16 @@ impl World {
     fn parse(
         &mut self,
         at: CtlRef,
+        from: MachineId,
         method: Method,
         body: &[u8],
     ) -> Result<Option<RequestKind>, RequestError> {
+        if let Identity::Store { name, .. } = &self.machines[from.0].identity
+            && let Some(request) = store_requests::parse(method, body)
+        {
+            let request = request.map_err(RequestError::Undecodable)?;
+            return Ok(Some(RequestKind::Store(name.clone(), Box::new(request))));
+        }
         if method == Method::NodeReport {
             let report = NodeReport::decode(body).map_err(RequestError::Undecodable)?;
             return Ok(Some(RequestKind::Node(Box::new(report))));
@@ -242,10 +252,18 @@ impl World {
         let state = self.state_at(at);
         let ids = match kind {
             RequestKind::Submit(submit) => submit.spec.array,
-            RequestKind::Node(_) | RequestKind::Peer(_) | RequestKind::Cancel(_) => 0,
+            RequestKind::Node(_)
+            | RequestKind::Peer(_)
+            | RequestKind::Cancel(_)
+            | RequestKind::Store(..) => 0,
         };
         if let RequestKind::Peer(report) = kind {
             self.note_addresses(&state, &report.host, report.revision, &report.addresses);
+            let pending = report.files.as_ref().map_or(&[][..], |files| &files.pending);
+            checkpoints::on_report(self, at, pending);
+        }
+        if let RequestKind::Node(report) = kind {
+            checkpoints::on_report(self, at, &report.pending_files);
         }
         let ids: Vec<JobId> = (0..ids).map(|_| JobId(self.rng_work.wide())).collect();
         let Some(leadership) = &mut self.controller_mut(at).leadership else {
@@ -256,6 +274,7 @@ impl World {
                 leadership.leader.handle_node_report(now, wall, &state, report)
             }
             RequestKind::Peer(report) => self.receive_peer_report(at, report, now, wall),
+            RequestKind::Store(store, request) => self.store_commands(at, store, request),
             RequestKind::Submit(submit) => {
                 let admit = federation_core::AdmitJobs {
                     request: submit.request.clone(),
@@ -297,6 +316,7 @@ impl World {
                 .peer_orders(&state, report)
                 .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::PeerReport, &orders)),
+            RequestKind::Store(store, request) => self.answer_store(at, store, request, it.reply),
             RequestKind::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
                     let revision = state.revision;

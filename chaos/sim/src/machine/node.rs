@@ -112,6 +112,7 @@ impl World {
         let has_old_agents = self.knobs.has_drivers && !self.healing;
         let isolation = self.isolation_of(at);
         let has_images = self.knobs.has_images;
+        let pending_files = self.pending_files(at);
         let node = self.node_mut(at);
         node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);
         node.misses += 1;
@@ -124,6 +125,7 @@ impl World {
         if has_images {
             runner.set_containers(ContainerSupport::default());
         }
+        runner.set_pending_files(pending_files);
         let mut report = runner.ask(now);
         report.isolation = isolation;
         report.checkpoints = resumable_jobs::checkpoints(&node.processes);
@@ -219,6 +221,7 @@ impl World {
             runner.handle_orders(now, wall, orders);
         }
         self.drain_actions(at);
+        self.follow_file_orders(at, &told);
         self.node_mut(at).deadlines.record_orders(&told);
     }
 
@@ -262,6 +265,7 @@ impl World {
                     let is_guest = known.home != self.sites[at.site].name;
                     let count = if is_guest { demands } else { 0 };
                     self.coverage.add(Mark::DemandingGuestsStarted, count);
+                    self.prepare_files(at, lease, &known, &launch);
                     self.start_process(at, lease, known, launch, deadline);
                     self.limit_loan(at, lease);
                 }
@@ -298,6 +302,7 @@ impl World {
     /// models supervisors of a release whose attempts end with their agent.
     pub(crate) fn crash_agent(&mut self, at: NodeRef, down: Millis) {
         self.note(|world| format!("{} loses its agent", world.node_name(at)));
+        self.interrupt_transfers(at);
         let node = self.node_mut(at);
         node.generation += 1;
         node.runner = None;

@@ -96,10 +96,14 @@ impl World {
         let exit_code = process.exit_code;
         let lacks_image = !process.may_start();
         let is_over = process.is_expired(now);
+        if matches!(next, Next::Limit | Next::Gone(Ending::Stopped)) {
+            self.save_on_signal(at, lease);
+        }
         match next {
             Next::Spawn if is_over => {
                 self.end_process(at, lease, Outcome::of(Ending::Fenced, "too late to start"));
             }
+            Next::Spawn if self.lacks_files(at, lease) => self.await_files(at, lease),
             Next::Spawn if lacks_image => self.advance_pull(at, lease),
             Next::Spawn if self.rng.chance(self.knobs.start_fails_permille) => {
                 let refused = Outcome::of(Ending::Refused, "does not start");
@@ -286,6 +290,7 @@ impl World {
         if process.is_alive() {
             self.stop_executing(at, lease, &process);
         }
+        self.close_outbox(at, lease, &outcome);
         self.process_ended(at, &process.known, &outcome);
         let report = AttemptReport {
             lease,

@@ -78,5 +78,6 @@ impl World {
 /// True if repeating the submission cannot help.
 pub(super) fn is_final_refusal(spec: &JobSpec, fault: &Fault) -> bool {
     let codes = [FaultCode::NotFound, FaultCode::Forbidden, FaultCode::Unplaceable];
-    spec.reservation.is_some() && codes.contains(&fault.code)
+    let reads_results = spec.files.as_ref().is_some_and(|files| !files.job_inputs.is_empty());
+    (spec.reservation.is_some() || reads_results) && codes.contains(&fault.code)
 }

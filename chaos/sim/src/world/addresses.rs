@@ -71,7 +71,7 @@ impl World {
     fn site_of(&self, machine: MachineId) -> Option<usize> {
         match self.machines[machine.0].duty {
             Duty::Controller(at) => Some(at.site),
-            Duty::Node(_) | Duty::Client(_) => None,
+            Duty::Node(_) | Duty::Client(_) | Duty::Store(_) => None,
         }
     }
 

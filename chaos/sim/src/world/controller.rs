@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use federation_core::{Leader, Reply, State};
-use specs::id::{CallId, JobId, Revision, SiteId};
+use specs::id::{CallId, JobId, Revision, SiteId, StoreId};
 use specs::wire::agent::NodeReport;
 use specs::wire::client::JobSubmit;
 use specs::wire::peer::PeerReport;
+use specs::wire::store::{AccessQuery, StoreRecord, StoreReport};
 
 use super::network::MachineId;
 use crate::machine::log::Ticket;
@@ -18,6 +19,14 @@ pub(crate) enum RequestKind {
     Peer(Box<PeerReport>),
     Submit(Box<JobSubmit>),
     Cancel(Vec<JobId>),
+    Store(StoreId, Box<StoreRequest>),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum StoreRequest {
+    Report(StoreReport),
+    Access(AccessQuery),
+    Record(StoreRecord),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -110,6 +110,9 @@ impl World {
     }
 
     pub(crate) fn cut(&mut self, from: u64, to: u64, span: u64) {
+        let from = self.with_stores(from, to);
+        let to = self.with_stores(to, from);
+        self.count_cut(from | to);
         let one_way = self.rng_faults.below(3);
         if one_way > 0 {
             self.mark(Mark::CutsOneWay);
@@ -279,7 +282,7 @@ impl World {
                     self.depose(at.site);
                 }
             }
-            Duty::Client(_) => {}
+            Duty::Client(_) | Duty::Store(_) => {}
         }
     }
 

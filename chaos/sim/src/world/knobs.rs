@@ -130,6 +130,10 @@ pub(crate) struct Knobs {
     pub(crate) has_images: bool,
     /// Most sites lend with a notice, and operators recall guests and manage peers.
     pub(crate) has_recalls: bool,
+    /// Most sites have stores, and most of their jobs have files.
+    pub(crate) has_files: bool,
+    /// The interval between the checkpoints of a job with files.
+    pub(crate) save_every: Millis,
     /// How long leaders allow a job to be passed over.
     pub(crate) patience: Millis,
     /// Mean span between faults of each kind; zero for none.
@@ -176,7 +180,7 @@ impl Knobs {
         };
         let is_calm = !is_tight && rng.chance(250);
         let is_quiet = is_calm || is_tight;
-        let is_spilling = is_tight || rng.chance(400) || draw_recalls(seed);
+        let is_spilling = is_tight || rng.chance(400) || draw_recalls(seed) || draw_files(seed);
         let faults = draw_faults(rng, is_calm, is_tight, is_spilling);
         Self {
             sites: draw_sites(rng, seed),
@@ -229,6 +233,8 @@ impl Knobs {
             has_cpu_jobs: draw_cpu_jobs(seed),
             has_images: draw_cpu_jobs(seed) && Rng::of(seed, "images").chance(500),
             has_recalls: draw_recalls(seed),
+            has_files: draw_files(seed),
+            save_every: Millis(Rng::of(seed, "checkpoints").range(500, 4_000)),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
         }
@@ -295,6 +301,7 @@ impl Knobs {
             has_cpu_jobs: false,
             has_images: false,
             has_recalls: false,
+            has_files: false,
             shares_specs: true,
             patience: Millis(40_000),
             faults: Vec::new(),
@@ -347,6 +354,11 @@ fn draw_sites(rng: &mut Rng, seed: u64) -> usize {
 /// True if most of the seed's sites have the version with recalls.
 fn draw_recalls(seed: u64) -> bool {
     draw_records_causes(seed) && Rng::of(seed, "recalls").chance(400)
+}
+
+/// True if most of the seed's sites have stores.
+fn draw_files(seed: u64) -> bool {
+    draw_records_causes(seed) && Rng::of(seed, "files").chance(300)
 }
 
 /// True if most of the seed's sites have the version with `spec.resume`.

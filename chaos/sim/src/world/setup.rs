@@ -109,7 +109,7 @@ pub(crate) fn populate_script(world: &mut World) {
     world.schedule(heal_at, Event::Heal);
 }
 
-fn add_machine(world: &mut World, identity: Identity, duty: Duty) -> MachineId {
+pub(crate) fn add_machine(world: &mut World, identity: Identity, duty: Duty) -> MachineId {
     let mut clock = Clock::draw(&mut world.rng);
     if world.knobs.is_tight {
         // The worst case: the controller that waits is fast, and the lease holder is slow.
@@ -310,6 +310,7 @@ fn found_site(world: &mut World, index: usize) {
     allow_isolation(world, index);
     allow_cpu_jobs(world, index);
     allow_images_and_recalls(world, index);
+    allow_files(world, index);
     for (nth, node) in nodes.into_iter().enumerate() {
         enrol(world, index, TokenId(nth as u128 + 1), node);
     }
@@ -325,6 +326,17 @@ fn allow_images_and_recalls(world: &mut World, index: usize) {
         let notice = Some(Millis(world.rng_recalls.range(1_000, 4_000)));
         world.append_directly(index, Command::SetDefaultNotice(SetDefaultNotice { notice }));
     }
+}
+
+/// Some of the first site's peers keep an earlier version, or have no store.
+fn allow_files(world: &mut World, index: usize) {
+    if !world.knobs.has_files || (index > 0 && world.files.rng.chance(80)) {
+        return;
+    }
+    raise_to(world, index, ClusterVersion::FILES);
+    let has_none = index > 0 && world.files.rng.chance(80);
+    let count = if has_none { 0 } else { world.files.rng.range(1, 2) };
+    world.add_stores(index, count);
 }
 
 /// Half of the first site's peers keep an earlier version.

@@ -1,0 +1,57 @@
+//! The results of a job are those of the attempt whose end counts. Late files of other attempts
+//! never appear, and the home refuses no result of that attempt.
+
+use federation_core::{Job, JobFiles, JobPhase, State};
+use specs::fault::{Fault, FaultCode};
+use specs::id::Epoch;
+use specs::wire::parts::PartKind;
+use specs::wire::store::WriteRequest;
+
+use crate::invariant::BrokenProperties;
+use crate::world::World;
+use crate::world::coverage::Mark;
+
+const OF_LAST_ATTEMPT: &str = "files: results are those of the attempt whose end counts";
+const NOT_REFUSED: &str = "files: the results of the attempt whose end counts are accepted";
+
+pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteRequest, fault: &Fault) {
+    let Some(part) = write.part.as_ref().filter(|_| fault.code != FaultCode::Busy) else { return };
+    world.note(|_| format!("refused: {fault}: {part:?}"));
+    let Some(job) = state.jobs.get(&part.job) else { return };
+    world.coverage.add(Mark::LatePartsRefused, u64::from(part.epoch < job.epoch));
+    if part.kind == PartKind::Result {
+        let truth = world.files.oracle.attempts.entry((part.job, part.epoch)).or_default();
+        truth.refusal = Some(format!("{fault}: {part:?}"));
+    }
+}
+
+pub(super) fn check_stored(world: &World, job: &Job, record: &JobFiles) -> BrokenProperties {
+    if record.results.is_empty() && record.result_epoch == Epoch(0) {
+        return Vec::new();
+    }
+    let oracle = &world.files.oracle;
+    let digests = record.results.iter().filter_map(|part| part.digest);
+    let mut epochs: Vec<Epoch> = digests.map(|digest| oracle.origins[&digest].epoch).collect();
+    epochs.dedup();
+    let candidates = attempts_with_the_end(job);
+    if epochs.len() > 1 || epochs.iter().any(|epoch| !candidates.contains(epoch)) {
+        let detail = format!("{} has results of {epochs:?}, not of {candidates:?}", job.id);
+        return vec![(OF_LAST_ATTEMPT, detail)];
+    }
+    let [epoch] = candidates[..] else { return Vec::new() };
+    let refusal = oracle.attempts.get(&(job.id, epoch)).and_then(|truth| truth.refusal.clone());
+    Vec::from_iter(refusal.map(|refusal| (NOT_REFUSED, refusal)))
+}
+
+/// The attempts that ended by themselves with the job's outcome. If the job has another outcome, its
+/// last attempt.
+fn attempts_with_the_end(job: &Job) -> Vec<Epoch> {
+    let outcome = match &job.phase {
+        JobPhase::Ended(ended) => Some(&ended.outcome),
+        JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => job.kept.as_deref(),
+    };
+    let Some(outcome) = outcome else { return Vec::new() };
+    let alike = job.attempts.iter().filter(|attempt| attempt.outcome.as_ref() == Some(outcome));
+    let epochs = alike.map(|attempt| attempt.epoch);
+    epochs.filter(|epoch| outcome.is_own() || *epoch == job.epoch).collect()
+}

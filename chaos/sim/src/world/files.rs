@@ -1,0 +1,292 @@
+//! The state of stores and of the agents' outboxes, and the calls between them. The content of a
+//! folder is only its id and its size.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gpu_agent_core::KnownAttempt;
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::{CallId, Epoch, JobId, LeaseId, NodeId, SiteId, StoreId};
+use specs::job::JobSpec;
+use specs::job::files::FolderId;
+use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Launch;
+use specs::wire::method::Method;
+use specs::wire::parts::{Part, PartKind, PendingFiles, StoreAddress};
+use specs::wire::store::{FolderAccess, StoreOrders, WriteRequest};
+
+use super::network::{self, Frames, MachineId, Packet};
+use super::rng::Rng;
+use super::{Event, NodeRef, World};
+use crate::invariant::files::FileOracle;
+use crate::machine::clock::Time;
+
+/// Interval at which stores, agents and tenants start their next calls.
+const TICK: Millis = Millis(200);
+/// A call to a controller fails after this long, and a call to a store after three times as long.
+const TIMEOUT: Millis = Millis(2_000);
+/// Most shards that wait behind the part that is being sent.
+const SHARDS_WAITING_MAX: usize = 3;
+
+#[derive(Debug, Clone)]
+pub(crate) enum FileEvent {
+    Tick,
+    Timeout(CallId),
+    /// All bytes of a write have arrived.
+    Received {
+        session: Box<Session>,
+        generation: u64,
+    },
+    Fault,
+    Restart(usize),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Files {
+    pub(crate) rng: Rng,
+    /// The stores of all sites.
+    pub(crate) stores: Vec<Store>,
+    pub(crate) nodes: BTreeMap<NodeRef, NodeFiles>,
+    /// Submissions that wait for their upload.
+    pub(crate) uploads: BTreeMap<FolderId, PendingUpload>,
+    pub(crate) oracle: FileOracle,
+    calls: BTreeMap<CallId, Call>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Store {
+    pub(crate) site: usize,
+    pub(crate) name: StoreId,
+    pub(crate) machine: MachineId,
+    pub(crate) is_up: bool,
+    /// Increases with each crash.
+    pub(crate) generation: u64,
+    /// On disk: its folders, and until when each is not deleted.
+    pub(crate) folders: BTreeMap<FolderId, Time>,
+    /// On disk: the parts for other homes.
+    pub(crate) outbox: BTreeMap<Sender, Backlog>,
+    /// The controller that it calls.
+    pub(crate) target: usize,
+    pub(crate) orders: Option<StoreOrders>,
+    pub(crate) report_due_at: Time,
+    /// When each peer last confirmed that it has an ordered folder.
+    pub(crate) confirmed: BTreeMap<(SiteId, FolderId), Time>,
+}
+
+/// One node of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Sender {
+    pub(crate) home: SiteId,
+    pub(crate) job: JobId,
+    pub(crate) epoch: Epoch,
+    pub(crate) node: NodeId,
+}
+
+/// The parts of one sender that wait, the oldest first.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Backlog {
+    pub(crate) parts: Vec<Part>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NodeFiles {
+    /// According to the last orders.
+    pub(crate) stores: Vec<StoreAddress>,
+    /// On disk.
+    pub(crate) attempts: BTreeMap<LeaseId, AttemptFiles>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct AttemptFiles {
+    pub(crate) known: KnownAttempt,
+    /// None if the node never tried to start it.
+    pub(crate) launch: Option<Launch>,
+    pub(crate) launched_at: Time,
+    /// The folders that the node has yet to read.
+    pub(crate) missing: BTreeSet<FolderId>,
+    pub(crate) outbox: Backlog,
+    /// The last periodic checkpoint.
+    pub(crate) step: u64,
+    pub(crate) saved_at: Timestamp,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct PendingUpload {
+    pub(crate) site: usize,
+    pub(crate) write: WriteRequest,
+    pub(crate) spec: Arc<JobSpec>,
+}
+
+/// A read or a write that a store serves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Session {
+    pub(crate) store: usize,
+    pub(crate) caller: MachineId,
+    pub(crate) call: CallId,
+    pub(crate) access: FolderAccess,
+}
+
+/// What the caller does with the answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Report { store: usize },
+    Access(Session),
+    Record(Session),
+    Forward { store: usize, part: Part },
+    Copy { store: usize, to: SiteId, folder: FolderId },
+    Send { at: NodeRef, lease: LeaseId, part: Part },
+    Read { at: NodeRef, lease: LeaseId, folder: FolderId },
+    Upload(FolderId),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Call {
+    pub(crate) from: MachineId,
+    pub(crate) to: MachineId,
+    pub(crate) sent_at: Time,
+    pub(crate) purpose: Purpose,
+}
+
+impl Files {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            rng: Rng::of(seed, "stores and the files of jobs"),
+            stores: Vec::new(),
+            nodes: BTreeMap::new(),
+            uploads: BTreeMap::new(),
+            oracle: FileOracle::default(),
+            calls: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn stores_of(&self, site: usize) -> impl Iterator<Item = &Store> {
+        self.stores.iter().filter(move |store| store.site == site)
+    }
+
+    pub(crate) fn is_calling(&self, purpose: &Purpose) -> bool {
+        self.calls.values().any(|call| call.purpose == *purpose)
+    }
+
+    pub(crate) fn forget_calls(&mut self, from: MachineId) {
+        self.calls.retain(|_, call| call.from != from);
+    }
+
+    /// A random one of the listed stores of the site.
+    pub(crate) fn pick_store(&mut self, site: usize, listed: &[StoreAddress]) -> Option<MachineId> {
+        let name = &listed.get(self.rng.index(listed.len()))?.name;
+        self.stores_of(site).find(|store| store.name == *name).map(|store| store.machine)
+    }
+}
+
+impl Backlog {
+    /// Appends the part. Returns a waiting checkpoint that it supersedes.
+    pub(crate) fn push(&mut self, part: Part) -> Option<Part> {
+        let waiting_max = if part.label.is_empty() { 1 } else { SHARDS_WAITING_MAX };
+        let alike: Vec<usize> =
+            (1..self.parts.len()).filter(|at| self.parts[*at].kind == part.kind).collect();
+        self.parts.push(part);
+        (alike.len() >= waiting_max).then(|| self.parts.remove(alike[0]))
+    }
+
+    /// Removes the oldest part if it is that one.
+    pub(crate) fn finish(&mut self, part: &Part) {
+        if self.parts.first() == Some(part) {
+            self.parts.remove(0);
+        }
+    }
+
+    pub(crate) fn pending(&self) -> Option<PendingFiles> {
+        let Part { home, job, epoch, .. } = self.parts.first()?.clone();
+        let bytes = self.parts.iter().filter_map(|it| it.folder.as_ref()).map(|it| it.bytes).sum();
+        let obstacle = String::new();
+        Some(PendingFiles { home, job, epoch, bytes, obstacle, waits_for_space: false })
+    }
+
+    pub(crate) fn has_only_ends(&self) -> bool {
+        self.parts.iter().all(|part| part.kind == PartKind::End)
+    }
+}
+
+/// True if the sender deletes its part after this answer: a success or a refusal.
+pub(crate) fn is_final(answer: &Result<&[u8], Fault>) -> bool {
+    let refusals = [FaultCode::Conflict, FaultCode::Forbidden, FaultCode::InvalidArgument];
+    answer.as_ref().err().is_none_or(|fault| refusals.contains(&fault.code))
+}
+
+impl World {
+    pub(crate) fn handle_file_event(&mut self, event: FileEvent) {
+        match event {
+            FileEvent::Tick => self.tick_files(),
+            FileEvent::Timeout(id) => {
+                self.finish_call(id, Err(Fault::new(FaultCode::Timeout, "no answer")));
+            }
+            FileEvent::Received { session, generation } => self.seal(*session, generation),
+            FileEvent::Fault => self.disturb_store(),
+            FileEvent::Restart(store) => self.files.stores[store].is_up = true,
+        }
+    }
+
+    fn tick_files(&mut self) {
+        self.schedule_in(TICK.0, Event::Files(FileEvent::Tick));
+        for store in 0..self.files.stores.len() {
+            self.run_store(store);
+        }
+        for at in self.files.nodes.keys().copied().collect::<Vec<_>>() {
+            self.save_periodically(at);
+            self.transfer_files(at);
+        }
+        self.send_uploads();
+    }
+
+    /// Sends a request, unless one with the same purpose is unanswered.
+    pub(crate) fn call(&mut self, call: Call, method: Method, body: &impl Message) {
+        if self.files.is_calling(&call.purpose) {
+            return;
+        }
+        let id = CallId(self.files.rng.wide());
+        let bytes = network::request(method, id, body);
+        self.send(&Packet { from: call.from, to: call.to, call: id, bytes });
+        let is_to_store = self.files.stores.iter().any(|store| store.machine == call.to);
+        let timeout = if is_to_store { 3 * TIMEOUT.0 } else { TIMEOUT.0 };
+        self.schedule_in(timeout, Event::Files(FileEvent::Timeout(id)));
+        self.files.calls.insert(id, call);
+    }
+
+    /// Handles a packet to a store, or a store's answer.
+    pub(crate) fn receive_file_packet(&mut self, packet: &Packet) {
+        match network::open(&packet.bytes) {
+            Ok(Frames::Request(method, body)) => self.serve(packet, method, body),
+            Ok(Frames::Answer(body)) => self.finish_call(packet.call, Ok(body)),
+            Ok(Frames::Fault(fault)) => self.finish_call(packet.call, Err(fault)),
+            Err(error) => self.violate("bytes read back", error),
+        }
+    }
+
+    fn finish_call(&mut self, id: CallId, answer: Result<&[u8], Fault>) {
+        let Some(call) = self.files.calls.remove(&id) else { return };
+        match call.purpose {
+            Purpose::Report { store } => self.follow_store_orders(store, call.sent_at, answer),
+            Purpose::Access(session) => self.continue_session(session, answer),
+            Purpose::Record(session) => self.finish_record(&session, answer),
+            Purpose::Forward { store, part } if is_final(&answer) => {
+                self.finish_forward(store, &part, answer.is_ok());
+            }
+            Purpose::Copy { store, to, folder } if answer.is_ok() => {
+                self.files.stores[store].confirmed.insert((to, folder), call.sent_at);
+            }
+            Purpose::Send { at, lease, part } if is_final(&answer) => {
+                self.finish_send(at, lease, &part);
+            }
+            Purpose::Read { at, lease, folder } if answer.is_ok() => {
+                self.finish_read(at, lease, &folder);
+            }
+            Purpose::Upload(folder) if answer.is_ok() => self.finish_upload(&folder),
+            Purpose::Forward { .. }
+            | Purpose::Copy { .. }
+            | Purpose::Send { .. }
+            | Purpose::Read { .. }
+            | Purpose::Upload(_) => {}
+        }
+    }
+}
