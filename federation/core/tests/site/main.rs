@@ -9,6 +9,7 @@ mod archive;
 mod audit;
 mod burn_in;
 mod enrolment;
+mod files;
 mod gangs;
 mod gpu_health;
 mod jobs;

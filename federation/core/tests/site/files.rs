@@ -1,0 +1,8 @@
+//! The rules for stores and the files of jobs that the simulator does not reach.
+
+mod access;
+mod lab;
+mod residency;
+mod restore;
+mod space;
+mod stores;
