@@ -2,6 +2,7 @@
 
 mod access;
 mod lab;
+mod late_results;
 mod residency;
 mod restore;
 mod space;

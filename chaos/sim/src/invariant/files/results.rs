@@ -4,9 +4,11 @@
 use federation_core::{Job, JobFiles, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::Epoch;
-use specs::wire::parts::PartKind;
+use specs::wire::agent::Ending;
+use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::WriteRequest;
 
+use super::attempt_of;
 use crate::invariant::BrokenProperties;
 use crate::world::World;
 use crate::world::coverage::Mark;
@@ -19,10 +21,21 @@ pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteReques
     world.note(|_| format!("refused: {fault}: {part:?}"));
     let Some(job) = state.jobs.get(&part.job) else { return };
     world.coverage.add(Mark::LatePartsRefused, u64::from(part.epoch < job.epoch));
-    if part.kind == PartKind::Result {
+    if part.kind == PartKind::Result && !is_given_up_by_host(state, job, part) {
         let truth = world.files.oracle.attempts.entry((part.job, part.epoch)).or_default();
         truth.refusal = Some(format!("{fault}: {part:?}"));
     }
+}
+
+/// A host that has reported a gang as lost may report its true end later. The home does not wait
+/// for that with the results of nodes that were stopped.
+fn is_given_up_by_host(state: &State, job: &Job, part: &Part) -> bool {
+    let attempt = attempt_of(job, part.epoch);
+    let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
+    let host = attempt.and_then(|attempt| state.peers.get(&attempt.host));
+    !part.has_exited
+        && host.is_some_and(|host| host.suspicion.is_none())
+        && outcome.is_some_and(|it| matches!(it.ending, Ending::Lost | Ending::Fenced))
 }
 
 pub(super) fn check_stored(world: &World, job: &Job, record: &JobFiles) -> BrokenProperties {

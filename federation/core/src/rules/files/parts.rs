@@ -37,7 +37,7 @@ pub(crate) fn check(state: &State, host: &SiteId, part: &Part) -> Result<(), Fau
         // A node sends its parts in order, but two stores of a host may reorder them.
         PartKind::End if !state.is_own(host) => check_end(state, job, record, part),
         PartKind::End | PartKind::Discarded => Ok(()),
-        PartKind::Result => check_result(job, attempt, record, part),
+        PartKind::Result => check_result(state, job, attempt, record, part),
         PartKind::Snapshot if part.request == record.snapshot_request && !job.has_ended() => Ok(()),
         PartKind::Snapshot => Err(unneeded("the snapshot is not requested any more")),
     }
@@ -111,18 +111,33 @@ fn check_end(state: &State, job: &Job, record: &JobFiles, part: &Part) -> Result
     Err(Fault::new(FaultCode::Busy, "the attempt's last checkpoint has not arrived"))
 }
 
-fn check_result(job: &Job, attempt: &Attempt, record: &JobFiles, part: &Part) -> Result<(), Fault> {
+fn check_result(
+    state: &State,
+    job: &Job,
+    attempt: &Attempt,
+    record: &JobFiles,
+    part: &Part,
+) -> Result<(), Fault> {
     if record.result_epoch == part.epoch {
         return Ok(());
     }
-    // The true end of an attempt that was given up as lost may still arrive.
-    let may_count = attempt.outcome.as_ref().is_none_or(|outcome| {
-        part.has_exited && matches!(outcome.ending, Ending::Lost | Ending::Fenced)
-    });
-    if may_count && !job.has_ended() && record.result_epoch == Epoch(0) {
+    if may_count(state, attempt, part) && !job.has_ended() && record.result_epoch == Epoch(0) {
         return Err(Fault::new(FaultCode::Busy, "the home does not have the attempt's end yet"));
     }
     Err(unneeded("the end of this attempt does not count"))
+}
+
+/// True if the attempt has no end yet, or was given up as lost and its true end may still arrive.
+/// A gang may have ended by itself although this part's node was stopped.
+fn may_count(state: &State, attempt: &Attempt, part: &Part) -> bool {
+    let Some(outcome) = &attempt.outcome else { return true };
+    let is_gang = attempt.nodes.len() > 1;
+    if state.is_own(&attempt.host) {
+        return (part.has_exited || is_gang) && state.lapsed.contains(&attempt.lease);
+    }
+    let is_silent = state.peers.get(&attempt.host).is_some_and(|peer| peer.suspicion.is_some());
+    (part.has_exited || (is_gang && is_silent))
+        && matches!(outcome.ending, Ending::Lost | Ending::Fenced)
 }
 
 fn unneeded(why: &str) -> Fault {
