@@ -10,6 +10,7 @@ use specs::wire::peer::{PeerOrders, PeerWakeup};
 use super::log::Ticket;
 use super::node::MISSES_MAX;
 use crate::invariant::access::rollback;
+use crate::invariant::files::checkpoints;
 use crate::invariant::{backfill, capacity_index, preemption};
 use crate::world::controller::Target;
 use crate::world::coverage::Mark;
@@ -59,6 +60,7 @@ impl World {
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);
+        self.violate_all(checkpoints::on_poll(&state, &commands));
         self.violate_all(rollback::on_alarms(&alarms));
         self.coverage.add(Mark::NodesKept, u64::from(kept));
         self.coverage.add(Mark::StartedBeside, beside);

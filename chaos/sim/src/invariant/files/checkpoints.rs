@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use federation_core::{Job, State};
+use federation_core::{Command, Job, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::Epoch;
 use specs::job::files::Digest;
@@ -22,6 +22,16 @@ use crate::world::{CtlRef, World};
 const LATEST: &str = "files: only the latest attempt's checkpoints are recorded";
 const LAST_COMPLETE: &str = "files: an attempt starts from the last complete checkpoint";
 const SAVED_AT_STOP: &str = "files: after a stop, a job starts from the checkpoint saved then";
+const NOT_PLANNED: &str = "files: no plan places a job that waits for its checkpoint";
+
+/// The log would drop such an assignment, and the leader would propose it again at once.
+pub(crate) fn on_poll(state: &State, commands: &[Command]) -> BrokenProperties {
+    let plans = commands.iter().filter_map(|it| {
+        if let Command::CommitPlan(plan) = it { Some(&plan.assignments) } else { None }
+    });
+    let waiting = plans.flatten().filter(|it| state.file_waits.contains(&it.job));
+    waiting.map(|it| (NOT_PLANNED, format!("{it:?}"))).collect()
+}
 
 /// The home has accepted a part.
 pub(super) fn on_record(world: &mut World, before: &State, part: &Part) -> BrokenProperties {

@@ -103,7 +103,8 @@ pub(crate) fn plan(
     while !plan.is_full()
         && let Some(job) = queue.next()
     {
-        if !job.is_queued() {
+        // A job that returns from a peer is still stopping there, or waits for its checkpoint.
+        if !job.is_queued() || state.is_blocked(job) {
             plan.set_aside.extend(planner.set_aside(job));
             continue;
         }
