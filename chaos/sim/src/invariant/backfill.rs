@@ -2,16 +2,16 @@
 //! Source: Lifka, *The ANL/IBM SP Scheduling System*, 1995: backfill delays no reservation.
 
 use federation_core::{Assignment, AssignmentPlace, Command, Leader, State};
+use specs::id::JobId;
 use specs::unit::{Millis, Timestamp};
 
 use super::BrokenProperties;
 use super::cpu_jobs::yields_to_cpu_jobs;
-use super::preemption::Claims;
 
 /// Returns the number of assignments on held nodes, and the violations among them.
 pub(crate) fn check(
     leader: &Leader,
-    claims: &Claims,
+    claimants: &[JobId],
     commands: &[Command],
     state: &State,
     at: Timestamp,
@@ -28,8 +28,8 @@ pub(crate) fn check(
     }
     for it in assignments {
         let AssignmentPlace::Here(plan) = &it.place else { continue };
-        // A job that preempted others takes precedence over the job for which nodes are held.
-        let goes_first = claims.iter().any(|(job, _)| *job == it.job);
+        // A job that preempted others or recalled guests precedes the job for which nodes are held.
+        let goes_first = claimants.contains(&it.job);
         if goes_first || !plan.parts.iter().any(|part| nodes.contains(&part.node)) {
             continue;
         }

@@ -39,6 +39,8 @@ impl World {
         }
         // The plan starts from the previous plan's claims, after dropping those that are obsolete.
         let claims = preemption::claims(&leadership.leader);
+        let mut claimants = leadership.leader.recalling();
+        claimants.extend(claims.iter().map(|(job, _)| *job));
         let (commands, alarms) = leadership.leader.poll_commands(now, wall, &state);
         // A wrong index entry stays wrong, so one check per revision is enough.
         let is_new = leadership.checked != state.revision;
@@ -56,7 +58,7 @@ impl World {
             &commands,
         );
         let (beside, delays) =
-            backfill::check(&leadership.leader, &claims, &commands, &state, wall);
+            backfill::check(&leadership.leader, &claimants, &commands, &state, wall);
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);

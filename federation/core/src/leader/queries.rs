@@ -192,6 +192,12 @@ impl Leader {
         Some((hold.job, hold.nodes.as_slice(), hold.starts_at))
     }
 
+    /// The jobs for which guests are being recalled.
+    #[must_use]
+    pub fn recalling(&self) -> Vec<JobId> {
+        self.scheduler.recalling()
+    }
+
     /// The jobs for which others are being preempted, with their nodes, in queue order.
     pub fn claims(&self) -> impl Iterator<Item = (JobId, &[NodeId])> {
         self.scheduler.preemptions().iter().map(|claim| (claim.job, claim.nodes.as_slice()))

@@ -333,6 +333,11 @@ impl Scheduler {
         self.unplaced.demand_for(state, &self.pending_jobs, sites, &self.files, peer)
     }
 
+    /// The jobs for which guests are leaving.
+    pub(crate) fn recalling(&self) -> Vec<JobId> {
+        self.recalls.jobs()
+    }
+
     /// The peers that are to have the files of the unplaced jobs.
     pub(crate) fn staging<'a>(&self, state: &'a State, sites: &Sites<'_>) -> Vec<Staging<'a>> {
         self.unplaced.staging(state, &self.pending_jobs, sites, &self.files)
