@@ -7,3 +7,4 @@ mod residency;
 mod restore;
 mod space;
 mod stores;
+mod waits;

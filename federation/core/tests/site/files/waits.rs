@@ -1,0 +1,60 @@
+//! A home waits for files for as long as their holders report them, and for one loan term more.
+
+use specs::id::{Epoch, JobId};
+use specs::unit::Millis;
+use specs::wire::client::ResultState;
+use specs::wire::parts::PendingFiles;
+use specs::wire::store::StoreReport;
+
+use super::lab::{site, store_report, trainer};
+use crate::common::Site;
+
+fn pending_for(home: &str) -> PendingFiles {
+    PendingFiles {
+        home: home.parse().unwrap(),
+        job: JobId(1),
+        epoch: Epoch(1),
+        bytes: 100,
+        obstacle: String::new(),
+        waits_for_space: false,
+    }
+}
+
+fn report_from_node(site: &mut Site, pending: PendingFiles) {
+    let mut report = site.next_report("n1", 1, 8, Vec::new());
+    report.pending_files = vec![pending];
+    site.deliver(&report);
+}
+
+#[test]
+fn a_host_tells_each_home_what_its_nodes_and_stores_hold_for_that_home() {
+    let mut host = site("giga");
+    host.join("berlin");
+    let in_store = PendingFiles { job: JobId(2), ..pending_for("berlin") };
+    let pending = vec![in_store.clone(), pending_for("third")];
+    host.report_store("s1", &StoreReport { pending, ..store_report() });
+    report_from_node(&mut host, pending_for("berlin"));
+    let report = host.leader.ask_peer(host.instant(), &host.state, &"berlin".parse().unwrap());
+    assert_eq!(report.unwrap().files.unwrap().pending, [pending_for("berlin"), in_store]);
+}
+
+#[test]
+fn results_that_wait_for_space_are_lost_only_after_a_loan_term_without_a_report() {
+    let mut site = site("berlin");
+    site.run(1, trainer(1));
+    site.finish(1);
+    let loan_term = site.state.terms().loan_term;
+    for _ in 0..3 {
+        site.poll();
+        site.advance(Millis(loan_term.0 - 1));
+        site.poll();
+        report_from_node(
+            &mut site,
+            PendingFiles { waits_for_space: true, ..pending_for("berlin") },
+        );
+        assert_eq!(site.files_of(1).result_state, ResultState::WaitsForSpace);
+    }
+    site.advance(loan_term);
+    site.poll();
+    assert_eq!(site.files_of(1).result_state, ResultState::Lost);
+}
