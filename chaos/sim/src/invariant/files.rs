@@ -24,17 +24,17 @@ pub(crate) struct FileOracle {
     /// The job for which each folder was uploaded.
     pub(crate) uploads: BTreeMap<Digest, Arc<JobSpec>>,
     /// The attempt that wrote each other folder.
-    pub(crate) origins: BTreeMap<Digest, Origin>,
+    pub(crate) origins: BTreeMap<Digest, FolderOrigin>,
     pub(crate) attempts: BTreeMap<(JobId, Epoch), AttemptTruth>,
     /// The shards that a home has recorded, by checkpoint and rank.
-    recorded: BTreeMap<JobId, BTreeMap<Origin, BTreeMap<u32, Digest>>>,
+    recorded: BTreeMap<JobId, BTreeMap<FolderOrigin, BTreeMap<u32, Digest>>>,
     /// The folders that were ever in a store of each site.
     arrived: BTreeSet<(usize, FolderId)>,
 }
 
 /// Later checkpoints of a job compare as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Origin {
+pub(crate) struct FolderOrigin {
     pub(crate) epoch: Epoch,
     pub(crate) step: u64,
 }

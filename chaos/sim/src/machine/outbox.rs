@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind, PendingFiles};
 use specs::wire::store::WriteRequest;
 
-use crate::invariant::files::{Origin, checkpoints, locations};
+use crate::invariant::files::{FolderOrigin, checkpoints, locations};
 use crate::world::coverage::Mark;
 use crate::world::files::{AttemptFiles, Backlog, Call, Purpose};
 use crate::world::process::{Next, Process};
@@ -185,7 +185,7 @@ impl World {
         if let Some(account) = files.map(|it| it.account.clone()).filter(|_| kind != PartKind::End)
         {
             let folder = self.draw_folder(home, account, Some(job));
-            self.files.oracle.origins.insert(folder.id.digest, Origin { epoch, step });
+            self.files.oracle.origins.insert(folder.id.digest, FolderOrigin { epoch, step });
             part.folder = Some(folder);
         }
         complete(&mut part);

@@ -1,4 +1,4 @@
-//! Who may read and write a folder.
+//! The rights to read and write a folder.
 
 use federation_core::{FolderCaller, WriteOrigin, check_read, check_write};
 use specs::fault::FaultCode;
