@@ -27,7 +27,7 @@ fn report_from_node(site: &mut Site, pending: PendingFiles) {
 }
 
 #[test]
-fn a_host_tells_each_home_what_its_nodes_and_stores_hold_for_that_home() {
+fn a_host_reports_the_pending_files_of_its_nodes_and_stores_to_their_home() {
     let mut host = site("giga");
     host.join("berlin");
     let in_store = PendingFiles { job: JobId(2), ..pending_for("berlin") };
