@@ -7,6 +7,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
+use specs::gpu::GpuState;
 use specs::id::LeaseId;
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, OnPartition};
@@ -84,7 +85,8 @@ pub(crate) fn node_orders(
         let is_unsupported = is_new && !features::are_reported(&lease.spec, report);
         let is_barred = is_new && isolation::is_barred(state, lease, report);
         let is_refused = is_barred && isolation::knows_bar(node, report);
-        let stops = lease.stop.is_some() || is_unsupported || is_refused;
+        let is_unproven = is_new && has_lost_proof(lease, node);
+        let stops = lease.stop.is_some() || is_unsupported || is_refused || is_unproven;
         // A driver with an image pulls it beside its workers, and its image order makes it wait.
         let is_deferred =
             lease.spec.container.is_none() && gang_driver::awaits_workers(lease, &node.id);
@@ -110,6 +112,14 @@ pub(crate) fn node_orders(
         orders.report_after = report_after.min(IDLE_REPORT_INTERVAL_MAX);
     }
     Some(orders)
+}
+
+/// True if a GPU of the lease needs its first burn-in again, which cannot begin while it is leased.
+/// The agent would start on it, because it does not know whether the site trusts declared GPUs.
+fn has_lost_proof(lease: &Lease, node: &Node) -> bool {
+    let Some(part) = lease.part(&node.id) else { return false };
+    let leased = node.gpus.iter().filter(|gpu| part.gpus.contains(&gpu.info.index));
+    leased.filter_map(|gpu| gpu.condition.as_ref()).any(|it| it.state == GpuState::Discovered)
 }
 
 fn validity_of(

@@ -59,6 +59,22 @@ fn a_gpu_without_a_proof_runs_nothing_and_one_with_a_proof_does() {
 }
 
 #[test]
+fn a_gpu_that_loses_its_proof_before_the_launch_starts_nothing() {
+    for has_started in [false, true] {
+        let mut site = trusting("berlin", Trust::Proven);
+        site.set_health(0, GpuState::Healthy);
+        site.start_agent("n1", 1);
+        site.submit(1, gang(1, 1));
+        site.poll();
+        site.set_health(0, GpuState::Discovered);
+        let attempts = Vec::from_iter(has_started.then(|| running(1)));
+        let orders = site.heartbeat("n1", 1, 1, attempts);
+        assert_eq!(orders.leases[0].launch, None);
+        assert_eq!(orders.leases[0].want == DesiredState::Run, has_started);
+    }
+}
+
+#[test]
 fn a_healthy_report_without_a_proof_is_ignored() {
     let mut site = trusting("berlin", Trust::Proven);
     site.set_health(0, GpuState::Healthy);
