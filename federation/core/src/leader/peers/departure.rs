@@ -64,14 +64,17 @@ impl DepartureTimers {
         host: &TrackedHost,
         answered_at: Option<Instant>,
     ) -> Option<Command> {
-        let LeaderClock { now, at, .. } = clock;
+        let LeaderClock { now, at, reign } = clock;
         let stage = state.peering(peer).stage;
         if stage < PeeringStage::Leaving {
             *self = Self::default();
             return None;
         }
         let peer_stage = host.status().stage;
-        let is_silent = state.peers.get(peer).is_none_or(|peer| peer.suspicion.is_some());
+        // A peer that is suspected briefly between any two reports still has a working link.
+        let silence_max = state.longest_terms().suspect_peer_after.times(2);
+        let is_silent = state.peers.get(peer).is_none_or(|peer| peer.suspicion.is_some())
+            && now.since(host.silent_since(reign)) >= silence_max;
         let is_drained = state.loans_to(peer).next().is_none()
             && state.guests_of(peer).next().is_none()
             && !has_unsent;

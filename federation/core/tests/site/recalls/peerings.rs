@@ -1,6 +1,6 @@
 //! Pausing, draining and leaving a peer.
 
-use federation_core::{AddPeer, Command, PeerRecord, Reply};
+use federation_core::{AddPeer, Command, PeerRecord, Reply, SuspectPeer};
 use specs::codec::Blob;
 use specs::id::{JobId, Revision};
 use specs::job::{JobSpec, OnPartition};
@@ -92,6 +92,20 @@ fn peer_of_an_earlier_version_is_left_on_this_side() {
     let home = &lab.homes[0].state;
     let job = home.jobs.get(&JobId(1)).unwrap();
     assert!(job.is_queued() && job.losses == 0 && home.held.is_empty());
+}
+
+#[test]
+fn brief_suspicions_do_not_prevent_leaving_a_peer_of_an_earlier_version() {
+    let mut lab = Lab::with_homes(1, &["berlin"], ClusterVersion::ENDINGS);
+    set_stage(&mut lab.host, "berlin", PeeringStage::Leaving, None);
+    for _ in 0..20 {
+        lab.run(Millis(1_000));
+        lab.host.apply(Command::SuspectPeer(SuspectPeer { peer: site("berlin") }));
+        lab.is_cut = true;
+        lab.run(Millis(500));
+        lab.is_cut = false;
+    }
+    assert!(lab.host.state.peers.is_empty());
 }
 
 #[test]
