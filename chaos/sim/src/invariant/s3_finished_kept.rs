@@ -42,7 +42,8 @@ pub(crate) fn on_commit(
         let unknown = exited.filter(|guest| {
             let key = &guest.key;
             let known = KnownAttempt { home: key.home.clone(), job: key.job, epoch: key.epoch };
-            !home_has_it(world, &known)
+            let has_failed = guest.outcome.as_ref().is_some_and(|it| !it.is_success());
+            !(home_has_it(world, &known) || (has_failed && is_called_back_gang(world, &known)))
         });
         return unknown
             .map(|guest| {
@@ -127,6 +128,14 @@ fn home_has_it(world: &World, known: &KnownAttempt) -> bool {
     job.has_ended()
         || job.kept.is_some()
         || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()))
+}
+
+/// The failure of such a gang counts as its call-back, which only the home knows (decision 0058).
+fn is_called_back_gang(world: &World, known: &KnownAttempt) -> bool {
+    let Some(home) = world.site_index(&known.home) else { return false };
+    let Some(job) = world.sites[home].log.job(&known.job) else { return false };
+    let attempt = job.attempts.iter().find(|it| it.epoch == known.epoch);
+    attempt.is_some_and(|attempt| attempt.yielded.is_some() && attempt.nodes.len() > 1)
 }
 
 /// True if the host stores the result for the home.
