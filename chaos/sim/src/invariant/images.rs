@@ -1,10 +1,14 @@
 //! The tasks of an attempt start only when all its nodes have the same image, and a registry login
 //! reaches only peers that it was shared with. Source: decision 0061.
 
+use federation_core::{RegistryLoginKey, State};
 use gpu_agent_core::KnownAttempt;
+use specs::id::SiteId;
+use specs::job::JobSpec;
 use specs::wire::agent::Launch;
 
 use super::BrokenProperties;
+use crate::workload::accounts;
 use crate::world::World;
 use crate::world::oracle::Executing;
 use crate::world::process::Process;
@@ -36,4 +40,14 @@ pub(crate) fn on_launch(world: &World, known: &KnownAttempt, launch: &Launch) ->
         return Vec::new();
     }
     vec![("image: a login reaches only peers that it is shared with", format!("{pair:?}"))]
+}
+
+/// False if the job's image needs a login that its home does not share with the peer.
+pub(crate) fn is_shared(home: &State, spec: &JobSpec, peer: &SiteId) -> bool {
+    let Some(registry) = spec.container.as_ref().and_then(|it| it.registry()) else { return true };
+    let account = accounts::of(spec);
+    let keys =
+        account.line().map(|account| RegistryLoginKey { account, registry: registry.clone() });
+    let nearest = keys.filter_map(|key| home.registry_logins.get(&key)).last();
+    nearest.is_none_or(|login| login.shared_with.contains(peer))
 }

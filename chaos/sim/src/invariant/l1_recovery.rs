@@ -10,7 +10,7 @@ use specs::site::{Notice, PeeringStage};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
-use super::{agreed_state, cpu_jobs, s2_nothing_lost, s6_quota, s7_residency};
+use super::{agreed_state, cpu_jobs, images, s2_nothing_lost, s6_quota, s7_residency};
 use crate::workload::node_attributes;
 use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
@@ -198,7 +198,8 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
         let state = site.log.latest();
         // A job with proof requirements stays at home.
         let leaves = spec.placement.spill && spec.needs.proof.is_none();
-        let reachable = at == home || (leaves && is_peer(world, home, at));
+        let has_login = images::is_shared(world.sites[home].log.latest(), spec, &site.name);
+        let reachable = at == home || (leaves && has_login && is_peer(world, home, at));
         let is_allowed = s7_residency::allows(spec, &site.name, site.country)
             && s7_residency::allows_data(world, home, at, &spec.data);
         if spec.is_cpu_only() {

@@ -21,7 +21,7 @@ impl World {
             return;
         }
         let mut peers: Vec<SiteId> = state.peers.keys().cloned().collect();
-        // A job that its home cannot run would wait for ever for a login that is not shared.
+        // Only small jobs need the login, so that most can run at home if it is not shared.
         let is_private =
             spec.nodes == 1 && spec.gpus_per_node.0 <= 1 && spec.gpu_classes.is_empty();
         if self.rng_images.chance(500) {
