@@ -3,6 +3,7 @@
 
 use federation_core::Effect;
 use specs::id::{CallId, SiteId};
+use specs::unit::Millis;
 use specs::wire::agent::Wakeup;
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
@@ -16,6 +17,10 @@ use crate::world::controller::Target;
 use crate::world::coverage::Mark;
 use crate::world::network::{self, MachineId, Packet};
 use crate::world::{CtlRef, Event, World};
+
+/// Most pending retries of reports to one peer; a real controller has one. Without a limit,
+/// duplicated packets would multiply the reports to a peer that refuses them all.
+const RETRIES_MAX: usize = 32;
 
 impl World {
     /// Polls the leader's core and proposes its commands.
@@ -177,6 +182,13 @@ impl World {
         *target = Target { ctl: (target.ctl + 1) % count, misses: 0 };
         let generation = controller.generation;
         let soon = 50 + self.rng.below(200);
+        let now = self.now;
+        let retries = self.controller_mut(at).retries.entry(name.clone()).or_default();
+        retries.retain(|due| *due > now);
+        if retries.len() >= RETRIES_MAX {
+            return;
+        }
+        retries.push(now.after(Millis(soon)));
         self.schedule_in(soon, Event::AskPeer { at, generation, peer: name });
     }
 

@@ -10,6 +10,7 @@ use specs::wire::peer::PeerReport;
 use specs::wire::store::{AccessQuery, StoreRecord, StoreReport};
 
 use super::network::MachineId;
+use crate::machine::clock::Time;
 use crate::machine::log::Ticket;
 
 /// The content of a request to a controller.
@@ -85,6 +86,8 @@ pub(crate) struct Controller {
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) last_request: u64,
     pub(crate) targets: BTreeMap<SiteId, Target>,
+    /// When the refused reports to each peer are repeated.
+    pub(crate) retries: BTreeMap<SiteId, Vec<Time>>,
     pub(crate) applies: bool,
 }
 
@@ -100,6 +103,7 @@ impl Controller {
             requests: BTreeMap::new(),
             last_request: 0,
             targets: BTreeMap::new(),
+            retries: BTreeMap::new(),
             applies: false,
         }
     }
