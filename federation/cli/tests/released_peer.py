@@ -155,6 +155,21 @@ class ReleasedPeer(unittest.TestCase):
         self.assertIn("old cannot run the image: the agent is of an earlier release", why)
         self.assertIn("is of an earlier release, which cannot run images", why)
 
+    def test_job_with_files_waits_beside_a_released_peer_and_agent(self) -> None:
+        berlin, _ = self.sites(NEW, OLD)
+        store = ["store", "serve", f"--dir={berlin.directory}/store", "--max=1Gi", "--listen=127.0.0.1:0"]
+        berlin.start(NEW / "federation", f"--config={berlin.directory}/config.toml", *store)
+        wait_until("the store", lambda: " up " in berlin.run("store", "ls"))
+        berlin.add_node("new", NEW)
+        berlin.wait_for(berlin.submit({"command": "sleep 1000"}, placement={"spill": False}), "running")
+        berlin.add_node("old", OLD)
+        job = berlin.submit({"command": "touch out"}, outputs=["out"])
+        time.sleep(5)
+        self.assertEqual(berlin.job(job)["attempts"], [])
+        why = " ".join(berlin.run("job", "why", job).split())
+        print(why)
+        self.assertIn("earlier release", why)
+
 
 if __name__ == "__main__":
     unittest.main(argv=[sys.argv[0], "--verbose", *sys.argv[3:]])

@@ -50,7 +50,9 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), JobFileError> {
     {
         let directory = if pattern.starts_with('/') { "" } else { &spec.workdir };
         let mount = container.mount_at(&format!("{directory}/{pattern}"));
-        if !pattern.is_empty() && mount.is_none_or(|mount| mount.is_read_only) {
+        let is_in_work_folder = spec.files.is_some() && !pattern.starts_with('/');
+        if !pattern.is_empty() && !is_in_work_folder && mount.is_none_or(|mount| mount.is_read_only)
+        {
             let reason =
                 format!("`{pattern}` is a path in the container, and on no writable mount");
             return Err(JobFileError::new(Path::of(field), reason)

@@ -310,6 +310,7 @@ fn files_view() -> JobFilesView {
         checkpoint_note: "`ckpt/model` has changed".to_owned(),
         snapshot: vec![node_folder(5)],
         awaits_snapshot: true,
+        awaits_checkpoint: true,
         snapshot_note: "`results` does not exist".to_owned(),
     }
 }

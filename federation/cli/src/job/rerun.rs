@@ -107,6 +107,19 @@ fn element(array: &JobSpec, job: &JobView) -> Outcome<Input> {
         element_pattern(&array.output_files.stdout, array.name(), job.array_index);
     spec.output_files.0.stderr =
         element_pattern(&array.output_files.stderr, array.name(), job.array_index);
+    // In the work folder no other job has the file, and `outputs` may name it.
+    let files = &mut spec.output_files.0;
+    for (own, pattern) in [
+        (&mut files.stdout, &array.output_files.stdout),
+        (&mut files.stderr, &array.output_files.stderr),
+    ] {
+        if array.files.is_some()
+            && !pattern.starts_with('/')
+            && placeholders(pattern).next().is_none()
+        {
+            own.clone_from(pattern);
+        }
+    }
     // Under the array's name, this job would stand for the whole array in `--after` and `job
     // state`.
     if array.name() == job.spec.name() {

@@ -123,7 +123,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Reserved", joined(&view.reservations)),
         ];
         if view.pending_files > 0 {
-            rows.push(("Files waiting", format!("of {} attempts", view.pending_files)));
+            rows.push(("Attempts with unsent files", view.pending_files.to_string()));
         }
         rows.extend(isolation::rows(view));
         rows.extend(containers::rows(view.containers.as_ref()));

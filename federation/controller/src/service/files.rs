@@ -14,7 +14,7 @@ use specs::job::files::{JobInput, SourceJob, is_within, shown};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    Empty, JobFilesQuery, JobFilesViews, JobSelector, ResultState, UploadPrepare, UploadTarget,
+    Empty, JobFilesQuery, JobFilesView, JobFilesViews, JobSelector, UploadPrepare, UploadTarget,
 };
 
 use super::lookup::{self, FoundJob};
@@ -133,9 +133,7 @@ pub(crate) async fn list(shared: &Shared, request: &ClientRequest) -> Result<Byt
         applied.borrow_and_update();
         let found = lookup::find(shared, request, &state, &query.text).await?;
         let page = page_of(shared, &state, &found, query.first_index)?;
-        let first = page.jobs.first();
-        let waits =
-            first.is_some_and(|it| it.result_state == ResultState::InTransit || it.awaits_snapshot);
+        let waits = page.jobs.first().is_some_and(JobFilesView::is_in_transit);
         if !waits || shared.env.clock.now() >= until {
             check_unchanged(shared, request)?;
             return Ok(encode(&page));

@@ -55,7 +55,9 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         saved_at: checkpoint.parts.iter().map(|part| part.saved_at).max().unwrap_or_default(),
         parts: node_folders(state, job.id, record, &checkpoint.parts),
     });
-    let current = in_transit.of_attempt(now, job.id, job.epoch).filter(|_| !job.has_ended());
+    let may_save = spec.checkpoint.is_some() && !record.is_all_nodes(record.ended_nodes.len());
+    let current = in_transit.of_attempt(now, job.id, job.epoch);
+    let current = current.filter(|_| !job.has_ended() || (may_save && !record.is_deleted));
     let obstacle = current.map(|pending| pending.obstacle.clone()).unwrap_or_default();
     let is_running = !job.has_ended() && !job.is_queued();
     let is_requested = is_running && record.snapshot_request != Revision(0);
@@ -75,6 +77,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
             record.discarded.clone()
         },
         snapshot: node_folders(state, job.id, record, snapshot),
+        awaits_checkpoint: job.has_ended() && current.is_some_and(|it| !it.waits_for_space),
         awaits_snapshot: is_requested && !has_snapshot,
         snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
     }

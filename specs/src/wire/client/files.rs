@@ -92,7 +92,7 @@ crate::message! {
         1 => text: String,
         /// Skips the elements of an array below this index.
         2 => first_index: u32,
-        /// Wait this long while the results or the snapshot of the first job are in transit.
+        /// Wait this long while files of the first job are in transit.
         3 => wait: Millis,
     }
 
@@ -121,6 +121,8 @@ crate::message! {
         9 => snapshot: Vec<NodeFolder>,
         10 => awaits_snapshot: bool,
         11 => snapshot_note: String,
+        /// The job has ended, and its last checkpoint may still be in transit.
+        12 => awaits_checkpoint: bool,
     }
 
     pub struct JobFilesViews {
@@ -137,5 +139,15 @@ crate::message! {
     pub struct StorageLimit {
         /// None removes the limit.
         1 => max_bytes: Option<u64>,
+    }
+}
+
+impl JobFilesView {
+    /// True if files that a user waits for are on their way.
+    #[must_use]
+    pub fn is_in_transit(&self) -> bool {
+        self.result_state == ResultState::InTransit
+            || self.awaits_snapshot
+            || self.awaits_checkpoint
     }
 }

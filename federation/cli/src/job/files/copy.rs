@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use fabric_files::directory::Directory;
+use fabric_files::fetch::Stores;
 use fabric_files::manifest::EntryKind;
 use fabric_files::path;
 use fabric_files::select::{OnConflict, Selection};
@@ -27,6 +28,8 @@ use crate::job::export::EnvValues;
 use crate::job::show::{self, Extent};
 use crate::job::view;
 use crate::output::{self, note};
+
+const LAST_CHECKPOINT: &str = "the last checkpoint";
 
 #[derive(Debug, Args)]
 pub(crate) struct CopyArgs {
@@ -56,6 +59,11 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
     if text.starts_with(['.', '/']) || text.is_empty() {
         return Err(Failure::usage(format!("`{}` names no job", args.source))
             .with_hint("`job cp` copies from a job; to send files, use `job run --upload`"));
+    }
+    if args.destination == Path::new("-") {
+        return Err(
+            Failure::usage("`job cp` does not write to standard output").with_hint("name a file")
+        );
     }
     let path = normalize(path).map_err(Failure::usage)?;
     let mut client = app.client_for_waiting()?;
@@ -121,12 +129,20 @@ impl Copier {
     async fn copy(&self, client: &mut Client, job: &JobView, destination: &Path) -> Outcome<()> {
         let name = view::name(job);
         let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
+        let stores = stores_of(client, stores);
         let mut source = self.source(&view, &name)?;
+        if source.what == LAST_CHECKPOINT {
+            source = self.earlier_checkpoint(&stores, &view).await?.unwrap_or(source);
+        }
         if let Some(node) = &self.node {
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
-        let parts = OpenParts::open(&stores_of(client, stores), &source.parts).await?;
+        let parts = OpenParts::open(&stores, &source.parts).await?;
         let selection = parts.select(&self.path, OnConflict::Fail)?;
+        if selection.entries.is_empty() && !selection.skipped_links.is_empty() {
+            let failure = Failure::usage(format!("`{}` is a symbolic link", self.path));
+            return Err(failure.with_hint("copy the folder that contains it, or its target"));
+        }
         if selection.entries.is_empty() {
             let node = self.node.as_ref().map(|node| format!(" from {node}")).unwrap_or_default();
             let path =
@@ -155,6 +171,24 @@ impl Copier {
         Ok(())
     }
 
+    /// The newest retained checkpoint that has the path, unless that is the last one.
+    async fn earlier_checkpoint(
+        &self,
+        stores: &Stores,
+        view: &JobFilesView,
+    ) -> Outcome<Option<CopySource>> {
+        for (age, checkpoint) in view.checkpoints.iter().rev().enumerate() {
+            let opened = OpenParts::open(stores, &checkpoint.parts).await?;
+            if !opened.select(&self.path, OnConflict::KeepFirst)?.entries.is_empty() {
+                let parts = checkpoint.parts.clone();
+                let source =
+                    CopySource { parts, what: "an earlier checkpoint", note: String::new() };
+                return Ok(Some(source).filter(|_| age > 0));
+            }
+        }
+        Ok(None)
+    }
+
     fn source(&self, view: &JobFilesView, name: &str) -> Outcome<CopySource> {
         let has_results = matches!(view.result_state, ResultState::AtHome | ResultState::Lost);
         if self.is_output && has_results && !view.results.is_empty() {
@@ -173,7 +207,7 @@ impl Copier {
         let wants_checkpoint = self.is_checkpoint && (!self.is_output || !self.path.is_empty());
         if let Some(last) = view.checkpoints.last().filter(|_| wants_checkpoint) {
             let note = view.checkpoint_note.clone();
-            return Ok(CopySource { parts: last.parts.clone(), what: "the last checkpoint", note });
+            return Ok(CopySource { parts: last.parts.clone(), what: LAST_CHECKPOINT, note });
         }
         if !self.is_output {
             let failure =

@@ -36,8 +36,9 @@ impl LocalFolder {
     /// Reads no content. `from` itself may be a link.
     pub(super) fn scan(from: &Path) -> Outcome<Self> {
         let root = from.canonicalize().map_err(|error| {
-            Failure::file("upload", from, &error)
-                .with_hint("a path in `spec.inputs` is relative to the job file")
+            Failure::file("upload", from, &error).with_hint(
+                "`--upload` is relative to the current directory, `spec.inputs` to the job file",
+            )
         })?;
         let is_folder = root.is_dir();
         let parent = root.parent().filter(|_| !is_folder).unwrap_or(&root);

@@ -25,7 +25,7 @@ pub(super) struct SettledFiles {
     pub(super) stores: Vec<StoreAddress>,
 }
 
-/// Waits while the job's results or a requested snapshot are in transit.
+/// Waits while the job's results, its last checkpoint or a requested snapshot are in transit.
 pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outcome<SettledFiles> {
     let mut query = JobFilesQuery { text: job.to_string(), first_index: 0, wait: QUIET_SPAN };
     loop {
@@ -34,7 +34,7 @@ pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outc
                 .await?;
         let view = views.jobs.into_iter().next();
         let view = view.ok_or_else(|| Failure::internal("the answer names no job"))?;
-        if view.result_state != ResultState::InTransit && !view.awaits_snapshot {
+        if !view.is_in_transit() {
             return Ok(SettledFiles { view, stores: views.stores });
         }
         if query.wait == QUIET_SPAN {
@@ -75,7 +75,7 @@ pub(in crate::job) async fn wait_for(
 /// A sentence about the results of a job.
 pub(super) fn state_text(view: &JobFilesView, name: &str) -> String {
     let state = match view.result_state {
-        ResultState::Absent => "do not exist: no attempt ran to an end that counts",
+        ResultState::Absent => "do not exist: it did not start, or was not running when it ended",
         ResultState::Expected => "do not exist yet: it is not running",
         ResultState::InTransit => "are in transit",
         ResultState::WaitsForSpace => "wait for space",

@@ -59,6 +59,11 @@ impl PendingUploads {
             }
             let folder = LocalFolder::scan(Path::new(&upload.from))?;
             note(&format!("upload {}: {}", upload.from, folder.size()));
+            if folder.size().files == 0 {
+                note(
+                    "warning: it is empty, or `.gitignore` and `.spillwayignore` exclude all of it",
+                );
+            }
             folders.insert(upload.from.clone(), folder);
         }
         Ok(Self { folders })

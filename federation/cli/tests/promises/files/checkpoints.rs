@@ -41,6 +41,22 @@ fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
 }
 
 #[test]
+fn wait_returns_when_the_last_checkpoint_and_the_log_are_at_home() {
+    let world = World::new();
+    let isolates = rustix::process::geteuid().is_root();
+    let site = world.site(SitePlan { isolates, ..SitePlan::small("berlin") });
+    let _store = start_store(&site, "store", "1Gi");
+    let script = world
+        .file("#!/bin/sh\nhead -c 20000000 /dev/zero >ckpt; touch $SPILLWAY_CHECKPOINT_FILE\n");
+    site.run(&["job", "run", "--wait", "--name=save", "--checkpoint=ckpt", &script]).success();
+    assert_eq!(fetch(&site, "save:ckpt").len(), 20_000_000);
+    let script = world.file("#!/bin/sh\necho text; echo 1 >out/other\n");
+    let run = ["job", "run", "--wait", "--name=log", "--outputs=out", "--stdout=out/log", &script];
+    site.run(&run).success();
+    assert_eq!(fetch(&site, "log:out/log"), "text\n");
+}
+
+#[test]
 fn only_shards_with_one_label_form_a_checkpoint() {
     let world = World::new();
     let pair = world.federation(1, &[]);

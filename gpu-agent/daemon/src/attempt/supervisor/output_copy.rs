@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, open, openat2};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2};
 use rustix::io::Errno;
 use specs::id::Epoch;
 use specs::job::JobSpec;
@@ -156,8 +156,11 @@ fn open_destinations(
                 known.sources.push(source);
                 continue;
             }
-            let file =
-                open_file(&path, sandbox).map_err(|error| unwritable(&path, assignment, &error))?;
+            let opened = match path.strip_prefix(workdir).ok().filter(|_| spec.files.is_some()) {
+                Some(relative) => open_in_work_folder(workdir, relative, user),
+                None => open_file(&path, sandbox),
+            };
+            let file = opened.map_err(|error| unwritable(&path, assignment, &error))?;
             by_path
                 .insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
         }
@@ -185,6 +188,27 @@ fn has_one_writer(spec: &JobSpec, pattern: &str) -> bool {
 fn truncate(file: &File, user: Option<&JobUser>) -> io::Result<()> {
     let _rights = user.map(JobUser::assume_rights).transpose()?;
     file.set_len(0)
+}
+
+/// Creates the folders above the file too, because the job has not run yet. Its user cannot reach
+/// the work folder by its path on the node.
+fn open_in_work_folder(work: &Path, path: &Path, user: Option<&JobUser>) -> io::Result<File> {
+    let directory = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let mut parent = open(work, directory, Mode::empty())?;
+    let _rights = user.map(JobUser::assume_rights).transpose()?;
+    if path.components().any(|it| it == Component::ParentDir) {
+        return Err(io::Error::other("it is outside the work folder"));
+    }
+    for name in path.parent().into_iter().flatten() {
+        match mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        parent = openat(&parent, name, directory | OFlags::NOFOLLOW, Mode::empty())?;
+    }
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::CLOEXEC;
+    let name = path.file_name().unwrap_or_default();
+    Ok(openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::from_raw_mode(0o666))?.into())
 }
 
 /// For a job with an image, the path is one in its container.
