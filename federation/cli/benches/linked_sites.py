@@ -108,7 +108,7 @@ class LinkedSite:
         return int(columns[0 if direction == "received" else 8])
 
     def elections(self) -> int:
-        return max(int(controller["term"]) for controller in self.items("controller", "status"))
+        return max(int(controller["term"]) for controller in self.items("controller", "ls"))
 
     def stop(self) -> None:
         for daemon in reversed(self.daemons.values()):
@@ -144,8 +144,8 @@ class LinkedSites:
             subprocess.run(["ip", "-n", site.namespace, *route], check=True)
 
     def stop(self) -> None:
-        self.host.stop()
-        self.home.stop()
         for direction in self.link:
             direction.kill()
             direction.wait()
+        self.host.stop()
+        self.home.stop()

@@ -167,8 +167,8 @@ class ReleasedPeer(unittest.TestCase):
         time.sleep(5)
         self.assertEqual(berlin.job(job)["attempts"], [])
         why = " ".join(berlin.run("job", "why", job).split())
-        print(why)
-        self.assertIn("earlier release", why)
+        self.assertIn("old cannot transfer files: the agent is of an earlier release", why)
+        self.assertIn("is of an earlier release, which takes no job with files", why)
 
 
 if __name__ == "__main__":

@@ -22,10 +22,10 @@ use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, NodeTrouble, Outcome
 use tokio::sync::Notify;
 
 use crate::attempt::engine::AttemptProgress;
+use crate::attempt::job_files::FileOrdersOfNode;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::gpu::health::GpuHealthTask;
-use crate::job_files::FileOrdersOfNode;
 use crate::link::REPORT_DEADLINE;
 use crate::metrics::Metrics;
 use crate::node::reboot::RebootCommand;

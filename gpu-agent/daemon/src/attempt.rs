@@ -8,6 +8,7 @@ pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod image;
 pub(crate) mod isolation;
+pub(crate) mod job_files;
 pub(crate) mod mount_wait;
 pub(crate) mod namespace;
 pub(crate) mod process_table;

@@ -26,7 +26,6 @@ mod attempt;
 mod data_dir;
 mod error;
 mod gpu;
-mod job_files;
 mod link;
 mod metrics;
 mod node;

@@ -10,6 +10,7 @@ mod cpu_jobs;
 mod dependencies;
 mod enrolment;
 mod evictions;
+pub(crate) mod file_history;
 pub(crate) mod files;
 pub(crate) mod images;
 pub(crate) mod isolation;

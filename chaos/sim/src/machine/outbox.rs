@@ -10,7 +10,8 @@ use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind, PendingFiles};
 use specs::wire::store::WriteRequest;
 
-use crate::invariant::files::{FolderOrigin, checkpoints, locations};
+use crate::invariant::file_history::FolderOrigin;
+use crate::invariant::files::{checkpoints, locations};
 use crate::world::coverage::Mark;
 use crate::world::files::{AttemptFiles, Backlog, Call, Purpose};
 use crate::world::process::{Next, Process};

@@ -19,7 +19,7 @@ use specs::wire::store::{FolderAccess, StoreOrders, WriteRequest};
 use super::network::{self, Frames, MachineId, Packet};
 use super::rng::Rng;
 use super::{Event, NodeRef, World};
-use crate::invariant::files::FileOracle;
+use crate::invariant::file_history::FileOracle;
 use crate::machine::clock::Time;
 
 /// Interval at which stores, agents and tenants start their next calls.

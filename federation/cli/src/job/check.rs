@@ -43,7 +43,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
         print(args.format, file, spec)?;
         warnings::print(file, spec);
         warnings::suggest_binding(spec);
-        if let Err(failure) = PendingUploads::scan(&valid[nth..=nth]) {
+        if let Err(failure) = PendingUploads::scan(std::iter::once(spec)) {
             exit_code = failure.exit_code();
             output::failure(&failure, app.terminal());
         }

@@ -48,14 +48,15 @@ pub(crate) async fn submit(
     check(args, &inputs)?;
     dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
-    let uploads = PendingUploads::scan(&inputs)?;
+    let uploads = PendingUploads::scan(inputs.iter().map(|input| &input.spec))?;
     if !args.yes {
         uploads.check_size()?;
     }
     let mut client = app.client()?;
     if inputs.iter().any(|input| input.spec.files.is_some()) {
         client.require_version(ClusterVersion::FILES, "jobs with files").await?;
-        Box::pin(uploads.send(&mut client, &mut inputs)).await?;
+        let specs = inputs.iter_mut().map(|input| &mut input.spec).collect();
+        Box::pin(uploads.send(&mut client, specs)).await?;
     } else if inputs.iter().any(|input| input.spec.container.is_some()) {
         // A controller of an earlier release would drop the image.
         client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;

@@ -19,9 +19,9 @@ use crate::attempt::files::Attempts;
 use crate::attempt::image::store::ImageStore;
 use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
 use crate::attempt::isolation::isolator::Isolator;
+use crate::attempt::job_files::download::Download;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
-use crate::job_files::download::Download;
 
 const PROGRESS_QUEUE: usize = 64;
 

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use crate::THIS_PROGRAM;
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::files::Attempts;
+use crate::attempt::job_files::download::Download;
 use crate::attempt::mount_wait::{BootWindow, WorkdirWait};
 use crate::attempt::namespace;
 use crate::attempt::process_table::{self, DIRECTORY_MARK, Marks, Process, SUPERVISOR_MARK};
@@ -30,7 +31,6 @@ use crate::attempt::protocol::{
     Assignment, End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
 use crate::gpu::cuda_order::CudaOrder;
-use crate::job_files::download::Download;
 
 /// How long an attempt may be overdue before the agent abandons its supervisor.
 const KILL_BUDGET: Millis = Millis(3_000);

@@ -16,12 +16,12 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 
 use crate::agent::FAREWELL_SPAN;
 use crate::attempt::files::Attempts;
+use crate::attempt::job_files::LEAVE_SPAN;
 use crate::attempt::protocol::{
     Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
 use crate::data_dir::agent_lifetime::{DataDir, Orphans};
 use crate::data_dir::config::Config;
-use crate::job_files::LEAVE_SPAN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);

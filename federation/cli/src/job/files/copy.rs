@@ -44,7 +44,7 @@ pub(crate) struct CopyArgs {
     node: Option<NodeId>,
 }
 
-pub(in crate::job) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
+pub(crate) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
     let advice = "repeat the command; it skips the files that it has copied";
     let work = unless_interrupted(Box::pin(copy_all(app, &args)), || advice.into());
     let Some(span) = app.timeout() else { return work.await };

@@ -7,15 +7,14 @@ use specs::job::files::{FileSpec, shown, size_text};
 use specs::wire::client::{CheckpointView, JobFilesView, ResultState};
 use specs::wire::parts::NodeFolder;
 
-use super::files_text;
-use super::results::after_colon;
+use super::{after_colon, files_text};
 use crate::output::{moment, moment_ms};
 
 /// Most elements of an array that are named for one state.
 const INDEXES_MAX: usize = 20;
 
 /// Adds the fields to the `spec` of a job file.
-pub(in crate::job) fn export(files: &FileSpec, spec: &mut Value) {
+pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
     let uploads = files.uploads.iter().map(|it| json!({ "from": it.from, "to": shown(&it.to) }));
     let results = files.job_inputs.iter();
     let results =
@@ -33,7 +32,7 @@ pub(in crate::job) fn export(files: &FileSpec, spec: &mut Value) {
 }
 
 /// What the job file says.
-pub(in crate::job) fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
+pub(crate) fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
     let uploads = files.uploads.iter().map(|it| format!("{} as {}", it.from, shown(&it.to)));
     let results = files.job_inputs.iter();
     let results = results.map(|it| format!("{}:{} as {}", it.job, shown(&it.from), shown(&it.to)));
@@ -51,7 +50,7 @@ pub(in crate::job) fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)>
 }
 
 /// Where the files of one job are.
-pub(in crate::job) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
+pub(crate) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if !matches!(view.result_state, ResultState::Absent | ResultState::Expected) {
         let size = if view.results.is_empty() {
@@ -74,7 +73,7 @@ pub(in crate::job) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, Stri
 }
 
 /// Counts the results of an array's elements, and names those that are not at home.
-pub(in crate::job) fn array_row<'a>(
+pub(crate) fn array_row<'a>(
     views: impl Iterator<Item = &'a JobFilesView>,
 ) -> Option<(&'static str, String)> {
     let mut by_state: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -97,7 +96,7 @@ pub(in crate::job) fn array_row<'a>(
     (!texts.is_empty()).then(|| ("Results", texts.join("; ")))
 }
 
-pub(in crate::job) fn state_json(view: &JobFilesView) -> Value {
+pub(crate) fn state_json(view: &JobFilesView) -> Value {
     let checkpoints = view.checkpoints.iter().map(|checkpoint| {
         json!({
             "epoch": checkpoint.epoch.0,

@@ -110,3 +110,7 @@ impl<'a> OpenParts<'a> {
 fn files_text(count: u64) -> String {
     if count == 1 { "1 file".into() } else { format!("{count} files") }
 }
+
+fn after_colon(detail: &str) -> String {
+    if detail.is_empty() { String::new() } else { format!(": {detail}") }
+}

@@ -9,7 +9,7 @@ use specs::wire::client::{JobFilesQuery, JobFilesView, JobFilesViews, JobView, R
 use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
 
-use super::{OpenParts, stores_of};
+use super::{OpenParts, after_colon, stores_of};
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::job::view;
@@ -46,10 +46,7 @@ pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outc
 }
 
 /// Waits for the results of jobs that have ended. Returns why some of them cannot be used.
-pub(in crate::job) async fn wait_for(
-    client: &mut Client,
-    ends: &[JobView],
-) -> Outcome<Vec<String>> {
+pub(crate) async fn wait_for(client: &mut Client, ends: &[JobView]) -> Outcome<Vec<String>> {
     let attribute = JobFeature::Files.attribute();
     let mut problems = Vec::new();
     for job in ends.iter().filter(|job| job.spec.needs.attributes.contains_key(&attribute)) {
@@ -85,8 +82,4 @@ pub(super) fn state_text(view: &JobFilesView, name: &str) -> String {
         ResultState::Gone => "are gone",
     };
     format!("the results of {name} {state}{}", after_colon(&view.result_note))
-}
-
-pub(super) fn after_colon(detail: &str) -> String {
-    if detail.is_empty() { String::new() } else { format!(": {detail}") }
 }

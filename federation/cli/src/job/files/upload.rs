@@ -21,7 +21,6 @@ use super::STORE_PATIENCE;
 use super::local::LocalFolder;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
-use crate::job::input::Input;
 use crate::output::note;
 
 /// A larger upload needs `--yes`.
@@ -31,7 +30,7 @@ const RETRY_PAUSE: Millis = Millis(500);
 const PROGRESS_INTERVAL: Millis = Millis(10_000);
 
 /// Makes the paths of a job file's uploads absolute.
-pub(in crate::job) fn resolve_paths(spec: &mut JobSpec, file: &Path) -> Outcome<()> {
+pub(crate) fn resolve_paths(spec: &mut JobSpec, file: &Path) -> Outcome<()> {
     let folder = file.parent().unwrap_or(Path::new(""));
     for upload in spec.files.iter_mut().flat_map(|files| &mut files.uploads) {
         let joined = folder.join(&upload.from);
@@ -44,15 +43,15 @@ pub(in crate::job) fn resolve_paths(spec: &mut JobSpec, file: &Path) -> Outcome<
 }
 
 /// The folders that jobs name and that are not uploaded yet, by their paths.
-pub(in crate::job) struct PendingUploads {
+pub(crate) struct PendingUploads {
     folders: BTreeMap<String, LocalFolder>,
 }
 
 impl PendingUploads {
     /// Lists the folders, and reports their sizes.
-    pub(in crate::job) fn scan(inputs: &[Input]) -> Outcome<Self> {
+    pub(crate) fn scan<'a>(specs: impl Iterator<Item = &'a JobSpec>) -> Outcome<Self> {
         let mut folders = BTreeMap::new();
-        let uploads = inputs.iter().flat_map(|it| &it.spec.files).flat_map(|files| &files.uploads);
+        let uploads = specs.flat_map(|spec| &spec.files).flat_map(|files| &files.uploads);
         for upload in uploads.filter(|upload| upload.folder.is_none()) {
             if folders.contains_key(&upload.from) {
                 continue;
@@ -70,7 +69,7 @@ impl PendingUploads {
     }
 
     /// Refuses an upload that is probably a mistake.
-    pub(in crate::job) fn check_size(&self) -> Outcome<()> {
+    pub(crate) fn check_size(&self) -> Outcome<()> {
         let bytes: u64 = self.folders.values().map(|folder| folder.size().bytes).sum();
         let files: u64 = self.folders.values().map(|folder| folder.size().files).sum();
         let is_large = bytes > UNCONFIRMED_BYTES_MAX;
@@ -89,14 +88,10 @@ impl PendingUploads {
     }
 
     /// Uploads the folders, and records them in the jobs. The site checks each job first.
-    pub(in crate::job) async fn send(
-        self,
-        client: &mut Client,
-        inputs: &mut [Input],
-    ) -> Outcome<()> {
+    pub(crate) async fn send(self, client: &mut Client, specs: Vec<&mut JobSpec>) -> Outcome<()> {
         let pool = client.pool();
         let mut packed: BTreeMap<&str, Arc<PackedFolder>> = BTreeMap::new();
-        for Input { spec, .. } in inputs {
+        for spec in specs {
             let mut uploads = spec.files.iter().flat_map(|files| &files.uploads);
             if uploads.all(|upload| upload.folder.is_some()) {
                 continue;

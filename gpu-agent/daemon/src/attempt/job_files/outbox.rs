@@ -50,7 +50,7 @@ specs::message! {
         7 => checkpoint: Option<CheckpointSpec>,
         /// The last announcement of a checkpoint that was handled, in nanoseconds since 1970.
         8 => touched: u64,
-        /// Of the last checkpoint that a store has taken.
+        /// The time of the last checkpoint that a store has taken.
         9 => sent_saved_at: Timestamp,
         /// The last request for a snapshot that was handled.
         10 => snapshot: Revision,

@@ -1,0 +1,45 @@
+//! The history of jobs' files that the invariants compare with.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use specs::id::{Epoch, JobId};
+use specs::job::JobSpec;
+use specs::job::files::{Digest, FolderId};
+
+use crate::machine::clock::Time;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FileOracle {
+    /// The job for which each folder was uploaded.
+    pub(crate) uploads: BTreeMap<Digest, Arc<JobSpec>>,
+    /// The attempt that wrote each other folder.
+    pub(crate) origins: BTreeMap<Digest, FolderOrigin>,
+    pub(crate) attempts: BTreeMap<(JobId, Epoch), AttemptTruth>,
+    /// The shards that a home has recorded, by checkpoint and rank.
+    pub(super) recorded: BTreeMap<JobId, BTreeMap<FolderOrigin, BTreeMap<u32, Digest>>>,
+    /// The folders that were ever in a store of each site.
+    pub(super) arrived: BTreeSet<(usize, FolderId)>,
+}
+
+/// Later checkpoints of a job compare as greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FolderOrigin {
+    pub(crate) epoch: Epoch,
+    pub(crate) step: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AttemptTruth {
+    pub(crate) began_at: Option<Time>,
+    /// The parts of the checkpoint that it saved on SIGTERM.
+    pub(crate) final_parts: BTreeSet<Digest>,
+    /// The last complete checkpoint at its placement.
+    pub(super) starts_from: Vec<Digest>,
+    /// When its home recorded its end, or last received a report of its pending files after that.
+    pub(super) reported_at: Option<Time>,
+    /// Its holders were silent for a loan term.
+    pub(super) was_silent: bool,
+    /// Why its home refused one of its results while it had the job.
+    pub(super) refusal: Option<String>,
+}
