@@ -156,6 +156,16 @@ fn files_of_a_job_restricted_to_germany_do_not_reach_a_peer_elsewhere() {
     assert!(contains(&world.path("s1"), SECRET) && !contains(&world.path("s2"), SECRET));
 }
 
+/// Runs until the file `NAME.EPOCH` exists, and saves a checkpoint on SIGTERM.
+fn waiting_script(world: &World, name: &str) -> String {
+    format!(
+        "cat ckpt 2>/dev/null; echo $SPILLWAY_EPOCH >out; echo up $SPILLWAY_EPOCH\n\
+         trap 'echo late >ckpt; touch $SPILLWAY_CHECKPOINT_FILE; exit 1' TERM\n\
+         until test -e {}.$SPILLWAY_EPOCH; do sleep 0.1; done",
+        world.text(name)
+    )
+}
+
 #[test]
 fn after_a_cut_only_the_files_of_the_attempt_that_finished_count() {
     let world = World::new();
@@ -164,16 +174,9 @@ fn after_a_cut_only_the_files_of_the_attempt_that_finished_count() {
     let _home_store = start_store(home, "s1", "1Gi");
     let host_store = start_store(host, "s2", "1Gi");
     let filler = pair.fill_home();
-    let script = |name: &str| {
-        format!(
-            "cat ckpt 2>/dev/null; echo $SPILLWAY_EPOCH >out; echo up $SPILLWAY_EPOCH\n\
-             trap 'echo late >ckpt; touch $SPILLWAY_CHECKPOINT_FILE; exit 1' TERM\n\
-             until test -e {}.$SPILLWAY_EPOCH; do sleep 0.1; done",
-            world.text(name)
-        )
-    };
     let fields = "outputs: out, checkpoint: {path: ckpt}";
-    let ids = ["stopped", "finished"].map(|name| submit(home, name, &script(name), fields));
+    let ids = ["stopped", "finished"]
+        .map(|name| submit(home, name, &waiting_script(&world, name), fields));
     ids.iter().for_each(|id| await_log(home, id, "up"));
     let epochs = ids.each_ref().map(|id| home.job(id)["epoch"].as_u64().unwrap());
 
