@@ -14,8 +14,9 @@ use federation_core::{
     list_update, waits_there,
 };
 use specs::codec::Message;
-use specs::id::NodeId;
+use specs::id::{KeyId, NodeId, UserId};
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::revocation::{HeldList, RevocationUpdate};
 
 use crate::data_dir::layout::write_durably;
@@ -54,9 +55,7 @@ pub(crate) async fn close_revoked(shared: Arc<Shared>) {
 fn is_revoked(state: &State, connection: &Connection) -> bool {
     let Some(key) = connection.peer_key().map(|key| key.id) else { return false };
     match connection.peer() {
-        Identity::User { user, .. } => {
-            state.is_revoked(key) || (!state.keys.contains(&key) && !state.users.contains(user))
-        }
+        Identity::User { user, .. } => is_user_revoked(state, user, key),
         Identity::Agent { node, .. } => check_node_key(state, node, key) == KeyCheck::Revoked,
         Identity::Controller { id, .. } => {
             check_controller_key(state, *id, key) == KeyCheck::Revoked
@@ -64,6 +63,13 @@ fn is_revoked(state: &State, connection: &Connection) -> bool {
         // A removed store learns of its removal from the answer to its next report.
         Identity::Store { .. } | Identity::Anonymous => false,
     }
+}
+
+/// A state without users decides nothing: a controller that has just started may not have applied
+/// the log yet.
+fn is_user_revoked(state: &State, user: &UserId, key: KeyId) -> bool {
+    let is_unknown = !state.keys.contains(&key) && !state.users.contains(user);
+    state.is_revoked(key) || (is_unknown && state.version >= ClusterVersion::USERS)
 }
 
 /// The leader's loop that revokes controllers once they have left the Raft group, and removes
@@ -136,4 +142,17 @@ pub(crate) async fn store_list(shared: Arc<Shared>) {
 pub(crate) fn stored_list(env: &Env, dir: &Path, ca: &[u8]) -> Option<RevocationUpdate> {
     let held = HeldList::decode(&fs::read(dir.join(LIST_FILE)).ok()?).ok()?;
     revocation::verify_whole(&env.crypto, ca, &held)
+}
+
+#[cfg(test)]
+mod tests {
+    use federation_core::FIRST_ADMIN;
+
+    use super::*;
+
+    #[test]
+    fn a_controller_that_has_not_applied_its_log_keeps_the_connections_of_users() {
+        let admin = UserId::new(FIRST_ADMIN).unwrap();
+        assert!(!is_user_revoked(&State::default(), &admin, KeyId(1)));
+    }
 }
