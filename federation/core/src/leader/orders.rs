@@ -11,7 +11,7 @@ use specs::gpu::GpuState;
 use specs::id::LeaseId;
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, OnPartition};
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
     DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
@@ -117,7 +117,9 @@ pub(crate) fn node_orders(
 /// True if a GPU of the lease needs its first burn-in again, which cannot begin while it is leased.
 /// The agent would start on it, because it does not know whether the site trusts declared GPUs.
 fn has_lost_proof(lease: &Lease, node: &Node) -> bool {
-    let Some(part) = lease.part(&node.id) else { return false };
+    // A delayed report may lack an attempt that is running.
+    let unstarted = lease.part(&node.id).filter(|part| part.started_at == Timestamp(0));
+    let Some(part) = unstarted else { return false };
     let leased = node.gpus.iter().filter(|gpu| part.gpus.contains(&gpu.info.index));
     leased.filter_map(|gpu| gpu.condition.as_ref()).any(|it| it.state == GpuState::Discovered)
 }

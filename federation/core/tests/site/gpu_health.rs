@@ -71,6 +71,8 @@ fn a_gpu_that_loses_its_proof_before_the_launch_starts_nothing() {
         let orders = site.heartbeat("n1", 1, 1, attempts);
         assert_eq!(orders.leases[0].launch, None);
         assert_eq!(orders.leases[0].want == DesiredState::Run, has_started);
+        let delayed = site.heartbeat("n1", 1, 1, Vec::new());
+        assert_eq!(delayed.leases[0].want == DesiredState::Run, has_started);
     }
 }
 
