@@ -193,6 +193,7 @@ impl Scheduler {
     ) -> Vec<Command> {
         let result = PlanResult {
             waiting: &plan.waiting,
+            waiting_cpu_jobs: &plan.waiting_cpu_jobs,
             spilling_soon: &plan.spilling_soon,
             recalling: &[],
             may_spill: &plan.may_spill,

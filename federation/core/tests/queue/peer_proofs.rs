@@ -1,14 +1,17 @@
 //! The proofs that hosts send to homes, which verify them before they use granted GPUs.
 
 use federation_core::{
-    Command, CordonGpu, JobPhase, Leader, RecordProofs, Reply, SetTrust, State, grant_views, why,
+    Command, CordonGpu, JobPhase, Leader, RecordProofs, Reply, SetTrust, State, grant_views,
+    lend_rule_command, why,
 };
 use specs::codec::{Blob, Message};
 use specs::gpu::{BurnInTier, HealthProof, KERNELS, ProofSummary};
 use specs::id::{GpuIndex, JobId};
-use specs::site::Trust;
+use specs::site::{Notice, Trust};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
+use specs::wire::agent::{Ending, Outcome};
+use specs::wire::client::LendRuleRequest;
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey};
 
 use crate::common::{Site, job};
@@ -394,4 +397,27 @@ fn the_number_of_proofs_in_a_report_is_limited() {
     let proof =
         proof_of(&giga, "g1", 0, &ProofSummary { tier: T2, at: Timestamp(1), ago: Millis(1) });
     assert!(proof.encode().len() < 1_000);
+}
+
+#[test]
+fn a_host_recalls_the_guest_on_the_gpus_that_meet_its_own_demand() {
+    let (mut berlin, mut giga) = sites(ClusterVersion::RECALLS, ClusterVersion::RECALLS);
+    let request = LendRuleRequest {
+        notice: Some(Notice { span: Some(Millis(60_000)) }),
+        ..Default::default()
+    };
+    let rule = lend_rule_command(&giga.state, &giga.leader, &request, giga.wall()).unwrap();
+    giga.apply(Command::SetLendRule(rule));
+    for id in [2, 3] {
+        berlin.submit(id, job("acme", 1, 2));
+        rounds(&mut berlin, &mut giga, 10, |_| {});
+        giga.start_guest(id);
+    }
+    giga.submit(9, demands(1, 2, T3, 24));
+    rounds(&mut berlin, &mut giga, 3, |_| {});
+    let stopped = Vec::from_iter(giga.state.leases.values().filter(|lease| lease.stop.is_some()));
+    let [recalled] = stopped[..] else { panic!("{stopped:?}") };
+    giga.end_guest(recalled.job.0, Outcome::of(Ending::Stopped, ""));
+    rounds(&mut berlin, &mut giga, 2, |_| {});
+    assert_eq!(runs_on(&giga, 9), [("g1".to_owned(), vec![0, 1])]);
 }

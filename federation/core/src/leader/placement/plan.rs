@@ -200,7 +200,7 @@ impl<'a, 'view> Planner<'a, 'view> {
     }
 
     /// A planner for jobs without GPUs, which leaves nodes to the jobs with GPUs that hold them.
-    fn for_cpu_jobs(
+    pub(crate) fn for_cpu_jobs(
         state: &'a State,
         inputs: &'a FairShareInputs,
         capacity: &'a mut PlanView<'view>,

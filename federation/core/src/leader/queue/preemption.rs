@@ -94,6 +94,8 @@ fn is_preemptible(state: &State, lease: &Lease) -> bool {
 pub(crate) struct PlanResult<'a> {
     /// Jobs that wait for capacity, in queue order.
     pub waiting: &'a [JobId],
+    /// The same for jobs without GPUs. Of equal ones, only the first.
+    pub waiting_cpu_jobs: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
     pub spilling_soon: &'a [JobId],
     /// Waiting jobs for which guests are leaving.

@@ -59,7 +59,8 @@ impl RecallPlanner {
     ) -> Vec<Command> {
         let FairShareInputs { now, at, reign, .. } = *inputs;
         self.claims.retain(|claim| plan.waiting.contains(&claim.job));
-        if state.version < SINCE || plan.waiting.is_empty() || state.guests.is_empty() {
+        let is_any_waiting = !plan.waiting.is_empty() || !plan.waiting_cpu_jobs.is_empty();
+        if state.version < SINCE || !is_any_waiting || state.guests.is_empty() {
             self.claims.clear();
             return Vec::new();
         }
@@ -73,18 +74,22 @@ impl RecallPlanner {
             .guest_leases()
             .filter(|lease| lease.stop.is_none() && may_stop && is_recallable(lease, at));
         let guests: Vec<_> = guests.collect();
-        if guests.is_empty() && state.recalls.is_empty() {
+        // Other guests leave jobs without GPUs as much room as idle GPUs do (decision 0060).
+        let has_exclusive = guests.iter().any(|lease| lease.spec.needs.exclusive);
+        let cpu_jobs = if has_exclusive { plan.waiting_cpu_jobs } else { &[] };
+        let has_jobs = !plan.waiting.is_empty() || !cpu_jobs.is_empty();
+        if !has_jobs || (guests.is_empty() && state.recalls.is_empty()) {
             return Vec::new();
         }
         let mut search = RecallSearch::new(state, inputs, plan, &mut self.indexes, guests);
-        for id in plan.waiting.iter().take(JOBS_MAX) {
+        for id in plan.waiting.iter().take(JOBS_MAX).chain(cpu_jobs.iter().take(JOBS_MAX)) {
             let Some(job) = state.jobs.get(id) else { continue };
             let Some(pending) = plan.pending_jobs.get(*id) else { continue };
             if !fits::may_be_here(state, &pending.spec) {
                 continue;
             }
             let request = Request { job, pending };
-            if search.serve(request) {
+            if search.serve(request) || pending.spec.is_cpu_only() {
                 continue;
             }
             if is_due(now, self.mixed_at, MIXED_INTERVAL, state.leases.len())

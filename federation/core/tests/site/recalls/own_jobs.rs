@@ -1,11 +1,12 @@
 //! Recalls for the host's own jobs.
 
-use specs::id::JobId;
-use specs::job::{JobClass, JobSpec};
+use federation_core::{Command, RecordFeatures};
+use specs::id::{Incarnation, JobId};
+use specs::job::{Colocation, JobClass, JobFeature, JobSpec, TopologyLevel};
 use specs::site::Notice;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::agent::{Cause, Checkpoint};
+use specs::wire::agent::{Cause, Checkpoint, NodeFacts};
 use specs::wire::client::{JobState, LendRuleRequest};
 
 use super::lab::{Lab, MINUTE, STEP, notice, on_one_node, reasons};
@@ -73,6 +74,76 @@ fn only_the_guests_that_the_job_needs_are_recalled() {
         lab.run(Millis(15_000));
         assert_eq!((lab.recalls(), lab.lease(9).is_some()), (recalls, recalls > 0));
     }
+}
+
+/// A host whose nodes have 32 CPUs, one in each of these racks.
+fn lab_with_racks(racks: &[&str]) -> Lab {
+    let mut lab = Lab::new(0);
+    for (number, rack) in racks.iter().enumerate() {
+        let node = format!("g{number}");
+        let facts = NodeFacts {
+            cpu_milli: 32_000,
+            memory_mib: 1 << 18,
+            rack: (*rack).to_owned(),
+            ..NodeFacts::default()
+        };
+        lab.host.add_node_with(&node, "b200", 8, facts);
+        lab.host.apply(Command::RecordFeatures(RecordFeatures {
+            node: node.parse().unwrap(),
+            incarnation: Incarnation(1),
+            features: vec![JobFeature::NoGpus.number()],
+        }));
+    }
+    lab.run(Millis(3_000));
+    lab
+}
+
+fn with_cpus(gpus: u32, cpus: u32) -> JobSpec {
+    let mut spec = on_one_node(gpus);
+    spec.needs.0.cpu_milli = cpus * 1_000;
+    spec.needs.0.memory_mib = 1_024;
+    spec.require_features();
+    spec
+}
+
+#[test]
+fn job_that_lacks_only_cpus_recalls_a_guest() {
+    let mut lab = lab_with_racks(&["a"]);
+    lab.start_guest(1, with_cpus(4, 16));
+    lab.host.submit(9, with_cpus(1, 24));
+    lab.run(Millis(3_000));
+    assert_eq!((lab.running(&[1, 9]), lab.recalls()), (vec![9], 1));
+}
+
+#[test]
+fn job_without_gpus_recalls_only_an_exclusive_guest() {
+    for (exclusive, running) in [(false, 3), (true, 2)] {
+        let mut lab = lab_with_racks(&["a", "a"]);
+        let mut guest = on_one_node(8);
+        guest.needs.0.exclusive = exclusive;
+        lab.start_guest(1, guest.clone());
+        lab.start_guest(2, guest);
+        lab.saves_slowly = true;
+        lab.host.submit(9, with_cpus(0, 2));
+        lab.run(Millis(15_000));
+        assert!(lab.lease(9).is_some());
+        assert_eq!((lab.running(&[1, 2, 9]).len(), lab.recalls()), (running, exclusive.into()));
+    }
+}
+
+#[test]
+fn gang_that_needs_one_rack_recalls_the_guests_of_that_rack() {
+    let mut lab = lab_with_racks(&["a", "b", "a", "c"]);
+    for id in 1..=4 {
+        lab.start_guest(id, on_one_node(8));
+    }
+    let mut spec = gang(2, 8);
+    spec.needs.0.together =
+        Some(Colocation { level: TopologyLevel::Rack, required: true, group_nodes: 0 });
+    lab.host.submit(9, spec);
+    lab.run(Millis(3_000));
+    let nodes = Vec::from_iter(lab.lease(9).unwrap().parts.iter().map(|it| it.node.as_str()));
+    assert_eq!((nodes, lab.recalls()), (vec!["g0", "g2"], 2));
 }
 
 #[test]

@@ -29,12 +29,24 @@ use crate::state::{Lease, RecallReason, State};
 /// Most jobs of one search for which victims are chosen.
 const CHOICES_MAX: usize = 64;
 
-/// The capacity of the two kinds of views. Each follows its views in time linear in their
-/// differences.
+/// The capacity of the two kinds of views.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SearchIndexes {
-    trial: Capacity,
-    without_guests: Capacity,
+    trial: ViewCapacity,
+    without_guests: ViewCapacity,
+}
+
+/// Each index follows the views in time linear in their differences.
+#[derive(Debug, Clone)]
+struct ViewCapacity {
+    for_gpu_jobs: Capacity,
+    for_cpu_jobs: Capacity,
+}
+
+impl Default for ViewCapacity {
+    fn default() -> Self {
+        Self { for_gpu_jobs: Capacity::default(), for_cpu_jobs: Capacity::for_cpu_jobs() }
+    }
 }
 
 #[derive(Default)]
@@ -324,10 +336,11 @@ impl<'a> RecallSearch<'a> {
         self.result.commands.push(Command::RecallGuests(command));
     }
 
-    /// Starts the job in the views. If guests are leaving its nodes, claims them.
+    /// Starts the job in the views. If guests are leaving its nodes, claims their GPUs.
     fn occupy(&mut self, request: Request<'_>, place: Place) {
         let Place { class, parts } = place;
-        if parts.iter().any(|part| self.vacated.contains(&part.node)) {
+        let has_gpus = !request.pending.spec.is_cpu_only();
+        if has_gpus && parts.iter().any(|part| self.vacated.contains(&part.node)) {
             self.result.claims.push(PendingPreemption {
                 job: request.job.id,
                 nodes: parts.iter().map(|part| part.node.clone()).collect(),
@@ -345,7 +358,7 @@ impl<'a> RecallSearch<'a> {
                 &mut Effects::default(),
                 job,
                 &plan,
-                Some(class.clone()),
+                has_gpus.then(|| class.clone()),
                 self.inputs.at,
             );
         }
@@ -404,7 +417,7 @@ fn without<'a>(view: &State, leases: impl Iterator<Item = &'a Lease>) -> State {
 /// Where the planner would start the job. A proof that is too old counts as renewed, because a GPU
 /// can be tested only after its guest has left.
 fn place(
-    capacity: &mut Capacity,
+    indexes: &mut ViewCapacity,
     view: &State,
     inputs: &FairShareInputs,
     holders: &[JobId],
@@ -413,8 +426,14 @@ fn place(
     let pending = request.pending;
     let closed = PlannedUse::default().closed_to(view, &pending.charge, &pending.spec).ok()?;
     let key = pending.key(closed);
-    capacity.follow(view);
-    let mut capacity = capacity.plan_view(view);
+    if pending.spec.is_cpu_only() {
+        indexes.for_cpu_jobs.follow(view);
+        let mut capacity = indexes.for_cpu_jobs.plan_view(view);
+        let mut planner = Planner::for_cpu_jobs(view, inputs, &mut capacity);
+        return planner.place_at_home(request, &key).map(|(class, parts)| Place { class, parts });
+    }
+    indexes.for_gpu_jobs.follow(view);
+    let mut capacity = indexes.for_gpu_jobs.plan_view(view);
     let mut planner = Planner::new(view, inputs, &mut capacity);
     for holder in holders {
         planner.hold_nodes(*holder);
