@@ -1,6 +1,6 @@
 //! Messages about lend rules, recalls and peerings.
 
-use specs::id::{Epoch, GrantId};
+use specs::id::{Epoch, GrantId, JobId};
 use specs::site::{LendTerms, Notice, PeeringStage};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
@@ -49,6 +49,7 @@ pub(crate) fn peering() -> PeeringView {
         waits_for: vec!["the link".to_owned()],
         recalls: 4,
         lent_gpu_seconds: 7_200,
+        jobs_with_files_away: vec![JobId(7)],
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
     let stage = if args.force { PeeringStage::Forced } else { PeeringStage::Leaving };
     set(app, &PeeringRequest { peer: name.clone(), stage, deadline }).await?;
     if args.force {
-        note(&format!("jobs of this site at {name} restart when their loans have expired"));
+        note(&format!("any jobs of this site at {name} restart when their loans have expired"));
     }
     note(&format!(
         "this site is leaving {name}; `federation site show {name}` lists what it waits for"
@@ -84,6 +84,11 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
 }
 
 async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> {
+    let (views, _) = super::requests::all(app, Method::SiteList).await?;
+    let peering = views.sites.into_iter().find(|view| view.site == *peer).and_then(|it| it.peering);
+    for job in peering.iter().flat_map(|peering| &peering.jobs_with_files_away) {
+        note(&format!("with --force, files of {job} do not reach its home"));
+    }
     let mut client = app.client()?;
     let LoanViews { revision, mut loans, .. } = pages::loans(&mut client).await?;
     client.close().await;
@@ -91,7 +96,9 @@ async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> 
     if loans.is_empty() {
         return Ok(());
     }
-    note("with --force, the end and the output of these attempts do not reach their homes:");
+    note(
+        "with --force, the end, the output and the files of these attempts do not reach their homes:",
+    );
     app.output(format).list(&loans, Some(revision))
 }
 
@@ -138,6 +145,7 @@ pub(super) fn json(view: &PeeringView) -> Value {
         "peer_stage": view.peer_stage.map(|stage| stage_word(stage).unwrap_or("active")),
         "deadline_ms": view.deadline.map(moment_ms),
         "waits_for": view.waits_for,
+        "jobs_with_files_away": Vec::from_iter(view.jobs_with_files_away.iter().map(ToString::to_string)),
         "recalls": view.recalls,
         "lent_gpu_seconds": view.lent_gpu_seconds,
     })

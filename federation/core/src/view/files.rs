@@ -13,7 +13,7 @@ use specs::wire::parts::PendingFiles;
 use crate::leader::Leader;
 use crate::leader::files::stores::address_of;
 use crate::rules::files::inputs::node_folders;
-use crate::rules::files::parts::result_state;
+use crate::rules::files::parts::{former_host, result_state};
 use crate::state::{Job, JobFiles, State, StoredPart};
 
 /// Most notes of nodes that one view repeats.
@@ -69,13 +69,9 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         uploads: spec.uploaded().filter(|it| state.folders.contains(&it.id)).cloned().collect(),
         result_state,
         results: node_folders(state, job.id, record, &record.results),
-        result_note: result_note(job, record, result_state, pending),
+        result_note: result_note(state, job, record, result_state, pending),
         checkpoints: checkpoints.collect(),
-        checkpoint_note: if record.discarded.is_empty() {
-            obstacle.clone()
-        } else {
-            record.discarded.clone()
-        },
+        checkpoint_note: checkpoint_note(record, &obstacle),
         snapshot: node_folders(state, job.id, record, snapshot),
         awaits_checkpoint: job.has_ended() && current.is_some_and(|it| !it.waits_for_space),
         awaits_snapshot: is_requested && !has_snapshot,
@@ -83,7 +79,23 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     }
 }
 
+/// Why a checkpoint after the newest is not at home.
+fn checkpoint_note(record: &JobFiles, obstacle: &str) -> String {
+    if !record.discarded.is_empty() {
+        return record.discarded.clone();
+    }
+    // One incomplete checkpoint is normal while its other parts are in transit.
+    let [oldest, _, ..] = record.partial.as_slice() else { return obstacle.into() };
+    if !obstacle.is_empty() {
+        return obstacle.into();
+    }
+    let label = &oldest.label;
+    let senders = oldest.parts.len();
+    format!("only {senders} of {} nodes have sent the label `{label}`", record.nodes)
+}
+
 fn result_note(
+    state: &State,
     job: &Job,
     record: &JobFiles,
     result_state: ResultState,
@@ -94,6 +106,9 @@ fn result_note(
             holder_text(job, record.result_epoch, pending)
         }
         ResultState::Lost if !record.is_all_nodes(record.results.len()) => {
+            if let Some(host) = former_host(state, job.id, record.result_epoch) {
+                return format!("the peering with {host} ended before they arrived");
+            }
             let nodes = job.attempt(record.result_epoch).into_iter().flat_map(|it| &it.nodes);
             let silent = nodes.filter(|node| record.results.iter().all(|part| part.node != **node));
             let names: Vec<&str> = silent.take(NOTES_MAX).map(|node| node.as_str()).collect();

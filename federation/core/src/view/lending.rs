@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{GpuClass, LeaseId, SiteId};
+use specs::id::{Epoch, GpuClass, JobId, LeaseId, SiteId};
 use specs::site::{LendRule, LendTerms, NOTICE_MAX, PeeringStage};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{LendRuleRequest, LoanView, PeeringView, RecallRequest, RecallView};
@@ -17,6 +17,8 @@ use crate::command::{Command, Reply, SetLendRule};
 use crate::leader::Leader;
 use crate::rules::recall::{SINCE, protected_until};
 use crate::state::{Guest, Lease, RecallReason, State};
+
+const JOBS_WITH_FILES_MAX: usize = 1_000;
 
 /// The command for a request, with the values that the request leaves out. Those of a new rule come
 /// from the rule that applies so far.
@@ -175,7 +177,30 @@ pub(crate) fn peering_view(
         waits_for: if is_draining { waits_for(state, leader, peer) } else { Vec::new() },
         recalls: peering.recalls,
         lent_gpu_seconds: peering.used(at) / 1_000,
+        jobs_with_files_away: awaited_files(state, peer)
+            .chain(held_files(state, leader, peer))
+            .take(JOBS_WITH_FILES_MAX)
+            .collect(),
     })
+}
+
+/// The jobs of this site whose results or last checkpoint have not arrived from the peer. Linear in
+/// the jobs with files.
+fn awaited_files<'a>(state: &'a State, peer: &'a SiteId) -> impl Iterator<Item = JobId> {
+    state.job_files.iter().filter_map(move |(id, record)| {
+        let lacks_results = record.result_epoch != Epoch(0)
+            && !record.is_deleted
+            && !record.is_all_nodes(record.results.len());
+        let waited_for = state.file_waits.get(id).map(|wait| wait.epoch);
+        let epoch = lacks_results.then_some(record.result_epoch).or(waited_for)?;
+        (state.jobs.get(id)?.attempt(epoch)?.host == *peer).then_some(*id)
+    })
+}
+
+/// The peer's jobs of which nodes and stores of this site hold files.
+fn held_files(state: &State, leader: Option<&Leader>, peer: &SiteId) -> BTreeSet<JobId> {
+    let pending = leader.into_iter().flat_map(|leader| leader.files().pending_for(state, peer));
+    pending.map(|pending| pending.job).collect()
 }
 
 fn waits_for(state: &State, leader: Option<&Leader>, peer: &SiteId) -> Vec<String> {
@@ -196,6 +221,10 @@ fn waits_for(state: &State, leader: Option<&Leader>, peer: &SiteId) -> Vec<Strin
     push_count(&mut reasons, ended, &format!("ends of guests that {peer} has not received"));
     let nodes = leader.map_or(0, |leader| leader.awaiting_output(state, peer));
     push_count(&mut reasons, nodes, &format!("nodes with output for {peer}"));
+    let held = held_files(state, leader, peer).len();
+    push_count(&mut reasons, held, &format!("jobs with files for {peer}"));
+    let awaited = awaited_files(state, peer).filter(|id| state.file_waits.contains(id)).count();
+    push_count(&mut reasons, awaited, &format!("jobs whose files are at {peer}"));
     let is_silent = state.peers.get(peer).is_some_and(|peer| peer.suspicion.is_some());
     if stage >= PeeringStage::Leaving && reasons.is_empty() {
         reasons.push(format!("the confirmation that {peer} is drained too"));

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::LoanView;
-use crate::id::{GpuClass, SiteId};
+use crate::id::{GpuClass, JobId, SiteId};
 use crate::site::{Notice, PeeringStage};
 use crate::unit::{GpuCount, Millis, Timestamp};
 
@@ -56,6 +56,9 @@ crate::message! {
         5 => recalls: u64,
         /// The decayed GPU time that the peer's ended guests have used.
         6 => lent_gpu_seconds: u64,
+        /// Jobs of either site whose results or last checkpoint are still at the other. At most
+        /// 1,000.
+        7 => jobs_with_files_away: Vec<JobId>,
     }
 
     /// The recall of a guest, at its host.

@@ -13,6 +13,7 @@ use specs::wire::peer::{PeerOrders, PeerReport};
 use crate::command::{EndFileWaits, JobFileWait};
 use crate::leader::clock::LeaderClock;
 use crate::rules::files::inputs::{Readiness, readiness};
+use crate::rules::files::parts::former_host;
 use crate::state::{FileWait, FileWaitKind, State};
 
 /// Most waits that one command ends.
@@ -110,8 +111,9 @@ impl FilesInTransit {
                 })
             } else {
                 let timer = self.waits.entry(*id).or_insert(WaitTimer { wait: *wait, since: now });
-                now.since(timer.since) >= loan_term
-                    && !self.sightings.contains_key(&(*id, wait.epoch))
+                let is_silent = now.since(timer.since) >= loan_term
+                    && !self.sightings.contains_key(&(*id, wait.epoch));
+                is_silent || former_host(state, *id, wait.epoch).is_some()
             };
             if is_over && waits.len() < ENDED_MAX {
                 waits.push(JobFileWait { job: *id, wait: *wait });

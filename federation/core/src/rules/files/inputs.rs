@@ -55,7 +55,7 @@ pub(crate) fn check_admission(
     files: &FileSpec,
     account: &AccountId,
 ) -> Result<(), Fault> {
-    let hint = "submit the job again from the folder that has its files";
+    let hint = "send the files again, with `job run` or `job rerun --upload DIR`";
     for upload in &files.uploads {
         let folder = upload.folder.as_ref().filter(|folder| folder.id.job.is_none());
         if folder.is_none_or(|folder| folder.id.account != *account) {
@@ -66,6 +66,9 @@ pub(crate) fn check_admission(
     match readiness(state, files) {
         Readiness::Ready | Readiness::Awaits(_) => Ok(()),
         Readiness::Missing(why) => {
+            let mut uploads = files.uploaded();
+            let has_uploads = uploads.all(|folder| state.folders.contains(&folder.id));
+            let hint = if has_uploads { "run the job whose results it reads again" } else { hint };
             Err(Fault::new(FaultCode::NotFound, format!("the job cannot start: {why}"))
                 .with_hint(hint))
         }

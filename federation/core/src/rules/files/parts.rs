@@ -164,6 +164,12 @@ pub(crate) fn result_state(state: &State, job: JobId) -> ResultState {
     if is_complete { ResultState::AtHome } else { ResultState::Lost }
 }
 
+/// The host of an attempt, if the peering with it has ended. None of its files arrive then.
+pub(crate) fn former_host(state: &State, job: JobId, epoch: Epoch) -> Option<&SiteId> {
+    let host = &state.jobs.get(&job)?.attempt(epoch)?.host;
+    (!state.is_own(host) && !state.peers.contains(host)).then_some(host)
+}
+
 /// The id of a folder that the job has written.
 pub(crate) fn id_of(
     state: &State,

@@ -61,6 +61,18 @@ fn a_newer_checkpoint_that_lacks_a_shard_does_not_count() {
 }
 
 #[test]
+fn labels_that_only_some_nodes_send_are_shown() {
+    let mut site = site("berlin");
+    site.run(1, trainer(2));
+    site.send(&shard(1, 0));
+    assert_eq!(site.files_of(1).checkpoint_note, "");
+    site.send(&shard(2, 0));
+    assert_eq!(site.files_of(1).checkpoint_note, "only 1 of 2 nodes have sent the label `1`");
+    site.send(&shard(2, 1));
+    assert_eq!(site.files_of(1).checkpoint_note, "");
+}
+
+#[test]
 fn a_result_that_arrived_after_the_backup_is_recorded_again() {
     let mut site = site("berlin");
     site.run(1, trainer(1));
