@@ -136,6 +136,7 @@ impl CheckpointCopier {
             }
         }
         self.check_deletions(touched, &selected)?;
+        self.check_unseen_deletions(spec, touched, scan)?;
         selected.retain(|it| !spec.is_sharded || it.entry.modified != FOREIGN_SHARD_TIME);
         let has_files = selected.iter().any(|it| it.entry.kind != EntryKind::Directory);
         // A node of a gang need not have a shard.
@@ -155,17 +156,40 @@ impl CheckpointCopier {
     }
 
     /// Fails if files of the last scan are gone, none has been added, and a directory has changed
-    /// since the announcement: the job is deleting the checkpoint to write the next.
+    /// since the announcement: the job is deleting the checkpoint to write the next. Equal times
+    /// count, because the clock of a file system advances in ticks.
     fn check_deletions(&self, touched: u64, selected: &[&ScannedEntry]) -> Result<(), String> {
         let Some(known) = &self.known else { return Ok(()) };
         let (directories, files): (Vec<&ScannedEntry>, Vec<&ScannedEntry>) =
             selected.iter().partition(|it| it.entry.kind == EntryKind::Directory);
         let has_shrunk =
             files.len() < known.len() && files.iter().all(|it| known.contains(&it.entry.path.0));
-        match directories.iter().find(|it| has_shrunk && it.changed > touched) {
+        match directories.iter().find(|it| has_shrunk && it.changed >= touched) {
             Some(directory) => Err(changed(&directory.entry)),
             None => Ok(()),
         }
+    }
+
+    /// Fails if a directory has changed since the announcement although it has no new entry and has
+    /// lost no file of the last scan. It has then lost a file of this checkpoint.
+    fn check_unseen_deletions(
+        &self,
+        spec: &CheckpointSpec,
+        touched: u64,
+        scan: &Scan,
+    ) -> Result<(), String> {
+        let Some(known) = &self.known else { return Ok(()) };
+        let present: BTreeSet<&[u8]> = scan.entries.iter().map(|it| &*it.entry.path.0).collect();
+        let gone = known.iter().filter(|path| !present.contains(path.as_slice()));
+        let mut explained: BTreeSet<&[u8]> = gone.flat_map(|path| path::ancestors(path)).collect();
+        for new in scan.entries.iter().filter(|it| it.created.is_none_or(|at| at >= touched)) {
+            explained.extend([&new.entry.path.0, path::parent(&new.entry.path.0)]);
+        }
+        let directories = scan.entries.iter().filter(|it| it.entry.kind == EntryKind::Directory);
+        directories
+            .filter(|it| path::below(&it.entry.path.0, spec.path.as_bytes()).is_some())
+            .find(|it| it.changed > touched && !explained.contains(&*it.entry.path.0))
+            .map_or(Ok(()), |directory| Err(changed(&directory.entry)))
     }
 }
 
@@ -276,6 +300,26 @@ mod tests {
         job.copy().unwrap();
         job.save(&["model", "optimizer"]);
         fs::remove_file(job.path("model")).unwrap();
+        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
+    }
+
+    #[test]
+    fn deletion_within_the_tick_of_the_announcement_discards_the_checkpoint() {
+        let mut job = Job::new();
+        job.save(&["model", "optimizer"]);
+        job.copy().unwrap();
+        fs::remove_file(job.path("optimizer")).unwrap();
+        job.touched = modified(&job.path("").metadata().unwrap());
+        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
+    }
+
+    #[test]
+    fn deletion_of_a_file_with_a_new_name_discards_the_checkpoint() {
+        let mut job = Job::new();
+        job.save(&["model-1"]);
+        job.copy().unwrap();
+        job.save(&["model-2", "optimizer-2"]);
+        fs::remove_file(job.path("optimizer-2")).unwrap();
         assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
     }
 

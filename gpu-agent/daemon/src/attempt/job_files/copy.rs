@@ -17,6 +17,9 @@ use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::user::JobUser;
 
+/// Most entries that a note names.
+const NAMED_MAX: usize = 4;
+
 /// The work folder, with the rights of its owner.
 pub(super) fn open_work_folder(attempts: &Attempts, lease: LeaseId) -> io::Result<Directory> {
     let path = attempts.work(lease);
@@ -87,12 +90,13 @@ pub(super) fn modified(metadata: &std::fs::Metadata) -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec().unsigned_abs())
 }
 
-/// Names the most serious of the entries that were left out, and counts the others.
+/// Names the first entries that were left out, the unreadable ones first, and counts the others.
 pub(super) fn skipped_note(skipped: &[Skipped]) -> String {
-    let unreadable = skipped.iter().find(|it| matches!(it.reason, SkipReason::Unreadable(_)));
-    let Some(first) = unreadable.or(skipped.first()) else { return String::new() };
-    match skipped.len() - 1 {
-        0 => first.to_string(),
-        others => format!("{first}; {others} more are left out"),
+    let mut ordered = Vec::from_iter(skipped);
+    ordered.sort_by_key(|it| !matches!(it.reason, SkipReason::Unreadable(_)));
+    let mut texts = Vec::from_iter(ordered.iter().take(NAMED_MAX).map(ToString::to_string));
+    if skipped.len() > NAMED_MAX {
+        texts.insert(0, format!("{} entries are left out", skipped.len()));
     }
+    texts.join("; ")
 }
