@@ -1,6 +1,8 @@
 //! Blocks: the units in which folders are stored, verified and sent. An encoded block is one byte
 //! for its encoding, followed by its content.
 
+use std::borrow::Cow;
+
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Digest;
 
@@ -39,7 +41,7 @@ impl BlockRef {
     ///
     /// # Errors
     /// It is not this block.
-    pub fn decode_block(&self, encoded: &[u8]) -> Result<Vec<u8>, Fault> {
+    pub fn decode_block<'a>(&self, encoded: &'a [u8]) -> Result<Cow<'a, [u8]>, Fault> {
         let content = content_of(encoded, (self.bytes as usize).min(BLOCK_BYTES_MAX));
         content.filter(|content| Self::of(content) == *self).ok_or_else(|| {
             Fault::new(
@@ -56,11 +58,13 @@ pub fn has_digest(encoded: &[u8], expected: Digest) -> bool {
     content_of(encoded, BLOCK_BYTES_MAX).is_some_and(|content| digest(&content) == expected)
 }
 
-fn content_of(encoded: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+fn content_of(encoded: &[u8], bytes_max: usize) -> Option<Cow<'_, [u8]>> {
     match encoded.split_first()? {
-        (&PLAIN, content) => Some(content.to_vec()),
+        (&PLAIN, content) => Some(content.into()),
         // A sender must not use more space than the block is accounted for.
-        (&ZSTD, frame) if frame.len() < bytes_max => zstd::bulk::decompress(frame, bytes_max).ok(),
+        (&ZSTD, frame) if frame.len() < bytes_max => {
+            zstd::bulk::decompress(frame, bytes_max).ok().map(Cow::Owned)
+        }
         _ => None,
     }
 }

@@ -7,15 +7,23 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use fabric_daemon::beside;
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use specs::fault::{Fault, FaultCode};
+use tokio::sync::Semaphore;
 
 use crate::manifest::{Entry, MODE_BITS};
 use crate::path;
+
+/// Small files cost system calls and little else, so each thread takes at least this many.
+const FILES_PER_THREAD_MIN: usize = 1_000;
+const THREADS_MAX: usize = 4;
+/// Limits the threads that work on blocks, because each keeps a heap of its own.
+static POOLED_THREADS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(processors().clamp(3, 16)));
 
 /// Gives the calling thread the rights of a user until the result is dropped.
 pub type Rights = Arc<dyn Fn() -> io::Result<Box<dyn Any>> + Send + Sync>;
@@ -135,7 +143,10 @@ impl Directory {
             }
             created => created?,
         };
-        rustix::fs::fchmod(&handle, mode)?;
+        // The umask rarely changes the mode, and reading it is cheaper than writing it.
+        if Mode::from_raw_mode(rustix::fs::fstat(&handle)?.st_mode) != mode {
+            rustix::fs::fchmod(&handle, mode)?;
+        }
         Ok(handle.into())
     }
 
@@ -190,6 +201,18 @@ pub(crate) fn os(bytes: &[u8]) -> &OsStr {
     OsStr::from_bytes(bytes)
 }
 
+/// The number of threads that read or write this many files.
+pub(crate) fn threads_for(files: usize) -> usize {
+    if files < 2 * FILES_PER_THREAD_MIN {
+        return 1;
+    }
+    (files / FILES_PER_THREAD_MIN).min(processors()).min(THREADS_MAX)
+}
+
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Runs blocking work on a thread of its own.
 ///
 /// # Errors
@@ -199,6 +222,20 @@ pub async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, Fault> {
     let done = beside::run("files", work).await;
     done.map_err(|error| Fault::new(FaultCode::Busy, format!("cannot start a thread: {error}")))?
+}
+
+/// Runs the work on one block. A new thread for each would cost more than the work. The process
+/// waits for such work when it exits, so it has to be short.
+///
+/// # Errors
+/// That of `work`, or the process is exiting.
+#[expect(clippy::disallowed_methods, reason = "files are never on a simulated disk")]
+pub async fn run_pooled<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    let _permit = POOLED_THREADS.acquire().await;
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Fault::new(FaultCode::Busy, format!("the work was cancelled: {error}")))?
 }
 
 /// `disk-full` for a full disk or quota, and otherwise `internal`.

@@ -1,5 +1,6 @@
 //! Reads a folder from the stores of a site. An interrupted block is requested again.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use specs::wire::parts::StoreAddress;
 use tokio::sync::{Mutex, watch};
 
 use crate::block::{BLOCK_BYTES_MAX, BlockRef};
-use crate::directory::run_blocking;
+use crate::directory::{run_blocking, run_pooled};
 use crate::manifest::{Entry, Manifest, read_listing};
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
@@ -145,7 +146,9 @@ impl RemoteFolder {
         }
         let request = BlockRequest { session: session.id, position }.encode();
         match session.connection.call(Method::BlockGet, request, None).await {
-            Ok(encoded) => run_blocking(move || block.decode_block(&encoded)).await,
+            Ok(encoded) => {
+                run_pooled(move || block.decode_block(&encoded).map(Cow::into_owned)).await
+            }
             Err(error) => {
                 self.session.lock().await.take_if(|current| current.id == session.id);
                 Err(CallError::into_fault(error))
@@ -166,5 +169,5 @@ impl RemoteFolder {
 fn read_in_place(path: &Path, block: BlockRef) -> Option<Vec<u8>> {
     let mut encoded = Vec::with_capacity(block.bytes as usize + 1);
     File::open(path).ok()?.take(BLOCK_BYTES_MAX as u64 + 1).read_to_end(&mut encoded).ok()?;
-    block.decode_block(&encoded).ok()
+    block.decode_block(&encoded).ok().map(Cow::into_owned)
 }

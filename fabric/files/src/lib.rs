@@ -21,6 +21,7 @@ pub mod manifest;
 pub mod pack;
 pub mod path;
 pub mod protocol;
+mod resume;
 pub mod scan;
 pub mod select;
 pub mod send;

@@ -6,13 +6,15 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
+use std::panic::resume_unwind;
+use std::thread;
 
 use specs::codec::{Message, put_present};
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::{Digest, Folder, FolderId};
 
 use crate::block::{self, BLOCK_BYTES_MAX, BlockRef};
-use crate::directory::{Directory, io_fault};
+use crate::directory::{Directory, io_fault, threads_for};
 use crate::manifest::{BLOCKS_MAX, Entry, EntryKind, Manifest, count_files};
 use crate::path;
 use crate::scan::{Skipped, reason_of};
@@ -43,6 +45,14 @@ struct PackedFile {
     bytes: u64,
 }
 
+/// Consecutive entries with their digests and their content blocks.
+#[derive(Default)]
+struct HashedEntries {
+    listed: Vec<Entry>,
+    blocks: Vec<BlockRef>,
+    skipped: Vec<Skipped>,
+}
+
 /// Cuts a stream of bytes into blocks.
 #[derive(Default)]
 struct BlockCutter {
@@ -55,32 +65,17 @@ impl PackedFolder {
     ///
     /// # Errors
     /// A file has changed or cannot be read to its end, or the folder is too large.
-    pub fn of(directory: &Directory, entries: Vec<Entry>) -> Result<Self, Fault> {
+    pub fn of(directory: &Directory, entries: &[Entry]) -> Result<Self, Fault> {
         check_blocks(entries.iter().map(|it| it.bytes / BLOCK_BYTES_MAX as u64).sum())?;
-        let mut cutter = BlockCutter::default();
-        let mut listed = Vec::with_capacity(entries.len());
-        let mut skipped = Vec::new();
-        for mut entry in entries {
-            if entry.kind == EntryKind::File {
-                match directory.open_file(&entry.path.0) {
-                    Ok(file) => entry.digest = Some(cutter.add_file(file, &entry)?),
-                    Err(error) => {
-                        skipped.push(Skipped { path: entry.path.0, reason: reason_of(&error) });
-                        continue;
-                    }
-                }
-            }
-            listed.push(entry);
-        }
-        cutter.cut();
+        let HashedEntries { listed, blocks, skipped } = hash_in_parallel(directory, entries)?;
         let listing = listing_blocks(&listed);
-        check_blocks((listing.len() + cutter.blocks.len()) as u64)?;
+        check_blocks((listing.len() + blocks.len()) as u64)?;
         Ok(Self {
             directory: directory.clone(),
-            block_starts: starts(cutter.blocks.iter().map(|block| block.bytes.into())),
+            block_starts: starts(blocks.iter().map(|block| block.bytes.into())),
             manifest: Manifest {
                 listing: listing.iter().map(|it| BlockRef::of(it)).collect(),
-                content: cutter.blocks,
+                content: blocks,
             },
             listing,
             file_count: count_files(&listed),
@@ -136,6 +131,57 @@ impl FolderSource for PackedFolder {
     }
 }
 
+/// The shares of the threads end where a block ends, so the result does not depend on their number.
+/// A new thread has the rights of the calling one.
+fn hash_in_parallel(directory: &Directory, entries: &[Entry]) -> Result<HashedEntries, Fault> {
+    let share_min = entries.len().div_ceil(threads_for(entries.len()));
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        let mut rest = entries;
+        while let Some(more) = rest.iter().skip(share_min).position(ends_block) {
+            let (share, after) = rest.split_at(share_min + more + 1);
+            let thread = thread::Builder::new().spawn_scoped(scope, || hash(directory, share));
+            let Ok(thread) = thread else { break };
+            threads.push(thread);
+            rest = after;
+        }
+        let last = hash(directory, rest);
+        let shares = threads.into_iter().map(|it| it.join().unwrap_or_else(|it| resume_unwind(it)));
+        let mut all = HashedEntries::default();
+        for share in shares.chain([last]) {
+            let HashedEntries { listed, blocks, skipped } = share?;
+            all.listed.extend(listed);
+            all.blocks.extend(blocks);
+            all.skipped.extend(skipped);
+        }
+        Ok(all)
+    })
+}
+
+fn hash(directory: &Directory, entries: &[Entry]) -> Result<HashedEntries, Fault> {
+    let mut cutter = BlockCutter::default();
+    let mut listed = Vec::with_capacity(entries.len());
+    let mut skipped = Vec::new();
+    for mut entry in entries.iter().cloned() {
+        if entry.kind == EntryKind::File {
+            match directory.open_file(&entry.path.0) {
+                Ok(file) => entry.digest = Some(cutter.add_file(file, &entry)?),
+                Err(error) => {
+                    skipped.push(Skipped { path: entry.path.0, reason: reason_of(&error) });
+                    continue;
+                }
+            }
+        }
+        listed.push(entry);
+    }
+    cutter.cut();
+    Ok(HashedEntries { listed, blocks: cutter.blocks, skipped })
+}
+
+fn ends_block(entry: &Entry) -> bool {
+    path_hash(&entry.path.0) % SHARED_BLOCK_BYTES < entry.bytes
+}
+
 impl BlockCutter {
     fn add_file(&mut self, mut file: File, entry: &Entry) -> Result<Digest, Fault> {
         let path = &entry.path.0;
@@ -159,7 +205,7 @@ impl BlockCutter {
         if file.read(&mut [0]).map_err(|error| read_fault(path, &error))? > 0 {
             return Err(changed(&format!("`{}`", path::display(path))));
         }
-        if path_hash(path) % SHARED_BLOCK_BYTES < entry.bytes {
+        if ends_block(entry) {
             self.cut();
         }
         Ok(Digest(*hasher.finalize().as_bytes()))

@@ -1,21 +1,25 @@
-//! Sends a folder to a store.
+//! Sends a folder to a store of a site.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fabric_quic::connection::Connection;
+use fabric_quic::connection::{CallError, Connection};
 use futures::{StreamExt, TryStreamExt, stream};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
 use specs::wire::client::Empty;
 use specs::wire::method::Method;
+use specs::wire::parts::StoreAddress;
 use specs::wire::store::WriteRequest;
 use tokio::sync::Semaphore;
 
-use crate::block::BlockRef;
-use crate::directory::run_blocking;
+use crate::block::{BlockRef, digest};
+use crate::directory::run_pooled;
 use crate::manifest::Manifest;
-use crate::protocol::{BlockPut, FolderCommit, FolderOffer, MissingBlocks, WriteBegun, call};
+use crate::protocol::{
+    BlockPut, FolderCommit, FolderOffer, MissingBlocks, WriteBegun, call, is_refusal,
+};
 
 /// Most blocks in flight for one folder. Each has a stream of its own.
 pub(crate) const BLOCKS_IN_FLIGHT: usize = 48;
@@ -58,39 +62,68 @@ impl Progress {
     }
 }
 
-/// Sends the blocks that the store lacks. Returns when it has synced the folder and, at the folder's
-/// home, when the site's log has it. `source` is present if the request has a folder.
-///
-/// # Errors
-/// The store's fault, or no answer. Another call continues where this one stopped.
-pub async fn send(
-    connection: &Connection,
-    write: &WriteRequest,
-    source: Option<Arc<dyn FolderSource>>,
-    progress: &Progress,
-) -> Result<(), Fault> {
-    let WriteBegun { session, needs_content } =
-        call(connection, Method::FolderBegin, write).await?;
-    if let Some(source) = source.filter(|_| needs_content) {
-        let offer = FolderOffer { session, manifest: Blob(source.manifest().encode()) };
-        let MissingBlocks { positions } = call(connection, Method::FolderOffer, &offer).await?;
-        let blocks: Option<Vec<_>> =
-            positions.iter().map(|it| source.manifest().block(*it)).collect();
-        let blocks = blocks.ok_or_else(|| {
-            Fault::new(FaultCode::Internal, "the store asks for an unknown block")
-        })?;
-        progress
-            .missing
-            .store(blocks.iter().map(|it| u64::from(it.bytes)).sum(), Ordering::Relaxed);
-        let window = Semaphore::new(BYTES_IN_FLIGHT);
-        let sender = BlockSender { connection, session, source, window, progress };
-        let puts = stream::iter(positions.into_iter().zip(blocks));
-        let puts = puts.map(|(position, block)| sender.put(position, block));
-        puts.buffer_unordered(BLOCKS_IN_FLIGHT).try_collect::<()>().await?;
+/// A write with its content.
+pub struct Delivery<'a> {
+    pub write: &'a WriteRequest,
+    /// Present if the write has a folder.
+    pub source: Option<Arc<dyn FolderSource>>,
+    pub progress: &'a Progress,
+}
+
+impl Delivery<'_> {
+    /// Tries the stores of a site in turn, until one takes the write or refuses it for good.
+    ///
+    /// # Errors
+    /// The refusal, or the fault of the last store. Another call continues where this one stopped.
+    pub async fn send_to_any<F: Future<Output = Result<Connection, Fault>>>(
+        &self,
+        site: &SiteId,
+        mut stores: Vec<StoreAddress>,
+        connect: impl Fn(StoreAddress) -> F,
+    ) -> Result<(), Fault> {
+        stores.retain(|store| !store.is_draining);
+        let first = self.preference().checked_rem(stores.len()).unwrap_or_default();
+        stores.rotate_left(first);
+        let mut last = Fault::new(FaultCode::Unreachable, format!("no store of {site} is up"));
+        for store in stores {
+            let sent = match connect(store).await {
+                Ok(connection) => self.send(&connection).await,
+                Err(fault) => Err(fault),
+            };
+            match sent {
+                Err(fault) if !is_refusal(&fault) => last = fault,
+                answered => return answered,
+            }
+        }
+        Err(last)
     }
-    progress.missing.store(0, Ordering::Relaxed);
-    let Empty {} = call(connection, Method::FolderCommit, &FolderCommit { session }).await?;
-    Ok(())
+
+    /// The parts of one job prefer the same store, and so do the uploads of one account. They can
+    /// then share blocks.
+    fn preference(&self) -> usize {
+        let id = self.write.folder.as_ref().map(|folder| &folder.id);
+        let job = self.write.part.as_ref().map(|part| part.job).or(id.and_then(|id| id.job));
+        let owner = job.map(|job| job.to_string()).or(id.map(|id| id.account.to_string()));
+        usize::from(digest(owner.unwrap_or_default().as_bytes()).0[0])
+    }
+
+    /// Sends the blocks that the store lacks. Returns when it has synced the folder and, at the
+    /// folder's home, when the site's log has it.
+    ///
+    /// # Errors
+    /// The store's fault, or no answer. Another call continues where this one stopped.
+    pub async fn send(&self, connection: &Connection) -> Result<(), Fault> {
+        let progress = self.progress;
+        let WriteBegun { session, needs_content } =
+            call(connection, Method::FolderBegin, self.write).await?;
+        if let Some(source) = self.source.clone().filter(|_| needs_content) {
+            let window = Semaphore::new(BYTES_IN_FLIGHT);
+            BlockSender { connection, session, source, window, progress }.put_missing().await?;
+        }
+        progress.missing.store(0, Ordering::Relaxed);
+        let Empty {} = call(connection, Method::FolderCommit, &FolderCommit { session }).await?;
+        Ok(())
+    }
 }
 
 struct BlockSender<'a> {
@@ -102,12 +135,31 @@ struct BlockSender<'a> {
 }
 
 impl BlockSender<'_> {
+    async fn put_missing(&self) -> Result<(), Fault> {
+        let manifest = self.source.manifest();
+        let offer = FolderOffer { session: self.session, manifest: Blob(manifest.encode()) };
+        let MissingBlocks { positions } =
+            call(self.connection, Method::FolderOffer, &offer).await?;
+        let blocks: Option<Vec<_>> = positions.iter().map(|it| manifest.block(*it)).collect();
+        let blocks = blocks.ok_or_else(|| {
+            Fault::new(FaultCode::Internal, "the store asks for an unknown block")
+        })?;
+        let missing = blocks.iter().map(|block| u64::from(block.bytes)).sum();
+        self.progress.missing.store(missing, Ordering::Relaxed);
+        let puts = stream::iter(positions.into_iter().zip(blocks));
+        let puts = puts.map(|(position, block)| self.put(position, block));
+        puts.buffer_unordered(BLOCKS_IN_FLIGHT).try_collect().await
+    }
+
     async fn put(&self, position: u32, block: BlockRef) -> Result<(), Fault> {
         let _permit = self.window.acquire_many(block.bytes).await;
         let source = self.source.clone();
-        let encoded = Blob(run_blocking(move || source.read_block(position)).await?);
-        let put = BlockPut { session: self.session, position, encoded };
-        let Empty {} = call(self.connection, Method::BlockPut, &put).await?;
+        let session = self.session;
+        let request = run_pooled(move || {
+            Ok(BlockPut { session, position, encoded: Blob(source.read_block(position)?) }.encode())
+        });
+        let sent = self.connection.call(Method::BlockPut, request.await?, None).await;
+        sent.map_err(CallError::into_fault)?;
         self.progress.missing.fetch_sub(block.bytes.into(), Ordering::Relaxed);
         self.progress.sent.fetch_add(block.bytes.into(), Ordering::Relaxed);
         Ok(())

@@ -6,16 +6,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::{Duration, SystemTime};
 
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Digest;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
-use crate::directory::{Directory, io_fault};
+use crate::directory::{Directory, io_fault, threads_for};
 use crate::fetch::RemoteFolder;
 use crate::manifest::{Entry, EntryKind, MODE_BITS};
-use crate::pack::starts;
 use crate::path;
+use crate::resume::{ContentBlocks, open_partial, partial_path};
 use crate::select::{SelectedEntry, Selection};
 use crate::send::{BLOCKS_IN_FLIGHT, BYTES_IN_FLIGHT};
 
@@ -28,7 +29,8 @@ const QUEUE_BLOCKS: usize = 4;
 pub enum UnpackMode {
     /// The directory is discarded after a failure, so files are written in place.
     Fresh,
-    /// Each file appears complete or not at all. A file that has the right content is not fetched.
+    /// Each file appears complete or not at all. A file that has the right content is not fetched,
+    /// and a large file continues from the blocks that an interrupted run has written.
     Update,
 }
 
@@ -38,7 +40,15 @@ struct FetchedBlock {
     content: Vec<u8>,
 }
 
-/// Writes the selection at the path `to`. Existing files of the same names are replaced.
+/// A file whose content has to be fetched.
+struct PendingFile {
+    selected: SelectedEntry,
+    /// Its first bytes, which an interrupted run has written.
+    kept_bytes: u64,
+}
+
+/// Writes the selection at the path `to`. Existing files of the same names are replaced. Returns the
+/// number of files that had the right content already.
 ///
 /// # Errors
 /// A block cannot be fetched, a file does not match its digest, or the disk refuses.
@@ -48,17 +58,21 @@ pub async fn unpack(
     directory: &Directory,
     to: &[u8],
     mode: UnpackMode,
-) -> Result<(), Fault> {
+) -> Result<usize, Fault> {
     let to = to.to_vec();
+    let selected = selection.entries.iter().filter(|it| it.entry.kind == EntryKind::File).count();
     let files = directory.run(move |it| create_structure(it, selection.entries, &to, mode)).await?;
+    let unchanged = selected - files.len();
     let mut by_part = vec![Vec::new(); parts.len()];
     for file in files {
         by_part[file.part].push(file);
     }
     for (part, files) in parts.iter().zip(by_part).filter(|(_, files)| !files.is_empty()) {
-        unpack_files(part, files, directory, mode).await?;
+        let shares = files.chunks(files.len().div_ceil(threads_for(files.len())));
+        let writes = shares.map(|share| unpack_files(part, share.to_vec(), directory, mode));
+        join_all(writes).await.into_iter().collect::<Result<(), Fault>>()?;
     }
-    Ok(())
+    Ok(unchanged)
 }
 
 /// Creates directories and links. Returns the files that have to be written.
@@ -72,7 +86,7 @@ fn create_structure(
     for parent in path::ancestors(to).chain(Some(to).filter(|to| !has_root && !to.is_empty())) {
         directory
             .create_directory(parent, PARENT_MODE)
-            .map_err(|it| io_fault("create", parent, &it))?;
+            .map_err(|it| destination_fault("create", parent, &it))?;
     }
     let mut files = Vec::new();
     for mut selected in entries {
@@ -90,9 +104,23 @@ fn create_structure(
                 continue;
             }
         };
-        created.map_err(|error| io_fault("create", path, &error))?;
+        created.map_err(|error| destination_fault("create", path, &error))?;
     }
     Ok(files)
+}
+
+/// Distinguishes the errors that the owner of the destination can correct.
+fn destination_fault(action: &str, path: &[u8], error: &io::Error) -> Fault {
+    let fault = io_fault(action, path, error);
+    let collisions = [io::ErrorKind::NotADirectory, io::ErrorKind::IsADirectory];
+    if collisions.contains(&error.kind()) {
+        return Fault { code: FaultCode::Conflict, ..fault }
+            .with_hint("an entry of another type has this name; remove it, or use another folder");
+    }
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        return Fault { code: FaultCode::Forbidden, ..fault };
+    }
+    fault
 }
 
 /// Gives an existing file with the entry's content the entry's mode. False if it has to be written.
@@ -122,12 +150,25 @@ async fn unpack_files(
     directory: &Directory,
     mode: UnpackMode,
 ) -> Result<(), Fault> {
-    let starts = starts(part.manifest.content.iter().map(|block| block.bytes.into()));
+    let blocks = ContentBlocks::of(&part.manifest);
+    let starts = blocks.starts.clone();
+    let pending = directory.run(move |directory| {
+        let resumes = mode == UnpackMode::Update;
+        let pending = files.into_iter().map(|selected| PendingFile {
+            kept_bytes: if resumes { blocks.written_bytes(directory, &selected) } else { 0 },
+            selected,
+        });
+        Ok(pending.collect::<Vec<_>>())
+    });
+    let files = pending.await?;
     let mut needed = BTreeSet::new();
-    for file in files.iter().filter(|file| file.entry.bytes > 0) {
-        let first = starts.partition_point(|start| *start <= file.start) - 1;
-        needed
-            .extend(first..starts.partition_point(|start| *start < file.start + file.entry.bytes));
+    for PendingFile { selected, kept_bytes } in &files {
+        let begin = selected.start + kept_bytes;
+        let end = selected.start + selected.entry.bytes;
+        if begin < end {
+            let first = starts.partition_point(|start| *start <= begin) - 1;
+            needed.extend(first..starts.partition_point(|start| *start < end));
+        }
     }
     let (sender, receiver) = mpsc::channel(QUEUE_BLOCKS);
     let writing = directory.run(move |directory| {
@@ -184,28 +225,33 @@ impl ContentReader {
 
 fn write_file(
     directory: &Directory,
-    file: &SelectedEntry,
+    file: &PendingFile,
     content: &mut ContentReader,
     mode: UnpackMode,
 ) -> Result<(), Fault> {
-    let entry = &file.entry;
+    let entry = &file.selected.entry;
     let path = &entry.path.0;
-    // The name is the same in each run, so that a run replaces the file of an interrupted one.
-    let temporary = (mode == UnpackMode::Update).then(|| {
-        let suffix = crate::block::digest(path).to_string();
-        path::join(path::parent(path), format!(".spillway-{}", &suffix[..16]).as_bytes())
-    });
-    let written_at = temporary.as_ref().unwrap_or(path);
-    let target = directory
-        .create_file(written_at, entry.mode)
-        .map_err(|it| io_fault("create", path, &it))?;
-    let outcome = match fill(target, file, content) {
+    let partial = (mode == UnpackMode::Update).then(|| partial_path(path));
+    let written_at = partial.as_ref().unwrap_or(path);
+    let target = match &partial {
+        Some(partial) => open_partial(directory, partial, file.kept_bytes),
+        None => directory.create_file(path, entry.mode),
+    };
+    let target = target.map_err(|it| destination_fault("create", path, &it))?;
+    let outcome = match fill(&target, file, content) {
         Ok(digest) if entry.digest != Some(digest) => {
             let message = format!("`{}` does not match its digest", path::display(path));
             Err(Fault::new(FaultCode::InvalidArgument, message))
         }
-        Ok(_) if temporary.is_none() => Ok(()),
-        Ok(_) => directory.rename(written_at, path).map_err(|it| io_fault("replace", path, &it)),
+        Ok(_) if partial.is_none() => Ok(()),
+        Ok(_) => target
+            .set_permissions(Permissions::from_mode(entry.mode))
+            .and_then(|()| directory.rename(written_at, path))
+            .map_err(|it| destination_fault("replace", path, &it)),
+        // The fetch has failed. The next run continues from here.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_content(&target) => {
+            return Err(io_fault("write", path, &error));
+        }
         Err(error) => Err(io_fault("write", path, &error)),
     };
     if outcome.is_err() {
@@ -214,16 +260,24 @@ fn write_file(
     outcome
 }
 
-fn fill(mut target: File, file: &SelectedEntry, content: &mut ContentReader) -> io::Result<Digest> {
+fn has_content(file: &File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.len() > 0)
+}
+
+fn fill(mut target: &File, file: &PendingFile, content: &mut ContentReader) -> io::Result<Digest> {
+    let SelectedEntry { entry, start, .. } = &file.selected;
     let mut hasher = blake3::Hasher::new();
-    let mut written = 0;
-    while written < file.entry.bytes {
-        let bytes = content.read(file.start + written, file.entry.bytes - written)?;
+    let mut written = file.kept_bytes;
+    if written > 0 {
+        hasher.update_reader(target)?;
+    }
+    while written < entry.bytes {
+        let bytes = content.read(start + written, entry.bytes - written)?;
         hasher.update(bytes);
         target.write_all(bytes)?;
         written += bytes.len() as u64;
     }
-    set_modified(&target, &file.entry)?;
+    set_modified(target, entry)?;
     Ok(Digest(*hasher.finalize().as_bytes()))
 }
 

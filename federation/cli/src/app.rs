@@ -8,6 +8,7 @@ use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use specs::fault::Fault;
 use specs::unit::Millis;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Client, Target};
 use crate::context::{self, Config};
@@ -52,11 +53,6 @@ impl App {
 
     pub(crate) fn with_log(self, log: Option<Reopen>) -> Self {
         Self { log, ..self }
-    }
-
-    /// The handle that reopens the log file.
-    pub(crate) fn log(&self) -> Option<&Reopen> {
-        self.log.as_ref()
     }
 
     pub(crate) fn renew(&self, credentials: Credentials) {
@@ -156,4 +152,26 @@ pub(crate) async fn unless_interrupted<T>(
             Err(error) => Err(Failure::signal(error)),
         },
     }
+}
+
+/// Completes when a daemon has to stop. On a terminal, SIGHUP means that the terminal has closed.
+/// Otherwise it opens the log file again, and calls `reload`.
+pub(crate) fn shutdown_signal(app: &App, reload: impl Fn()) -> Outcome<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
+    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
+    let log = app.log.clone().filter(|_| !app.terminal.is_stderr);
+    Ok(async move {
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => return,
+                _ = interrupt.recv() => return,
+                _ = hang_up.recv() => {
+                    let Some(log) = &log else { return };
+                    log.now();
+                    reload();
+                }
+            }
+        }
+    })
 }

@@ -108,15 +108,6 @@ impl Link {
         lock(&self.stores).keys().filter(|site| **site != self.site).cloned().collect()
     }
 
-    /// The stores of a site that take new files. `preference` selects the first.
-    pub(crate) fn receivers(&self, site: &SiteId, preference: u8) -> Vec<StoreAddress> {
-        let mut stores = self.stores_of(site).unwrap_or_default();
-        stores.retain(|store| !store.is_draining);
-        let first = usize::from(preference).checked_rem(stores.len()).unwrap_or_default();
-        stores.rotate_left(first);
-        stores
-    }
-
     pub(crate) fn handle_connected(&self, connection: &Connection) {
         if matches!(connection.peer(), Identity::Store { .. }) {
             lock(&self.connections).insert(connection.id(), connection.clone());

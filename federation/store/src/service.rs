@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use fabric_files::directory::run_blocking;
+use fabric_files::directory::{run_blocking, run_pooled};
 use fabric_files::manifest::{Manifest, read_listing};
 use fabric_files::protocol::{
     BlockPut, BlockRequest, FolderCommit, FolderOffer, FolderOpened, HeldFolders, MissingBlocks,
@@ -92,7 +92,7 @@ impl Handler {
             Method::BlockGet => {
                 let BlockRequest { session, position } = decode(request)?;
                 let source = self.sessions.read(connection, session)?;
-                run_blocking(move || source.read_block(position)).await
+                run_pooled(move || source.read_block(position)).await
             }
             Method::FolderBegin => Ok(self.begin(connection, decode(request)?).await?.encode()),
             Method::FolderOffer => {
@@ -146,7 +146,8 @@ impl Handler {
                 size_text(folder.bytes),
                 size_text(max_bytes)
             );
-            return Err(Fault::new(FaultCode::DiskFull, message));
+            return Err(Fault::new(FaultCode::DiskFull, message)
+                .with_hint("send less, or ask an admin to start the store with a larger --max"));
         }
         let session = WriteSession::new(&self.store, caller, write);
         let needs_content = session.folder().is_ok() && session.manifest().is_err();
@@ -201,7 +202,7 @@ impl Handler {
     async fn put(&self, connection: &Connection, put: BlockPut) -> Result<(), Fault> {
         let session = self.sessions.write(connection, put.session, self.store.now())?;
         let store = self.store.clone();
-        run_blocking(move || {
+        run_pooled(move || {
             let block = session.manifest()?.block(put.position);
             let block = block
                 .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
@@ -328,7 +329,9 @@ fn seal(store: &Store, session: &WriteSession) -> Result<(), Fault> {
     }
     read_listing(
         folder,
-        manifest.listing.iter().map(|it| Ok(store.read_block(&folder.id, *it)?.content)),
+        manifest.listing.iter().map(|block| {
+            Ok(block.decode_block(&store.read_block(&folder.id, *block)?)?.into_owned())
+        }),
     )?;
     if manifest.blocks().next().is_some() {
         store.directory.sync_folder(&Path::new(BLOCKS).join(scope_of(&folder.id).to_string()))?;

@@ -62,9 +62,9 @@ impl Store {
         Ok(StoredSource { store: self.clone(), held })
     }
 
-    /// Reads and verifies a block. A damaged block is removed with its folders, so that the site
+    /// Reads and verifies an encoded block. A damaged block is removed with its folders, so that the site
     /// learns of the loss. Blocks on the disk.
-    pub(crate) fn read_block(&self, id: &FolderId, block: BlockRef) -> Result<StoredBlock, Fault> {
+    pub(crate) fn read_block(&self, id: &FolderId, block: BlockRef) -> Result<Vec<u8>, Fault> {
         let path = block_path(scope_of(id), block.digest);
         let encoded = match self.directory.read(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -72,8 +72,8 @@ impl Store {
             }
             read => read.unwrap_or_default(),
         };
-        if let Ok(content) = block.decode_block(&encoded) {
-            return Ok(StoredBlock { encoded, content });
+        if block.decode_block(&encoded).is_ok() {
+            return Ok(encoded);
         }
         // A manifest may state a wrong size for a sound block that other folders have too.
         if !fabric_files::block::has_digest(&encoded, block.digest) {
@@ -134,11 +134,6 @@ impl Store {
     }
 }
 
-pub(crate) struct StoredBlock {
-    pub(crate) encoded: Vec<u8>,
-    pub(crate) content: Vec<u8>,
-}
-
 impl FolderSource for StoredSource {
     fn manifest(&self) -> &Manifest {
         &self.held.manifest
@@ -148,6 +143,6 @@ impl FolderSource for StoredSource {
         let block = self.held.manifest.block(position);
         let block = block
             .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
-        Ok(self.store.read_block(&self.held.folder.id, block)?.encoded)
+        self.store.read_block(&self.held.folder.id, block)
     }
 }

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use fabric_files::protocol::{HeldFolders, call, is_refusal, scope_of};
-use fabric_files::send::{FolderSource, Progress, send};
+use fabric_files::protocol::{HeldFolders, call};
+use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::backoff::Backoff;
 use futures::future::join_all;
-use specs::fault::{Fault, FaultCode};
+use specs::fault::Fault;
 use specs::id::SiteId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
@@ -26,6 +26,8 @@ const CONCURRENT_MAX: usize = 8;
 const CONFIRMED_FOR: Millis = Millis(10_000);
 const HOLD_TIMEOUT: Millis = Millis(4_000);
 const CHECK_INTERVAL: Millis = Millis(1_000);
+/// The first blocks of a folder are small, and say nothing about the speed of the link.
+const MEASURED_MIN: u64 = 4 << 20;
 
 pub(crate) struct Transfers {
     store: Arc<Store>,
@@ -217,15 +219,14 @@ impl Transfer {
             to: self.order.to.clone(),
             is_done,
             missing_bytes: if is_done { 0 } else { self.progress.missing() },
-            bytes_per_second: rate.filter(|_| !is_done).unwrap_or_default(),
+            bytes_per_second: rate.filter(|_| !is_done && sent >= MEASURED_MIN).unwrap_or_default(),
             // The current try makes progress, so the last failure is over.
             obstacle: if sent > 0 { String::new() } else { state.obstacle.clone() },
         }
     }
 }
 
-/// Sends a write to the first store of the site that takes it. Folders that share blocks prefer the
-/// same store.
+/// Sends a write to the first store of the site that takes it.
 pub(crate) async fn send_to_site(
     store: &Arc<Store>,
     site: &SiteId,
@@ -234,18 +235,9 @@ pub(crate) async fn send_to_site(
 ) -> Result<(), Fault> {
     let source = write.folder.as_ref().map(|folder| store.source(&folder.id)).transpose()?;
     let source = source.map(|source| Arc::new(source) as Arc<dyn FolderSource>);
-    let preference = write.folder.as_ref().map_or(0, |folder| scope_of(&folder.id).0[0]);
-    let mut last =
-        Fault::new(FaultCode::Unreachable, format!("{site} has no store that takes files"));
-    for receiver in store.link.receivers(site, preference) {
-        let sent = match store.link.connect(site, &receiver).await {
-            Ok(connection) => send(&connection, write, source.clone(), progress).await,
-            Err(fault) => Err(fault),
-        };
-        match sent {
-            Err(fault) if !is_refusal(&fault) => last = fault,
-            outcome => return outcome,
-        }
-    }
-    Err(last)
+    let link = &store.link;
+    let stores = link.stores_of(site).unwrap_or_default();
+    Delivery { write, source, progress }
+        .send_to_any(site, stores, |receiver| async move { link.connect(site, &receiver).await })
+        .await
 }

@@ -84,7 +84,7 @@ fn file_that_grows_or_shrinks_after_the_scan_is_an_error() {
         sandbox.write("a", "before");
         let entries = sandbox.scan().into_entries();
         sandbox.write("a", content);
-        let fault = PackedFolder::of(&sandbox.directory(), entries).err().unwrap();
+        let fault = PackedFolder::of(&sandbox.directory(), &entries).err().unwrap();
         assert_eq!(fault.message, "`a` has changed while it was read");
     }
 }
@@ -116,7 +116,7 @@ fn file_that_vanishes_or_becomes_a_link_after_the_scan_is_reported() {
     sandbox.link("parent", sandbox.outside());
     fs::remove_file(sandbox.path("swapped")).unwrap();
     sandbox.link("swapped", sandbox.secret());
-    let packed = PackedFolder::of(&sandbox.directory(), entries).unwrap();
+    let packed = PackedFolder::of(&sandbox.directory(), &entries).unwrap();
     let skipped: Vec<&[u8]> = packed.skipped.iter().map(|it| it.path.as_slice()).collect();
     assert_eq!(skipped, [&b"gone"[..], b"parent/secret", b"swapped"]);
     assert_eq!(packed.skipped[0].reason, SkipReason::Missing);

@@ -13,7 +13,7 @@ use fabric_files::protocol::{
     BlockPut, BlockRequest, FolderOffer, FolderOpened, MissingBlocks, WriteBegun, connect,
 };
 use fabric_files::select::{OnConflict, PartListing, Selection};
-use fabric_files::send::{Progress, send};
+use fabric_files::send::{Delivery, Progress};
 use fabric_files::unpack::{UnpackMode, unpack};
 use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::{BoxFuture, Env};
@@ -92,7 +92,9 @@ impl TestStore {
         let folder = Some(packed.folder(owner()));
         let write = WriteRequest { folder, part: None, placement: None };
         let progress = Progress::default();
-        send(&connection, &write, Some(Arc::new(packed)), &progress).await?;
+        let delivery =
+            Delivery { write: &write, source: Some(Arc::new(packed)), progress: &progress };
+        delivery.send(&connection).await?;
         assert_eq!(progress.missing(), 0);
         Ok(progress.sent())
     }
@@ -107,7 +109,8 @@ impl TestStore {
         let remote = self.stores.open(folder).await?;
         let listing = PartListing { node: None, entries: &remote.entries };
         let selection = Selection::of(&[listing], route.from.as_bytes(), OnConflict::Fail)?;
-        unpack(&[remote], selection, directory, route.to.as_bytes(), mode).await
+        unpack(&[remote], selection, directory, route.to.as_bytes(), mode).await?;
+        Ok(())
     }
 }
 

@@ -72,8 +72,8 @@ impl Sandbox {
     /// Packs the folder as an upload, without modification times.
     pub(crate) fn pack(&self) -> PackedFolder {
         let entries = self.scan().into_entries().into_iter();
-        let entries = entries.map(|entry| Entry { modified: 0, ..entry }).collect();
-        PackedFolder::of(&self.directory(), entries).unwrap()
+        let entries: Vec<_> = entries.map(|entry| Entry { modified: 0, ..entry }).collect();
+        PackedFolder::of(&self.directory(), &entries).unwrap()
     }
 
     #[track_caller]

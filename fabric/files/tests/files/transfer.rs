@@ -3,16 +3,20 @@
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use fabric_files::block::BLOCK_BYTES_MAX;
 use fabric_files::manifest::Entry;
 use fabric_files::pack::PackedFolder;
-use fabric_files::protocol::connect;
+use fabric_files::protocol::{block_path, connect, scope_of};
+use fabric_files::send::FolderSource;
 use fabric_files::unpack::UnpackMode::{Fresh, Update};
+use futures::future::try_join_all;
+use specs::fault::FaultCode;
 use specs::id::KeyId;
 use specs::job::files::Folder;
 use specs::wire::parts::StoreAddress;
+use tokio::sync::watch::channel;
 
 use crate::store::{Route, TestStore, WHOLE};
 use crate::support::{Sandbox, noise, owner};
@@ -20,7 +24,7 @@ use crate::support::{Sandbox, noise, owner};
 /// Uploads the folder with its modification times, as for a result.
 async fn stored(source: &Sandbox) -> (TestStore, Folder) {
     let store = TestStore::start();
-    let packed = PackedFolder::of(&source.directory(), entries(source)).unwrap();
+    let packed = PackedFolder::of(&source.directory(), &entries(source)).unwrap();
     let folder = packed.folder(owner());
     store.upload(packed).await.unwrap();
     (store, folder)
@@ -126,7 +130,91 @@ async fn failed_update_keeps_the_previous_file() {
     store.folder().blocks.insert(2, Vec::new());
     store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap_err();
     assert_eq!(copy.read("a"), b"previous");
-    assert_eq!(entries(&copy).len(), 1);
+}
+
+#[tokio::test]
+async fn interrupted_update_continues_after_the_last_intact_block() {
+    let source = Sandbox::new();
+    source.write("a", noise(3 * BLOCK_BYTES_MAX + 100));
+    fs::set_permissions(source.path("a"), Permissions::from_mode(0o444)).unwrap();
+    let (store, folder) = stored(&source).await;
+    // The listing and the missing blocks are read.
+    for (intact_bytes, reads) in [(3 * BLOCK_BYTES_MAX, 2), (BLOCK_BYTES_MAX + 5, 4), (0, 5)] {
+        let copy = Sandbox::new();
+        let last = store.folder().blocks.insert(4, Vec::new()).unwrap();
+        store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap_err();
+        let partial = fs::read_dir(copy.path("")).unwrap().next().unwrap().unwrap().path();
+        let partial = fs::File::options().write(true).open(partial).unwrap();
+        partial.write_all_at(b"damaged", intact_bytes as u64).unwrap();
+        store.folder().blocks.insert(4, last);
+        store.folder().block_reads = 0;
+        store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap();
+        assert_eq!(store.folder().block_reads, reads);
+        assert_eq!(entries(&copy), entries(&source));
+        assert!(copy.read("a") == source.read("a"));
+    }
+}
+
+#[tokio::test]
+async fn two_updates_of_one_destination_both_succeed() {
+    let source = Sandbox::new();
+    for number in 0..20 {
+        source.write(number.to_string(), number.to_string().repeat(100_000));
+    }
+    let (store, folder) = stored(&source).await;
+    let copy = Sandbox::new();
+    let directory = copy.directory();
+    let updates = [(); 2].map(|()| store.download(&folder, WHOLE, &directory, Update));
+    try_join_all(updates).await.unwrap();
+    assert_eq!(copy.pack().folder(owner()), source.pack().folder(owner()));
+}
+
+#[tokio::test]
+async fn many_files_arrive_through_several_threads() {
+    let source = Sandbox::new();
+    for number in 0..4_500 {
+        source.write(format!("{}/{number}", number % 7), number.to_string().repeat(number % 900));
+    }
+    let (store, folder) = stored(&source).await;
+    let copy = Sandbox::new();
+    store.download(&folder, WHOLE, &copy.directory(), Fresh).await.unwrap();
+    assert_eq!(folder.files, 4_500);
+    assert_eq!(copy.pack().folder(owner()), source.pack().folder(owner()));
+    assert_eq!(copy.read("5/4499"), "4499".repeat(899).as_bytes());
+}
+
+#[tokio::test]
+async fn entry_of_another_type_in_the_destination_is_a_conflict() {
+    let source = Sandbox::new();
+    source.write("a/b", "text");
+    let (store, folder) = stored(&source).await;
+    for existing in ["a", "a/b/c"] {
+        let copy = Sandbox::new();
+        copy.write(existing, "mine");
+        let fault = store.download(&folder, WHOLE, &copy.directory(), Update).await.unwrap_err();
+        assert_eq!(fault.code, FaultCode::Conflict, "{fault}");
+        assert_eq!(copy.read(existing), b"mine");
+    }
+}
+
+#[tokio::test]
+async fn blocks_of_a_shared_store_are_read_in_place_unless_they_are_damaged() {
+    let source = Sandbox::new();
+    source.write("a", noise(BLOCK_BYTES_MAX + 100));
+    let (mut store, folder) = stored(&source).await;
+    let shared = Sandbox::new();
+    for (position, block) in (0..).zip(source.pack().manifest().blocks()).skip(1) {
+        let encoded =
+            if position == 2 { vec![0] } else { store.folder().blocks[&position].clone() };
+        shared.write(block_path(scope_of(&folder.id), block.digest), encoded);
+    }
+    let shared_dir = shared.path("").display().to_string();
+    store.stores.addresses = channel(vec![StoreAddress { shared_dir, ..store.address.clone() }]).1;
+    store.stores.reads_in_place = true;
+    let copy = Sandbox::new();
+    store.download(&folder, WHOLE, &copy.directory(), Fresh).await.unwrap();
+    assert_eq!(store.folder().block_reads, 2, "the absent listing and the damaged block");
+    assert!(copy.read("a") == source.read("a"));
 }
 
 #[tokio::test]

@@ -1,17 +1,16 @@
 //! `federation serve`: runs a controller, and handles its signals.
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use clap::Args;
 use fabric_daemon::systemd;
 use fabric_quic::env::abort_on_panic;
 use federation_controller::raft::CutLog;
 use federation_controller::{Ready, Reload};
-use tokio::signal::unix::{SignalKind, signal};
 
-use crate::app::App;
-use crate::error::{Failure, Outcome, refused};
+use crate::app::{App, shutdown_signal};
+use crate::error::{Outcome, refused};
 use crate::output;
 
 /// Runs until SIGTERM or Ctrl-C.
@@ -21,29 +20,12 @@ pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
         return output::line(&summary.map_err(refused)?, "\n");
     }
     abort_on_panic();
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
-    let running: Arc<OnceLock<Reload>> = Arc::default();
-    let reload = running.clone();
-    // On a terminal, SIGHUP means that the terminal has closed, and stops the controller. For a
-    // daemon it means that the log was rotated or the configuration has changed.
-    let log = app.log().filter(|_| !app.terminal().is_stderr).cloned();
-    let shutdown = async move {
-        loop {
-            tokio::select! {
-                _ = terminate.recv() => return,
-                _ = interrupt.recv() => return,
-                _ = hang_up.recv() => {
-                    let Some(log) = &log else { return };
-                    log.now();
-                    if let Some(reload) = reload.get() {
-                        reload.now();
-                    }
-                }
-            }
+    let running: OnceLock<Reload> = OnceLock::new();
+    let shutdown = shutdown_signal(app, || {
+        if let Some(reload) = running.get() {
+            reload.now();
         }
-    };
+    })?;
     let cut_log = if args.accept_cut_log { CutLog::Accept } else { CutLog::Abstain };
     let served = federation_controller::serve(
         app.env().clone(),

@@ -5,6 +5,7 @@ use specs::unit::Timestamp;
 use specs::wire::client::{JobSelector, JobWhy, QueueWhy, SiteCost, SiteWhy};
 use specs::wire::method::Method;
 
+use super::files::results;
 use super::view::{name, state_text};
 use crate::app::App;
 use crate::error::Outcome;
@@ -15,8 +16,9 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
     let request = JobSelector { text: text.to_owned() };
     let answer: JobWhy = client.read(Method::JobWhy, &request).await?;
-    client.close().await;
     let job = &answer.job;
+    let results = results::obstacle(&mut client, job).await?;
+    client.close().await;
     match output.format() {
         Format::Json => {
             let sites: Vec<Value> = answer.sites.iter().map(Listed::json).collect();
@@ -32,6 +34,9 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
             raw_note(&format!("{} ({}) is {}\n", name(job), job.id, state_text(job)));
             if job.state.is_terminal() && !job.reason.is_empty() {
                 raw_note(&format!("  {}\n", job.reason));
+            }
+            if let Some(results) = results {
+                raw_note(&format!("  {results}\n"));
             }
             for QueueWhy { constraint, change } in &answer.queue {
                 let change = match change.as_str() {

@@ -76,7 +76,7 @@ async fn remove(client: &mut Client, request: &StoreRemove) -> Outcome<()> {
     let mut reported = String::new();
     loop {
         let removed: StoreRemoved = client.change(Method::StoreRemove, request).await?;
-        let sole = format!("{} folders, {}", removed.sole_folders, size_text(removed.sole_bytes));
+        let sole = format!("{} of files", size_text(removed.sole_bytes));
         if request.undo {
             note(&format!("{name} takes new files again"));
             return Ok(());

@@ -1,4 +1,4 @@
-//! `federation store serve`: enrols a store if it is new, runs it, and handles its signals.
+//! `federation store serve`: enrols a store if it is new, and runs it.
 
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,13 +12,13 @@ use fabric_quic::env::abort_on_panic;
 use federation_store::{StoreDirectory, StoreOptions};
 use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
+use specs::job::files::size_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::StoreEnrolled;
 use specs::wire::method::Method;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::FEATURE;
-use crate::app::App;
+use crate::app::{App, shutdown_signal};
 use crate::error::{Failure, Outcome};
 use crate::options::parse_bytes;
 
@@ -70,7 +70,8 @@ pub(super) async fn run(app: &App, args: StoreServeArgs) -> Outcome<()> {
         enrol(app, &directory, &name).await?;
     }
     abort_on_panic();
-    let shutdown = shutdown(app)?;
+    check_disk_size(directory.path(), args.max);
+    let shutdown = shutdown_signal(app, || ())?;
     let options = StoreOptions {
         max_bytes: args.max,
         listen: args.listen,
@@ -116,22 +117,12 @@ fn default_name(directory: &Path) -> Outcome<StoreId> {
         .map_err(|error| Failure::usage(error.to_string()).with_hint("name the store with --name"))
 }
 
-/// On a terminal, SIGHUP stops the store. For a daemon it means that the log was rotated.
-fn shutdown(app: &App) -> Outcome<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(Failure::signal)?;
-    let log = app.log().filter(|_| !app.terminal().is_stderr).cloned();
-    Ok(async move {
-        loop {
-            tokio::select! {
-                _ = terminate.recv() => return,
-                _ = interrupt.recv() => return,
-                _ = hang_up.recv() => {
-                    let Some(log) = &log else { return };
-                    log.now();
-                }
-            }
-        }
-    })
+/// A full disk fails a transfer half-way, whereas `--max` refuses it before the first byte.
+fn check_disk_size(directory: &Path, max_bytes: u64) {
+    let Ok(disk) = rustix::fs::statvfs(directory) else { return };
+    let disk_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+    if disk_bytes < max_bytes {
+        let disk = size_text(disk_bytes);
+        tracing::warn!(%disk, "--max exceeds the size of the file system; lower it");
+    }
 }

@@ -65,7 +65,7 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
     let sole = sole_folders(&state, &name).count() as u64;
     let has_target = views.iter().any(|it| it.store.name != name && !it.store.is_draining);
     if sole > 0 && !has_target && !force && !undo {
-        let message = format!("no other store could take the {sole} folders of {name}");
+        let message = format!("no other store could take the folders of {name} ({sole})");
         let hint = "start another store first; with --force these files are lost";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }

@@ -45,7 +45,7 @@ pub(crate) struct CopyArgs {
 }
 
 pub(crate) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
-    let advice = "repeat the command; it skips the files that it has copied";
+    let advice = "repeat the command; it continues where it stopped";
     let work = unless_interrupted(Box::pin(copy_all(app, &args)), || advice.into());
     let Some(span) = app.timeout() else { return work.await };
     app.env().timeout(span, work).await.unwrap_or_else(|_| {
@@ -159,9 +159,10 @@ impl Copier {
         let entries = selection.entries.iter().map(|selected| &selected.entry);
         let count = entries.clone().filter(|entry| entry.kind != EntryKind::Directory).count();
         let size = size_text(entries.map(|entry| entry.bytes).sum());
-        self.write(&parts, selection, destination).await?;
+        let unchanged = self.write(&parts, selection, destination).await?;
         let files = files_text(count as u64);
-        note(&format!("copied {files}, {size}, from {} of {name}", source.what));
+        let kept = if unchanged == 0 { String::new() } else { format!("; {unchanged} unchanged") };
+        note(&format!("copied {files}, {size}, from {} of {name}{kept}", source.what));
         if view.result_state == ResultState::Lost && self.is_output {
             return Err(Failure::new(FaultCode::NotFound, state_text(&view, &name)));
         }
@@ -223,12 +224,13 @@ impl Copier {
         Err(Failure::new(code, state_text(view, name)))
     }
 
+    /// Returns the number of files that the destination had already.
     async fn write(
         &self,
         parts: &OpenParts<'_>,
         selection: Selection,
         destination: &Path,
-    ) -> Outcome<()> {
+    ) -> Outcome<usize> {
         let is_folder = destination.is_dir() || destination.as_os_str().as_bytes().ends_with(b"/");
         let mut folder = destination;
         let mut name: &[u8] = b"";
@@ -238,6 +240,10 @@ impl Copier {
             name = destination.file_name().unwrap_or_default().as_bytes();
             folder =
                 destination.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+        }
+        if folder.is_file() {
+            let message = format!("{} is a file, and cannot receive a folder", folder.display());
+            return Err(Failure::new(FaultCode::Conflict, message).with_hint("name a folder"));
         }
         let opened = fs::create_dir_all(folder).and_then(|()| Directory::open(folder));
         let directory =

@@ -47,9 +47,8 @@ pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outc
 
 /// Waits for the results of jobs that have ended. Returns why some of them cannot be used.
 pub(crate) async fn wait_for(client: &mut Client, ends: &[JobView]) -> Outcome<Vec<String>> {
-    let attribute = JobFeature::Files.attribute();
     let mut problems = Vec::new();
-    for job in ends.iter().filter(|job| job.spec.needs.attributes.contains_key(&attribute)) {
+    for job in ends.iter().filter(|job| has_files(job)) {
         let name = view::name(job);
         let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
         if matches!(view.result_state, ResultState::Lost | ResultState::WaitsForSpace) {
@@ -67,6 +66,21 @@ pub(crate) async fn wait_for(client: &mut Client, ends: &[JobView]) -> Outcome<V
         }
     }
     Ok(problems)
+}
+
+/// Why the results of a job that has ended are not at home.
+pub(crate) async fn obstacle(client: &mut Client, job: &JobView) -> Outcome<Option<String>> {
+    if !job.state.is_terminal() || !has_files(job) || client.is_stale() {
+        return Ok(None);
+    }
+    let files = super::read(client, &job.id.to_string()).await?;
+    let away = [ResultState::InTransit, ResultState::WaitsForSpace, ResultState::Lost];
+    let found = files.jobs.iter().find(|files| away.contains(&files.result_state));
+    Ok(found.map(|files| state_text(files, &view::name(job))))
+}
+
+fn has_files(job: &JobView) -> bool {
+    job.spec.needs.attributes.contains_key(&JobFeature::Files.attribute())
 }
 
 /// A sentence about the results of a job.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{self, Path};
 use std::sync::Arc;
 
-use fabric_files::block::digest;
 use fabric_files::pack::PackedFolder;
 use fabric_files::protocol::connect;
-use fabric_files::send::{Progress, send};
+use fabric_files::send::{Delivery, Progress};
 use fabric_quic::pool::Pool;
 use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
@@ -118,7 +117,7 @@ impl PendingUploads {
 
 async fn pack(from: &str, local: &LocalFolder) -> Outcome<PackedFolder> {
     let entries = local.entries.clone();
-    let packed = local.directory.run(move |directory| PackedFolder::of(directory, entries)).await;
+    let packed = local.directory.run(move |directory| PackedFolder::of(directory, &entries)).await;
     let packed = packed.map_err(|fault| in_upload(from, fault))?;
     match packed.skipped.first() {
         None => Ok(packed),
@@ -184,27 +183,20 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// An account prefers one store, which then has the blocks of its earlier uploads.
     async fn send_to_any(&self) -> Result<(), Fault> {
-        let stores = &self.target.stores;
-        let preferred = usize::from(digest(self.target.account.as_str().as_bytes()).0[0]);
         let write = WriteRequest {
             folder: Some(self.folder.clone()),
             part: None,
             placement: Some(self.target.placement.clone()),
         };
-        let mut sent = Err(Fault::new(FaultCode::Unreachable, "no store is up"));
-        for store in stores.iter().cycle().skip(preferred).take(stores.len()) {
-            sent = match connect(self.pool, self.client.site(), store).await {
-                Ok(connection) => {
-                    send(&connection, &write, Some(self.source.clone()), &self.progress).await
-                }
-                Err(fault) => Err(fault),
-            };
-            if sent.is_ok() {
-                break;
-            }
-        }
-        sent
+        let site = self.client.site();
+        let stores = self.target.stores.clone();
+        Delivery { write: &write, source: Some(self.source.clone()), progress: &self.progress }
+            .send_to_any(
+                site,
+                stores,
+                |store| async move { connect(self.pool, site, &store).await },
+            )
+            .await
     }
 }

@@ -127,7 +127,8 @@ impl Download {
         }
         let name = path::name(input.from.as_bytes());
         let to = if to.is_empty() && selection.is_file() { name } else { to };
-        unpack(&parts, selection, directory, to, UnpackMode::Fresh).await
+        unpack(&parts, selection, directory, to, UnpackMode::Fresh).await?;
+        Ok(())
     }
 
     /// Every node gets all shards. Of two files with one path, it gets its own.
@@ -147,7 +148,8 @@ impl Download {
         for foreign in selection.entries.iter_mut().filter(|selected| selected.part > 0) {
             foreign.entry.modified = FOREIGN_SHARD_TIME;
         }
-        unpack(&parts, selection, directory, b"", UnpackMode::Fresh).await
+        unpack(&parts, selection, directory, b"", UnpackMode::Fresh).await?;
+        Ok(())
     }
 
     async fn open_all(

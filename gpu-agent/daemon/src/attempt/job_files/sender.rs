@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault};
+use fabric_files::fetch::Stores;
 use fabric_files::pack::PackedFolder;
 use fabric_files::protocol::{connect, is_refusal};
 use fabric_files::scan::{Scan, SkipReason, Skipped};
-use fabric_files::send::{FolderSource, Progress, send};
+use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::backoff::Backoff;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::{Digest, FolderId};
@@ -128,7 +129,7 @@ impl Sender {
         let packed = directory.run(move |directory| {
             let mut scan = Scan::of_roots(directory, &roots)?;
             let mut skipped = std::mem::take(&mut scan.skipped);
-            let mut packed = PackedFolder::of(directory, scan.into_entries())?;
+            let mut packed = PackedFolder::of(directory, &scan.into_entries())?;
             packed.skipped.append(&mut skipped);
             Ok(packed)
         });
@@ -144,29 +145,17 @@ impl Sender {
         Ok(PackedPart { number: waiting.number, part, source: Some(Arc::new(packed)) })
     }
 
-    /// A job prefers one store, so that its checkpoints share blocks.
     async fn send_to_any(&self, packed: &PackedPart) -> Result<(), Fault> {
-        let stores = &self.context.stores;
-        let mut addresses = stores.addresses.borrow().clone();
-        addresses.retain(|store| !store.is_draining);
-        let preferred = packed.part.job.0.checked_rem(addresses.len() as u128).unwrap_or(0);
-        addresses.rotate_left(usize::try_from(preferred).unwrap_or(0));
-        let write = WriteRequest::of_part(packed.part.clone());
-        let mut last =
-            Fault::new(FaultCode::Unreachable, format!("no store of {} is up", stores.site));
-        for store in &addresses {
-            let sent = match connect(&stores.pool, &stores.site, store).await {
-                Ok(connection) => {
-                    send(&connection, &write, packed.source.clone(), &Progress::default()).await
-                }
-                Err(fault) => Err(fault),
-            };
-            match sent {
-                Err(fault) if !is_refusal(&fault) => last = fault,
-                answered => return answered,
-            }
-        }
-        Err(last)
+        let Stores { pool, site, addresses, .. } = &self.context.stores;
+        let addresses = addresses.borrow().clone();
+        let delivery = Delivery {
+            write: &WriteRequest::of_part(packed.part.clone()),
+            source: packed.source.clone(),
+            progress: &Progress::default(),
+        };
+        delivery
+            .send_to_any(site, addresses, |store| async move { connect(pool, site, &store).await })
+            .await
     }
 }
 
