@@ -12,7 +12,8 @@ use crate::harness::process::{Daemon, await_that};
 
 /// The number of faults in the test of random faults, if it is not [`FAULTS_DEFAULT`].
 const FAULTS_VARIABLE: &str = "SPILLWAY_TEST_FILE_FAULTS";
-const FAULTS_DEFAULT: usize = 16;
+/// One of each kind.
+const FAULTS_DEFAULT: usize = 7;
 
 #[test]
 fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
@@ -26,8 +27,8 @@ fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
     home.run(&["node", "drain", "b1"]).success();
     let script = "test -e ckpt && { echo more >>ckpt/step; cp ckpt/step out; exit; }\n\
                   save() { mkdir -p ckpt; echo $1 >ckpt/step; touch $SPILLWAY_CHECKPOINT_FILE; }\n\
-                  trap 'head -c 30000000 /dev/urandom >ckpt/weights; save last; exit' TERM\n\
-                  save first; sleep 1000 & wait";
+                  trap 'head -c 30000000 /dev/urandom >ckpt/weights; rm ckpt/old; save last; exit' TERM\n\
+                  mkdir ckpt; echo old >ckpt/old; save first; sleep 1000 & wait";
     let id = submit(&home, "train", script, "outputs: out, checkpoint: {path: ckpt, keep: 2}");
     await_output(&home, &["job", "show", &id], "Last checkpoint");
     assert_eq!(fetch(&home, "train:ckpt/step"), "first\n");
@@ -35,6 +36,7 @@ fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
     host.run(&["site", "lend", "set", "all", "--gpus=0"]).success();
     home.run_with_retries(&["job", "wait", &id]);
     assert_eq!(fetch(&home, "train:out"), "last\nmore\n");
+    assert_eq!(fetch(&home, "train:ckpt/old"), "old\n", "from the earlier checkpoint");
     let job = home.job(&id);
     assert_eq!(job["files"]["checkpoints"].as_array().unwrap().len(), 2, "{job}");
     assert_eq!(job["attempts"][0]["host"], "giga", "{job}");

@@ -1,5 +1,6 @@
 //! A job's files travel with it: uploads, results, checkpoints and stores.
 
+mod access;
 mod checkpoints;
 mod results;
 mod stores;

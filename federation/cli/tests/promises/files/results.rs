@@ -3,6 +3,8 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -219,4 +221,64 @@ fn results_of_a_node_that_is_gone_are_reported_as_lost() {
     store.start();
     await_output(&site, &["job", "show", &id], "at home");
     assert_eq!(fetch(&site, "train:out"), "1\n");
+}
+
+#[test]
+fn leave_waits_until_the_results_of_all_guests_are_at_home() {
+    let world = World::new();
+    let pair = world.federation(1, SHORT_TERMS);
+    let Pair { home, host } = &pair;
+    let mut home_store = start_store(home, "s1", "1Gi");
+    let _host_store = start_store(host, "s2", "1Gi");
+    pair.fill_home();
+    let script = format!(
+        "echo $SPILLWAY_ARRAY_INDEX >out; until test -e {}; do sleep 0.1; done",
+        world.text("go")
+    );
+    submit(home, "sweep", &script, "outputs: out, array: {count: 4}");
+    for index in 0..4 {
+        home.await_state(&format!("sweep[{index}]"), "running", PATIENCE);
+    }
+    home_store.kill();
+    fs::write(world.path("go"), "").unwrap();
+    await_output(home, &["job", "show", "sweep"], "4 in transit");
+    assert!(home.run(&["job", "why", "sweep[0]"]).err.contains("are in transit"));
+    let id = home.job("sweep[0]")["id"].as_str().unwrap().to_owned();
+    for (site, peer) in [(home, "giga"), (host, "berlin")] {
+        await_that("a forced leave would lose its files", PATIENCE, || {
+            site.run(&["site", "leave", peer, "--dry-run"]).err.contains(&format!("files of {id}"))
+        });
+    }
+    home.run(&["site", "leave", "giga"]).success();
+    await_output(home, &["site", "show", "giga"], "jobs whose files are at giga: 4");
+    await_output(host, &["site", "show", "berlin"], "jobs with files for berlin: 4");
+    // Without files, the peering would end within this time.
+    thread::sleep(Duration::from_secs(8));
+    assert_eq!(host.list(&["site", "ls"]).len(), 2);
+    home_store.start();
+    await_that("both have left", PATIENCE, || {
+        [home, host].iter().all(|site| site.list(&["site", "ls"]).len() == 1)
+    });
+    for index in 0..4 {
+        assert_eq!(fetch(home, &format!("sweep[{index}]:out")), format!("{index}\n"));
+    }
+}
+
+#[test]
+fn forced_leave_ends_the_wait_for_results_at_once() {
+    let world = World::new();
+    let pair = world.federation(1, &[]);
+    let Pair { home, host } = &pair;
+    let mut home_store = start_store(home, "s1", "1Gi");
+    let _host_store = start_store(host, "s2", "1Gi");
+    pair.fill_home();
+    let script = format!("echo 1 >out; until test -e {}; do sleep 0.1; done", world.text("go"));
+    let id = submit(home, "train", &script, "outputs: out");
+    home.await_state(&id, "running", PATIENCE);
+    home_store.kill();
+    fs::write(world.path("go"), "").unwrap();
+    home.await_state(&id, "finished", PATIENCE);
+    assert!(home.run(&["site", "leave", "giga", "--force"]).err.contains(&id));
+    let result = home.run(&["job", "wait", &id, "--timeout=2m"]);
+    assert!(result.code == 125 && result.err.contains("peering with giga ended"), "{result:?}");
 }

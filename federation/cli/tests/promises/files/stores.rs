@@ -38,6 +38,23 @@ fn results_wait_on_their_node_while_the_store_is_full() {
 }
 
 #[test]
+fn full_store_evicts_the_least_recently_used_upload() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "store", "8Mi");
+    for name in ["a", "b", "c"] {
+        if name == "c" {
+            site.run_with_retries(&["job", "rerun", "a", "--name=again", "--wait"]);
+        }
+        folder_with(&world, "src", &[["data", &name.repeat(3_000_000)]]);
+        submit(&site, name, "true", "inputs: [{from: src}]");
+        site.run_with_retries(&["job", "wait", name]);
+    }
+    assert!(site.run(&["job", "rerun", "b"]).refused(3, "not-found").err.contains("is gone"));
+    site.run_with_retries(&["job", "rerun", "a", "--wait"]);
+}
+
+#[test]
 fn removal_of_a_store_moves_its_files_and_revokes_it() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
