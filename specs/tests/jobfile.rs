@@ -66,7 +66,13 @@ fn every_example_is_a_job() {
     // A scenario is read like a job, and tested where it is simulated. The trainers are tested with `job check`.
     let others = ["what-if.yaml", "trainers", "workflows"];
     for name in names.into_iter().filter(|name| !others.contains(&name.as_str())) {
-        example(&name).check().unwrap();
+        let Ok(folder) = fs::read_dir(here("examples").join(&name)) else {
+            example(&name).check().unwrap();
+            continue;
+        };
+        for entry in folder {
+            example(&format!("{name}/{}", entry.unwrap().file_name().display())).check().unwrap();
+        }
     }
 }
 

@@ -1,0 +1,48 @@
+"""Moves the jobs of specs/examples/checkpoints to other nodes while they train. See run.sh."""
+
+import re
+import subprocess
+import unittest
+from pathlib import Path
+
+from lab import Job, Lab, federation, wait_until
+
+EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/checkpoints"
+
+
+class Checkpoints(unittest.TestCase):
+    lab: Lab
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.lab = Lab(nodes=4, gpus=1)
+        serve = ["federation", "store", "serve", "--dir", str(cls.lab.directory / "store"), "--max=1Gi"]
+        subprocess.Popen([*serve, "--listen=10.39.0.1:7180"], stderr=subprocess.DEVNULL)
+        wait_until("a store", lambda: " up " in federation("store", "ls"))
+
+    def check_move(self, name: str, result: str) -> None:
+        job = Job((EXAMPLES / f"{name}.yaml").read_text())
+        wait_until("a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None)
+        nodes = job.show()["nodes"]
+        federation("node", "drain", *nodes, "--deadline=0s")
+        self.assertEqual(job.wait(), 0, job.logs())
+        federation("node", "drain", "--undo", *nodes)
+        self.assertEqual(job.show()["epoch"], 2)
+        steps = {int(step) for step in re.findall(r"starts at step (\d+)", job.logs())} - {0}
+        self.assertEqual(len(steps), 1, job.logs())
+        copy = self.lab.new_workdir()
+        federation("job", "cp", f"{job.id}:results", str(copy))
+        self.assertTrue((copy / result).stat().st_size)
+
+    def test_lightning(self) -> None:
+        self.check_move("lightning", "model.ckpt")
+
+    def test_hf_trainer(self) -> None:
+        self.check_move("hf-trainer", "model.safetensors")
+
+    def test_sharded(self) -> None:
+        self.check_move("sharded", "weights.pt")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2, warnings="ignore")
