@@ -1,7 +1,7 @@
 """Measures the transfer of a job's files over a link with 50 ms round trip and 500 Mbit/s.
 
-Usage, as root, with rustc and free space for six checkpoints:
-python3 file_transfer.py BIN_DIR [--gib N] [--rows upload,checkpoint,faults]
+Usage, as root, with rustc, nft and free space for six checkpoints:
+python3 file_transfer.py BIN_DIR [--gib N] [--rows upload,checkpoint,faults,space]
 """
 
 import argparse
@@ -19,9 +19,12 @@ from linked_sites import MBIT, LinkedSites, wait_until
 
 FILES = 50_000
 FILE_BYTES = 4_000
+UPLOAD_ROUNDS = 3
 SPILLED_JOBS = 20
 CUT_S = 20
 MIB = 1 << 20
+RESULTS = 10
+RESULT_BYTES = 300_000_000
 TAR_SERVER = """
 import socket, subprocess, sys
 connection = socket.create_server(("", 7000)).accept()[0]
@@ -36,7 +39,7 @@ def submit(sites: LinkedSites, command: str, *flags: str, **fields: Any) -> str:
 
 
 def tar_seconds(sites: LinkedSites, folder: Path) -> float:
-    target = sites.directory / "untarred"
+    target = folder.with_suffix(".untarred")
     target.mkdir()
     receiver = subprocess.Popen(sites.host.inside(sys.executable, "-c", TAR_SERVER, str(target)))
     time.sleep(2)
@@ -56,19 +59,28 @@ def upload(sites: LinkedSites, folder: Path) -> dict[str, float]:
     return {"seconds": seconds, "bytes": sites.home.link_bytes("sent") - before}
 
 
-def measure_upload(sites: LinkedSites) -> None:
-    folder = sites.directory / "code"
+def create_folder(folder: Path) -> None:
     for number in range(FILES):
         path = folder / str(number // 100) / f"{number}.bin"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(os.urandom(FILE_BYTES))
     os.sync()
-    tar = tar_seconds(sites, folder)
-    os.sync()
-    first = upload(sites, folder)
+
+
+def measure_upload(sites: LinkedSites) -> None:
+    """Each round has new content."""
+    ratios = []
+    for number in range(UPLOAD_ROUNDS):
+        folder = sites.directory / f"code{number}"
+        create_folder(folder)
+        tar = tar_seconds(sites, folder)
+        os.sync()
+        first = upload(sites, folder)
+        ratios.append(first["seconds"] / tar)
+        print(f"upload_s={first['seconds']:.1f} tar_s={tar:.1f} ratio={ratios[-1]:.2f}", flush=True)
     (folder / "250/25000.bin").write_bytes(os.urandom(FILE_BYTES + 1))
     second = upload(sites, folder)
-    print(f"upload_s={first['seconds']:.1f} tar_s={tar:.1f} ratio={first['seconds'] / tar:.2f}")
+    print(f"median_ratio={statistics.median(ratios):.2f}")
     print(f"again_s={second['seconds']:.1f} again_bytes_percent={100 * second['bytes'] / first['bytes']:.1f}")
 
 
@@ -117,6 +129,7 @@ def measure_checkpoint(sites: LinkedSites, size: int) -> int:
     """Returns the bytes that an undisturbed transfer puts on the link."""
     idle = median_start_millis(sites)
     elections = sites.home.elections() + sites.host.elections()
+    control_before = sites.controller_bytes()
     move = CheckpointMove(sites, size)
     move.wait_for(size / 8)
     busy = median_start_millis(sites)
@@ -128,7 +141,9 @@ def measure_checkpoint(sites: LinkedSites, size: int) -> int:
     move.finish()
     print(f"checkpoint_s={seconds:.1f} link_percent={100 * size * 8 / seconds / (MBIT * 1e6):.1f}")
     changes = sites.home.elections() + sites.host.elections() - elections
-    print(f"start_idle_ms={idle:.0f} start_busy_ms={busy:.0f} elections={changes}", flush=True)
+    print(f"start_idle_ms={idle:.0f} start_busy_ms={busy:.0f} elections={changes}")
+    control = (sites.controller_bytes() - control_before) / MIB
+    print(f"all_traffic_to_controllers_mib={control:.1f}", flush=True)
     return received
 
 
@@ -149,11 +164,37 @@ def measure_faults(sites: LinkedSites, size: int, undisturbed: int) -> None:
     print(f"with_faults_s={seconds:.1f} sent_twice_mib={twice:.0f}")
 
 
+def measure_space(sites: LinkedSites) -> None:
+    """The results of ten jobs pass through stores of 1 GiB, and are deleted once they are copied."""
+    for site in [sites.home, sites.host]:
+        site.kill_store()
+        site.start_store("1Gi")
+    home = sites.home
+    command = f"head -c {RESULT_BYTES} /dev/urandom >out; cksum <out"
+    left = [submit(sites, command, outputs=["out"]) for _ in range(RESULTS)]
+
+    def states() -> list[str]:
+        return [home.json("job", "show", job)["files"]["results"] for job in left]
+
+    wait_until("each result is at home or waits", lambda: set(states()) == {"at-home", "waits-for-space"}, 1)
+    waiting = states().count("waits-for-space")
+    intact = 0
+    copy = sites.directory / "result"
+    while left:
+        wait_until("a result is at home", lambda: "at-home" in states(), 1)
+        job = left.pop(states().index("at-home"))
+        home.run("job", "cp", f"{job}:out", str(copy))
+        with copy.open("rb") as content:
+            intact += subprocess.check_output(["cksum"], stdin=content, text=True) == home.run("job", "logs", job)
+        home.run("job", "files", "rm", job)
+    print(f"results={RESULTS} waited_for_space={waiting} intact={intact}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--gib", type=int, default=4, help="the size of the checkpoint")
-    parser.add_argument("--rows", default="upload,checkpoint,faults", help="`faults` includes `checkpoint`")
+    parser.add_argument("--rows", default="upload,checkpoint,faults,space", help="`faults` includes `checkpoint`")
     options = parser.parse_args()
     rows = options.rows.split(",")
     with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
@@ -167,6 +208,8 @@ def main() -> None:
                 undisturbed = measure_checkpoint(sites, options.gib << 30)
             if "faults" in rows:
                 measure_faults(sites, options.gib << 30, undisturbed)
+            if "space" in rows:
+                measure_space(sites)
         finally:
             sites.stop()
 

@@ -14,6 +14,16 @@ from typing import Any
 DELAY_MS = 25
 MBIT = 500
 CONTROLLERS = 3
+FIRST_PORT = 7101
+COUNTER = f"""
+table inet bench {{
+    counter controllers {{}}
+    chain input {{
+        type filter hook input priority 0
+        udp dport {FIRST_PORT}-{FIRST_PORT + CONTROLLERS - 1} counter name controllers
+    }}
+}}
+"""
 LINK_SOURCE = Path(__file__).resolve().parents[1] / "examples/slow_link.rs"
 TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x1001
@@ -55,11 +65,12 @@ class LinkedSite:
             f"link set {self.device} txqueuelen 5000 up",
         ]:
             subprocess.run(["ip", "-n", self.namespace, *command.split()], check=True)
+        subprocess.run(self.inside("nft", "-f", "-"), input=COUNTER, text=True, check=True)
         return tun
 
     def start(self, *flags: str) -> None:
         for number in range(CONTROLLERS):
-            place = ["--listen", f"{self.address}:{7101 + number}", "--dir", str(self.directory / f"c{number}")]
+            place = ["--listen", f"{self.address}:{FIRST_PORT + number}", "--dir", str(self.directory / f"c{number}")]
             found = ["init", "--site", self.name, "--trust=declared", *flags]
             self.run(*(["controller", "add"] if number else found), *place)
             self.start_daemon(f"c{number}", "federation", "serve", *place[2:])
@@ -70,8 +81,9 @@ class LinkedSite:
         self.start_store()
         wait_until("the store is up", lambda: [it for it in self.items("store", "ls") if it["state"] == "up"])
 
-    def start_store(self) -> None:
-        self.start_daemon("store", "federation", "store", "serve", "--dir", str(self.directory / "store"), "--max=1Ti")
+    def start_store(self, size: str = "100Gi") -> None:
+        directory = str(self.directory / "store")
+        self.start_daemon("store", "federation", "store", "serve", "--dir", directory, "--max", size)
 
     def kill_store(self) -> None:
         self.daemons["store"].kill()
@@ -107,6 +119,11 @@ class LinkedSite:
         columns = table.split(f"{self.device}:")[1].split()
         return int(columns[0 if direction == "received" else 8])
 
+    def controller_bytes(self) -> int:
+        """The bytes that the controllers have received from anyone."""
+        listed = subprocess.check_output(self.inside("nft", "--json", "list", "counters"))
+        return sum(int(it["counter"]["bytes"]) for it in json.loads(listed)["nftables"] if "counter" in it)
+
     def elections(self) -> int:
         return max(int(controller["term"]) for controller in self.items("controller", "ls"))
 
@@ -136,6 +153,9 @@ class LinkedSites:
         self.home.start()
         self.host.start("--lend=all=8")
         self.home.run("join", "-", stdin=self.host.run("invite"))
+
+    def controller_bytes(self) -> int:
+        return self.home.controller_bytes() + self.host.controller_bytes()
 
     def set_link(self, is_up: bool) -> None:
         """A cut drops all packets without an error for their sender."""
