@@ -51,7 +51,7 @@ pub(crate) async fn with_deadline<T>(
     app.env().timeout(left, work).await.unwrap_or_else(|_| {
         let code = EXIT_TIMED_OUT;
         note(&format!(
-            "stopped waiting after {}: exit code {code} is not the job's own",
+            "stopped waiting for the job after {}: exit code {code} is not its own",
             output::span(span)
         ));
         note(&format!("go on with: {resume}"));
