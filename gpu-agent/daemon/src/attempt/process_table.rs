@@ -60,6 +60,11 @@ pub(crate) fn is_shell(pid: i32) -> bool {
     is_shell_program(&fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default())
 }
 
+/// True for a shell that is not sleeping, such as one between `fork` and `exec`.
+pub(crate) fn is_busy_shell(pid: i32) -> bool {
+    !has_state(pid, 'S') && is_shell(pid)
+}
+
 pub(crate) fn is_shell_program(program: &Path) -> bool {
     program.file_name().is_some_and(|name| SHELLS.iter().any(|it| name == *it))
 }
@@ -218,8 +223,12 @@ fn children_by_thread() -> Option<BTreeSet<i32>> {
 
 /// True if a process was stopped by a signal, as supervisors are before they are killed.
 pub(crate) fn is_stopped(process: &Process) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid)).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
+    has_state(process.pid, 'T')
+}
+
+fn has_state(pid: i32, state: char) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(state))
 }
 
 /// One process, if it exists.

@@ -380,7 +380,7 @@ fn escape(mark: &str) -> String {
 pub(crate) fn no_descendant_outlives_a_stop() {
     let mark = unmistakable();
     let mut supervisor = begin(script(&format!("{} sleep {mark}", escape(&mark))));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     eventually("the whole tree", || (alive_with(&mark).len() >= 7).then_some(()));
     supervisor.stop(Millis(50));
     assert_eq!(supervisor.ended().ending, Ending::Stopped);
@@ -400,7 +400,7 @@ fn growing_process_tree_is_killed() {
     let mark = unmistakable();
     let text = format!("grow() {{ sleep {mark} & sleep 0.002; grow & }}; grow; echo ready; wait");
     let mut supervisor = begin(script(&text));
-    supervisor.wait_for_output("ready");
+    supervisor.wait_for_output("ready\n");
     supervisor.stop(Millis::ZERO);
     supervisor.ended();
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
@@ -409,7 +409,7 @@ fn growing_process_tree_is_killed() {
 #[test]
 fn the_deadline_kills_while_the_agent_is_silent() {
     let mut supervisor = begin(script("trap '' TERM; echo ready; sleep 100000"));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     let deadline = clock().now().after(Millis(500));
     supervisor.orders(Some(deadline), None);
     assert_eq!(supervisor.ended().ending, Ending::Fenced);
@@ -442,7 +442,7 @@ fn a_deadline_in_the_past_starts_nothing() {
 fn attempt_that_cannot_be_adopted_ends_with_its_agent() {
     let mark = unmistakable();
     let mut supervisor = begin(script(&format!("trap '' TERM; {} sleep {mark}", escape(&mark))));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     let (other, _) = UnixStream::pair().unwrap();
     // The last copy of the agent's end is closed, as when it is killed.
     supervisor.socket = other;
@@ -457,7 +457,7 @@ pub(crate) fn stop_sends_sigterm_first() {
     let text = "trap 'echo asked; sleep 0.1; echo saved; exit 0' TERM; echo ready; \
                 while :; do sleep 0.05; done";
     let mut supervisor = begin(script(text));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.stop(Millis(60_000));
     assert_eq!(supervisor.ended().ending, Ending::Stopped);
     assert_eq!(supervisor.stdout(0), "ready\nasked\nsaved\n");
@@ -512,7 +512,7 @@ pub(crate) fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
     spec.signal = Some(LimitSignal { number: 10, before: NOTICE });
     spec.time_limit = NOTICE.times(2);
     let mut supervisor = begin(spec);
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.set_time_limit(NOTICE);
     supervisor.wait_for_output("told");
     supervisor.set_time_limit(Millis(1));
@@ -563,7 +563,7 @@ pub(crate) fn script_is_paused_while_its_trainer_saves_and_does_not_continue() {
         let mut spec = script("");
         spec.command = [shell, "-c", &text].map(Into::into).to_vec();
         let mut supervisor = begin(spec);
-        supervisor.started().wait_for_output("ready");
+        supervisor.started().wait_for_output("ready\n");
         supervisor.stop(Millis(30_000));
         assert_eq!(supervisor.ended().ending, Ending::Stopped);
         assert_eq!(supervisor.stdout(0), format!("ready\nsaving\nsaved\n{afterwards}"), "{text}");
@@ -578,7 +578,7 @@ fn a_launcher_exits_by_itself_before_the_trap_of_its_shell_runs() {
         "echo '{launcher}' >torchrun; trap 'echo trap; exit' TERM; \
          python3 torchrun python3 -c '{TOLD_TWICE}' SIGTERM; echo next step"
     )));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.stop(Millis(60_000));
     supervisor.ended();
     assert_eq!(supervisor.stdout(0), "ready\nsaving\nsaved\nlauncher exits\ntrap\n");
@@ -592,7 +592,7 @@ pub(crate) fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_
         spec.time_limit = NOTICE.times(2);
         spec.signal = Some(LimitSignal { number, before: NOTICE });
         let mut supervisor = begin(spec);
-        supervisor.started().wait_for_output("ready");
+        supervisor.started().wait_for_output("ready\n");
         supervisor.set_time_limit(NOTICE);
         assert_eq!(supervisor.ended(), Outcome::exited(0, 0));
         assert_eq!(supervisor.stdout(0), "ready\nsaving\nsaved\nended with 0\n");
@@ -615,7 +615,7 @@ pub(crate) fn process_orphaned_by_its_shell_gets_the_rest_of_the_grace_period() 
 pub(crate) fn ignored_stop_kills_after_the_grace_period() {
     let mut supervisor =
         begin(script("trap 'echo asked' TERM; echo ready; while :; do sleep 0.05; done"));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.stop(Millis(600_000));
     supervisor.wait_for_output("asked");
     let begun = clock().now();
@@ -633,7 +633,7 @@ pub(crate) fn the_time_limit_stops() {
 
     let mut supervisor =
         begin(script("trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 0.05; done"));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.set_time_limit(Millis(1));
     assert_eq!(supervisor.ended().cause(), Some(Cause::TimeLimit));
     assert_eq!(supervisor.stdout(0), "ready\nasked\n");
@@ -642,12 +642,12 @@ pub(crate) fn the_time_limit_stops() {
 #[test]
 pub(crate) fn limit_signal_reaches_processes_with_a_handler() {
     let mut spec = script(
-        "(trap 'echo told; exit 0' USR1; echo ready; while :; do sleep 0.02; done) & wait; sleep 1000",
+        "(trap 'echo told; exit 0' USR1; echo ready; while :; do sleep 0; done) & wait; sleep 1000",
     );
     spec.time_limit = NOTICE.times(2);
     spec.signal = Some(LimitSignal { number: 10, before: NOTICE });
     let mut supervisor = begin(spec);
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     supervisor.set_time_limit(NOTICE);
     supervisor.wait_for_output("told");
     supervisor.set_time_limit(Millis(1));
@@ -657,7 +657,7 @@ pub(crate) fn limit_signal_reaches_processes_with_a_handler() {
 #[test]
 fn signals_that_are_meant_for_the_agent_do_not_end_a_supervisor() {
     let mut supervisor = begin(script("echo ready; sleep 0.5; exit 8"));
-    supervisor.started().wait_for_output("ready");
+    supervisor.started().wait_for_output("ready\n");
     let pid = Pid::from_child(&supervisor.child);
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(pid, signal).unwrap();

@@ -267,7 +267,12 @@ impl Reaper {
         let own: Vec<&Process> = catching
             .filter(|process| !worker_processes::is_worker(process, &alive, signal))
             .collect();
-        let above: BTreeSet<i32> = own.iter().flat_map(|process| above(process, &all)).collect();
+        // A command has the handlers of its shell until it is executed, and must not hide that shell.
+        let settled = own.iter().filter(|process| {
+            !process_table::is_busy_shell(process.pid)
+                && process_table::catches(process.pid, signal)
+        });
+        let above: BTreeSet<i32> = settled.flat_map(|process| above(process, &all)).collect();
         for process in own {
             let is_wrapper =
                 above.contains(&process.pid) && wrapper_processes::role(process.pid) != Role::Plain;
