@@ -23,7 +23,7 @@ use crate::manifest::{Entry, Manifest, read_listing};
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
-use crate::send::BLOCKS_IN_FLIGHT;
+use crate::send::{BLOCKS_IN_FLIGHT, blocks_in_flight};
 
 const RETRY_PAUSE: Millis = Millis(500);
 
@@ -45,6 +45,7 @@ pub struct RemoteFolder {
     folder: Folder,
     session: Mutex<Option<ReadSession>>,
     pub(crate) manifest: Manifest,
+    pub(crate) blocks_in_flight: usize,
     pub entries: Vec<Entry>,
 }
 
@@ -63,12 +64,14 @@ impl Stores {
     /// No store provides it within the patience, or it is not valid.
     pub async fn open(&self, folder: &Folder) -> Result<RemoteFolder, Fault> {
         let (session, manifest) = self.with_retries(|| self.open_at_any(folder)).await?;
+        let blocks_in_flight = blocks_in_flight(&session.connection);
         let session = Mutex::new(Some(session));
         let mut remote = RemoteFolder {
             stores: self.clone(),
             folder: folder.clone(),
             session,
             manifest,
+            blocks_in_flight,
             entries: Vec::new(),
         };
         let blocks = stream::iter((0..).zip(remote.manifest.listing.clone()));

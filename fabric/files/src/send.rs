@@ -26,6 +26,16 @@ pub(crate) const BLOCKS_IN_FLIGHT: usize = 48;
 /// Most bytes in flight for one folder. At most this much is sent again after an interruption.
 pub(crate) const BYTES_IN_FLIGHT: usize = 24 << 20;
 
+/// Most blocks in flight within a data centre. More would only wait in memory.
+const NEAR_BLOCKS_IN_FLIGHT: usize = 8;
+const NEAR_ROUND_TRIP_MICROS: u64 = 10_000;
+
+/// The number of blocks that keep the connection busy.
+pub(crate) fn blocks_in_flight(connection: &Connection) -> usize {
+    let is_near = connection.path().round_trip_micros < NEAR_ROUND_TRIP_MICROS;
+    if is_near { NEAR_BLOCKS_IN_FLIGHT } else { BLOCKS_IN_FLIGHT }
+}
+
 /// A folder whose blocks can be read.
 pub trait FolderSource: Send + Sync + 'static {
     fn manifest(&self) -> &Manifest;
@@ -148,7 +158,7 @@ impl BlockSender<'_> {
         self.progress.missing.store(missing, Ordering::Relaxed);
         let puts = stream::iter(positions.into_iter().zip(blocks));
         let puts = puts.map(|(position, block)| self.put(position, block));
-        puts.buffer_unordered(BLOCKS_IN_FLIGHT).try_collect().await
+        puts.buffer_unordered(blocks_in_flight(self.connection)).try_collect().await
     }
 
     async fn put(&self, position: u32, block: BlockRef) -> Result<(), Fault> {

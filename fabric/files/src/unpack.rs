@@ -18,7 +18,7 @@ use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
 use crate::resume::{ContentBlocks, open_partial, partial_path};
 use crate::select::{SelectedEntry, Selection};
-use crate::send::{BLOCKS_IN_FLIGHT, BYTES_IN_FLIGHT};
+use crate::send::BYTES_IN_FLIGHT;
 
 /// The mode of the directories above the destination.
 const PARENT_MODE: u32 = 0o755;
@@ -180,7 +180,7 @@ async fn unpack_files(
         let window = Semaphore::new(BYTES_IN_FLIGHT);
         let blocks =
             stream::iter(needed).map(|index| fetch_block(part, index, starts[index], &window));
-        let mut blocks = blocks.buffered(BLOCKS_IN_FLIGHT);
+        let mut blocks = blocks.buffered(part.blocks_in_flight);
         while let Some(fetched) = blocks.next().await {
             let (block, _permit) = fetched?;
             if sender.send(block).await.is_err() {
