@@ -29,7 +29,7 @@ impl ContentBlocks {
         Self { blocks: manifest.content.clone(), starts }
     }
 
-    /// The size of the first blocks of the file that its partial copy has. Blocks on the disk.
+    /// The number of bytes at the start of the partial copy that are correct. Reads the disk.
     pub(crate) fn written_bytes(&self, directory: &Directory, file: &SelectedEntry) -> u64 {
         if file.entry.bytes <= BLOCK_BYTES_MAX as u64 {
             return 0;

@@ -49,7 +49,7 @@ pub(crate) fn peering() -> PeeringView {
         waits_for: vec!["the link".to_owned()],
         recalls: 4,
         lent_gpu_seconds: 7_200,
-        jobs_with_files_away: vec![JobId(7)],
+        jobs_with_pending_files: vec![JobId(7)],
     }
 }
 

@@ -6,7 +6,7 @@ use federation_core::{
 };
 use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Revision, StoreId};
+use specs::id::StoreId;
 use specs::wire::client::{Empty, UserRole};
 use specs::wire::method::Method;
 use specs::wire::store::{AccessQuery, FolderAccess, StoreCaller, StoreRecord, StoreReport};
@@ -111,14 +111,8 @@ impl World {
 fn identify(state: &State, caller: &StoreCaller) -> Result<FolderCaller, Fault> {
     let found = match Identity::parse(&caller.identity).expect("a store has written it") {
         Identity::User { user, .. } => Some(FolderCaller::User(Principal {
-            user,
             role: UserRole::Submitter,
-            accounts: Vec::new(),
-            sees_all_accounts: true,
-            key: None,
-            expires_at: None,
-            created: Revision(0),
-            has_own_account: true,
+            ..Principal::administrator(user)
         })),
         Identity::Agent { node, .. } => {
             state.nodes.contains(&node).then_some(FolderCaller::Node(node))

@@ -86,7 +86,7 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
 async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> {
     let (views, _) = super::requests::all(app, Method::SiteList).await?;
     let peering = views.sites.into_iter().find(|view| view.site == *peer).and_then(|it| it.peering);
-    for job in peering.iter().flat_map(|peering| &peering.jobs_with_files_away) {
+    for job in peering.iter().flat_map(|peering| &peering.jobs_with_pending_files) {
         note(&format!("with --force, files of {job} do not reach its home"));
     }
     let mut client = app.client()?;
@@ -145,7 +145,7 @@ pub(super) fn json(view: &PeeringView) -> Value {
         "peer_stage": view.peer_stage.map(|stage| stage_word(stage).unwrap_or("active")),
         "deadline_ms": view.deadline.map(moment_ms),
         "waits_for": view.waits_for,
-        "jobs_with_files_away": Vec::from_iter(view.jobs_with_files_away.iter().map(ToString::to_string)),
+        "jobs_with_pending_files": Vec::from_iter(view.jobs_with_pending_files.iter().map(ToString::to_string)),
         "recalls": view.recalls,
         "lent_gpu_seconds": view.lent_gpu_seconds,
     })

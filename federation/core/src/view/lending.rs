@@ -177,7 +177,7 @@ pub(crate) fn peering_view(
         waits_for: if is_draining { waits_for(state, leader, peer) } else { Vec::new() },
         recalls: peering.recalls,
         lent_gpu_seconds: peering.used(at) / 1_000,
-        jobs_with_files_away: awaited_files(state, peer)
+        jobs_with_pending_files: awaited_files(state, peer)
             .chain(held_files(state, leader, peer))
             .take(JOBS_WITH_FILES_MAX)
             .collect(),

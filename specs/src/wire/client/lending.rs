@@ -58,7 +58,7 @@ crate::message! {
         6 => lent_gpu_seconds: u64,
         /// Jobs of either site whose results or last checkpoint are still at the other. At most
         /// 1,000.
-        7 => jobs_with_files_away: Vec<JobId>,
+        7 => jobs_with_pending_files: Vec<JobId>,
     }
 
     /// The recall of a guest, at its host.
