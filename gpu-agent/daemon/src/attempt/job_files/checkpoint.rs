@@ -182,7 +182,7 @@ impl CheckpointCopier {
         let present: BTreeSet<&[u8]> = scan.entries.iter().map(|it| &*it.entry.path.0).collect();
         let gone = known.iter().filter(|path| !present.contains(path.as_slice()));
         let mut explained: BTreeSet<&[u8]> = gone.flat_map(|path| path::ancestors(path)).collect();
-        for new in scan.entries.iter().filter(|it| it.created.is_none_or(|at| at >= touched)) {
+        for new in scan.entries.iter().filter(|it| it.created.is_none_or(|at| at > touched)) {
             explained.extend([&new.entry.path.0, path::parent(&new.entry.path.0)]);
         }
         let directories = scan.entries.iter().filter(|it| it.entry.kind == EntryKind::Directory);
@@ -319,6 +319,19 @@ mod tests {
         job.save(&["model-1"]);
         job.copy().unwrap();
         job.save(&["model-2", "optimizer-2"]);
+        fs::remove_file(job.path("optimizer-2")).unwrap();
+        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
+    }
+
+    #[test]
+    fn file_created_within_the_tick_of_the_announcement_does_not_hide_a_deletion() {
+        let mut job = Job::new();
+        job.save(&["model-1"]);
+        job.copy().unwrap();
+        fs::write(job.path("optimizer-2"), "state").unwrap();
+        let model = fs::File::create(job.path("model-2")).unwrap();
+        job.touched = modified(&model.metadata().unwrap());
+        std::thread::sleep(TICK);
         fs::remove_file(job.path("optimizer-2")).unwrap();
         assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
     }
