@@ -83,3 +83,10 @@ fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
     let frame = zstd::bulk::compress(bytes, ZSTD_LEVEL).ok()?;
     (frame.len() < bytes.len() - bytes.len() / 8).then_some(frame)
 }
+
+/// Disables transparent huge pages for a process that mostly moves blocks. Each thread uses a small
+/// part of each huge page, and zeroing the rest takes a fifth of the processor time of a transfer.
+pub fn disable_huge_pages() {
+    // A kernel that refuses is only slower.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}

@@ -1,7 +1,7 @@
 //! Lists the entries of a directory, without reading files.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, StatxTimestamp};
 use specs::codec::Blob;
@@ -43,6 +43,14 @@ pub struct Scan {
     /// Ordered by path, once the scan is finished.
     pub entries: Vec<ScannedEntry>,
     pub skipped: Vec<Skipped>,
+    /// The directory of the entry that was added last, which often has the next one too.
+    last_parent: Option<OpenParent>,
+}
+
+#[derive(Debug)]
+struct OpenParent {
+    path: Vec<u8>,
+    handle: OwnedFd,
 }
 
 impl Scan {
@@ -117,9 +125,19 @@ impl Scan {
 
     /// Adds one entry whose parent is added too. Returns its kind unless it is skipped.
     pub fn add(&mut self, directory: &Directory, path: &[u8]) -> Option<EntryKind> {
-        let parent = directory.open_parent(path).map_err(|error| reason_of(&error));
+        let parent = self.open_parent(directory, path).map_err(|error| reason_of(&error));
         let whole = [String::new()];
-        self.record(path, parent.and_then(|parent| describe(directory, &parent, path, &whole)))
+        let found = parent.and_then(|parent| describe(directory, parent, path, &whole));
+        self.record(path, found)
+    }
+
+    fn open_parent(&mut self, directory: &Directory, path: &[u8]) -> io::Result<&OwnedFd> {
+        let parent = path::parent(path);
+        let open = match self.last_parent.take().filter(|open| open.path == parent) {
+            Some(open) => open,
+            None => OpenParent { path: parent.to_vec(), handle: directory.open_parent(path)? },
+        };
+        Ok(&self.last_parent.insert(open).handle)
     }
 
     fn record(

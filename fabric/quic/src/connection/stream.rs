@@ -10,6 +10,8 @@ use specs::fault::Fault;
 
 /// The initial allocation for a frame, whatever length its head claims.
 const READ_AHEAD: usize = 64 * 1024;
+/// A frame's buffer grows by at most this many times the bytes that have arrived.
+const GROWTH_FACTOR: usize = 16;
 /// Contents up to this size are copied next to each other: a chunk costs more than the copy.
 const COPIED_MAX: usize = 8 * 1024;
 /// Code of a stream that is given up before its end.
@@ -95,6 +97,9 @@ impl Reader {
         bytes.extend_from_slice(&first);
         while bytes.len() < len {
             let chunk = self.chunk(len - bytes.len()).await?;
+            if bytes.len() + chunk.len() > bytes.capacity() {
+                bytes.reserve((len - bytes.len()).min(bytes.len() * GROWTH_FACTOR));
+            }
             bytes.extend_from_slice(&chunk);
         }
         Ok(bytes.freeze())

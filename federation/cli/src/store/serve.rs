@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use fabric_daemon::systemd;
-use fabric_files::block::digest;
+use fabric_files::block::{digest, disable_huge_pages};
 use fabric_quic::env::abort_on_panic;
 use federation_store::{StoreDirectory, StoreOptions};
 use specs::fault::{Fault, FaultCode};
@@ -56,6 +56,7 @@ fn parse_address(text: &str) -> Result<String, String> {
 
 /// Runs until SIGTERM or Ctrl-C.
 pub(super) async fn run(app: &App, args: StoreServeArgs) -> Outcome<()> {
+    disable_huge_pages();
     let directory = Arc::new(StoreDirectory::open(&args.dir)?);
     let is_enrolled = directory.credentials(app.env()).is_some();
     let name = match (directory.name()?, args.name) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{self, Path};
 use std::sync::Arc;
 
+use fabric_files::block::disable_huge_pages;
 use fabric_files::pack::PackedFolder;
 use fabric_files::protocol::connect;
 use fabric_files::send::{Delivery, Progress};
@@ -55,6 +56,7 @@ impl PendingUploads {
             if folders.contains_key(&upload.from) {
                 continue;
             }
+            disable_huge_pages();
             let folder = LocalFolder::scan(Path::new(&upload.from))?;
             note(&format!("upload {}: {}", upload.from, folder.size()));
             if folder.size().files == 0 {

@@ -217,7 +217,7 @@ fn copy_outputs(
     work: &Directory,
     to: &Directory,
 ) -> Result<NewPart, Fault> {
-    let Scan { entries, mut skipped } = Scan::of_roots(work, outputs)?;
+    let Scan { entries, mut skipped, .. } = Scan::of_roots(work, outputs)?;
     let mut bytes = 0;
     for entry in entries.into_iter().map(|scanned| scanned.entry) {
         match copy_entry(work, to, &entry) {
